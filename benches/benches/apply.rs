@@ -52,8 +52,13 @@ impl Shard {
 
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
-        let command =
-            Command { time: WallTime(index as i64), stamp: Stamp(index), region: 0, deleted_max: 0, kind };
+        let command = Command {
+            time: WallTime(index as i64),
+            stamp: Stamp(index),
+            region: 0,
+            deleted_max: u32::MAX,
+            kind,
+        };
         apply(&mut self.state, index, &command).reply
     }
 

@@ -58,7 +58,7 @@ impl Shard {
         let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
         let stored = |(slice, length)| {
             let (class, parts) = (StorageClass::default(), parts.clone());
-            NewSlice { slice, class, length, parts }
+            NewSlice::stored(slice, class, length, parts)
         };
         let slices = slices.into_iter().map(stored).collect();
         self.ask(Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() });
@@ -71,7 +71,7 @@ fn name() -> Name {
 
 fn scattered(extents: u64) -> (Shard, InodeId) {
     let state = State::new(StateConfig::default());
-    let mut shard = Shard { state, sequence: 0, deleted_max: 0, longest: Duration::ZERO, commands: 0 };
+    let mut shard = Shard { state, sequence: 0, deleted_max: u32::MAX, longest: Duration::ZERO, commands: 0 };
     shard.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false });
     let create = Op::Create { parent: InodeId::ROOT, name: name(), mode: 0o644, uid: 1, gid: 1 };
     let Answer::Attr(attr) = shard.ask(create) else { panic!("a file") };
@@ -122,7 +122,7 @@ fn report(what: &str, base: &Shard, deleted_max: u32, change: impl Fn(&mut Shard
     change(&mut shard);
     let shown = start.elapsed();
     while shard.state.has_cuts() {
-        shard.apply(CommandKind::DeleteCut);
+        shard.apply(CommandKind::DeleteCut { first: None });
     }
     let (longest, commands, all) = (shard.longest, shard.commands, start.elapsed());
     let left = shard.state.extents_count();
@@ -137,8 +137,8 @@ fn main() {
     let extents = if measured { 1 << 20 } else { 1 << 14 };
     let (shard, inode) = scattered(extents);
     println!("a file of {} extents", shard.state.extents_count());
-    for deleted_max in [0, 4_096] {
-        println!("at most {deleted_max} deleted by one command (0: all)");
+    for deleted_max in [u32::MAX, 4_096] {
+        println!("at most {deleted_max} deleted by one command");
         report("removed", &shard, deleted_max, |shard| remove(shard, inode));
         report("truncated to nothing", &shard, deleted_max, |shard| truncate(shard, inode, 0));
         report("truncated to a tenth", &shard, deleted_max, |shard| {

@@ -15,6 +15,9 @@ pub enum ClientError {
     /// nothing will be.
     #[error("no room on the metadata servers' disks: {what}")]
     NoSpace { what: String },
+    /// The bytes of a commit have to be stored on chunk servers first. Nothing was carried out, and nothing will be.
+    #[error("the metadata service does not take these data: they belong on chunk servers")]
+    StoreFirst,
     /// The service knows this session no more: what it held is gone, open another.
     #[error("the session was evicted; open another one")]
     SessionLost,

@@ -38,6 +38,9 @@ use std::time::Duration;
 /// No attempt is given less than this because others may be needed.
 const SHARE_MIN: Duration = Duration::from_millis(50);
 
+/// Back pressure delays no answer for longer than this, whatever a server asks for.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
 /// A timeout that never passes.
 pub const WITHOUT_LIMIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
@@ -287,15 +290,16 @@ impl<E: Env> Session<E> {
 
     /// What is to be compacted next; `finished` is the number of the job before, or 0.
     pub async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
+        let request = NextJobRequest { finished, session: self.shared.id.0 };
         let ask = self.shared.ask(|client, deadline| async move {
             let cluster = ClusterClient::new(client.channel().clone());
-            cluster.next_job(&NextJobRequest { finished }, deadline).await
+            cluster.next_job(&request, deadline).await
         });
-        let NextJobReply { job, bytes, bytes_dead } = ask.await?.reply;
+        let (NextJobReply { job, bytes, bytes_dead, looking }, inline) = ask.await?.reply;
         let malformed =
             |why: Malformed| ClientError::Refused { what: format!("the answer makes no sense: {why}") };
-        let job = job.map(convert::job).transpose().map_err(malformed)?;
-        Ok(NextJob { job, bytes, bytes_dead })
+        let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
+        Ok(NextJob { job, bytes, bytes_dead, looking })
     }
 
     /// Ends the session. What it held is released at once instead of when it runs out.
@@ -396,6 +400,7 @@ impl<E: Env> Change<E> {
         let mut asking = Asking::new(&shared, self.end);
         loop {
             request.sequence = self.sequence;
+            request.in_doubt = asking.maybe_carried_out;
             let attempt = asking.attempt(|client, deadline| {
                 request.low_water = shared.lock().window.low_water();
                 let request = request.clone();
@@ -432,10 +437,17 @@ impl<E: Env> Change<E> {
         };
         touching.describe(&mut request);
         let asked = self.ask_in_turn(request).await;
-        if let Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. }) = &asked {
+        if let Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) =
+            &asked
+        {
             touching.not_sent();
         }
         let Asked { reply, attempts, .. } = asked?;
+        if reply.pause_ms > 0 {
+            // To everything in this process, the answer was on its way for longer.
+            probe!("back pressure delays a commit");
+            sleep(&self.shared.env, Duration::from_millis(reply.pause_ms).min(PAUSE_MAX)).await;
+        }
         let answered = answered(reply.outcome, reply.index)?;
         // Asked again it may have been answered as of long ago.
         let mut granted = Granted::default();
@@ -562,6 +574,10 @@ fn judge<T>(result: Result<T, CallError>) -> Attempt<T> {
     let why = error.to_string();
     if matches!(&error, CallError::Status(status) if status.code == Code::UnknownSession) {
         return Attempt::Over(ClientError::SessionLost);
+    }
+    // No leader says so while an earlier attempt may be carried out.
+    if matches!(&error, CallError::Status(status) if status.code == Code::StoreFirst) {
+        return Attempt::Over(ClientError::StoreFirst);
     }
     if matches!(&error, CallError::Status(status) if status.code == Code::NoSpace) {
         return Attempt::Full(why);

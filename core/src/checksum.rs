@@ -45,6 +45,22 @@ pub fn leaves(part: PartId, first: u64, data: &[u8]) -> Vec<u32> {
     data.chunks(LEAF_BYTES as usize).zip(first..).map(|(bytes, number)| leaf(part, number, bytes)).collect()
 }
 
+/// The sums of the leaves of a copy, from those of another part of its slice with the same bytes. CRC-32C is linear:
+/// another index changes the same bits in the sums of all leaves of one length, so one whole leaf tells which.
+pub fn leaves_of_copy(copy: PartId, data: &[u8], other: &[u32]) -> Vec<u32> {
+    assert_eq!(other.len(), data.len().div_ceil(LEAF_BYTES as usize), "a sum for each leaf");
+    let mut changed: Option<u32> = None;
+    let sum = |((bytes, other), number): ((&[u8], &u32), u64)| match changed {
+        Some(changed) if bytes.len() == LEAF_BYTES as usize => other ^ changed,
+        _ => {
+            let sum = leaf(copy, number, bytes);
+            changed = Some(sum ^ other);
+            sum
+        }
+    };
+    data.chunks(LEAF_BYTES as usize).zip(other).zip(0..).map(sum).collect()
+}
+
 /// The first leaf of `data` (counted in its part) that does not have the sum it should have, or
 /// has none. `data` begins at leaf `first`.
 pub fn leaf_bad_first(part: PartId, first: u64, data: &[u8], sums: &[u32]) -> Option<u64> {
@@ -116,6 +132,18 @@ mod tests {
             if let Some((_, short)) = sums.split_last() {
                 let last = 4 + short.len() as u64;
                 assert_eq!(leaf_bad_first(part(9, 2), 4, &data, short), Some(last));
+            }
+        }
+    }
+
+    #[test]
+    fn a_copy_has_the_sums_that_its_leaves_have() {
+        for length in [0, 1, 4_095, 4_096, 4_097, 12_288, 20_000] {
+            let data: Vec<u8> = (0..length).map(|at| (at * 37 % 253) as u8).collect();
+            let first = leaves(part(7, 0), 0, &data);
+            for index in [1, 2, 32] {
+                let copy = part(7, index);
+                assert_eq!(leaves_of_copy(copy, &data, &first), leaves(copy, 0, &data), "{length} bytes");
             }
         }
     }

@@ -68,11 +68,23 @@ impl StorageClass {
         if self.strict { self.parts() } else { self.data + self.parity.min(1) }
     }
 
+    /// How many losses data survive from the moment of their commit on.
+    pub fn losses_at_commit(self) -> u8 {
+        self.parts_to_commit() - self.data
+    }
+
     /// As what a slice of `length` bytes is kept: small ones of an erasure class as copies that
     /// survive as many losses.
     pub fn for_length(self, length: u32) -> Self {
         let small = u64::from(length) < u64::from(self.data) * u64::from(PART_BYTES_MIN);
         if small { Self { data: 1, ..self } } else { self }
+    }
+
+    /// Is a slice of `length` bytes that is kept as `stored` as this class asks for? How strictly it was written
+    /// does not matter any more.
+    pub fn is_met_by(self, stored: Self, length: u32) -> bool {
+        let asked = self.for_length(length);
+        (asked.data, asked.parity) == (stored.data, stored.parity)
     }
 
     /// `strict << 16 | data << 8 | parity`: the class in messages and on disks.
@@ -206,6 +218,8 @@ mod tests {
         let needed = |name: &str| name.parse::<StorageClass>().unwrap().parts_to_commit();
         assert_eq!(["copies=1", "copies=2", "copies=3", "ec=4+2", "ec=8+1"].map(needed), [1, 2, 2, 5, 9]);
         assert_eq!(["copies=3,strict", "ec=4+2,strict"].map(needed), [3, 6]);
+        let losses = |name: &str| name.parse::<StorageClass>().unwrap().losses_at_commit();
+        assert_eq!(["copies=1", "copies=3", "copies=3,strict", "ec=4+2"].map(losses), [0, 1, 2, 1]);
     }
 
     #[test]
@@ -215,5 +229,13 @@ mod tests {
         assert_eq!(class.for_length(4 * 65_536 - 1).to_string(), "copies=3,strict");
         let copies: StorageClass = "copies=2".parse().unwrap();
         assert_eq!([0, 1, 65_535, 65_536].map(|length| copies.for_length(length)), [copies; 4]);
+    }
+
+    #[test]
+    fn a_class_is_met_by_what_would_be_stored_for_it() {
+        let class = |name: &str| name.parse::<StorageClass>().unwrap();
+        assert!(class("ec=4+2,strict").is_met_by(class("copies=3"), 1_000));
+        assert!(!class("ec=4+2").is_met_by(class("copies=3"), 1 << 20));
+        assert!(!class("copies=2").is_met_by(class("copies=3"), 1_000));
     }
 }

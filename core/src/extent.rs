@@ -9,12 +9,16 @@
 
 use crate::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
 use crate::id::{InodeId, ServerId, SliceId};
+use bytes::Bytes;
+use std::fmt;
 
 /// The most slices one request may ask for.
 pub const GRANT_MAX: u32 = 256;
 /// The most slices, and the most extents, of one commit: it has to fit an entry of the log.
 pub const COMMIT_SLICES_MAX: usize = 256;
 pub const COMMIT_EXTENTS_MAX: usize = 1_024;
+/// The most bytes of inline slices in one commit.
+pub const INLINE_BYTES_MAX: u32 = 64 << 10;
 /// The largest size a file may have: an offset in it is a signed number to applications.
 pub const SIZE_MAX: u64 = i64::MAX as u64;
 
@@ -63,6 +67,13 @@ impl FileExtent {
         let slice_offset = self.slice_offset + (start - self.offset) as u32;
         Some(Self { offset: start, length: (end - start) as u32, slice_offset, ..*self })
     }
+
+    /// The same bytes at another offset: two extents if the border of a chunk lies between them.
+    pub fn moved(self, offset: u64) -> impl Iterator<Item = Self> {
+        let moved = Self { offset, ..self };
+        let border = (chunk_of(offset) + 1).saturating_mul(CHUNK_BYTES);
+        [moved.clipped(0, border), moved.clipped(border, u64::MAX)].into_iter().flatten()
+    }
 }
 
 /// The number of the chunk in which an offset lies.
@@ -85,13 +96,15 @@ pub fn ranges(extents: &[FileExtent]) -> Option<Vec<(u64, u64)>> {
     Some(ranges)
 }
 
-/// Bytes of a file that are to be copied to new slices: most of what their slices hold is dead.
+/// Bytes of a file that are to be copied to new slices: most of what their slices hold is dead. Without extents:
+/// inline slices of whatever files, which are to be stored in one slice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CompactionJob {
     /// Given by the leader; tells it from other jobs.
     pub number: u64,
+    /// Without extents, a file of the slot that the slices belong to.
     pub inode: InodeId,
-    /// How the file's bytes are to be stored.
+    /// How the bytes are to be stored.
     pub class: StorageClass,
     /// In order.
     pub extents: Vec<FileExtent>,
@@ -99,20 +112,60 @@ pub struct CompactionJob {
     pub slices: Vec<SliceInfo>,
 }
 
+impl CompactionJob {
+    /// Are inline slices to be stored?
+    pub fn is_of_inline(&self) -> bool {
+        self.extents.is_empty()
+    }
+}
+
 /// A slice: how it is kept and where. Of an extent's slices it says where to read; committed, it
 /// says what was written.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct SliceInfo {
     pub slice: SliceId,
     /// As it is stored, which a short slice's file need not be.
     pub class: StorageClass,
     pub length: u32,
-    /// The server of each part; `None` is a deficit, to be repaired first.
+    /// The server of each part; `None` is a deficit, to be repaired first. An inline slice has no parts.
     pub parts: Vec<Option<ServerId>>,
+    /// The bytes of an inline slice: they are in the metadata state, and not on chunk servers yet.
+    pub inline: Bytes,
+}
+
+impl fmt::Debug for SliceInfo {
+    /// Of the bytes of an inline slice it says how many they are.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { slice, class, length, parts, inline } = self;
+        write!(f, "{slice:?} ({class}, {length} bytes, ")?;
+        match inline.is_empty() {
+            true => write!(f, "parts {parts:?})"),
+            false => write!(f, "inline)"),
+        }
+    }
+}
+
+impl SliceInfo {
+    /// A slice on chunk servers.
+    pub fn stored(slice: SliceId, class: StorageClass, length: u32, parts: Vec<Option<ServerId>>) -> Self {
+        Self { slice, class, length, parts, inline: Bytes::new() }
+    }
+
+    /// Every slice has parts, except one whose bytes are in the metadata state.
+    pub fn is_inline(&self) -> bool {
+        self.parts.is_empty()
+    }
 }
 
 /// A slice whose parts are durable and which nobody sees yet.
 pub type NewSlice = SliceInfo;
+
+/// An inline slice, and where its bytes begin in the slice that takes its place.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct InlinePlace {
+    pub inline: SliceId,
+    pub offset: u32,
+}
 
 #[cfg(test)]
 mod tests {
@@ -169,5 +222,13 @@ mod tests {
         );
         assert_eq!(whole.clipped(0, 101), Some(FileExtent { length: 1, ..whole }));
         assert_eq!((whole.clipped(150, 160), whole.clipped(0, 100)), (None, None));
+    }
+
+    #[test]
+    fn a_moved_extent_is_divided_at_the_border_of_a_chunk() {
+        let moved = |offset| extent(100, 50).moved(offset).collect::<Vec<_>>();
+        assert_eq!(moved(CHUNK_BYTES - 50), [extent(CHUNK_BYTES - 50, 50)]);
+        let behind = FileExtent { slice_offset: 40, ..extent(CHUNK_BYTES, 20) };
+        assert_eq!(moved(CHUNK_BYTES - 30), [extent(CHUNK_BYTES - 30, 30), behind]);
     }
 }

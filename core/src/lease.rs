@@ -1,6 +1,7 @@
 //! What a client and the leader of its metadata group say to each other about leases.
 
 use crate::id::InodeId;
+use std::collections::BTreeMap;
 
 /// The most leases that a client may claim from the leader that follows the one who granted them.
 pub const CLAIMS_MAX: usize = 4_096;
@@ -17,8 +18,7 @@ pub struct Poll {
     /// ones on these inodes.
     pub told: u64,
     pub returned: Vec<InodeId>,
-    /// Leases that an earlier leader granted, and that have not run out.
-    pub claims: Option<Vec<InodeId>>,
-    /// The epoch since which the client has held the claimed leases without a break.
-    pub claimed_since: u64,
+    /// Leases that an earlier leader granted, and that have not run out. Each with the log index since which the client
+    /// has held it without a break; `u64::MAX` if that is not known.
+    pub claims: Option<BTreeMap<InodeId, u64>>,
 }

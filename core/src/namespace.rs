@@ -1,12 +1,14 @@
 //! The vocabulary of the namespace: what can be asked of it and what it answers. Shared by the
 //! shard that applies it, the client that asks, and the model that judges both.
 
+mod access_time;
 mod caller;
 mod lock;
 mod name;
 mod permission;
 mod xattr;
 
+pub use access_time::{ACCESS_TIMES_MAX, AccessTime};
 pub use caller::{Access, CALLER_GROUPS_MAX, Caller, SET_GID, SET_UID, without_set_id};
 pub use lock::{
     FILE_LOCKS_MAX, FileLock, HeldRange, LockKind, LockOwner, LockRange, SESSION_LOCKS_MAX, held_in,
@@ -23,7 +25,7 @@ use crate::id::{InodeId, SessionId, SliceId, Slot};
 use crate::time::WallTime;
 use bytes::Bytes;
 
-pub use crate::extent::{FileExtent, NewSlice, SliceInfo};
+pub use crate::extent::{FileExtent, InlinePlace, NewSlice, SliceInfo};
 
 /// The most names one inode may have. ext4 allows 65,000; tools cope with that.
 pub const LINKS_MAX: u32 = 65_000;
@@ -102,8 +104,9 @@ pub enum RenameMode {
 pub struct CommitTerms {
     /// The commit is refused with [`Refusal::Conflict`] unless the file has this version.
     pub version: Option<u64>,
-    /// The client has held the file's delegation without a break since this epoch of its leases; 0: it has not. If the
-    /// leader confirms that, nobody else has changed the file, and it removes the version.
+    /// The log index at which the file was delegated to the client before it wrote the data; 0: it was not. If the
+    /// leader confirms that the client has held its lease since then, nobody else has changed the file, and it removes
+    /// the version.
     pub delegated_since: u64,
     /// The extents are appended: the first one is moved to the end of the file, as it is when the
     /// commit takes effect, and the others by the same distance.
@@ -183,6 +186,12 @@ pub enum Op {
         slices: Vec<NewSlice>,
         extents: Vec<FileExtent>,
     },
+    /// Replaces inline slices by one on chunk servers that contains their bytes. Whatever still refers to them refers
+    /// to that one afterwards, so no file changes. All of one slot; those that are gone are skipped.
+    StoreInline {
+        slice: NewSlice,
+        places: Vec<InlinePlace>,
+    },
     /// Makes a hole: a range reads as zeros from now on. The size stays.
     Punch {
         inode: InodeId,
@@ -193,6 +202,18 @@ pub enum Op {
     Lengthen {
         inode: InodeId,
         size: u64,
+    },
+    /// Copies a range by reference: both files refer to the same slices. What was there is gone, and holes stay
+    /// holes. The file ends at its size or at the end of the range, whichever is farther.
+    ///
+    /// [`Refusal::Unsupported`]: the source lies in another slot, has no name, or is not stored as the class of
+    /// the target asks for. [`Refusal::Conflict`]: it is shorter than that, or made of too many extents.
+    CopyRange {
+        source: InodeId,
+        source_offset: u64,
+        inode: InodeId,
+        offset: u64,
+        length: u64,
     },
     /// Chooses how bytes written from now on are stored, or, of a directory, those of files made
     /// in it from now on.
@@ -241,6 +262,11 @@ pub enum Op {
         owner: LockOwner,
         range: LockRange,
     },
+    /// Reports when the client has read these inodes, [`ACCESS_TIMES_MAX`] at most. Skips those that are gone, and those
+    /// whose access time somebody has set since. Changes neither ctime nor version.
+    SetAccessTimes {
+        times: Vec<AccessTime>,
+    },
 }
 
 impl Op {
@@ -249,6 +275,10 @@ impl Op {
         match (self, self.inodes()) {
             (_, [Some(inode), _]) => inode.slot(),
             (Op::AbandonSlices { slices }, _) => slices.first().map_or(Slot::default(), |slice| slice.slot()),
+            (Op::StoreInline { slice, .. }, _) => slice.slice.slot(),
+            (Op::SetAccessTimes { times }, _) => {
+                times.first().map_or(Slot::default(), |time| time.inode.slot())
+            }
             _ => Slot::default(),
         }
     }
@@ -262,7 +292,8 @@ impl Op {
             | Op::Mknod { .. }
             | Op::Link { .. }
             | Op::SetXattr { .. }
-            | Op::GrantSlices { .. } => true,
+            | Op::GrantSlices { .. }
+            | Op::CopyRange { .. } => true,
             Op::Unlink { .. }
             | Op::Rmdir { .. }
             | Op::Rename { .. }
@@ -270,12 +301,14 @@ impl Op {
             | Op::AbandonSlices { .. }
             | Op::Commit { .. }
             | Op::Compact { .. }
+            | Op::StoreInline { .. }
             | Op::Punch { .. }
             | Op::Lengthen { .. }
             | Op::SetClass { .. }
             | Op::RemoveXattr { .. }
             | Op::Lock { .. }
-            | Op::Unlock { .. } => false,
+            | Op::Unlock { .. }
+            | Op::SetAccessTimes { .. } => false,
         }
     }
 
@@ -290,6 +323,7 @@ impl Op {
             | Op::Mknod { parent, .. } => [Some(*parent), None],
             Op::Rename { source_parent, target_parent, .. } => [Some(*source_parent), Some(*target_parent)],
             Op::Link { inode, parent, .. } => [Some(*parent), Some(*inode)],
+            Op::CopyRange { source, inode, .. } => [Some(*inode), Some(*source)],
             Op::SetAttr { inode, .. }
             | Op::GrantSlices { inode, .. }
             | Op::Commit { inode, .. }
@@ -301,7 +335,15 @@ impl Op {
             | Op::RemoveXattr { inode, .. }
             | Op::Lock { inode, .. }
             | Op::Unlock { inode, .. } => [Some(*inode), None],
-            Op::AbandonSlices { .. } => [None, None],
+            Op::AbandonSlices { .. } | Op::StoreInline { .. } | Op::SetAccessTimes { .. } => [None, None],
+        }
+    }
+
+    /// Those of them that it may change: a copy only reads its source.
+    pub fn changed_inodes(&self) -> [Option<InodeId>; 2] {
+        match self {
+            Op::CopyRange { inode, .. } => [Some(*inode), None],
+            _ => self.inodes(),
         }
     }
 
@@ -323,26 +365,31 @@ impl Op {
             | Op::AbandonSlices { .. }
             | Op::Commit { .. }
             | Op::Compact { .. }
+            | Op::StoreInline { .. }
             | Op::Punch { .. }
             | Op::Lengthen { .. }
+            | Op::CopyRange { .. }
             | Op::SetClass { .. }
             | Op::SetXattr { .. }
             | Op::RemoveXattr { .. }
             | Op::Lock { .. }
-            | Op::Unlock { .. } => [None, None],
+            | Op::Unlock { .. }
+            | Op::SetAccessTimes { .. } => [None, None],
         }
     }
 
     /// Does it leave everything as it is that clients may cache? Pending slices and locks are never cached, and a
-    /// compaction moves bytes without changing them.
+    /// compaction moves bytes without changing them. Clients may cache an access time that is outdated.
     pub fn changes_nothing_cached(&self) -> bool {
         matches!(
             self,
             Op::GrantSlices { .. }
                 | Op::AbandonSlices { .. }
                 | Op::Compact { .. }
+                | Op::StoreInline { .. }
                 | Op::Lock { .. }
                 | Op::Unlock { .. }
+                | Op::SetAccessTimes { .. }
         )
     }
 }
@@ -378,6 +425,10 @@ pub enum Query {
     ReadLink {
         inode: InodeId,
     },
+    /// The parent of a directory (`..`). The root is its own parent.
+    Parent {
+        directory: InodeId,
+    },
     /// May the caller do all this? Answered with the attributes.
     Access {
         inode: InodeId,
@@ -411,6 +462,7 @@ impl Query {
         match self {
             Query::Lookup { parent: inode, .. }
             | Query::ReadDir { directory: inode, .. }
+            | Query::Parent { directory: inode }
             | Query::GetAttr { inode }
             | Query::ReadLink { inode }
             | Query::Access { inode, .. }
@@ -434,10 +486,10 @@ pub struct DirEntry {
 /// What an [`Op`] or a [`Query`] that was carried out gives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Of Mkdir, Create, Link, SetAttr, Symlink, Mknod, Commit, Compact, Punch, Lengthen, SetClass, Lock,
-    /// Lookup, GetAttr and Access.
+    /// Of Mkdir, Create, Link, SetAttr, Symlink, Mknod, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
+    /// SetClass, Lock, Lookup, GetAttr and Access.
     Attr(Attr),
-    /// Of Unlink, Rmdir, Rename, AbandonSlices, SetXattr, RemoveXattr and Unlock.
+    /// Of Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock and SetAccessTimes.
     Done,
     /// Of ReadDir. `end`: nothing follows the last of them.
     Entries { entries: Vec<DirEntry>, end: bool },
@@ -449,6 +501,9 @@ pub enum Answer {
     Map { attr: Attr, extents: Vec<FileExtent>, slices: Vec<SliceInfo>, end: u64 },
     /// Of ReadLink.
     Target(Target),
+    /// Of Parent: only its number, which the directory's own slot knows. The parent's attributes are kept in the
+    /// parent's slot, which may be in another group.
+    Parent(InodeId),
     /// Of GetXattr.
     Value(Bytes),
     /// Of ListXattr, in their order.

@@ -69,11 +69,15 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
             let (time, region) = (command.time, command.region);
             let moment = Moment { time, region, session: *session, caller };
             let request = sessions::Request { session: *session, sequence: *sequence, low_water: *low_water };
-            sessions::once(state, index, &request, |state| carry_out(state, &moment, op))
+            sessions::once(state, index, &request, |state| match command.deleted_max {
+                0 => data::carry_out_format_1(state, &moment, op),
+                _ => carry_out(state, &moment, op),
+            })
         }
         CommandKind::AllotReplica { server, nonce } => allot_replica(state, *server, *nonce),
         CommandKind::Collect { orphans } => unlink::collect(state, orphans),
-        CommandKind::DeleteCut => {
+        CommandKind::DeleteCut { first } => {
+            first.iter().for_each(|inode| state.delete_hidden_of(*inode));
             state.delete_hidden();
             Reply::Done
         }
@@ -130,13 +134,18 @@ fn carry_out(state: &mut State, moment: &Moment<'_>, op: &Op) -> Outcome {
         Op::Compact { inode, replaced, slices, extents } => {
             data::compact(state, moment, *inode, replaced, (slices, extents))
         }
+        Op::StoreInline { slice, places } => data::store_inline(state, moment, slice, places),
         Op::Punch { inode, offset, length } => data::punch(state, moment, *inode, *offset, *length),
         Op::Lengthen { inode, size } => data::lengthen(state, moment, *inode, *size),
+        Op::CopyRange { source, source_offset, inode, offset, length } => {
+            data::copy_range(state, moment, (*source, *source_offset), (*inode, *offset), *length)
+        }
         Op::SetClass { inode, class } => data::set_class(state, moment, *inode, *class),
         Op::SetXattr { inode, name, value, mode } => xattr::set(state, moment, *inode, name, (value, *mode)),
         Op::RemoveXattr { inode, name } => xattr::remove(state, moment, *inode, name),
         Op::Lock { inode, lock } => lock::lock(state, moment, *inode, lock),
         Op::Unlock { inode, owner, range } => lock::unlock(state, moment, *inode, *owner, *range),
+        Op::SetAccessTimes { times } => attr::set_access_times(state, times),
     }
 }
 

@@ -81,7 +81,7 @@ pub fn is_garbage(state: &State, slice: SliceId) -> bool {
     match state.slice_state(slice) {
         SliceState::Forgotten => true,
         SliceState::Pending(_) => plant!("pending-parts-deleted", false, true),
-        SliceState::Unknown | SliceState::Live | SliceState::Condemned => false,
+        SliceState::Unknown | SliceState::Live | SliceState::Inline | SliceState::Condemned => false,
     }
 }
 

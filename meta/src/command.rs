@@ -21,8 +21,8 @@ pub struct Command {
     pub stamp: Stamp,
     /// The region that makes the change, below 64: ids of new inodes name it.
     pub region: u8,
-    /// The most extents that applying it deletes: more are left for later commands. 0: all, as in logs of
-    /// older builds.
+    /// The most extents that applying it deletes: more are left for later commands. 0: an older build wrote it. It
+    /// deletes all, and some changes follow the rules of that build (`apply/data/format_1.rs`).
     pub deleted_max: u32,
     pub kind: CommandKind,
 }
@@ -63,8 +63,11 @@ pub enum CommandKind {
     Collect {
         orphans: Vec<InodeId>,
     },
-    /// Deletes extents that were cut out of files, as many as one command may.
-    DeleteCut,
+    /// Deletes extents that were cut out of files, as many as one command may. Those of `first` come first: writes
+    /// to it wait for that.
+    DeleteCut {
+        first: Option<InodeId>,
+    },
     /// A server asks for a number for a new life as a member of the group.
     AllotReplica {
         server: ServerId,

@@ -1,4 +1,5 @@
-//! Plans compaction: names the extents that are to be copied to new slices. There are three reasons:
+//! Plans what workers move to new slices: inline slices ([`inline`]), whose bytes are in the state, and in turn with them
+//! extents, for three reasons:
 //!
 //! - most bytes of a slice are dead: it can be deleted when the live ones are elsewhere;
 //! - a slice is not stored as the file's storage class asks for;
@@ -7,12 +8,19 @@
 //! It walks through the extents of one file after the other, on a copy of the state, and knows neither
 //! clock nor network. What it remembers is lost with the leader; the next one begins anew. A job that is
 //! out of date does no harm: the commit leaves everything that has changed.
+//!
+//! Of a file that is overwritten at random, every slice has live extents everywhere. One walk remembers all
+//! extents of the emptiest slices, as many as fit, and leaves the fuller ones for the next walk. So few bytes are
+//! copied for each slice that is freed, and each job frees some.
 
-use crate::state::{Live, State};
+mod inline;
+
+use crate::state::{Live, State, Usage};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::Attr;
+use mooseng_core::plant;
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,10 +29,16 @@ use std::time::Duration;
 const REGION_BYTES: u64 = 1 << 20;
 /// No more extents of one region are remembered.
 const REGION_EXTENTS_MAX: usize = 4_096;
+/// The next walk begins at once when so large a share of all data has died since the last one.
+const DIED_SHARE: u64 = 64;
+/// If a walk finds nothing while more than a third of all data is dead, the next one also takes slices of which less
+/// than this share is live, in thousandths. There are some, or less would be dead.
+const LIVE_PERMILLE_MOST: u32 = 667;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionConfig {
-    /// A slice is copied when less than this share of it is live, in thousandths.
+    /// A slice is copied when less than this share of it is live, in thousandths; a fuller one only while more than a
+    /// third of all data is dead.
     pub live_permille: u32,
     /// A MiB of a file is copied when that makes so many extents fewer...
     pub joins_min: usize,
@@ -37,10 +51,13 @@ pub struct CompactionConfig {
     pub pause: Duration,
     /// How many extents are looked at for one question.
     pub looks_max: usize,
-    /// How many extents of a file are remembered.
+    /// How many extents of a file are remembered, of mostly dead slices and of regions in many pieces each.
     pub found_max: usize,
     /// After this time a job may be given to another worker.
     pub job_max: Duration,
+    /// Inline slices are stored when they are so old, or at once while they take more memory than this.
+    pub inline_age: Duration,
+    pub inline_bytes_urgent: u64,
 }
 
 impl Default for CompactionConfig {
@@ -55,6 +72,8 @@ impl Default for CompactionConfig {
             looks_max: 65_536,
             found_max: 65_536,
             job_max: Duration::from_secs(60),
+            inline_age: Duration::from_secs(5),
+            inline_bytes_urgent: 32 << 20,
         }
     }
 }
@@ -76,7 +95,16 @@ impl CompactionConfig {
 struct Given {
     until: Instant,
     slices: BTreeSet<SliceId>,
+    /// Its session; 0 if it did not say.
+    worker: u64,
+    inode: InodeId,
+    class: StorageClass,
+    /// None if it stores inline slices.
+    extents: Vec<FileExtent>,
 }
+
+/// How much of a slice is live, in thousandths, and which slice it is.
+type Fill = (u64, SliceId);
 
 /// What decides about the slices of the file that is walked through.
 #[derive(Clone, Copy, Default)]
@@ -92,8 +120,12 @@ pub struct Planner {
     term: u64,
     /// The next walk begins then.
     begins: Instant,
+    /// How many bytes were dead when the last one ended.
+    dead_before: u64,
     /// Has this walk found anything?
     is_useful: bool,
+    /// Does it take slices up to [`LIVE_PERMILLE_MOST`]?
+    is_thorough: bool,
     /// Where it goes on.
     inode: InodeId,
     offset: u64,
@@ -102,11 +134,17 @@ pub struct Planner {
     region: Vec<FileExtent>,
     /// Regions in many pieces.
     pieces: Vec<Vec<FileExtent>>,
+    pieces_count: usize,
     /// The extents of slices of this file that are worth copying.
     found: BTreeMap<SliceId, Vec<FileExtent>>,
     found_count: usize,
-    /// Jobs of files that were walked through.
+    /// The same slices, the emptiest first.
+    order: BTreeSet<Fill>,
+    /// Slices of this file that are as full as this one wait for a later walk.
+    too_full: Option<Fill>,
+    /// What is to be copied of files that were walked through: the extents of a slice, or those of a region.
     ready: VecDeque<(InodeId, Vec<FileExtent>)>,
+    inline: inline::Search,
     given: BTreeMap<u64, Given>,
     given_last: u64,
 }
@@ -118,15 +156,21 @@ impl Planner {
             config,
             term: 0,
             begins: Instant::ZERO,
+            dead_before: 0,
             is_useful: false,
+            is_thorough: false,
             inode: InodeId::default(),
             offset: 0,
             file: File::default(),
             region: Vec::new(),
             pieces: Vec::new(),
+            pieces_count: 0,
             found: BTreeMap::new(),
             found_count: 0,
+            order: BTreeSet::new(),
+            too_full: None,
             ready: VecDeque::new(),
+            inline: inline::Search::default(),
             given: BTreeMap::new(),
             given_last: 0,
         }
@@ -142,40 +186,114 @@ impl Planner {
 
     /// The worker is done with this job, however it ended.
     pub fn finished(&mut self, number: u64) {
-        self.given.remove(&number);
+        if let Some(Given { class, slices, extents, .. }) = self.given.remove(&number)
+            && extents.is_empty()
+        {
+            self.inline.ended(class, slices);
+        }
+    }
+
+    /// The next job for the worker of this session. If it has not ended its last one, the answer was lost, and it gets
+    /// what is left of that.
+    pub fn next_for(
+        &mut self,
+        worker: u64,
+        state: &State,
+        now: Instant,
+        wall: WallTime,
+    ) -> Option<CompactionJob> {
+        for (_, lost) in self.given.extract_if(.., |_, given| worker != 0 && given.worker == worker) {
+            // Inline slices are found again.
+            if !lost.extents.is_empty() {
+                self.ready.push_front((lost.inode, lost.extents));
+            }
+        }
+        let job = self.next(state, now, wall)?;
+        if let Some(given) = self.given.get_mut(&job.number) {
+            given.worker = worker;
+        }
+        Some(job)
     }
 
     /// The next job, if one is found within the limits of one question.
     pub fn next(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         self.given.retain(|_, given| given.until > now);
-        if self.ready.is_empty() && now >= self.begins && self.look(state, wall) {
-            let pause = if self.is_useful { Duration::ZERO } else { self.config.pause };
-            (self.begins, self.is_useful) = (now + pause, false);
+        self.inline.judge(state, now);
+        // They take turns: neither has to wait if jobs of the other kind fail.
+        let inline_first = self.given_last.is_multiple_of(2);
+        if inline_first && let Some(job) = self.inline_job(state, now) {
+            return Some(self.give(job, now));
         }
-        while let Some((inode, extents)) = self.ready.pop_front() {
-            let job = self.job(state, inode, &extents);
-            if let Some(job) = job {
-                let slices = job.slices.iter().map(|info| info.slice).collect();
-                self.given.insert(job.number, Given { until: now + self.config.job_max, slices });
-                return Some(job);
+        let Usage { stored, dead, .. } = state.usage();
+        if dead > self.dead_before + stored / DIED_SHARE {
+            self.begins = self.begins.min(now);
+        }
+        if self.ready.is_empty() && now >= self.begins && self.look(state, wall) {
+            self.is_thorough = !self.is_useful && !self.is_thorough && dead > stored / 3;
+            let goes_on = self.is_useful || self.is_thorough;
+            let pause = if goes_on { Duration::ZERO } else { self.config.pause };
+            (self.begins, self.dead_before, self.is_useful) = (now + pause, dead, false);
+        }
+        while let Some(&(inode, _)) = self.ready.front() {
+            if let Some(job) = self.job(state, inode) {
+                return Some(self.give(job, now));
             }
         }
-        None
+        let job = if inline_first { None } else { self.inline_job(state, now) };
+        job.map(|job| self.give(job, now))
     }
 
-    /// What is left of it, since it was found a while ago.
-    fn job(&mut self, state: &State, inode: InodeId, extents: &[FileExtent]) -> Option<CompactionJob> {
-        let class = state.attr(inode)?.class;
-        let mut extents = state.still_there(inode, extents);
-        // One that was cut may have become two.
-        extents.truncate(self.config.extents_max);
-        let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-        let slices: Vec<_> = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
+    fn inline_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
+        let given = &self.given;
+        let is_given = |slice: SliceId| given.values().any(|given| given.slices.contains(&slice));
+        self.inline.job(&self.config, state, now, is_given)
+    }
+
+    fn give(&mut self, job: CompactionJob, now: Instant) -> CompactionJob {
+        self.given_last += 1;
+        let slices = job.slices.iter().map(|info| info.slice).collect();
+        let (until, extents) = (now + self.config.job_max, job.extents.clone());
+        let given = Given { until, slices, worker: 0, inode: job.inode, class: job.class, extents };
+        self.given.insert(self.given_last, given);
+        CompactionJob { number: self.given_last, ..job }
+    }
+
+    /// Did the last question end before all files were looked at? Then the next one may find a job.
+    pub fn is_looking(&self, now: Instant) -> bool {
+        now >= self.begins
+    }
+
+    /// A job of what was found in this file, as far as it is still there. It takes whole slices where they fit, so
+    /// that each job frees some.
+    fn job(&mut self, state: &State, inode: InodeId) -> Option<CompactionJob> {
+        let (extents_max, bytes_max) = (self.config.extents_max, u64::from(self.config.bytes_max));
+        let (mut extents, mut bytes) = (Vec::new(), 0);
+        while self.ready.front().is_some_and(|(of, _)| *of == inode)
+            && let Some((_, found)) = self.ready.pop_front()
+        {
+            // An extent that was cut may have become two.
+            let found = state.still_there(inode, &found);
+            let fits = extents.len() + found.len() <= extents_max && bytes + length(&found) <= bytes_max;
+            if !fits && !extents.is_empty() {
+                self.ready.push_front((inode, found));
+                break;
+            }
+            let (first, rest) = split(found, extents_max, bytes_max);
+            bytes += length(&first);
+            extents.extend(first);
+            if !rest.is_empty() {
+                self.ready.push_front((inode, rest));
+                break;
+            }
+        }
         if extents.is_empty() {
             return None;
         }
-        self.given_last += 1;
-        Some(CompactionJob { number: self.given_last, inode, class, extents, slices })
+        let class = state.attr(inode)?.class;
+        extents.sort_unstable_by_key(|extent: &FileExtent| extent.offset);
+        let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
+        let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
+        Some(CompactionJob { number: 0, inode, class, extents, slices })
     }
 
     /// Looks at the next extents. Ends at a file with jobs, or when it has looked at enough. Says whether
@@ -223,10 +341,10 @@ impl Planner {
         let is_given = can_join && region.iter().any(|extent| self.is_given(extent.slice));
         if can_join
             && joined >= self.config.joins_min
-            && self.found_count < self.config.found_max
+            && self.pieces_count < self.config.found_max
             && !is_given
         {
-            self.found_count += region.len();
+            self.pieces_count += region.len();
             self.pieces.push(region);
         } else {
             region.into_iter().for_each(|extent| self.consider(state, extent));
@@ -234,21 +352,35 @@ impl Planner {
     }
 
     fn consider(&mut self, state: &State, extent: FileExtent) {
-        if let Some(extents) = self.found.get_mut(&extent.slice) {
+        let slice = extent.slice;
+        if let Some(extents) = self.found.get_mut(&slice) {
             extents.push(extent);
-        } else if self.found_count < self.config.found_max
-            && state.live.get(&extent.slice).is_some_and(|live| self.is_worth_copying(live))
-            && !self.is_given(extent.slice)
+        } else if let Some(live) = state.live.get(&slice)
+            && self.is_worth_copying(live)
+            && self.too_full.is_none_or(|limit| (fill_permille(live), slice) < limit)
+            && !self.is_given(slice)
         {
-            self.found.insert(extent.slice, vec![extent]);
+            self.order.insert((fill_permille(live), slice));
+            self.found.insert(slice, vec![extent]);
         } else {
             return;
         }
         self.found_count += 1;
+        while self.found_count > self.config.found_max && self.found.len() > 1 {
+            self.leave_fullest();
+        }
         if self.found_count >= 2 * self.config.found_max {
-            // Slices of very many extents: the rest of them comes next time.
+            // A slice of very many extents: the rest of them comes next time.
             self.close_jobs();
         }
+    }
+
+    /// Makes room for the extents of emptier slices.
+    fn leave_fullest(&mut self) {
+        let fullest = plant!("emptiest-slices-left-alone", self.order.pop_last(), self.order.pop_first());
+        let Some((permille, slice)) = fullest else { return };
+        self.found_count -= self.found.remove(&slice).map_or(0, |extents| extents.len());
+        self.too_full = plant!("emptiest-slices-left-alone", Some((permille, slice)), None);
     }
 
     fn is_given(&self, slice: SliceId) -> bool {
@@ -256,65 +388,52 @@ impl Planner {
     }
 
     fn is_worth_copying(&self, live: &Live) -> bool {
+        if live.is_inline() {
+            return false;
+        }
         let (referred, length) = (u64::from(live.referred), u64::from(live.length));
-        let is_stored = |class: StorageClass| {
-            let class = class.for_length(live.length);
-            (class.data(), class.parity()) == (live.class.data(), live.class.parity())
-        };
-        referred * 1_000 < length * u64::from(self.config.live_permille)
-            || !self.file.class.is_none_or(is_stored)
+        let is_stored = |class: StorageClass| class.is_met_by(live.class, live.length);
+        let usual = self.config.live_permille;
+        let live_permille = if self.is_thorough { usual.max(LIVE_PERMILLE_MOST) } else { usual };
+        referred * 1_000 < length * u64::from(live_permille) || !self.file.class.is_none_or(is_stored)
     }
 
     fn end_file(&mut self, state: &State) {
         self.end_region(state);
         self.close_jobs();
+        self.too_full = None;
     }
 
     fn close_jobs(&mut self) {
-        self.found_count = 0;
-        let found = std::mem::take(&mut self.found).into_values();
-        let all = found.chain(std::mem::take(&mut self.pieces));
-        let jobs = jobs(all, self.config.extents_max, u64::from(self.config.bytes_max));
-        self.is_useful |= !jobs.is_empty();
-        self.ready.extend(jobs.into_iter().map(|extents| (self.inode, extents)));
+        (self.found_count, self.pieces_count) = (0, 0);
+        let mut found = std::mem::take(&mut self.found);
+        let emptiest_first = std::mem::take(&mut self.order).into_iter();
+        let slices = emptiest_first.filter_map(|(_, slice)| found.remove(&slice));
+        let all = slices.chain(std::mem::take(&mut self.pieces));
+        self.ready.extend(all.map(|extents| (self.inode, extents)));
+        self.is_useful |= !self.ready.is_empty();
     }
 }
 
-/// Puts groups of extents into jobs of bounded size, each group into one job where it fits: the extents of
-/// a slice, so that each job frees whole slices, or those of a region. The extents of a job are in the order
-/// of the file.
-fn jobs(
-    groups: impl Iterator<Item = Vec<FileExtent>>,
-    extents_max: usize,
-    bytes_max: u64,
-) -> Vec<Vec<FileExtent>> {
-    let mut jobs: Vec<Vec<FileExtent>> = Vec::new();
-    let (mut job, mut bytes) = (Vec::new(), 0);
-    let mut close = |job: &mut Vec<FileExtent>, bytes: &mut u64| {
-        job.sort_unstable_by_key(|extent| extent.offset);
-        jobs.extend(Some(std::mem::take(job)).filter(|job| !job.is_empty()));
-        *bytes = 0;
-    };
-    for extents in groups {
-        let length: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
-        if job.len() + extents.len() > extents_max || bytes + length > bytes_max {
-            close(&mut job, &mut bytes);
-        }
-        for extent in extents {
-            let mut at = extent.offset;
-            while at < extent.end() {
-                if job.len() == extents_max || bytes == bytes_max {
-                    close(&mut job, &mut bytes);
-                }
-                let to = extent.end().min(at + bytes_max - bytes);
-                job.extend(extent.clipped(at, to));
-                bytes += to - at;
-                at = to;
-            }
-        }
+fn fill_permille(live: &Live) -> u64 {
+    u64::from(live.referred) * 1_000 / u64::from(live.length.max(1))
+}
+
+fn length(extents: &[FileExtent]) -> u64 {
+    extents.iter().map(|extent| u64::from(extent.length)).sum()
+}
+
+/// The first extents, at most so many and of so many bytes, and the rest. One that exceeds the limit is split.
+fn split(extents: Vec<FileExtent>, extents_max: usize, bytes_max: u64) -> (Vec<FileExtent>, Vec<FileExtent>) {
+    let (mut first, mut rest, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for extent in extents {
+        let free = if first.len() < extents_max { bytes_max - bytes } else { 0 };
+        let at = extent.end().min(extent.offset + free);
+        first.extend(extent.clipped(extent.offset, at));
+        rest.extend(extent.clipped(at, extent.end()));
+        bytes += at - extent.offset;
     }
-    close(&mut job, &mut bytes);
-    jobs
+    (first, rest)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //!              7 bytes          1 byte     from 0        of records  of all else
 //!
 //!   records  0 | configuration | marks           once, first
-//!            1..20 | record                      tables ascending, keys ascending
+//!            1..21 | record                      tables ascending, keys ascending
 //!            255 | hash u128                     once, last
 //! ```
 //!
@@ -27,8 +27,10 @@ use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
 
-/// The format of the images this build writes and reads.
-pub const FORMAT: u8 = 2;
+/// The newest format of images that this build knows. An image with inline slices has it; others have format 2, so
+/// that older builds read them.
+pub const FORMAT: u8 = 3;
+const FORMAT_OLDEST: u8 = 2;
 /// The size of a chunk unless another is asked for.
 pub const CHUNK_BYTES: usize = 256 * 1024;
 /// No chunk can be asked to be smaller: a few ordinary records fit. A record that is longer than a
@@ -41,7 +43,11 @@ pub const MARK_BYTES: usize = 8;
 /// Is this the beginning of an image that this build does not read? Says which one it is.
 pub fn unread_format(start: &[u8]) -> Option<u8> {
     let format = start.strip_prefix(MAGIC)?.first()?;
-    (*format != FORMAT).then_some(*format)
+    (!is_read(*format)).then_some(*format)
+}
+
+fn is_read(format: u8) -> bool {
+    (FORMAT_OLDEST..=FORMAT).contains(&format)
 }
 
 const MAGIC: &[u8; 7] = b"mng-img";
@@ -88,6 +94,7 @@ enum At {
     Orphans(Option<InodeId>),
     Xattrs(Option<XattrKey>),
     Locks(Option<LockKey>),
+    Inline(Option<SliceId>),
     Trailer,
     End,
 }
@@ -118,6 +125,11 @@ impl Image {
             for id in linked {
                 state.inodes.change(&id, |inode| inode.links = 1);
             }
+            state
+        });
+        let state = plant!("image-without-inline-data", state, {
+            let mut state = state;
+            state.inline = Table::default();
             state
         });
         Self { state, chunk_bytes, ordinal: 0, at: At::Head }
@@ -157,7 +169,8 @@ impl Image {
                 go(&state.chunk_servers, after, out, room, At::ChunkServers, At::Caching(None))
             }
             At::Caching(after) => go(&state.caching, after, out, room, At::Caching, At::Locks(None)),
-            At::Locks(after) => go(state.locks.table(), after, out, room, At::Locks, At::Trailer),
+            At::Locks(after) => go(state.locks.table(), after, out, room, At::Locks, At::Inline(None)),
+            At::Inline(after) => go(&state.inline, after, out, room, At::Inline, At::Trailer),
             At::Trailer if out.len() + TRAILER_BYTES > room && out.len() > HEADER_BYTES => {
                 (At::Trailer, true)
             }
@@ -227,17 +240,18 @@ impl Iterator for Image {
         while !self.step(&mut chunk) {}
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "a chunk of a bounded size");
-        let header = header(self.ordinal, &chunk[HEADER_BYTES..]);
+        let format = if self.state.inline.len() > 0 { FORMAT } else { FORMAT_OLDEST };
+        let header = header(format, self.ordinal, &chunk[HEADER_BYTES..]);
         chunk[..HEADER_BYTES].copy_from_slice(&header);
         self.ordinal += 1;
         Some(Bytes::from(chunk))
     }
 }
 
-fn header(ordinal: u32, records: &[u8]) -> [u8; HEADER_BYTES] {
+fn header(format: u8, ordinal: u32, records: &[u8]) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..7].copy_from_slice(MAGIC);
-    header[7] = FORMAT;
+    header[7] = format;
     header[8..12].copy_from_slice(&ordinal.to_le_bytes());
     header[12..16].copy_from_slice(&(records.len() as u32).to_le_bytes());
     let crc = crc32c_of(&[&header[..16], records]);

@@ -1,12 +1,14 @@
 //! The metadata service.
 
 pub mod apply;
+pub mod back_pressure;
 pub mod census;
 pub mod collect;
 pub mod command;
 pub mod compaction;
 pub mod group;
 pub mod image;
+pub mod inline_budget;
 pub mod inventory;
 pub mod map_memory;
 mod permission;

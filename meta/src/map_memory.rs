@@ -9,6 +9,7 @@
 //! The leader refuses what exceeds a limit, and programs get ENOSPC. Removing and truncating files makes room.
 
 use crate::state::State;
+use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileExtent, Op};
 use mooseng_core::plant;
@@ -20,10 +21,11 @@ const FEW: usize = 16;
 /// Of each new extent, how many of those below it are looked at.
 const COVERED_MAX: usize = 4;
 
-/// The most extents that a change can add: each new one may split another.
+/// The most extents that a change can add: each new one may split another. The range of a copy is cleared as a whole.
 pub fn added_max(op: &Op) -> u64 {
     match op {
         Op::Commit { extents, .. } | Op::Compact { extents, .. } => 2 * extents.len() as u64,
+        Op::CopyRange { .. } => COMMIT_EXTENTS_MAX as u64 + 1,
         Op::Punch { .. } => 1,
         _ => 0,
     }
@@ -34,6 +36,10 @@ pub fn has_room(state: &State, op: &Op, extents: u64, limit: u64) -> bool {
     let kept = match op {
         Op::Commit { inode, extents, terms, .. } if terms.append || adds(state, *inode, extents) => {
             if extents.len() > FEW { limit / 8 } else { limit / 16 }
+        }
+        Op::CopyRange { source, source_offset, length, .. } => {
+            let copied = state.extents_in(*source, *source_offset, source_offset.saturating_add(*length));
+            if copied.take(FEW + 1).count() > FEW { limit / 8 } else { limit / 16 }
         }
         Op::Punch { .. } => limit / 16,
         _ => 0,

@@ -15,6 +15,9 @@ use std::collections::BTreeSet;
 pub const ENTRIES_MAX: u32 = 1_000;
 /// The most extents of one answer.
 pub const EXTENTS_MAX: usize = 512;
+/// The most bytes of inline slices in one answer, except that one slice always fits. Clients ask about more of a file than
+/// they read, so much of it may be of no use to them.
+const INLINE_BYTES: usize = 128 << 10;
 
 pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
     match query {
@@ -34,6 +37,11 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             None if state.inodes.get(inode).is_some() => Err(Refusal::Invalid),
             None => Err(Refusal::Stale),
         },
+        Query::Parent { directory } => {
+            let held = state.directory(*directory)?;
+            permission::may_search(caller, held)?;
+            Ok(Answer::Parent(held.parent()))
+        }
         Query::Access { inode, access } => {
             let held = state.inodes.get(inode).ok_or(Refusal::Stale)?;
             permission::may(caller, held, *access)?;
@@ -92,15 +100,20 @@ fn map(state: &State, inode: InodeId, offset: u64, length: u64) -> Outcome {
     }
     let mut end = offset.saturating_add(length);
     let limit = plant!("control-short-maps", EXTENTS_MAX, 1);
-    let mut left = state.extents_in(inode, offset, end);
-    let taken = left.by_ref().take(limit).filter_map(|extent| extent.clipped(offset, end));
-    let extents: Vec<FileExtent> = taken.collect();
-    if let Some(next) = left.next() {
-        probe!("a map in several answers");
-        end = next.offset;
+    let (mut extents, mut slices, mut inline) = (Vec::<FileExtent>::new(), BTreeSet::<SliceId>::new(), 0);
+    for extent in state.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end)) {
+        if !slices.contains(&extent.slice) {
+            inline += state.inline.get(&extent.slice).map_or(0, |held| held.bytes.len());
+        }
+        if extents.len() == limit || (inline > INLINE_BYTES && !extents.is_empty()) {
+            probe!("a map in several answers");
+            end = extent.offset;
+            break;
+        }
+        slices.insert(extent.slice);
+        extents.push(extent);
     }
     assert!(extents.iter().all(|extent| extent.offset >= offset && extent.end() <= end), "of the range");
-    let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
     // That the slice of an extent is live is an invariant; were it broken, the bytes are lost.
     let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
     Ok(Answer::Map { attr, extents, slices, end })

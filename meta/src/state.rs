@@ -12,6 +12,7 @@ mod data;
 mod digest;
 mod entry;
 mod extent;
+mod inline;
 mod inode;
 mod lock;
 mod orphan;
@@ -32,6 +33,8 @@ pub(crate) use cut::Cut;
 pub use data::{SliceState, Usage};
 pub(crate) use entry::{Entry, EntryKey, Place};
 pub(crate) use extent::{Extent, ExtentKey};
+pub use inline::INLINE_RECORD_BYTES;
+pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
 pub(crate) use lock::{Lock, LockKey, Locks};
 pub(crate) use orphan::Orphan;
@@ -51,7 +54,7 @@ use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
 
 /// How many tables a state has.
-const TABLES: usize = 18;
+const TABLES: usize = 19;
 
 /// Everything a replica of a shard knows, save what Raft itself keeps.
 #[derive(Clone)]
@@ -72,6 +75,10 @@ pub struct State {
     pub(crate) live: Table<Live>,
     pub(crate) pending: Table<Pending>,
     pub(crate) condemned: Table<Condemned>,
+    /// The bytes of live slices that are not on chunk servers yet.
+    pub(crate) inline: Table<Inline>,
+    /// The extents that refer to them: derived, as the nonces are.
+    pub(crate) inline_extents: Tree<(SliceId, ExtentKey), ()>,
     /// The next counter of every slot that has granted slices.
     pub(crate) slice_counters: Table<SliceCounter>,
     pub(crate) chunk_servers: Table<ChunkServer>,
@@ -133,6 +140,8 @@ impl State {
             live: Table::default(),
             pending: Table::default(),
             condemned: Table::default(),
+            inline: Table::default(),
+            inline_extents: Tree::default(),
             slice_counters: Table::default(),
             chunk_servers: Table::default(),
             pending_of: Tree::default(),
@@ -175,6 +184,7 @@ impl State {
             self.live.sum(),
             self.pending.sum(),
             self.condemned.sum(),
+            self.inline.sum(),
             self.slice_counters.sum(),
             self.chunk_servers.sum(),
             self.targets.sum(),
@@ -200,6 +210,7 @@ impl State {
             self.live.sum_from_scratch(),
             self.pending.sum_from_scratch(),
             self.condemned.sum_from_scratch(),
+            self.inline.sum_from_scratch(),
             self.slice_counters.sum_from_scratch(),
             self.chunk_servers.sum_from_scratch(),
             self.targets.sum_from_scratch(),
@@ -295,6 +306,8 @@ impl State {
             + self.live.footprint()
             + self.pending.footprint()
             + self.condemned.footprint()
+            + self.inline.footprint()
+            + self.inline_extents.footprint()
             + self.slice_counters.footprint()
             + self.chunk_servers.footprint()
             + self.pending_of.footprint()

@@ -12,7 +12,8 @@
 //!
 //! Numbers are little-endian, every CRC is CRC-32C. A body of plain bytes carries its CRC. A body
 //! that goes straight from a disk to a socket does not, for nobody looks at its bytes on the way:
-//! its receiver holds it against the checksums of what it asked for.
+//! its receiver holds it against the checksums of what it asked for. Nor does one whose checksums are in
+//! the head, which its receiver compares anyway.
 //!
 //! In every version the first 24 bytes are laid out like this as far as magic, version and the
 //! prefix's own CRC go, so that a stranger's version is told apart from damage.
@@ -103,7 +104,7 @@ impl Prefix {
 pub fn encode_prefix<X: Extent>(frame: &Frame<X>) -> Result<[u8; PREFIX_BYTES], FrameError> {
     let body_crc = match &frame.body {
         Body::Bytes(bytes) if !bytes.is_empty() && bytes.len() <= FRAME_BODY_BYTES_MAX => Some(crc32c(bytes)),
-        Body::Empty | Body::Bytes(_) | Body::Extent(_) => None,
+        Body::Empty | Body::Bytes(_) | Body::Summed(_) | Body::Extent(_) => None,
     };
     prefix_of(&frame.head, frame.body.len(), body_crc)
 }

@@ -34,6 +34,8 @@ pub const BUGS: &[Bug] = &[
     Bug { name: "commit-accepts-condemned-slice", oracles: &["data", "linearizable", "replicas", "durable"] },
     Bug { name: "collection-stops-halfway", oracles: &["data"] },
     Bug { name: "cut-range-reappears", oracles: &["data", "linearizable", "replicas", "durable"] },
+    Bug { name: "copied-slice-not-counted", oracles: &["data", "linearizable", "replicas", "durable"] },
+    Bug { name: "copy-ignores-holes", oracles: &["data", "linearizable", "replicas", "durable"] },
     Bug { name: "chown-keeps-setuid", oracles: &["tree", "linearizable", "replicas", "durable"] },
     Bug { name: "commit-of-old-term", oracles: &["leaders", "replicas", "durable", "linearizable"] },
     Bug {
@@ -87,6 +89,10 @@ pub const BUGS: &[Bug] = &[
     Bug { name: "lost-call-reported-unsent", oracles: &["durable", "linearizable", "exactly-once"] },
     Bug { name: "lock-granted-twice", oracles: &["locks"] },
     Bug { name: "lock-outlives-its-session", oracles: &["locks"] },
+    Bug {
+        name: "moved-directory-keeps-its-parent",
+        oracles: &["tree", "linearizable", "replicas", "durable"],
+    },
     Bug { name: "map-order-oldest-on-top", oracles: &["data", "linearizable", "replicas", "durable"] },
     Bug { name: "own-change-drops-nothing", oracles: &["linearizable"] },
     Bug { name: "recalled-lease-kept", oracles: &["linearizable"] },
@@ -182,6 +188,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", Bug { name: "chunk-large-part-named-before-sync", oracles: DATA_ORACLES }),
     ("races", Bug { name: "refused-change-keeps-its-place", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "append-at-the-known-end", oracles: MOUNT_ORACLES }),
+    ("mounts", Bug { name: "copy-misses-unwritten-data", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "delegation-granted-to-rivals", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "open-does-not-wait-for-write-back", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "read-skips-the-writer", oracles: MOUNT_ORACLES }),
@@ -189,6 +196,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("mounts", Bug { name: "answer-behind-a-commit", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "epoch-outlives-its-leases", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "gone-directory-tried-again", oracles: MOUNT_ORACLES }),
+    ("mounts", Bug { name: "late-access-time-undoes-a-set-one", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "listing-drops-what-was-replaced", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "listing-ends-where-all-is-gone", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "new-leader-waits-for-nobody", oracles: MOUNT_ORACLES }),
@@ -247,6 +255,8 @@ pub const PROBES: &[&str] = &[
     "a session ends with pending slices",
     "access denied",
     "an extent is split in two",
+    "a range is copied by reference",
+    "a hole is copied",
     "a write lies in a range that is still being cut out",
     "a write waits until extents are deleted",
     "extents are left for later entries to delete",
@@ -348,6 +358,10 @@ pub const PROBES: &[&str] = &[
 
 const BOUNDS: &str = "meta/src/apply/tests/bounds.rs";
 
+const COPIES: &str = "meta/src/apply/tests/data/copy.rs";
+
+const INLINE: &str = "meta/src/apply/tests/data/inline.rs";
+
 const CHUNK_STORE: &str = "sim/src/exhaustive/store.rs";
 
 const CACHE: &str = "client/src/cache/tests.rs";
@@ -356,9 +370,17 @@ const CACHE: &str = "client/src/cache/tests.rs";
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("commit-before-parts-durable", "client/tests/all/plants.rs"),
     ("fsync-forgets-failed-flush", "client/tests/all/plants.rs"),
+    ("copied-slice-not-counted", COPIES),
+    ("copy-ignores-holes", COPIES),
+    ("copy-misses-unwritten-data", "client/tests/all/plants.rs"),
     ("cut-range-reappears", BOUNDS),
+    ("image-without-inline-data", "meta/src/image/tests.rs"),
+    ("inline-budget-not-returned", INLINE),
+    ("inline-ignores-class", "meta/src/inline_budget.rs"),
+    ("inline-dropped-before-it-is-moved", INLINE),
     ("map-memory-without-limit", BOUNDS),
     ("upload-gives-up-on-hard-mount", "client/tests/all/plants.rs"),
+    ("late-access-time-undoes-a-set-one", "meta/src/apply/tests/access_time.rs"),
     ("late-commit-without-compare", "meta/src/apply/tests/data.rs"),
     ("write-keeps-set-uid", "meta/src/apply/tests/data.rs"),
     ("cache-outlives-its-leases", CACHE),
@@ -378,12 +400,15 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("deadlock-not-seen", "meta/src/group/lock_waits/tests.rs"),
     ("part-that-is-back-stays-missing", "meta/src/inventory/tests.rs"),
     ("slice-deleted-under-a-reader", "meta/src/collect.rs"),
+    ("emptiest-slices-left-alone", "meta/src/compaction/tests.rs"),
+    ("overwriting-outruns-compaction", "meta/src/back_pressure/tests.rs"),
     ("learner-claims-its-log", "meta/src/group/replica/tests/doubt.rs"),
     ("release-crosses-creation", "client/src/holds.rs"),
     ("strangers-are-welcome", "net/src/rpc/hello.rs"),
     ("cancelled-probe-not-replaced", "net/src/rpc/tests/loss.rs"),
     ("newcomers-chase-each-other", "net/src/rpc/room.rs"),
     ("reads-show-rest-of-failed-write", "client/src/file/state/tests.rs"),
+    ("recalled-delegation-not-named", "client/src/file/state/tests.rs"),
     ("pages-outlive-their-version", "client/src/mount/pages.rs"),
     ("change-overtakes-its-name", "sim/src/model/agreement.rs"),
     ("session-believed-before-it-confirms", "sim/src/model/agreement.rs"),
@@ -410,6 +435,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
     "a chunk server does not delete what it is asked to",
     "a compaction failed",
     "a worker has compacted a file",
+    "back pressure delays a commit",
     "a chunk server keeps what is needed elsewhere",
     "a chunk server keeps what nobody needs",
     "a part could not be made anew",
@@ -439,6 +465,7 @@ pub const MOUNT_PROBES: &[&str] = &[
     "all that was to be listed next is gone",
     "an answer is older than what is known of the file",
     "attributes come with a listing",
+    "the parent of a directory is known",
     "claimed leases granted",
     "leases of an earlier epoch claimed",
     "a change waits long for leases, and is sent back",
@@ -453,6 +480,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
         "last word comes after a nod to a rival",
         "within a tick, one seed in a thousand: the tests of votes reach it",
     ),
+    ("a reported access time is outdated", "it was changed since the read: the tests of apply reach it"),
     ("a lock is held by somebody else", "file locks: the client's tests reach it"),
     ("too many locks", "no workload takes so many: the tests of apply reach it"),
     ("a lock is kept free for the first who waits for it", "file locks: the client's tests reach it"),
@@ -461,6 +489,10 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a lock was free for a waiter that did not take it", "file locks: the client's tests reach it"),
     ("a file is used whose locks were lost", "file locks: the client's tests reach it"),
     ("a lock is granted when nobody waits for it any more", "file locks: the client's tests reach it"),
+    ("a small write is stored on chunk servers first", "the budget is full: the client's tests reach it"),
+    ("inline slices are stored on chunk servers", "the client's tests reach it"),
+    ("the metadata service does not take a small write", "the budget is full: the client's tests reach it"),
+    ("an inline slice is gone before it is stored", "within seconds: the tests of apply reach it"),
     ("cache full", "a session that caches: the tests of the cache reach it"),
     ("chunk server is not known any more", "a chunk server: its tests reach it"),
     ("two chunk servers go by one number", "an operator's mistake: the tests of numbers reach it"),

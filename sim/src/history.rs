@@ -38,6 +38,8 @@ pub enum Ending {
     Answered { at: Instant, outcome: Outcome, index: u64, cached: bool },
     /// The client was told that it was not carried out and never will be.
     NotCarriedOut { at: Instant },
+    /// An answer, too: the data that came with a commit belong on chunk servers first. Nothing was changed.
+    StoreFirst { at: Instant },
     /// The client gave up. A change may have taken effect, or may yet.
     Unknown { at: Instant },
 }
@@ -71,7 +73,10 @@ impl Operation {
     pub fn ended(&self) -> Option<Instant> {
         match &self.ending {
             Ending::Never => None,
-            Ending::Answered { at, .. } | Ending::NotCarriedOut { at } | Ending::Unknown { at } => Some(*at),
+            Ending::Answered { at, .. }
+            | Ending::NotCarriedOut { at }
+            | Ending::StoreFirst { at }
+            | Ending::Unknown { at } => Some(*at),
         }
     }
 

@@ -269,10 +269,16 @@ pub fn asked(asked: &Asked) -> String {
                 extents_in_words(replaced),
                 extents_in_words(extents)
             ),
+            Op::StoreInline { slice, places } => {
+                format!("store {} slices as {:?}", places.len(), slice.slice)
+            }
             Op::Punch { inode, offset, length } => {
                 format!("punch {length} bytes at {offset} out of {inode:?}")
             }
             Op::Lengthen { inode, size } => format!("lengthen {inode:?} to {size} bytes"),
+            Op::CopyRange { source, source_offset, inode, offset, length } => {
+                format!("copy {length} bytes at {source_offset} of {source:?} to {offset} of {inode:?}")
+            }
             Op::SetClass { inode, class } => format!("store {inode:?} as {class}"),
             Op::SetXattr { inode, name, value, mode } => {
                 format!("{mode:?} attribute {name:?} of {inode:?}, {} bytes", value.len())
@@ -282,11 +288,16 @@ pub fn asked(asked: &Asked) -> String {
             Op::Unlock { inode, owner, range } => {
                 format!("unlock {range:?} of {inode:?} for {owner:?}")
             }
+            Op::SetAccessTimes { times } => {
+                let times: Vec<_> = times.iter().map(|time| (time.inode, time.atime.0)).collect();
+                format!("report reads {times:?}")
+            }
         },
         Asked::Question(query) => match query {
             Query::Lookup { parent, name } => format!("look up {name:?} in {parent:?}"),
             Query::GetAttr { inode } => format!("attributes of {inode:?}"),
             Query::ReadLink { inode } => format!("what {inode:?} says"),
+            Query::Parent { directory } => format!("parent of {directory:?}"),
             Query::GetXattr { inode, name } => format!("attribute {name:?} of {inode:?}"),
             Query::ListXattr { inode } => format!("names of attributes of {inode:?}"),
             Query::Access { inode, access } => format!("access {:o} to {inode:?}", access.bits()),
@@ -320,6 +331,7 @@ pub fn ending(operation: &Operation) -> String {
     match &operation.ending {
         Ending::Never => "never answered".to_owned(),
         Ending::NotCarriedOut { .. } => "not carried out".to_owned(),
+        Ending::StoreFirst { .. } => "store the data first".to_owned(),
         Ending::Unknown { .. } => "gave up: perhaps carried out".to_owned(),
         Ending::Answered { outcome, index, .. } => format!("{} (index {index})", outcome_in_words(outcome)),
     }
@@ -330,6 +342,7 @@ fn outcome_in_words(outcome: &Outcome) -> String {
         Err(refusal) => format!("refused: {refusal}"),
         Ok(Answer::Done) => "done".to_owned(),
         Ok(Answer::Target(target)) => format!("{target:?}"),
+        Ok(Answer::Parent(parent)) => format!("{parent:?}"),
         Ok(Answer::Value(value)) => format!("{:?}", String::from_utf8_lossy(value)),
         Ok(Answer::XattrNames(names)) => format!("{names:?}"),
         Ok(Answer::Lock(lock)) => lock.as_ref().map_or("nothing".to_owned(), lock_in_words),

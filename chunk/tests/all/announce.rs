@@ -95,7 +95,11 @@ impl Cluster<SimEnv> for Played {
         unasked()
     }
 
-    async fn next_job(&self, _: Call, _: NextJobRequest) -> Result<NextJobReply, Status> {
+    async fn next_job(
+        &self,
+        _: Call,
+        _: NextJobRequest,
+    ) -> Result<(NextJobReply, rpc::BodyOf<SimEnv>), Status> {
         unasked()
     }
 }

@@ -3,24 +3,34 @@
 
 use super::directory::Directory;
 use bytes::Bytes;
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
-    Access, Answer, Attr, Caller, Op, Outcome, Refusal, Rights, Target, XattrName, XattrSpace,
+    Access, AccessTime, Answer, Attr, Caller, Op, Outcome, Refusal, Rights, Target, XattrName, XattrSpace,
 };
+use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// What an inode costs, in bytes, with nothing but attributes known.
 const INODE_BYTES: usize = 400;
 /// What an extended attribute costs beside its name and value.
 const XATTR_BYTES: usize = 100;
+/// How long attributes are shown to programs before they are asked for again. No lease is recalled when other clients
+/// read something, so its access time may be outdated by as much.
+pub(super) const ATTR_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct Known {
     /// The greatest log index of the answers that it is made of: it is true there, and since.
     pub(super) index: u64,
     attr: Option<Attr>,
+    /// When the service answered with the attributes, or a little earlier.
+    attr_since: Instant,
     /// What the attributes say of permissions, also while the rest of them may be changing.
     rights: Option<Rights>,
     pub(super) directory: Option<Box<Directory>>,
+    /// Of a directory its parent.
+    pub(super) parent: Option<InodeId>,
     target: Option<Target>,
     xattrs: Option<Box<Xattrs>>,
 }
@@ -46,8 +56,20 @@ impl Known {
         self.attr
     }
 
-    pub(super) fn learn_attr(&mut self, attr: &Attr) {
-        (self.attr, self.rights) = (Some(*attr), Some(attr.into()));
+    /// The attributes, unless their access time may be too old.
+    pub(super) fn recent_attr(&self, now: Instant) -> Option<Attr> {
+        self.attr.filter(|_| now.since(self.attr_since) < ATTR_AGE_MAX)
+    }
+
+    pub(super) fn learn_attr(&mut self, attr: &Attr, now: Instant) {
+        (self.attr, self.rights, self.attr_since) = (Some(*attr), Some(attr.into()), now);
+    }
+
+    /// This client has read it, and the service knows.
+    pub(super) fn was_read(&mut self, time: &AccessTime) {
+        if let Some(attr) = self.attr.as_mut().filter(|attr| time.replaces(attr.version, attr.atime)) {
+            attr.atime = time.atime;
+        }
     }
 
     /// May the caller do this with it? `None` if that is not known.
@@ -55,7 +77,10 @@ impl Known {
         match self.rights {
             Some(rights) => Some(rights.may(caller, access)),
             // Of a directory root may do everything.
-            None => (self.directory.is_some() && caller.is_root()).then_some(Ok(())),
+            None => {
+                let is_directory = self.directory.is_some() || self.parent.is_some();
+                (is_directory && caller.is_root()).then_some(Ok(()))
+            }
         }
     }
 
@@ -86,7 +111,10 @@ impl Known {
         let xattrs = self.xattrs.get_or_insert_default();
         (xattrs.names, xattrs.names_of_others) = (Some(Vec::new()), Some(Vec::new()));
         match by {
-            Op::Mkdir { .. } => self.directory = Some(Box::new(Directory::empty())),
+            Op::Mkdir { parent, .. } => {
+                self.directory = Some(Box::new(Directory::empty()));
+                self.parent = Some(*parent);
+            }
             Op::Symlink { target, .. } => self.learn_target(target),
             _ => {}
         }

@@ -13,9 +13,9 @@ use super::directory::Found;
 use super::known::Known;
 use super::leases::{Granted, Leases, Polled, Recalled, Sent};
 use crate::Answered;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{Access, AccessTime, Answer, Attr, Caller, Name, Op, Outcome, Query, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,11 +46,19 @@ pub enum Dropped {
     AllBut(BTreeSet<InodeId>),
 }
 
+/// A file that was delegated until the leader recalled its lease. Data written to it may not be stored yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Recall {
+    at: Instant,
+    /// See [`Table::delegated_at`]; `u64::MAX` if another client may have had the file since.
+    delegated_at: u64,
+}
+
 /// Leases that an earlier leader granted, and that this one is asked for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Claims {
-    /// Files that are delegated, or were until their leases were recalled just before.
-    inodes: BTreeSet<InodeId>,
+    /// Files that are delegated, or were until their leases were recalled just before, and since when.
+    inodes: BTreeMap<InodeId, u64>,
     /// When they run out if they are not granted before.
     until: Instant,
 }
@@ -67,14 +75,14 @@ struct Slot {
 #[derive(Debug)]
 pub struct Table {
     config: CacheConfig,
+    /// When it was asked last, or heard of recalls.
+    now: Instant,
     leases: Leases,
     slots: BTreeMap<InodeId, Slot>,
     /// Open files whose contents may be cached, and written back later: no other client has them open, or all
-    /// only read. As long as the lease on them lasts.
-    delegated: BTreeSet<InodeId>,
-    /// Files that were delegated until the leader recalled their leases, and when it did. Data written to them may not
-    /// be stored yet.
-    recalled: BTreeMap<InodeId, Instant>,
+    /// only read. As long as the lease on them lasts. See [`Self::delegated_at`].
+    delegated: BTreeMap<InodeId, u64>,
+    recalled: BTreeMap<InodeId, Recall>,
     /// The last recall that the leader named, and the inodes of those before it that are dealt with.
     told: u64,
     returned: BTreeSet<InodeId>,
@@ -100,9 +108,10 @@ impl Table {
     pub fn new(config: CacheConfig) -> Self {
         let (slots, oldest) = (BTreeMap::new(), BTreeMap::new());
         let leases = Leases::default();
-        let delegated = BTreeSet::new();
+        let delegated = BTreeMap::new();
         Self {
             config,
+            now: Instant::ZERO,
             leases,
             slots,
             delegated,
@@ -125,6 +134,7 @@ impl Table {
 
     /// The answer to a question, if it is known.
     pub fn answer(&mut self, caller: &Caller, query: &Query, now: Instant) -> Option<Answered> {
+        self.now = now;
         if self.leases.left(now).is_zero() {
             return None;
         }
@@ -142,7 +152,7 @@ impl Table {
         let known = self.known(query.inode())?;
         let outcome = match query {
             Query::Lookup { name, .. } => return self.lookup(caller, known, name),
-            Query::GetAttr { .. } => Ok(Answer::Attr(known.attr()?)),
+            Query::GetAttr { .. } => Ok(Answer::Attr(known.recent_attr(self.now)?)),
             Query::Access { access, .. } => {
                 let attr = known.attr()?;
                 known.may(caller, *access)?.map(|()| Answer::Attr(attr))
@@ -156,6 +166,12 @@ impl Table {
                         Ok(Answer::Entries { entries, end })
                     }
                 }
+            }
+            Query::Parent { .. } => {
+                let parent = known.parent?;
+                let allowed = known.may(caller, Access::EXECUTE)?;
+                probe!("the parent of a directory is known");
+                allowed.map(|()| Answer::Parent(parent))
             }
             Query::ReadLink { .. } => known.target()?,
             Query::GetXattr { name, .. } => known.xattr(caller, name)?,
@@ -175,7 +191,7 @@ impl Table {
             Found::Absent => Some((Err(Refusal::NotFound), parent.index)),
             Found::There(inode) => {
                 let child = self.known(inode)?;
-                Some((Ok(Answer::Attr(child.attr()?)), parent.index.max(child.index)))
+                Some((Ok(Answer::Attr(child.recent_attr(self.now)?)), parent.index.max(child.index)))
             }
         }
     }
@@ -184,9 +200,24 @@ impl Table {
         self.slots.get(&inode).map(|slot| &slot.known)
     }
 
-    /// For how long these attributes are true, as far as is known here.
+    /// What is known of an inode's attributes.
+    pub fn attr(&self, inode: InodeId) -> Option<Attr> {
+        self.known(inode)?.attr()
+    }
+
+    /// This client has read these, and the service knows.
+    pub fn were_read(&mut self, times: &[AccessTime]) {
+        for time in times {
+            if let Some(slot) = self.slots.get_mut(&time.inode) {
+                slot.known.was_read(time);
+            }
+        }
+    }
+
+    /// For how long these attributes are true, as far as is known here. The access time may be newer: programs on this
+    /// mount see it before the service knows. A change that sets it changes the version, too.
     pub fn confirm_attr(&self, attr: &Attr, now: Instant) -> Duration {
-        let known = self.known(attr.inode).and_then(Known::attr);
+        let known = self.attr(attr.inode).map(|known| Attr { atime: attr.atime, ..known });
         if known == Some(*attr) { self.leases.left(now) } else { Duration::ZERO }
     }
 
@@ -207,11 +238,11 @@ impl Table {
         if known { self.leases.left(now) } else { Duration::ZERO }
     }
 
-    /// May the contents of this file be kept here?
-    pub fn is_delegated(&self, inode: InodeId, now: Instant) -> bool {
-        let claimed = self.claims.as_ref().filter(|claims| claims.inodes.contains(&inode));
-        let lasts = claimed.is_none_or(|claims| now < claims.until);
-        lasts && self.delegated.contains(&inode) && !self.leases.left(now).is_zero()
+    /// May the contents of this file be kept here? Says at which index of the log it was delegated.
+    pub fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
+        let claimed = self.claims.as_ref().filter(|claims| claims.inodes.contains_key(&inode));
+        let lasts = claimed.is_none_or(|claims| now < claims.until) && !self.leases.left(now).is_zero();
+        self.delegated.get(&inode).copied().filter(|_| lasts)
     }
 
     /// Changes when leases have run out or were given up, so that others may have changed what they were on;
@@ -224,12 +255,17 @@ impl Table {
         Some(if is_over { self.leases.epoch() } else { self.tenure })
     }
 
-    fn delegate(&mut self, inode: InodeId, granted: &Granted, kept: &BTreeSet<InodeId>) {
+    /// `index`: that of the answer.
+    fn delegate(&mut self, inode: InodeId, index: u64, granted: &Granted, kept: &BTreeSet<InodeId>) {
         match granted.delegation {
-            Some(true) if kept.contains(&inode) => drop(self.delegated.insert(inode)),
+            Some(true) if kept.contains(&inode) => {
+                self.delegated.entry(inode).or_insert(index);
+            }
             // While a change of the file is under way no lease comes with an answer. One that is held stays.
             Some(true) | None => {}
-            Some(false) => drop(self.delegated.remove(&inode)),
+            Some(false) => {
+                self.delegated.remove(&inode);
+            }
         }
     }
 
@@ -265,7 +301,7 @@ impl Table {
         let Answered { outcome, index, .. } = answered;
         let asked = query.inode();
         let is_kept = kept.contains(&asked);
-        self.delegate(asked, granted, &kept);
+        self.delegate(asked, *index, granted, &kept);
         match (query, outcome) {
             (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) if is_kept => {
                 self.edit(asked, *index, |known| known.directory().learn(name, Some(attr.inode)));
@@ -275,6 +311,9 @@ impl Table {
             }
             (Query::ReadDir { cookie, .. }, Ok(Answer::Entries { entries, end })) if is_kept => {
                 self.edit(asked, *index, |known| known.directory().learn_page(*cookie, entries, *end));
+            }
+            (Query::Parent { .. }, Ok(Answer::Parent(parent))) if is_kept => {
+                self.edit(asked, *index, |known| known.parent = Some(*parent));
             }
             (Query::ReadLink { .. }, Ok(Answer::Target(target))) if is_kept => {
                 self.edit(asked, *index, |known| known.learn_target(target));
@@ -290,6 +329,7 @@ impl Table {
             }
             _ => {}
         }
+        self.learn_parents(query, outcome, *index, &kept);
         self.learn_attr(outcome, *index, &kept);
         if !granted.attrs.is_empty() {
             probe!("attributes come with a listing");
@@ -306,17 +346,35 @@ impl Table {
 
     /// What an answer tells of others than what it is about.
     fn learn_beside(&mut self, granted: &Granted, index: u64, kept: &BTreeSet<InodeId>) {
+        let now = self.now;
         for attr in &granted.attrs {
             if plant!("told-beside-and-kept-anyway", kept.contains(&attr.inode), true) {
-                self.edit(attr.inode, index, |known| known.learn_attr(attr));
+                self.edit(attr.inode, index, |known| known.learn_attr(attr, now));
             }
+        }
+    }
+
+    /// A directory is the parent of the directories that were found in it.
+    fn learn_parents(&mut self, query: &Query, outcome: &Outcome, index: u64, kept: &BTreeSet<InodeId>) {
+        let found: Vec<InodeId> = match (query, outcome) {
+            (Query::Lookup { .. }, Ok(Answer::Attr(attr))) => vec![attr.inode],
+            (Query::ReadDir { .. }, Ok(Answer::Entries { entries, .. })) => {
+                entries.iter().map(|entry| entry.inode).collect()
+            }
+            _ => return,
+        };
+        for inode in
+            found.into_iter().filter(|inode| inode.kind() == IdKind::Directory && kept.contains(inode))
+        {
+            self.edit(inode, index, |known| known.parent = Some(query.inode()));
         }
     }
 
     fn learn_attr(&mut self, outcome: &Outcome, index: u64, kept: &BTreeSet<InodeId>) {
         let (Ok(Answer::Attr(attr)) | Ok(Answer::Map { attr, .. })) = outcome else { return };
         if kept.contains(&attr.inode) {
-            self.edit(attr.inode, index, |known| known.learn_attr(attr));
+            let now = self.now;
+            self.edit(attr.inode, index, |known| known.learn_attr(attr, now));
         }
     }
 
@@ -326,7 +384,7 @@ impl Table {
     pub fn begin(&mut self, op: &Op) -> Changing {
         let mut touched = Vec::new();
         if !op.changes_nothing_cached() {
-            touched.extend(op.inodes().into_iter().flatten());
+            touched.extend(op.changed_inodes().into_iter().flatten());
         }
         let led_to: Vec<InodeId> =
             op.names().into_iter().flatten().filter_map(|at| self.leads_to(at)).collect();
@@ -392,7 +450,7 @@ impl Table {
             && kept.contains(&made)
         {
             self.edit(made, *index, |known| known.learn_made(op));
-            self.delegate(made, granted, &kept);
+            self.delegate(made, *index, granted, &kept);
         }
     }
 
@@ -416,7 +474,7 @@ impl Table {
     /// What the next poll says.
     pub fn poll(&self, now: Instant) -> Poll {
         let claims = self.claims.as_ref().filter(|claims| now < claims.until);
-        let overdue = self.recalled.iter().filter(|(_, since)| now >= **since + RETURN_MAX);
+        let overdue = self.recalled.iter().filter(|(_, recall)| now >= recall.at + RETURN_MAX);
         let overdue = overdue.map(|(inode, _)| inode);
         Poll {
             epoch: self.leases.epoch(),
@@ -424,14 +482,14 @@ impl Table {
             given_up: self.given_up,
             told: self.told,
             returned: self.returned.iter().chain(overdue).copied().collect(),
-            claims: claims.map(|claims| claims.inodes.iter().copied().collect()),
-            claimed_since: self.tenure,
+            claims: claims.map(|claims| claims.inodes.clone()),
         }
     }
 
     /// The service answered a poll that was sent at `asked`, under this epoch. What was dropped is to be
     /// forgotten elsewhere, too, before it is [dealt with](Self::dealt_with).
     pub fn polled(&mut self, asked: Instant, now: Instant, epoch: u64, told: &Recalled) -> Dropped {
+        self.now = now;
         let until = self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until);
         match self.leases.polled(asked, epoch, told) {
             Polled::Nothing => Dropped::These(Vec::new()),
@@ -443,8 +501,8 @@ impl Table {
                 dropped.extend(self.refused_claims(told.claims_granted, now));
                 for inode in &dropped {
                     probe!("cache drops what is recalled");
-                    if self.delegated.remove(inode) {
-                        self.recalled.insert(*inode, now);
+                    if let Some(delegated_at) = self.delegated.remove(inode) {
+                        self.recalled.insert(*inode, Recall { at: now, delegated_at });
                     }
                     plant!("recalled-lease-kept", self.remove(*inode), {});
                 }
@@ -456,7 +514,11 @@ impl Table {
     /// Another leader knows nothing of the leases that were held until a moment: the delegations are claimed, and
     /// everything else is dropped.
     fn claim(&mut self, until: Instant, now: Instant) -> Dropped {
-        let inodes: BTreeSet<InodeId> = self.delegated.iter().chain(self.recalled.keys()).copied().collect();
+        // A lease that was returned before the data were stored is not held any more.
+        let recalled = self.recalled.iter().filter(|(_, recall)| now < recall.at + RETURN_MAX);
+        let mut inodes: BTreeMap<InodeId, u64> =
+            recalled.map(|(inode, recall)| (*inode, recall.delegated_at)).collect();
+        inodes.extend(&self.delegated);
         let delegated = std::mem::take(&mut self.delegated);
         // Their data are still being stored, and another change of leader may come before they are.
         let recalled = std::mem::take(&mut self.recalled);
@@ -465,23 +527,33 @@ impl Table {
             self.tenure = self.leases.epoch();
             return Dropped::Everything;
         }
-        self.delegated.clone_from(&delegated);
-        self.recalled = recalled;
+        let kept = delegated.keys().copied().collect();
+        (self.delegated, self.recalled) = (delegated, recalled);
         self.claims = Some(Claims { inodes, until });
-        Dropped::AllBut(delegated)
+        Dropped::AllBut(kept)
     }
 
     /// The leader has answered a poll with claims. They count if it did so before the old leases ran out: until then
     /// no leader grants others anything against them.
-    fn refused_claims(&mut self, granted: bool, now: Instant) -> BTreeSet<InodeId> {
-        let Some(claims) = self.claims.take() else { return BTreeSet::new() };
+    fn refused_claims(&mut self, granted: bool, now: Instant) -> Vec<InodeId> {
+        let Some(claims) = self.claims.take() else { return Vec::new() };
         if granted && plant!("claims-outlive-their-leases", now < claims.until, true) {
             probe!("claimed leases granted");
-            return BTreeSet::new();
+            return Vec::new();
         }
         probe!("claimed leases refused");
         self.tenure = self.leases.epoch();
-        claims.inodes
+        let claimed: Vec<InodeId> = claims.inodes.into_keys().collect();
+        // The next leader must not take it for granted that nobody has changed them.
+        for inode in &claimed {
+            if let Some(delegated_at) = self.delegated.get_mut(inode) {
+                *delegated_at = u64::MAX;
+            }
+            if let Some(recall) = self.recalled.get_mut(inode) {
+                recall.delegated_at = u64::MAX;
+            }
+        }
+        claimed
     }
 
     /// The recalls that a poll under this epoch told are dealt with.
@@ -495,6 +567,11 @@ impl Table {
             self.returned.insert(inode);
             self.recalled.remove(&inode);
         }
+    }
+
+    /// Was this file delegated until its lease was recalled, and is it not known yet that its data are stored?
+    pub fn was_delegated(&self, inode: InodeId) -> bool {
+        self.recalled.contains_key(&inode)
     }
 
     /// Have the leases run out since this was asked last? Others may change from now on what the kernel has cached.

@@ -6,7 +6,7 @@ use crate::Answered;
 use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::id::InodeId;
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{Attr, Caller, Name, Op, Query};
+use mooseng_core::namespace::{AccessTime, Attr, Caller, Name, Op, Query};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,6 +22,12 @@ pub trait Beyond: Send + Sync + 'static {
     /// Nothing of this is kept any more when the future ends, which it does soon, whatever happens: others
     /// wait for it.
     fn forget(&self, dropped: Dropped) -> BoxFuture<'static, ()>;
+
+    /// The lease on a file that was not delegated is given up. Nobody waits for a write that is under way: it may wait for
+    /// the lease of another client, which in turn waits for this one.
+    fn leave(&self, file: InodeId) -> BoxFuture<'static, ()> {
+        self.forget(Dropped::These(vec![file]))
+    }
 }
 
 /// A handle; clones share the cache.
@@ -61,8 +67,8 @@ impl Cache {
         self.lock().files = Some(files);
     }
 
-    pub(crate) fn is_delegated(&self, inode: InodeId, now: Instant) -> bool {
-        self.lock().table.is_delegated(inode, now)
+    pub(crate) fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
+        self.lock().table.delegated_at(inode, now)
     }
 
     pub(crate) fn tenure(&self, now: Instant) -> Option<u64> {
@@ -77,6 +83,16 @@ impl Cache {
     /// What a name was last seen to lead to.
     pub(crate) fn leads_to(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.lock().table.leads_to((parent, name))
+    }
+
+    /// What is known of an inode's attributes.
+    pub(crate) fn attr(&self, inode: InodeId) -> Option<Attr> {
+        self.lock().table.attr(inode)
+    }
+
+    /// This client has read these, and the service knows.
+    pub(crate) fn were_read(&self, times: &[AccessTime]) {
+        self.lock().table.were_read(times);
     }
 
     /// For how long these attributes are true, as far as is known here.
@@ -255,11 +271,15 @@ impl Tenant {
             if let Some(kernel) = kernel {
                 kernel.forget(dropped.clone()).await;
             }
-            let store = |dropped| files.as_ref().map_or(ready(()).boxed(), |files| files.forget(dropped));
             match dropped {
                 Dropped::These(inodes) => {
                     let each = inodes.into_iter().map(|inode| {
-                        let stored = store(Dropped::These(vec![inode]));
+                        let delegated = tenant.with(|table| table.was_delegated(inode)).unwrap_or(true);
+                        let stored = match &files {
+                            Some(files) if delegated => files.forget(Dropped::These(vec![inode])),
+                            Some(files) => files.leave(inode),
+                            None => ready(()).boxed(),
+                        };
                         let tenant = &tenant;
                         async move {
                             stored.await;
@@ -268,7 +288,11 @@ impl Tenant {
                     });
                     join_all(each).await;
                 }
-                dropped => store(dropped).await,
+                dropped => {
+                    if let Some(files) = files {
+                        files.forget(dropped).await;
+                    }
+                }
             }
         }
         .boxed()

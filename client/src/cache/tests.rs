@@ -1,12 +1,13 @@
 //! What the table keeps, what it does not, and that each planted bug shows.
 
+use super::known::ATTR_AGE_MAX;
 use super::*;
 use crate::Answered;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::{
-    Access, Answer, Attr, AttrChange, Caller, DirEntry, FileKind, Name, Op, Outcome, Query, Refusal,
-    RenameMode, Target, XattrMode, XattrName,
+    Access, AccessTime, Answer, Attr, AttrChange, Caller, DirEntry, FileKind, Name, Op, Outcome, Query,
+    Refusal, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::BTreeSet;
@@ -126,6 +127,35 @@ fn what_was_told_is_told_again_while_the_leases_last() {
     assert_eq!(table.confirm_name(parent, &name("a"), None, at(7_800)), Duration::ZERO);
 }
 
+/// No lease is recalled when another client reads something.
+#[test]
+fn attributes_with_an_old_access_time_are_asked_for_again() {
+    let (mut table, parent, child) = with_a_file();
+    let later = Instant::ZERO + ATTR_AGE_MAX;
+    let mut knows = |query: &Query, now: Instant| {
+        table.polled(now, now, EPOCH, &told(3, &[]));
+        table.answer(&Caller::ROOT, query, now).is_some()
+    };
+    for query in [Query::GetAttr { inode: child }, lookup(parent, "a")] {
+        assert!(knows(&query, later - Duration::from_secs(1)));
+        assert!(!knows(&query, later), "{query:?}");
+    }
+    assert!(knows(&Query::Access { inode: child, access: Access::READ }, later), "permissions are leased");
+    learn(&mut table, &Query::GetAttr { inode: child }, Ok(Answer::Attr(attr(child))), &[child]);
+    assert!(table.answer(&Caller::ROOT, &Query::GetAttr { inode: child }, later).is_some());
+}
+
+#[test]
+fn what_was_read_here_has_its_access_time_at_once() {
+    let (mut table, _, child) = with_a_file();
+    let read = Attr { atime: WallTime(9), ..attr(child) };
+    assert!(table.confirm_attr(&read, at(1_000)) > Duration::ZERO, "the service does not know yet");
+    let (seen_version, seen_atime) = (attr(child).version, attr(child).atime);
+    table.were_read(&[AccessTime { inode: child, atime: read.atime, seen_version, seen_atime }]);
+    let shown = seen(&mut table, &Caller::ROOT, &Query::GetAttr { inode: child });
+    assert_eq!(shown, Some(Ok(Answer::Attr(read))));
+}
+
 #[test]
 fn what_came_without_a_lease_is_not_kept() {
     let (parent, child) = (directory(5), file(6));
@@ -192,10 +222,17 @@ fn another_epoch_drops_everything_and_so_does_forgetting() {
     assert_eq!(said(&table).0, 0);
 }
 
+/// The log index at which files are opened here.
+const DELEGATED_AT: u64 = 12;
+
 /// The file is opened, and may be cached.
 fn delegate(table: &mut Table, inode: InodeId) {
+    delegate_at(table, inode, DELEGATED_AT);
+}
+
+fn delegate_at(table: &mut Table, inode: InodeId, index: u64) {
     let sent = table.ask();
-    let there = answered(Ok(Answer::Attr(attr(inode))), 12);
+    let there = answered(Ok(Answer::Attr(attr(inode))), index);
     let delegated = Granted { delegation: Some(true), ..granted(&[inode]) };
     let open = Query::Access { inode, access: Access::READ };
     table.learn(sent, &Caller::ROOT, &open, &there, &delegated);
@@ -210,12 +247,12 @@ fn claimed(claims_granted: bool, answered_at: u64) -> (bool, bool) {
     let renewed = Recalled { epoch: EPOCH + 1, ..told(0, &[]) };
     // The old leases last until 4,900.
     assert_eq!(table.polled(at(3_000), at(3_010), EPOCH, &renewed), Dropped::AllBut([child].into()));
-    assert_eq!(table.poll(at(4_000)).claims, Some(vec![child]));
+    assert_eq!(table.poll(at(4_000)).claims, Some([(child, DELEGATED_AT)].into()));
     assert_eq!(table.poll(at(4_900)).claims, None);
-    assert!(table.is_delegated(child, at(4_899)) && !table.is_delegated(child, at(4_900)));
+    assert_eq!([4_899, 4_900].map(|now| table.delegated_at(child, at(now))), [Some(DELEGATED_AT), None]);
     let answer = Recalled { epoch: EPOCH + 1, claims_granted, ..told(0, &[]) };
     let dropped = table.polled(at(4_000), at(answered_at), EPOCH + 1, &answer);
-    let kept = table.is_delegated(child, at(5_000));
+    let kept = table.delegated_at(child, at(5_000)).is_some();
     assert_eq!(dropped, Dropped::These(if kept { vec![] } else { vec![child] }));
     (kept, table.tenure(at(5_000)) == tenure)
 }
@@ -226,18 +263,62 @@ fn a_recalled_delegation_is_claimed_until_its_data_are_stored() {
     let (mut table, _, child) = with_a_file();
     delegate(&mut table, child);
     table.polled(at(20), at(20), EPOCH, &told(4, &[child]));
-    assert!(!table.is_delegated(child, at(30)));
+    assert_eq!(table.delegated_at(child, at(30)), None);
     for leader in 1..3 {
         let renewed = Recalled { epoch: EPOCH + leader, ..told(0, &[]) };
         table.polled(at(30 * leader), at(30 * leader), EPOCH + leader - 1, &renewed);
-        assert_eq!(table.poll(at(100)).claims, Some(vec![child]), "leader {leader}");
+        let claims = table.poll(at(100)).claims;
+        assert_eq!(claims, Some([(child, DELEGATED_AT)].into()), "leader {leader}");
         let granted = Recalled { epoch: EPOCH + leader, claims_granted: true, ..told(0, &[]) };
         table.polled(at(40 * leader), at(40 * leader), EPOCH + leader, &granted);
     }
     table.returned(EPOCH + 2, child);
     let renewed = Recalled { epoch: EPOCH + 3, ..told(0, &[]) };
     table.polled(at(200), at(200), EPOCH + 2, &renewed);
-    assert_eq!(table.poll(at(210)).claims, Some(vec![]));
+    assert_eq!(table.poll(at(210)).claims.map(|claims| claims.len()), Some(0));
+}
+
+#[test]
+fn a_file_is_delegated_since_it_was_opened_first() {
+    let (mut table, _, child) = with_a_file();
+    for (index, delegated_at) in [(20, 20), (30, 20)] {
+        delegate_at(&mut table, child, index);
+        assert_eq!(table.delegated_at(child, at(10)), Some(delegated_at));
+    }
+    table.polled(at(20), at(20), EPOCH, &told(4, &[child]));
+    table.returned(EPOCH, child);
+    delegate_at(&mut table, child, 40);
+    assert_eq!(table.delegated_at(child, at(30)), Some(40), "another client may have changed it in between");
+}
+
+/// Another leader leads from this time on. Since when is a lease claimed from it that was recalled at 20, and whose data
+/// are not stored?
+fn claimed_after_a_recall(now: u64) -> Option<u64> {
+    let (mut table, _, child) = with_a_file();
+    delegate(&mut table, child);
+    table.polled(at(20), at(20), EPOCH, &told(4, &[child]));
+    table.polled(at(now - 10), at(now - 10), EPOCH, &told(4, &[child]));
+    let renewed = Recalled { epoch: EPOCH + 1, ..told(0, &[]) };
+    table.polled(at(now), at(now), EPOCH, &renewed);
+    table.poll(at(now)).claims.unwrap().get(&child).copied()
+}
+
+#[test]
+fn a_lease_that_was_returned_in_time_is_not_claimed() {
+    assert_eq!(claimed_after_a_recall(10_019), Some(DELEGATED_AT));
+    assert_eq!(claimed_after_a_recall(10_020), None, "another client may have changed the file");
+}
+
+/// Two changes of leader: the first new leader refuses what is claimed, and lets another client change the file.
+#[test]
+fn refused_claims_prove_nothing_to_the_next_leader() {
+    let (mut table, _, child) = with_a_file();
+    delegate(&mut table, child);
+    let told_by = |leader: u64| Recalled { epoch: EPOCH + leader, ..told(0, &[]) };
+    table.polled(at(20), at(20), EPOCH, &told_by(1));
+    assert_eq!(table.polled(at(30), at(30), EPOCH + 1, &told_by(1)), Dropped::These(vec![child]));
+    table.polled(at(40), at(40), EPOCH + 1, &told_by(2));
+    assert_eq!(table.poll(at(50)).claims, Some([(child, u64::MAX)].into()));
 }
 
 #[test]
@@ -449,6 +530,8 @@ fn what_was_just_made_is_known_whole() {
         seen(&mut table, &Caller::ROOT, &page),
         Some(Ok(Answer::Entries { entries: vec![], end: true }))
     );
+    let above = Query::Parent { directory: made };
+    assert_eq!(seen(&mut table, &Caller::ROOT, &above), Some(Ok(Answer::Parent(parent))));
     let names = Query::ListXattr { inode: made };
     assert_eq!(seen(&mut table, &somebody(9), &names), Some(Ok(Answer::XattrNames(vec![]))));
     // Also while files are made in it.
@@ -460,6 +543,31 @@ fn what_was_just_made_is_known_whole() {
     assert_eq!(seen(&mut table, &Caller::ROOT, &page), None, "its listing is another one");
     let says = Query::ReadLink { inode: file(31) };
     assert_eq!(seen(&mut table, &Caller::ROOT, &says), Some(Ok(Answer::Target(Target::new("a").unwrap()))));
+}
+
+#[test]
+fn a_parent_is_known_until_its_directory_may_have_moved() {
+    let (mut table, parent, _) = with_a_file();
+    let [found, asked] = [40, 41].map(directory);
+    let above =
+        |table: &mut Table, caller: &Caller, directory| seen(table, caller, &Query::Parent { directory });
+    learn(&mut table, &lookup(parent, "found"), Ok(Answer::Attr(attr(found))), &[parent, found]);
+    assert_eq!(above(&mut table, &Caller::ROOT, found), Some(Ok(Answer::Parent(parent))));
+    assert_eq!(above(&mut table, &somebody(7), found), Some(Err(Refusal::AccessDenied)));
+    learn(&mut table, &lookup(parent, "asked"), Ok(Answer::Attr(attr(asked))), &[parent]);
+    assert_eq!(above(&mut table, &Caller::ROOT, asked), None, "it came without a lease");
+    learn(&mut table, &Query::Parent { directory: asked }, Ok(Answer::Parent(parent)), &[asked]);
+    assert_eq!(above(&mut table, &Caller::ROOT, asked), Some(Ok(Answer::Parent(parent))));
+    table.polled(at(10), at(10), EPOCH, &told(4, &[found]));
+    assert_eq!(above(&mut table, &Caller::ROOT, found), None, "another client may move it");
+    table.begin(&Op::Rename {
+        source_parent: parent,
+        source_name: name("asked"),
+        target_parent: directory(50),
+        target_name: name("moved"),
+        mode: RenameMode::Replace,
+    });
+    assert_eq!(above(&mut table, &Caller::ROOT, asked), None, "this client moves it");
 }
 
 #[test]
@@ -608,12 +716,12 @@ fn a_delegation_ends_with_its_lease() {
         table.learn(sent, &Caller::ROOT, &query, &answered(Ok(Answer::Attr(attr(file))), 10), &granted);
     };
     open(&mut table, &[], true);
-    assert!(!table.is_delegated(file, now), "no lease came with it");
+    assert_eq!(table.delegated_at(file, now), None, "no lease came with it");
     open(&mut table, &[file], true);
-    assert!(table.is_delegated(file, now) && !table.is_delegated(file, at(60_000)));
+    assert_eq!([now, at(60_000)].map(|now| table.delegated_at(file, now)), [Some(10), None]);
     table.polled(now, now, EPOCH, &told(4, &[file]));
-    assert!(!table.is_delegated(file, now));
+    assert_eq!(table.delegated_at(file, now), None);
     open(&mut table, &[file], true);
     open(&mut table, &[file], false);
-    assert!(!table.is_delegated(file, now), "another client has opened it since");
+    assert_eq!(table.delegated_at(file, now), None, "another client has opened it since");
 }

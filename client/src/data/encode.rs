@@ -34,11 +34,16 @@ pub(super) fn encode(slice: SliceId, class: StorageClass, bytes: &Bytes) -> Vec<
         codec(class.data(), class.parity()).encode(&data, &mut parity);
         parts.extend(parity.into_iter().map(Bytes::from));
     }
-    let encoded = |(index, bytes): (usize, Bytes)| {
-        let part = PartId { slice, index: index as u8 };
-        Encoded { part, sums: checksum::leaves(part, 0, &bytes), bytes }
-    };
-    parts.into_iter().enumerate().map(encoded).collect()
+    let mut encoded: Vec<Encoded> = Vec::with_capacity(parts.len());
+    for (bytes, index) in parts.into_iter().zip(0..) {
+        let part = PartId { slice, index };
+        let sums = match encoded.first() {
+            Some(first) if class.is_copies() => checksum::leaves_of_copy(part, &bytes, &first.sums),
+            _ => checksum::leaves(part, 0, &bytes),
+        };
+        encoded.push(Encoded { part, bytes, sums });
+    }
+    encoded
 }
 
 #[cfg(test)]

@@ -140,7 +140,7 @@ impl<E: Env> Store<E> {
                     Some((index, server, Err(why))) => upload.refused(index, server, why),
                     None => unreachable!("what is waited for was sent"),
                 },
-                upload::Verdict::Kept(parts) => return Ok(NewSlice { slice, class, length, parts }),
+                upload::Verdict::Kept(parts) => return Ok(NewSlice::stored(slice, class, length, parts)),
                 upload::Verdict::Failed(error) => return Err(error),
                 upload::Verdict::Again => {
                     rounds += 1;
@@ -155,6 +155,9 @@ impl<E: Env> Store<E> {
     /// Reads bytes of a slice; fewer only where the slice ends. They are what was written, or there
     /// is an error.
     pub async fn read(&self, info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, DataError> {
+        if info.is_inline() {
+            return read_inline(info, offset, length);
+        }
         if info.parts.len() != usize::from(info.class.parts()) || info.length > SLICE_BYTES_MAX {
             let what =
                 format!("its map makes no sense: {} bytes in {} places", info.length, info.parts.len());
@@ -241,6 +244,16 @@ impl<E: Env> Store<E> {
     }
 }
 
+/// Bytes of an inline slice: they came with the map.
+fn read_inline(info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, DataError> {
+    if info.inline.len() != info.length as usize {
+        let what = format!("its map has {} of its {} bytes", info.inline.len(), info.length);
+        return Err(DataError::Lost { slice: info.slice, what });
+    }
+    let (from, to) = (offset.min(info.length), offset.saturating_add(length).min(info.length));
+    Ok(info.inline.slice(from as usize..to as usize))
+}
+
 /// Keeps the table of servers fresh while there is a store; sooner if somebody asks for it, but
 /// not all the time.
 async fn follow<E: Env>(store: Weak<Servers<E>>, directory: impl Directory, mut nudges: mpsc::Receiver<()>) {
@@ -262,5 +275,21 @@ async fn follow<E: Env>(store: Weak<Servers<E>>, directory: impl Directory, mut 
         sleep(&env, config.backoff.max.min(rest)).await;
         // It is over, early or not: the table is asked for again.
         let _ = timeout(&env, rest, nudges.next()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inline_slices_are_read_from_their_map() {
+        let slice = SliceId::from_raw(1).unwrap();
+        let info = SliceInfo::stored(slice, StorageClass::default(), 5, Vec::new());
+        assert!(matches!(read_inline(&info, 0, 5), Err(DataError::Lost { .. })), "the bytes are missing");
+        let info = SliceInfo { inline: Bytes::from_static(b"hello"), ..info };
+        let read = |offset, length| read_inline(&info, offset, length).unwrap();
+        assert_eq!([read(0, 5), read(1, 3), read(3, 9), read(7, 1)], ["hello", "ell", "lo", ""]);
+        assert_eq!(read(1, u32::MAX), "ello");
     }
 }

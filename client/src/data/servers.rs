@@ -150,7 +150,7 @@ impl<E: Env> Servers<E> {
             seal,
             length: if seal { encoded.bytes.len() as u32 } else { 0 },
         };
-        let body = if start == end { Body::Empty } else { Body::Bytes(encoded.bytes.slice(start..end)) };
+        let body = if start == end { Body::Empty } else { Body::Summed(encoded.bytes.slice(start..end)) };
         client.put(&request, body, self.now() + self.config.put_timeout).await
     }
 

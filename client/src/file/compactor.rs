@@ -1,5 +1,6 @@
 //! A worker that compacts files: it asks the leader for a job, copies what is live in slices that are mostly
-//! dead to new slices, and has the file refer to those. The old ones are deleted then.
+//! dead to new slices, and has the file refer to those. The old ones are deleted then. It also stores the inline slices
+//! of small writes, many of them in one slice.
 //!
 //! It works under a session of its own, as a mount does, so slices that it does not commit go with the session.
 //! Which data are worth copying the leader decides; what changed meanwhile the commit leaves as it is.
@@ -14,19 +15,21 @@ use super::error::FileError;
 use super::pack::{Packed, pack};
 use super::service::FileService;
 use crate::data::Store;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::Op;
+use mooseng_core::namespace::{InlinePlace, Op};
 use mooseng_core::probe;
 use spans::{Span, spans};
 use std::time::Duration;
 
-/// With this share of dead data, in thousandths, a worker works as much as it may.
-const DEAD_PERMILLE_MANY: u64 = 250;
+/// Up to the first of these shares of dead data, in thousandths, a worker works as little as it may: the longer a slice
+/// waits, the less of it has to be copied. From the second one on, it works as much as it may.
+const DEAD_PERMILLE_FEW: u64 = 250;
+const DEAD_PERMILLE_MANY: u64 = 333;
 /// Spans that are read side by side.
 const READS_MAX: usize = 4;
 /// After failures in a row it rests longer and longer, up to so many times as long.
@@ -34,8 +37,8 @@ const FAILURES_MAX: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactorConfig {
-    /// The share of its time that a worker works, in thousandths: while nothing is dead, and when a quarter
-    /// of all data or more is. In between it grows evenly.
+    /// The share of its time that a worker works, in thousandths: while less than a quarter of all data is dead, and
+    /// when a third or more is. In between it grows evenly.
     pub busy_permille_least: u32,
     pub busy_permille_most: u32,
     /// The shortest rest between two jobs.
@@ -51,7 +54,7 @@ impl Default for CompactorConfig {
     fn default() -> Self {
         Self {
             busy_permille_least: 100,
-            busy_permille_most: 500,
+            busy_permille_most: 1_000,
             rest_min: Duration::from_millis(1),
             idle: Duration::from_secs(1),
             slice_bytes_max: 4 << 20,
@@ -63,13 +66,25 @@ impl Default for CompactorConfig {
 impl CompactorConfig {
     /// How long to rest after so much work, when so many of all bytes are dead.
     fn rest(&self, worked: Duration, bytes: u64, dead: u64) -> Duration {
-        let dead_permille = (u128::from(dead) * 1_000 / u128::from(bytes.max(1))) as u64;
         let (least, most) =
             (self.busy_permille_least.clamp(1, 1_000), self.busy_permille_most.clamp(1, 1_000));
-        let more = u64::from(most.saturating_sub(least)) * dead_permille.min(DEAD_PERMILLE_MANY);
-        let busy = least + (more / DEAD_PERMILLE_MANY) as u32;
+        let above =
+            dead_permille(bytes, dead).clamp(DEAD_PERMILLE_FEW, DEAD_PERMILLE_MANY) - DEAD_PERMILLE_FEW;
+        let more = u64::from(most.saturating_sub(least)) * above / (DEAD_PERMILLE_MANY - DEAD_PERMILLE_FEW);
+        let busy = least + more as u32;
         (worked * (1_000 - busy) / busy).max(self.rest_min)
     }
+
+    /// How long to rest when the leader had no job. While much is dead, it is asked again at once until it has looked
+    /// at all files.
+    fn idle_for(&self, next: &NextJob) -> Duration {
+        let is_urgent = dead_permille(next.bytes, next.bytes_dead) > DEAD_PERMILLE_FEW;
+        if next.looking && is_urgent { self.rest_min } else { self.idle }
+    }
+}
+
+fn dead_permille(bytes: u64, dead: u64) -> u64 {
+    (u128::from(dead) * 1_000 / u128::from(bytes.max(1))) as u64
 }
 
 /// Works until it is dropped.
@@ -79,14 +94,17 @@ pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Stor
     loop {
         let begun = env.clock().now();
         let next = worker.leader.next_job(std::mem::take(&mut finished)).await;
-        let mut rest = config.idle;
-        if let Ok(NextJob { job: Some(job), bytes, bytes_dead }) = next {
+        let mut rest = next.as_ref().map_or(config.idle, |next| config.idle_for(next));
+        if let Ok(NextJob { job: Some(job), bytes, bytes_dead, .. }) = next {
             finished = job.number;
             match worker.carry_out(&job).await {
                 Ok(()) => {
                     probe!("a worker has compacted a file");
                     failures = 0;
-                    rest = config.rest(env.clock().now().since(begun), bytes, bytes_dead);
+                    // Without inline slices clients would have stored these data themselves.
+                    let inline = job.is_of_inline().then_some(config.rest_min);
+                    let worked = env.clock().now().since(begun);
+                    rest = inline.unwrap_or_else(|| config.rest(worked, bytes, bytes_dead));
                 }
                 // The leader finds the same again if it is still worth copying.
                 Err(_) => {
@@ -108,6 +126,11 @@ struct Worker<E: Env, L> {
 
 impl<E: Env, L: Leader> Worker<E, L> {
     async fn carry_out(&self, job: &CompactionJob) -> Result<(), FileError> {
+        if job.is_of_inline() {
+            let granted = self.grant(job.inode, 1).await?;
+            let done = self.store_inline(job, granted[0]).await;
+            return self.end(granted, done).await;
+        }
         let copied = self.read(job).await;
         if copied.is_empty() {
             return Err(FileError::Io { what: "nothing of it can be read".to_owned() });
@@ -117,11 +140,28 @@ impl<E: Env, L: Leader> Worker<E, L> {
         let replaced: Vec<FileExtent> = copied.into_iter().map(|(extent, _)| extent).collect();
         let granted = self.grant(job.inode, packed.len()).await?;
         let done = self.replace(job, replaced, &packed, &granted).await;
+        self.end(granted, done).await
+    }
+
+    /// Gives slices back that are not used.
+    async fn end(&self, granted: Vec<SliceId>, done: Result<(), FileError>) -> Result<(), FileError> {
         if done.as_ref().is_err_and(|error| *error != FileError::SessionLost) {
             // If it does not arrive, the slices end with the session.
             let _ = self.leader.abandon(granted).await;
         }
         done
+    }
+
+    /// Stores inline slices one behind the other.
+    async fn store_inline(&self, job: &CompactionJob, slice: SliceId) -> Result<(), FileError> {
+        let (mut places, mut bytes) = (Vec::with_capacity(job.slices.len()), BytesMut::new());
+        for info in &job.slices {
+            places.push(InlinePlace { inline: info.slice, offset: bytes.len() as u32 });
+            bytes.extend_from_slice(&info.inline);
+        }
+        let slice = self.store.write_slice(slice, job.class, bytes.freeze()).await?;
+        probe!("inline slices are stored on chunk servers");
+        self.leader.change(&Op::StoreInline { slice, places }).await?.map(|_| ()).map_err(FileError::from)
     }
 
     /// What can be read of the extents, in their order. A slice that is lost does not keep others from
@@ -201,10 +241,10 @@ mod tests {
     #[test]
     fn the_more_is_dead_the_less_a_worker_rests() {
         let config = CompactorConfig::default();
-        let second = Duration::from_secs(1);
+        let (second, least) = (Duration::from_secs(1), config.rest_min);
         let rest = |dead| config.rest(second, 1_000, dead);
-        assert_eq!([rest(0), rest(250), rest(900)], [second * 9, second, second]);
-        assert!(rest(100) > rest(200) && rest(100) < rest(0));
+        assert_eq!([rest(0), rest(250), rest(333), rest(900)], [second * 9, second * 9, least, least]);
+        assert!(rest(270) > rest(300) && rest(270) < rest(250));
         assert_eq!(
             (config.rest(Duration::ZERO, 0, 0), config.rest(second, 0, 0)),
             (config.rest_min, second * 9)
@@ -212,13 +252,22 @@ mod tests {
     }
 
     #[test]
+    fn a_worker_asks_again_at_once_while_much_is_dead_and_the_leader_is_looking() {
+        let config = CompactorConfig::default();
+        let idle =
+            |bytes_dead, looking| config.idle_for(&NextJob { job: None, bytes: 1_000, bytes_dead, looking });
+        assert_eq!(
+            [idle(300, true), idle(300, false), idle(100, true)],
+            [config.rest_min, config.idle, config.idle]
+        );
+    }
+
+    #[test]
     fn a_compaction_does_not_make_data_less_safe() {
         let slice = SliceId::from_raw(1).unwrap();
-        let info = |class: &str, parts: &[u64]| SliceInfo {
-            slice,
-            class: class.parse().unwrap(),
-            length: 9,
-            parts: parts.iter().map(|server| (*server != 0).then_some(ServerId(*server))).collect(),
+        let info = |class: &str, parts: &[u64]| {
+            let parts = parts.iter().map(|server| (*server != 0).then_some(ServerId(*server))).collect();
+            SliceInfo::stored(slice, class.parse().unwrap(), 9, parts)
         };
         let (whole, weak) = (info("copies=3", &[1, 2, 3]), info("copies=3", &[1, 0, 3]));
         assert!(

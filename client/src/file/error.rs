@@ -22,6 +22,9 @@ pub enum FileError {
     NoSpace { what: String },
     #[error("a file cannot be that long")]
     TooLarge,
+    /// The metadata service has not taken the bytes of a small write: they are to be stored on chunk servers.
+    #[error("the data belong on chunk servers")]
+    StoreFirst,
     /// The bytes are lost, or never made sense.
     #[error("{what}")]
     Io { what: String },
@@ -41,6 +44,7 @@ impl From<ClientError> for FileError {
                 FileError::TimedOut { what: last }
             }
             ClientError::NoSpace { what } => FileError::NoSpace { what },
+            ClientError::StoreFirst => FileError::StoreFirst,
             ClientError::SessionLost => FileError::SessionLost,
             refused @ ClientError::TooManyOpen => FileError::Io { what: refused.to_string() },
             ClientError::Refused { what } => FileError::Io { what },

@@ -11,8 +11,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Slots whose numbers are kept.
 const SLOTS_MAX: usize = 64;
+/// A slot that uses its numbers up is granted more at a time, up to this: each grant is a commit that a write waits
+/// for. With so many in each slot, a session has as many slices pending as it may.
+const BATCH_MAX: u32 = 64;
 
-type Pools = BTreeMap<Slot, VecDeque<SliceId>>;
+#[derive(Debug, Default)]
+struct Pool {
+    slices: VecDeque<SliceId>,
+    /// How many are asked for next, at least.
+    batch: u32,
+}
+
+type Pools = BTreeMap<Slot, Pool>;
 
 #[derive(Debug, Default)]
 pub(super) struct Grants {
@@ -20,7 +30,7 @@ pub(super) struct Grants {
 }
 
 impl Grants {
-    /// `count` numbers for a file. Asks for `batch` at a time when the pool is empty.
+    /// `count` numbers for a file. Asks for `batch` when the pool is empty, and then for more at a time.
     pub(super) async fn take(
         &self,
         service: &impl FileService,
@@ -35,16 +45,22 @@ impl Grants {
             give_back(service, other).await;
         }
         let mut spare = true;
-        while pools.entry(inode.slot()).or_default().len() < count {
-            let missing = count - pools.get(&inode.slot()).map_or(0, VecDeque::len);
-            let missing = u32::try_from(missing).unwrap_or(GRANT_MAX);
+        loop {
+            let pool = pools.entry(inode.slot()).or_default();
+            if pool.slices.len() >= count {
+                return Ok(pool.slices.drain(..count).collect());
+            }
+            let missing = u32::try_from(count - pool.slices.len()).unwrap_or(GRANT_MAX);
             // When numbers are short, only what is needed is asked for, and others are given back.
-            let wanted = if spare { missing.max(batch) } else { missing };
+            let wanted = if spare { missing.max(batch).max(pool.batch) } else { missing };
             match service.grant(inode, wanted.min(GRANT_MAX)).await {
                 Ok(granted) if granted.is_empty() => {
                     return Err(FileError::Io { what: "the metadata service granted no slice".to_owned() });
                 }
-                Ok(granted) => pools.entry(inode.slot()).or_default().extend(granted),
+                Ok(granted) => {
+                    pool.slices.extend(granted);
+                    pool.batch = if spare { wanted.saturating_mul(2).min(BATCH_MAX) } else { 0 };
+                }
                 Err(FileError::Refused(Refusal::TooManyPending)) if spare => {
                     spare = false;
                     let kept = pools.remove(&inode.slot()).unwrap_or_default();
@@ -54,8 +70,11 @@ impl Grants {
                 Err(error) => return Err(error),
             }
         }
-        let pool = pools.entry(inode.slot()).or_default();
-        Ok(pool.drain(..count).collect())
+    }
+
+    /// Takes back numbers under which nothing was stored.
+    pub(super) async fn put_back(&self, slot: Slot, slices: Vec<SliceId>) {
+        self.pools.lock().await.entry(slot).or_default().slices.extend(slices);
     }
 
     /// What was granted means nothing any more: the session it was granted to is gone.
@@ -65,9 +84,9 @@ impl Grants {
 }
 
 /// What does not arrive ends with the session.
-async fn give_back(service: &impl FileService, pools: impl IntoIterator<Item = (Slot, VecDeque<SliceId>)>) {
+async fn give_back(service: &impl FileService, pools: impl IntoIterator<Item = (Slot, Pool)>) {
     for (_, pool) in pools {
-        for slices in Vec::from(pool).chunks(GRANT_MAX as usize) {
+        for slices in Vec::from(pool.slices).chunks(GRANT_MAX as usize) {
             let _ = service.abandon(slices.to_vec()).await;
         }
     }

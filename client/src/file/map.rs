@@ -91,7 +91,7 @@ mod tests {
         let slice = SliceId::new(0, Slot::default(), number).unwrap();
         let extent = FileExtent { offset: 100, length: 50, slice, slice_offset: 0 };
         let class = "copies=2".parse().unwrap();
-        let info = SliceInfo { slice, class, length: 50, parts: vec![None; places] };
+        let info = SliceInfo::stored(slice, class, 50, vec![None; places]);
         KnownMap { from: 0, to: 200, extents: vec![extent], slices: [(slice, info)].into() }
     }
 

@@ -12,6 +12,7 @@ pub mod compactor;
 mod dirty;
 mod error;
 mod grants;
+mod inline;
 mod map;
 mod open;
 mod pack;
@@ -24,7 +25,7 @@ mod write_back;
 
 pub use error::FileError;
 pub use open::OpenFile;
-pub use service::{Commit, FileService, RangeMap, Size, WITHOUT_LEASES};
+pub use service::{Commit, Delegation, FileService, RangeCopy, RangeMap, Size};
 pub use session::Metadata;
 pub use state::CommitLimits;
 
@@ -34,6 +35,7 @@ use futures::future::join_all;
 use grants::Grants;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
+use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, without_set_id};
 use mooseng_core::plant;
@@ -65,6 +67,12 @@ pub struct FileConfig {
     pub ahead_age: Duration,
     /// How old a file's map may grow before it is asked for again.
     pub map_age: Duration,
+    /// A part of a file is copied by reference if it is at least so long. Shorter ones are read and written: a log
+    /// entry takes longer than that, and each would be an extent by itself.
+    pub copy_bytes_min: u64,
+    /// A set of so many bytes is sent to the metadata service if somebody waits for it, and not to chunk servers; 0:
+    /// none is.
+    pub inline_bytes_max: usize,
     /// Slices asked for at a time.
     pub grant_batch: u32,
     /// How long a read goes on when chunk servers do not answer.
@@ -82,7 +90,7 @@ impl Default for FileConfig {
     fn default() -> Self {
         Self {
             commit: CommitLimits::default(),
-            flush_bytes: 4 << 20,
+            flush_bytes: 8 << 20,
             dirty_age: Duration::from_secs(1),
             slice_bytes_max: 4 << 20,
             batches_max: 4,
@@ -92,6 +100,8 @@ impl Default for FileConfig {
             ahead_max: 256 << 20,
             ahead_age: Duration::from_secs(10),
             map_age: Duration::from_secs(1),
+            copy_bytes_min: 1 << 20,
+            inline_bytes_max: INLINE_BYTES_MAX as usize,
             grant_batch: 16,
             operation_timeout: Duration::from_secs(60),
         }
@@ -182,6 +192,7 @@ impl<E: Env, S: FileService> Files<E, S> {
             grants: Grants::default(),
             unwritten: Budget::new(config.unwritten_max),
             ahead: Budget::new(config.ahead_max),
+            stored_first: Mutex::default(),
             config,
         };
         Self { mounted: Arc::new(mounted), open: Arc::default() }
@@ -238,23 +249,24 @@ impl<E: Env, S: FileService> Files<E, S> {
         }
     }
 
+    /// Waits in the same way for what was written while the file was delegated, and for nothing else.
+    pub async fn flush_delegated(&self, inode: InodeId) {
+        if let Some(file) = self.find(inode) {
+            file.flush_delegated().await;
+        }
+    }
+
     /// A change by this mount, other than a write, was answered with this.
     pub fn changed_here(&self, inode: InodeId, size: Size) {
         if let Some(file) = self.find(inode) {
-            file.with(|state| state.changed_here(size));
+            file.changed_here(size);
         }
     }
 
-    /// Other clients are about to open the file.
-    pub fn delegation_ends(&self, inode: InodeId) {
-        if let Some(file) = self.find(inode) {
-            file.delegation_ends();
-        }
-    }
-
-    /// Is some of what was written to the file not committed yet?
-    pub fn has_unwritten(&self, inode: InodeId) -> bool {
-        self.find(inode).is_some_and(|file| file.with(|state| state.unwritten_bytes() > 0))
+    /// May data that are written to the file wait here until they are committed, or do some wait already?
+    pub fn is_written_back(&self, inode: InodeId) -> bool {
+        let file = self.find(inode);
+        file.is_some_and(|file| file.is_delegated() || file.with(|state| state.unwritten_bytes() > 0))
     }
 
     /// What was taken in and is not yet committed, of all files together.

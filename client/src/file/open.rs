@@ -5,7 +5,7 @@ use super::ahead::Ahead;
 use super::budget::Share;
 use super::dirty::{Run, gaps};
 use super::error::FileError;
-use super::service::{FileService, Size};
+use super::service::{FileService, RangeCopy, Size};
 use super::shared::{Full, Piece, Shared};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -14,6 +14,7 @@ use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Refusal;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
@@ -68,6 +69,11 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
     /// How long the file is, what was written here and is not yet committed included.
     pub fn size(&self) -> u64 {
         self.file.with(|state| state.size())
+    }
+
+    /// The newest version of the file that is known here.
+    pub fn version(&self) -> u64 {
+        self.file.with(|state| state.known().size().version)
     }
 
     /// Takes a newer answer of the metadata service in.
@@ -321,6 +327,43 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
             return Err(FileError::TooLarge);
         }
         self.file.lengthen(size).await
+    }
+
+    /// Copies up to `length` bytes from `offset` on by reference: to another file, or elsewhere in this one. Returns
+    /// how many were copied; 0: the file ends before.
+    ///
+    /// [`Refusal::Unsupported`]: nothing has changed, and the bytes are to be read and written.
+    pub async fn copy_range(
+        &self,
+        offset: u64,
+        (target, target_offset): (&Self, u64),
+        length: u64,
+    ) -> Result<u64, FileError> {
+        target.check()?;
+        let (source, unsupported) = (self.inode(), FileError::Refused(Refusal::Unsupported));
+        let is_short = length < self.file.mounted.config.copy_bytes_min;
+        if source.slot() != target.inode().slot() || is_short && (offset > 0 || length < self.size()) {
+            return Err(unsupported);
+        }
+        // Unwritten data have no slice yet. What was written to the target comes before the copy.
+        plant!("copy-misses-unwritten-data", self.file.flush().await?, ());
+        target.file.flush().await?;
+        // One change copies as much as one answer tells of.
+        let map = self.file.mounted.service.map(source, offset, length).await?;
+        let length = map.end.min(map.size.bytes).saturating_sub(offset);
+        if length == 0 {
+            return Ok(0);
+        }
+        let copy = RangeCopy { source, source_offset: offset, offset: target_offset, length };
+        match target.file.copy_range(copy).await {
+            Ok(()) => Ok(length),
+            // The source has changed meanwhile, the servers have no room for more extents, or they are older than
+            // this change.
+            Err(FileError::Refused(Refusal::Conflict) | FileError::NoSpace { .. } | FileError::Io { .. }) => {
+                Err(unsupported)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     fn check(&self) -> Result<(), FileError> {

@@ -39,8 +39,23 @@ pub struct Commit {
     pub terms: CommitTerms,
 }
 
-/// Set in a tenure that is no epoch of leases: there are none.
-pub const WITHOUT_LEASES: u64 = 1 << 63;
+/// Bytes of `source` that a file is to show from `offset` on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RangeCopy {
+    pub source: InodeId,
+    pub source_offset: u64,
+    pub offset: u64,
+    pub length: u64,
+}
+
+/// Why the contents of an open file may be kept here, and data written to it committed later.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Delegation {
+    /// The file was delegated at this index of the metadata service's log.
+    Leased(u64),
+    /// There are no leases: other clients see data when the file is closed. The number changes with the session.
+    CloseToOpen(u64),
+}
 
 /// The permission for all this was asked for when the file was opened.
 pub trait FileService: Send + Sync + 'static {
@@ -58,11 +73,7 @@ pub trait FileService: Send + Sync + 'static {
 
     /// May the contents of an open file be kept here? Otherwise a write is committed before it returns, and a
     /// read asks what the file is made of.
-    fn is_delegated(&self, inode: InodeId) -> bool;
-
-    /// The epoch since which leases are held without a break. Changes whenever another client may have taken over what
-    /// this one had: it was cut off, or the metadata service has another leader.
-    fn tenure(&self) -> u64;
+    fn delegation(&self, inode: InodeId) -> Option<Delegation>;
 
     fn map(
         &self,
@@ -75,4 +86,11 @@ pub trait FileService: Send + Sync + 'static {
 
     /// The file is at least so long afterwards.
     fn lengthen(&self, inode: InodeId, size: u64) -> impl Future<Output = Result<Size, FileError>> + Send;
+
+    /// Both files refer to the same slices afterwards.
+    fn copy_range(
+        &self,
+        inode: InodeId,
+        copy: RangeCopy,
+    ) -> impl Future<Output = Result<Size, FileError>> + Send;
 }

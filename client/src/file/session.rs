@@ -2,7 +2,7 @@
 //! when the file was opened, so what is asked here is asked in nobody's name.
 
 use super::error::FileError;
-use super::service::{Commit, FileService, RangeMap, Size, WITHOUT_LEASES};
+use super::service::{Commit, Delegation, FileService, RangeCopy, RangeMap, Size};
 use crate::{ClientError, Session};
 use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SliceId};
@@ -15,10 +15,8 @@ pub trait Metadata: Send + Sync + 'static {
 
     fn ask(&self, query: &Query) -> impl Future<Output = Result<Outcome, ClientError>> + Send;
 
-    /// See [`FileService::is_delegated`] and [`FileService::tenure`].
-    fn is_delegated(&self, inode: InodeId) -> bool;
-
-    fn tenure(&self) -> u64;
+    /// See [`FileService::delegation`].
+    fn delegation(&self, inode: InodeId) -> Option<Delegation>;
 }
 
 impl<E: Env> Metadata for Session<E> {
@@ -31,12 +29,8 @@ impl<E: Env> Metadata for Session<E> {
     }
 
     /// Whoever uses a session without a mount writes back at close, and looks again at open.
-    fn is_delegated(&self, _: InodeId) -> bool {
-        true
-    }
-
-    fn tenure(&self) -> u64 {
-        WITHOUT_LEASES | u64::from(self.is_lost())
+    fn delegation(&self, _: InodeId) -> Option<Delegation> {
+        Some(Delegation::CloseToOpen(u64::from(self.is_lost())))
     }
 }
 
@@ -59,12 +53,8 @@ impl<M: Metadata> FileService for M {
         size(answer(self.change(&Op::Commit { inode, slices, extents, mtime, terms }).await?)?)
     }
 
-    fn is_delegated(&self, inode: InodeId) -> bool {
-        Metadata::is_delegated(self, inode)
-    }
-
-    fn tenure(&self) -> u64 {
-        Metadata::tenure(self)
+    fn delegation(&self, inode: InodeId) -> Option<Delegation> {
+        Metadata::delegation(self, inode)
     }
 
     async fn map(&self, inode: InodeId, offset: u64, length: u64) -> Result<RangeMap, FileError> {
@@ -83,6 +73,12 @@ impl<M: Metadata> FileService for M {
 
     async fn lengthen(&self, inode: InodeId, bytes: u64) -> Result<Size, FileError> {
         size(answer(self.change(&Op::Lengthen { inode, size: bytes }).await?)?)
+    }
+
+    async fn copy_range(&self, inode: InodeId, copy: RangeCopy) -> Result<Size, FileError> {
+        let RangeCopy { source, source_offset, offset, length } = copy;
+        let op = Op::CopyRange { source, source_offset, inode, offset, length };
+        size(answer(self.change(&op).await?)?)
     }
 }
 

@@ -6,7 +6,7 @@ use super::budget::{Budget, Share};
 use super::dirty::Run;
 use super::error::FileError;
 use super::grants::Grants;
-use super::service::{FileService, Size};
+use super::service::{FileService, RangeCopy, Size};
 use super::state::State;
 use crate::data::Store;
 use futures::channel::oneshot;
@@ -15,6 +15,7 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
+use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,6 +28,8 @@ pub(super) struct Mounted<E: Env, S> {
     pub(super) grants: Grants,
     pub(super) unwritten: Arc<Budget>,
     pub(super) ahead: Arc<Budget>,
+    /// Until then small writes of a storage class go to chunk servers first: the metadata service has refused them.
+    pub(super) stored_first: Mutex<BTreeMap<StorageClass, Instant>>,
 }
 
 pub(super) struct Shared<E: Env, S> {
@@ -127,9 +130,9 @@ impl<E: Env, S: FileService> Shared<E, S> {
         let mut guard = self.lock();
         let inner = &mut *guard;
         // Looked at under the lock: whoever ends the delegation then finds these bytes among the unwritten ones.
-        let delegated = service.is_delegated(self.inode);
+        let delegation = service.delegation(self.inode);
         if piece.append {
-            if !plant!("append-at-the-known-end", delegated, true) {
+            if !plant!("append-at-the-known-end", delegation.is_some(), true) {
                 return Err(Full::EndUnknown);
             }
             piece.offset = inner.state.size();
@@ -148,10 +151,10 @@ impl<E: Env, S: FileService> Shared<E, S> {
         }
         let Some(mut share) = self.mounted.unwritten.try_take(bytes) else { return Err(Full::Mount) };
         let fits = inner.state.has_room(bytes, &config.commit, config.slice_bytes_max);
-        if !fits || inner.state.differs(delegated) {
+        if !fits || inner.state.differs(delegation) {
             inner.seal();
         }
-        let grown = inner.state.write(piece, delegated, service.tenure());
+        let grown = inner.state.write(piece, delegation);
         inner.state.written = self.mounted.env.clock().wall();
         share.shrink(grown);
         match &mut inner.share {
@@ -197,11 +200,9 @@ impl<E: Env, S: FileService> Shared<E, S> {
 
     /// The first change in the queue is committed, or has failed for good.
     pub(super) fn finished(self: &Arc<Self>, number: u64, outcome: Result<Option<Size>, FileError>) {
-        // Without a delegation only versions tell whether others have changed the file.
-        let tenure = if self.is_delegated() { self.mounted.service.tenure() } else { 0 };
         let share = {
             let mut inner = self.lock();
-            inner.state.finished(number, outcome, tenure);
+            inner.state.finished(number, outcome);
             if inner.state.dirty_bytes() >= self.mounted.config.flush_bytes {
                 inner.seal();
             }
@@ -214,12 +215,27 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Waits until everything written to the file before now is committed, or has failed. Fails at once while
     /// there is no free space: the data stay here and are committed when there is.
     pub(super) async fn flush(self: &Arc<Self>) -> Result<(), FileError> {
-        self.start_write_back();
+        {
+            let mut inner = self.lock();
+            inner.seal();
+            inner.state.await_sealed();
+        }
+        self.start_uploads();
         let number = self.with(|state| state.number_next());
         self.wait_for(
             |state| if state.is_over(number) { Some(Ok(())) } else { state.has_space().err().map(Err) },
         )
         .await
+    }
+
+    /// Waits until everything that was written while the file was delegated is committed, has failed, or waits for free
+    /// space. Other writes have not returned yet.
+    pub(super) async fn flush_delegated(self: &Arc<Self>) {
+        self.start_write_back();
+        if let Some(last) = self.with(|state| state.delegated_last()) {
+            self.wait_for(|state| (state.is_over(last + 1) || state.has_space().is_err()).then_some(()))
+                .await;
+        }
     }
 
     /// Appends bytes wherever the file ends when they are committed, all of them in one place. Returns the size
@@ -231,19 +247,20 @@ impl<E: Env, S: FileService> Shared<E, S> {
             inner.state.has_space()?;
             inner.seal();
             inner.state.written = self.mounted.env.clock().wall();
-            inner.state.queue_append(piece, report, self.mounted.service.tenure());
+            inner.state.queue_append(piece, report);
         }
         self.start_uploads();
         reported.await.unwrap_or_else(|_| Err(FileError::shutting_down())).map(|size| size.bytes)
     }
 
-    /// Other clients are about to open the file.
-    pub(super) fn delegation_ends(&self) {
-        self.with(State::delegation_ends);
+    /// A change by this mount, other than a write, was answered with this.
+    pub(super) fn changed_here(&self, size: Size) {
+        let delegation = self.mounted.service.delegation(self.inode);
+        self.with(|state| state.changed_here(size, delegation));
     }
 
     pub(super) fn is_delegated(&self) -> bool {
-        self.mounted.service.is_delegated(self.inode)
+        self.mounted.service.delegation(self.inode).is_some()
     }
 
     /// Truncates or lengthens the file, behind everything that was written before. It takes its turn even if
@@ -262,19 +279,32 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Makes the file at least so long, in its turn as a truncation. It removes nothing, whatever other clients have
     /// written.
     pub(super) async fn lengthen(self: &Arc<Self>, size: u64) -> Result<(), FileError> {
-        let number = {
-            let mut inner = self.lock();
-            inner.state.has_space()?;
-            inner.seal();
-            inner.state.queue_lengthening()
-        };
+        let number = self.queue_growth()?;
         let lengthen = async move |file: Arc<Self>| {
             let size = file.mounted.service.lengthen(file.inode, size).await?;
             // The answer may tell of another client's changes: what is unwritten here was not written over those.
-            file.with(|state| state.changed_here(size));
+            file.changed_here(size);
             Ok(None)
         };
         self.resize(number, lengthen).await
+    }
+
+    /// Shows bytes of another file, in its turn as a truncation.
+    pub(super) async fn copy_range(self: &Arc<Self>, copy: RangeCopy) -> Result<(), FileError> {
+        let number = self.queue_growth()?;
+        let copy_range = async move |file: Arc<Self>| {
+            let size = file.mounted.service.copy_range(file.inode, copy).await?;
+            file.changed_here(size);
+            Ok(None)
+        };
+        self.resize(number, copy_range).await
+    }
+
+    fn queue_growth(&self) -> Result<u64, FileError> {
+        let mut inner = self.lock();
+        inner.state.has_space()?;
+        inner.seal();
+        Ok(inner.state.queue_lengthening())
     }
 
     /// Changes the size in its turn. The outcome is that of [`State::finished`].

@@ -15,7 +15,7 @@
 use super::dirty::{Dirty, Run};
 use super::error::FileError;
 use super::map::Maps;
-use super::service::{Size, WITHOUT_LEASES};
+use super::service::{Delegation, Size};
 use super::shared::Piece;
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -58,12 +58,12 @@ struct Change {
     runs: Vec<Run>,
     bytes: usize,
     clear_set_id: bool,
-    /// It was written while the file was delegated, by calls that did not wait for its commit.
-    delegated: bool,
+    /// Of a set that was written while the file was delegated, by calls that did not wait for its commit.
+    delegation: Option<Delegation>,
     /// It begins with the rest of a write whose first part is in the set before.
     continues: bool,
     uploading: bool,
-    /// Of a truncation: the new size. Of a lengthening, which removes nothing: `u64::MAX`.
+    /// Of a truncation: the new size. Of a lengthening and a copy, which cut nothing off: `u64::MAX`.
     cut: Option<u64>,
     /// Of an append, whose bytes belong wherever the file ends when they are committed.
     append: Option<Append>,
@@ -98,27 +98,22 @@ impl Known {
     }
 }
 
-/// The file over which unwritten data were written.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Base {
-    pub(super) version: u64,
-    /// See [`super::FileService::tenure`].
-    pub(super) tenure: u64,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct State {
     open: Dirty,
-    /// The open set is written while the file is delegated.
-    open_delegated: bool,
+    /// The delegation under which the open set is written.
+    open_delegation: Option<Delegation>,
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
     /// It begins in the midst of a write.
     open_continues: bool,
     changes: VecDeque<Change>,
     change_next: u64,
+    /// Somebody waits for the changes before this one.
+    awaited: u64,
     known: Known,
-    base: Base,
+    /// The version of the file over which unwritten data were written.
+    base: u64,
     /// When the newest write was taken in.
     pub(super) written: WallTime,
     /// Grows whenever known maps, and what was read by them, become invalid.
@@ -206,16 +201,18 @@ impl State {
         self.changes.len() >= SETS_MAX
     }
 
-    /// Has the open set writes of the other kind than one that is made now?
-    pub(super) fn differs(&self, delegated: bool) -> bool {
-        !self.open.is_empty() && self.open_delegated != delegated
+    /// Is the open set of another delegation than a write that is made now?
+    pub(super) fn differs(&self, delegation: Option<Delegation>) -> bool {
+        !self.open.is_empty() && self.open_delegation != delegation
     }
 
     /// Takes a write into the open set. Returns by how many bytes that grew.
-    pub(super) fn write(&mut self, piece: Piece<'_>, delegated: bool, tenure: u64) -> usize {
-        self.set_base(tenure);
-        self.open_delegated = delegated;
+    pub(super) fn write(&mut self, piece: Piece<'_>, delegation: Option<Delegation>) -> usize {
+        self.set_base();
         let before = self.open.bytes();
+        if before == 0 {
+            self.open_delegation = delegation;
+        }
         self.open_continues |= before == 0 && piece.continues;
         self.open.write(piece.offset, piece.bytes);
         self.open_clears_set_id |= piece.clear_set_id;
@@ -230,30 +227,52 @@ impl State {
     /// Under which terms the first set is committed. Nobody waits any more for what was written while the file was
     /// delegated: if the delegation has ended since, another client may have changed the file, and what that client
     /// wrote stays. Other writes are still under way, so they may come after those of others.
-    pub(super) fn terms(&self, tenure: u64) -> CommitTerms {
-        let (first, Base { version, tenure: before }) = (self.changes.front(), self.base);
-        let delegated = first.is_some_and(|change| change.delegated);
-        let delegated_since = if delegated && before & WITHOUT_LEASES == 0 { before } else { 0 };
-        let in_doubt = delegated && (delegated_since != 0 || tenure != before);
+    ///
+    /// Only the metadata service knows whether a delegation has ended: it has not while its lease is being recalled. Then
+    /// another version of the file means nothing, as this mount may have renamed it.
+    pub(super) fn terms(&self, now: Option<Delegation>) -> CommitTerms {
+        let first = self.changes.front();
+        let delegation = first.and_then(|change| change.delegation);
+        let ended = delegation != now;
+        let (delegated_since, in_doubt) = match delegation {
+            Some(Delegation::Leased(index)) => {
+                (plant!("recalled-delegation-not-named", index, if ended { 0 } else { index }), true)
+            }
+            Some(Delegation::CloseToOpen(_)) => (0, ended),
+            None => (0, false),
+        };
         CommitTerms {
-            version: in_doubt.then_some(version),
+            version: in_doubt.then_some(self.base),
             delegated_since,
             append: self.first_appends(),
             clear_set_id: first.is_some_and(|change| change.clear_set_id),
         }
     }
 
-    /// The file is delegated no longer. What is unwritten is committed only if nobody has changed the file.
-    pub(super) fn delegation_ends(&mut self) {
-        self.base.tenure = 0;
-    }
-
-    /// Another change of this mount was answered with this: that is no reason to give up unwritten data.
-    pub(super) fn changed_here(&mut self, size: Size) {
-        if self.base.version + 1 == size.version {
-            self.base.version = size.version;
+    /// Another change of this mount was answered with this. That is no reason to give up unwritten data, unless another
+    /// client may have changed the file before.
+    pub(super) fn changed_here(&mut self, size: Size, now: Option<Delegation>) {
+        if self.base + 1 == size.version || self.is_still_delegated(now) {
+            self.base = self.base.max(size.version);
         }
         self.learn(size);
+    }
+
+    /// The first set was committed before its session was lost, and the file is so long now. Other clients may have changed
+    /// the file since: what was written here while it was delegated lies over what that commit made, not over theirs.
+    pub(super) fn found(&mut self, size: Size) -> Size {
+        self.learn(size);
+        let is_delegated = self.changes.front().is_some_and(|change| change.delegation.is_some());
+        let version = if is_delegated { size.version.min(self.base + 1) } else { size.version };
+        Size { version, ..size }
+    }
+
+    /// Is the file delegated as it was when everything was written that is not committed yet? Then no other client has
+    /// changed it since.
+    fn is_still_delegated(&self, now: Option<Delegation>) -> bool {
+        let sets = self.changes.iter().filter(|change| change.cut.is_none()).map(|change| change.delegation);
+        let open = (!self.open.is_empty()).then_some(self.open_delegation);
+        matches!(now, Some(Delegation::Leased(_))) && sets.chain(open).all(|written| written == now)
     }
 
     pub(super) fn dirty_bytes(&self) -> usize {
@@ -296,7 +315,7 @@ impl State {
         self.queue(Vec::new(), Some(size)).0
     }
 
-    /// Queues a lengthening behind everything that was written before.
+    /// Queues a lengthening, or a copy to this file, behind everything that was written before.
     pub(super) fn queue_lengthening(&mut self) -> u64 {
         assert!(self.open.is_empty(), "sealed before");
         self.queue(Vec::new(), Some(u64::MAX)).0
@@ -312,7 +331,7 @@ impl State {
             runs,
             bytes,
             clear_set_id: of_set && std::mem::take(&mut self.open_clears_set_id),
-            delegated: of_set && std::mem::take(&mut self.open_delegated),
+            delegation: if of_set { self.open_delegation.take() } else { None },
             continues: of_set && std::mem::take(&mut self.open_continues),
             uploading: false,
             cut,
@@ -322,9 +341,9 @@ impl State {
     }
 
     /// Queues bytes that belong behind the end of the file, behind everything that was written before.
-    pub(super) fn queue_append(&mut self, piece: Piece<'_>, report: Report, tenure: u64) {
+    pub(super) fn queue_append(&mut self, piece: Piece<'_>, report: Report) {
         assert!(self.open.is_empty(), "sealed before");
-        self.set_base(tenure);
+        self.set_base();
         self.open_clears_set_id |= piece.clear_set_id;
         self.queue(vec![Run { offset: 0, bytes: Bytes::copy_from_slice(piece.bytes) }], None);
         if let Some(change) = self.changes.back_mut() {
@@ -357,9 +376,9 @@ impl State {
         plant!("reads-show-rest-of-failed-write", self.open_continues && lost, false)
     }
 
-    fn set_base(&mut self, tenure: u64) {
+    fn set_base(&mut self) {
         if self.unwritten_bytes() == 0 {
-            self.base = Base { version: self.known.size().version, tenure };
+            self.base = self.known.size().version;
         }
     }
 
@@ -371,6 +390,18 @@ impl State {
         let next = self.changes.iter_mut().find(|change| !change.uploading && change.cut.is_none())?;
         next.uploading = true;
         Some((next.number, next.runs.clone()))
+    }
+
+    /// Somebody waits for everything that is sealed.
+    pub(super) fn await_sealed(&mut self) {
+        self.awaited = self.change_next;
+    }
+
+    /// Does somebody wait for this set, and has it at most so many bytes? Not an append: if the session is lost, its
+    /// place in the file is not known, so it has to be found by its slice.
+    pub(super) fn is_awaited(&self, number: u64, bytes_max: usize) -> bool {
+        let set = self.changes.iter().find(|change| change.number == number);
+        number < self.awaited && set.is_some_and(|set| set.append.is_none() && set.bytes <= bytes_max)
     }
 
     /// Why a set whose turn it is must not be committed. No write is committed without its first part, which may be in
@@ -394,6 +425,11 @@ impl State {
     /// Has everything before this one been committed, or failed?
     pub(super) fn is_over(&self, number: u64) -> bool {
         self.changes.front().is_none_or(|first| first.number >= number)
+    }
+
+    /// The last sealed set that was written while the file was delegated.
+    pub(super) fn delegated_last(&self) -> Option<u64> {
+        self.changes.iter().rfind(|change| change.delegation.is_some()).map(|change| change.number)
     }
 
     /// The number that the next change will have.
@@ -424,12 +460,7 @@ impl State {
     }
 
     /// The first change is committed, or has failed for good. `Ok(None)`: nothing was changed.
-    pub(super) fn finished(
-        &mut self,
-        number: u64,
-        mut outcome: Result<Option<Size>, FileError>,
-        tenure: u64,
-    ) {
+    pub(super) fn finished(&mut self, number: u64, mut outcome: Result<Option<Size>, FileError>) {
         let first = self.changes.pop_front();
         assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes end in their order");
         let (cut, append) = first.map_or((None, None), |first| (first.cut, first.append));
@@ -445,7 +476,7 @@ impl State {
         }
         match outcome {
             Ok(Some(size)) => {
-                self.base = Base { version: size.version, tenure };
+                self.base = self.base.max(size.version);
                 self.learn(size);
             }
             Ok(None) => {}

@@ -3,6 +3,7 @@
 
 use super::dirty::Run;
 use super::error::FileError;
+use super::inline;
 use super::pack::{Packed, pack};
 use super::service::{Commit, FileService, Size};
 use super::shared::{Mounted, Shared};
@@ -24,8 +25,8 @@ const PAUSE_FOR_SPACE: Duration = Duration::from_secs(1);
 /// So many extents are looked for to find out whether a commit took effect.
 const EXTENTS_SOUGHT_MAX: usize = 16;
 
-/// Slices whose parts are durable, and where in the file they belong.
-type Stored = (Vec<NewSlice>, Vec<FileExtent>);
+/// Slices whose parts are durable, or whose bytes come with the commit, and where in the file they belong.
+pub(super) type Stored = (Vec<NewSlice>, Vec<FileExtent>);
 
 impl<E: Env, S: FileService> Shared<E, S> {
     /// Uploads sealed sets, as many side by side as may be.
@@ -56,19 +57,26 @@ impl<E: Env, S: FileService> Shared<E, S> {
     ) -> Result<Option<Size>, FileError> {
         let begun = self.mounted.env.clock().now();
         let packed = pack(runs, self.mounted.config.slice_bytes_max);
-        let mut stored = self.store(class, &packed).await;
+        let mut stored = match self.may_be_inline(number, class) {
+            true => self.keep_inline(class, &packed).await,
+            false => self.store(class, &packed).await,
+        };
         let mut in_turn = false;
         loop {
             let error = match stored {
-                Ok(stored) => {
+                Ok(set) => {
                     self.wait_for_turn(number).await;
                     in_turn = true;
                     if let Some(error) = self.with(|state| state.reason_to_drop(number)) {
-                        self.give_back(stored.0.iter().map(|slice| slice.slice).collect(), &error).await;
+                        self.give_back(set.0.iter().map(|slice| slice.slice).collect(), &error).await;
                         return Err(error);
                     }
-                    match self.commit(stored).await {
+                    match self.commit(set).await {
                         Ok(size) => return Ok(Some(size)),
+                        Err(FileError::StoreFirst) => {
+                            stored = self.store(class, &packed).await;
+                            continue;
+                        }
                         Err(error) => error,
                     }
                 }
@@ -94,7 +102,10 @@ impl<E: Env, S: FileService> Shared<E, S> {
     fn is_worth_retrying(&self, error: &FileError, begun: Instant) -> bool {
         let Mounted { env, config, .. } = &*self.mounted;
         let lasting = match error {
-            FileError::TimedOut { .. } | FileError::NoSpace { .. } | FileError::SessionLost => false,
+            FileError::TimedOut { .. }
+            | FileError::NoSpace { .. }
+            | FileError::SessionLost
+            | FileError::StoreFirst => false,
             FileError::Refused(refusal) => *refusal != Refusal::TooManyPending,
             FileError::Overtaken | FileError::TooLarge | FileError::Io { .. } => true,
         };
@@ -111,17 +122,20 @@ impl<E: Env, S: FileService> Shared<E, S> {
         sleep(env, PAUSE).await;
     }
 
+    /// Numbers for so many slices.
+    pub(super) async fn numbers(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
+        let Mounted { service, grants, config, .. } = &*self.mounted;
+        let numbers = grants.take(service, self.inode, count, config.grant_batch).await;
+        if numbers == Err(FileError::SessionLost) {
+            grants.forget().await;
+        }
+        numbers
+    }
+
     /// Writes slices side by side, each under a number of its own.
     async fn store(&self, class: StorageClass, packed: &[Packed]) -> Result<Stored, FileError> {
-        let Mounted { store, service, grants, config, .. } = &*self.mounted;
-        let numbers = grants.take(service, self.inode, packed.len(), config.grant_batch).await;
-        let numbers = match numbers {
-            Err(FileError::SessionLost) => {
-                grants.forget().await;
-                return Err(FileError::SessionLost);
-            }
-            numbers => numbers?,
-        };
+        let store = &self.mounted.store;
+        let numbers = self.numbers(packed.len()).await?;
         let writes = numbers.iter().zip(packed).map(|(slice, packed)| {
             let (store, bytes) = (store.clone(), packed.bytes.clone());
             async move { store.write_slice(*slice, class, bytes).await }
@@ -137,18 +151,28 @@ impl<E: Env, S: FileService> Shared<E, S> {
         }
     }
 
-    /// Commits what is stored. After a delegation that ended early, only if the file is still what the data were written
+    /// Commits what is stored. After a delegation that has ended, only if the file is still what the data were written
     /// over.
     async fn commit(&self, (slices, extents): Stored) -> Result<Size, FileError> {
         let service = &self.mounted.service;
-        let (terms, mtime) = self.with(|state| (state.terms(service.tenure()), state.written));
+        let (terms, mtime) = self.with(|state| (state.terms(service.delegation(self.inode)), state.written));
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
+        let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Commit { slices, extents: extents.clone(), mtime, terms };
         match service.commit(self.inode, commit).await {
             Err(FileError::SessionLost) => {
                 self.give_back(granted, &FileError::SessionLost).await;
                 // It may have taken effect before the session was lost.
-                self.find_committed(&extents, terms.append).await?.ok_or(FileError::SessionLost)
+                let found = match inline.is_empty() {
+                    true => self.find_committed(&extents, terms.append).await?,
+                    false => self.find_bytes(&inline).await?,
+                };
+                found.map(|size| self.with(|state| state.found(size))).ok_or(FileError::SessionLost)
+            }
+            // An older metadata server does not know what to do with the bytes.
+            Err(FileError::StoreFirst | FileError::Refused(Refusal::Invalid)) if !inline.is_empty() => {
+                self.store_first(class.unwrap_or_default(), granted).await;
+                Err(FileError::StoreFirst)
             }
             Err(FileError::Refused(Refusal::Conflict)) => {
                 probe!("another client changed the file after the delegation had ended");

@@ -1,7 +1,7 @@
 //! What an inode says of itself.
 
 use super::{FsError, Handle, Mount, surprise};
-use mooseng_core::env::Env;
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Query, Target};
 use mooseng_core::plant;
@@ -21,6 +21,9 @@ impl<E: Env> Mount<E> {
     ) -> Result<Attr, FsError> {
         let file = through.and_then(|handle| self.files.get(handle).ok()).filter(|file| file.mode.write);
         let change = AttrChange { by_handle: file.is_some(), ..change };
+        if change.atime.is_some() {
+            self.access_times.forget(inode).await;
+        }
         if change.mtime.is_some() || change.mode.is_some() {
             // What was written before must neither change the time when it is committed, nor clear new bits.
             plant!("time-set-before-what-was-written", self.open_files.flush(inode).await, ());
@@ -54,9 +57,15 @@ impl<E: Env> Mount<E> {
     }
 
     pub async fn readlink(&self, caller: &Caller, inode: InodeId) -> Result<Target, FsError> {
-        match self.sessions.ask(caller, &Query::ReadLink { inode }).await? {
-            Answer::Target(target) => Ok(target),
-            other => Err(surprise(&other)),
+        let at = self.env.clock().wall();
+        let target = match self.sessions.ask(caller, &Query::ReadLink { inode }).await? {
+            Answer::Target(target) => target,
+            other => return Err(surprise(&other)),
+        };
+        // Whoever follows a link has looked it up before.
+        if let Some(told) = self.cache().and_then(|cache| cache.attr(inode)) {
+            self.was_read(told, at);
         }
+        Ok(target)
     }
 }

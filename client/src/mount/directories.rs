@@ -1,10 +1,11 @@
 //! Open directories.
 
-use super::listing::{Line, Listing, Step};
-use super::{FsError, Handle, Mount, surprise};
+use super::listing::{Line, Listing, Step, shows_parent};
+use super::{FsError, Handle, Mount, attr, surprise};
+use futures::future::join;
 use futures::lock::Mutex;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::env::Env;
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
 use mooseng_core::{plant, probe};
@@ -15,31 +16,73 @@ const PAGE_ENTRIES: u32 = 1_000;
 const ATTRIBUTES_AT_ONCE: usize = 64;
 
 pub(super) struct Directory {
+    inode: InodeId,
     /// Whoever opened it could read it, and goes on being able to.
     caller: Caller,
+    /// What the service said of it when it was opened.
+    told: Attr,
+    /// Listing it leaves its access time as it is (O_NOATIME).
+    keeps_atime: bool,
     listing: Mutex<Listing>,
 }
 
 impl<E: Env> Mount<E> {
-    pub async fn opendir(&self, caller: &Caller, inode: InodeId) -> Result<Handle, FsError> {
-        self.access(caller, inode, Access::READ).await?;
+    /// `keeps_atime`: listing it leaves its access time as it is (O_NOATIME).
+    pub async fn opendir(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        keeps_atime: bool,
+    ) -> Result<Handle, FsError> {
+        let query = Query::Access { inode, access: Access::READ };
+        let told = self.newest_told(attr(self.sessions.ask(caller, &query).await?)?).await;
         let listing = Mutex::new(Listing::new(inode));
-        self.directories.add(Directory { caller: caller.clone(), listing })
+        self.directories.add(Directory { inode, caller: caller.clone(), told, keeps_atime, listing })
+    }
+
+    fn listing_is_read(&self, handle: Handle) -> Result<(), FsError> {
+        let directory = self.directories.get(handle)?;
+        if !directory.keeps_atime {
+            self.was_read(directory.told, self.env.clock().wall());
+        }
+        Ok(())
     }
 
     /// What follows `offset` (0: from the start), at most `lines_max` lines; none at all is the end.
     /// What exists throughout a listing is listed exactly once, whatever else changes meanwhile.
     pub async fn readdir(&self, handle: Handle, offset: u64, lines_max: usize) -> Result<Vec<Line>, FsError> {
+        self.listing_is_read(handle)?;
         self.list(handle, (offset, lines_max), false).await
     }
 
+    /// Asks for the parent's number and for the entries at the same time, so that `..` costs no round trip.
     async fn list(
         &self,
         handle: Handle,
-        (mut offset, lines_max): (u64, usize),
+        (offset, lines_max): (u64, usize),
         attributes: bool,
     ) -> Result<Vec<Line>, FsError> {
         let directory = self.directories.get(handle)?;
+        let lines = self.lines(&directory, (offset, lines_max), attributes);
+        if !shows_parent(offset) {
+            return lines.await;
+        }
+        // Who may list a directory may see that number, also without permission to search it.
+        let (lines, parent) = join(lines, self.parent_of(&Caller::ROOT, directory.inode)).await;
+        let mut lines = lines?;
+        // A removed directory has no parent. Listing it is no error, and shows its own number.
+        if let (Some(line), Ok(parent)) = (lines.iter_mut().find(|line| line.is_parent()), parent) {
+            line.inode = parent;
+        }
+        Ok(lines)
+    }
+
+    async fn lines(
+        &self,
+        directory: &Directory,
+        (mut offset, lines_max): (u64, usize),
+        attributes: bool,
+    ) -> Result<Vec<Line>, FsError> {
         let mut listing = directory.listing.lock().await;
         let mut shown = Vec::new();
         loop {
@@ -80,7 +123,8 @@ impl<E: Env> Mount<E> {
         offset: u64,
         lines_max: usize,
     ) -> Result<Vec<(Line, Option<Attr>)>, FsError> {
-        let directory = self.directories.get(handle)?.listing.lock().await.directory();
+        self.listing_is_read(handle)?;
+        let directory = self.directories.get(handle)?.inode;
         let mut after = offset;
         loop {
             let lines = self.list(handle, (after, lines_max), true).await?;
@@ -102,7 +146,7 @@ impl<E: Env> Mount<E> {
         directory: InodeId,
         line: Line,
     ) -> Result<Option<(Line, Option<Attr>)>, FsError> {
-        if line.inode == directory {
+        if line.is_dot() {
             return Ok(Some((line, None)));
         }
         // Whoever may list a directory may see the attributes; whether they may go there is another matter.

@@ -42,6 +42,8 @@ impl From<ClientError> for FsError {
             ClientError::NoSpace { what } => FsError::NoSpace { what },
             ClientError::SessionLost => FsError::SessionLost,
             ClientError::TooManyOpen => FsError::TooManyHandles,
+            // Whoever commits has dealt with it.
+            refused @ ClientError::StoreFirst => FsError::Io { what: refused.to_string() },
             ClientError::Refused { what } => FsError::Io { what },
         }
     }
@@ -56,6 +58,7 @@ impl From<FileError> for FsError {
             FileError::Overtaken => FsError::Overtaken,
             FileError::NoSpace { what } => FsError::NoSpace { what },
             FileError::TooLarge => FsError::TooLarge,
+            refused @ FileError::StoreFirst => FsError::Io { what: refused.to_string() },
             FileError::Io { what } => FsError::Io { what },
         }
     }

@@ -11,7 +11,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Access, Attr, AttrChange, Caller, FileKind, Name, Op, Query, Refusal, without_set_id,
 };
-use mooseng_core::time::Instant;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_core::{plant, probe};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use std::time::Duration;
 const CREATE_TRIES: usize = 16;
 
 /// How often a shared file is read again because another leader leads.
-const READ_TRIES: u32 = 8;
+pub(super) const READ_TRIES: u32 = 8;
 
 /// How often the leader is asked whether other clients have closed a file that is written to.
 const DELEGATION_PAUSE: Duration = Duration::from_secs(1);
@@ -31,6 +31,8 @@ pub struct OpenMode {
     pub read: bool,
     pub write: bool,
     pub execute: bool,
+    /// Reads leave the access time as it is (O_NOATIME).
+    pub keeps_atime: bool,
 }
 
 impl OpenMode {
@@ -68,6 +70,8 @@ struct Moment {
 pub(super) struct File<E: Env> {
     pub(super) mode: OpenMode,
     pub(super) open: OpenFile<E, Service<E>>,
+    /// What the leader said of it last when it was opened, or asked whether the contents may be kept.
+    told: Mutex<Attr>,
     /// When the leader was asked last whether the mount may keep the contents to itself.
     asked: Mutex<Moment>,
     /// As long as it is here, so is the file, with a name or without. Taken out once.
@@ -82,10 +86,15 @@ impl<E: Env> Mount<E> {
         inode: InodeId,
         mode: OpenMode,
     ) -> Result<Opened, FsError> {
-        let asked = self.now();
+        let (asked, at) = (self.now(), self.env.clock().wall());
         let (attr, hold) = self.hold(caller, inode, mode).await?;
         let handle = self.add_file(&attr, mode, hold, asked)?;
-        Ok(Opened { handle, keeps_bytes: self.sessions.pages().opened(inode, attr.version) })
+        let keeps_bytes = self.sessions.pages().opened(inode, attr.version);
+        // Who has the bytes reads them without asking for them.
+        if keeps_bytes && (mode.read || mode.execute) && !mode.keeps_atime {
+            self.was_read(attr, at);
+        }
+        Ok(Opened { handle, keeps_bytes })
     }
 
     async fn hold(
@@ -134,8 +143,8 @@ impl<E: Env> Mount<E> {
             return Err(FsError::Refused(Refusal::IsDirectory));
         }
         let open = self.open_files.open(attr.inode, attr.class, attr.into());
-        let (asked, hold) = (Mutex::new(asked), Mutex::new(Some(hold)));
-        self.files.add(File { mode, open, asked, hold, lockers: Lockers::default() })
+        let (told, asked, hold) = (Mutex::new(*attr), Mutex::new(asked), Mutex::new(Some(hold)));
+        self.files.add(File { mode, open, told, asked, hold, lockers: Lockers::default() })
     }
 
     /// Makes a file and opens it. `exclusive`: refused if the name is taken; else what has the name is
@@ -182,7 +191,21 @@ impl<E: Env> Mount<E> {
 
     /// Up to `length` bytes; fewer only where the file ends.
     pub async fn read(&self, handle: Handle, offset: u64, length: usize) -> Result<Bytes, FsError> {
-        let file = self.files.get(handle)?;
+        let (file, at) = (self.files.get(handle)?, self.env.clock().wall());
+        let bytes = self.read_file(&file, offset, length).await?;
+        self.file_was_read(&file, at);
+        Ok(bytes)
+    }
+
+    /// An open file was read at this time.
+    pub(super) fn file_was_read(&self, file: &File<E>, at: WallTime) {
+        if !file.mode.keeps_atime {
+            let told = *file.told.lock().unwrap_or_else(PoisonError::into_inner);
+            self.was_read(told, at);
+        }
+    }
+
+    async fn read_file(&self, file: &File<E>, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let inode = file.open.inode();
         self.check_locks(inode, &file.lockers)?;
         self.sessions.pages().read_begins(inode);
@@ -191,7 +214,7 @@ impl<E: Env> Mount<E> {
             if file.open.is_delegated() {
                 return Ok(file.open.read(offset, length).await?);
             }
-            self.want_delegation(&file).await?;
+            self.want_delegation(file).await?;
             let standing = self.sessions.standing();
             let read = file.open.read(offset, length).await;
             // A leader that did not know that the file is open here may have delegated it to another client, whose
@@ -238,7 +261,7 @@ impl<E: Env> Mount<E> {
 
     /// Asks now and then whether other clients have closed the file, and whenever the leader may not know that it is open
     /// here.
-    async fn want_delegation(&self, file: &File<E>) -> Result<(), FsError> {
+    pub(super) async fn want_delegation(&self, file: &File<E>) -> Result<(), FsError> {
         let now = self.now();
         {
             let mut asked = file.asked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -250,6 +273,7 @@ impl<E: Env> Mount<E> {
         let mode = OpenMode { write: file.mode.write, ..OpenMode::default() };
         let (attr, hold) = self.hold(&Caller::ROOT, file.open.inode(), mode).await?;
         file.open.learn((&attr).into());
+        *file.told.lock().unwrap_or_else(PoisonError::into_inner) = attr;
         self.sessions.let_go(hold).await;
         Ok(())
     }

@@ -30,6 +30,16 @@ impl Line {
     pub(super) fn is_dot(&self) -> bool {
         self.offset <= AFTER_PARENT
     }
+
+    /// `..`.
+    pub(super) fn is_parent(&self) -> bool {
+        self.offset == AFTER_PARENT
+    }
+}
+
+/// Does `..` follow this offset?
+pub(super) fn shows_parent(offset: u64) -> bool {
+    offset < AFTER_PARENT
 }
 
 /// The cookie after which the service goes on for an offset; `None` while `.` or `..` are due.
@@ -98,7 +108,7 @@ impl Listing {
         *self = Self { directory: self.directory, at: cookie, entries: entries.into(), end };
     }
 
-    /// The kernel knows who the parent is; no program relies on the number shown here.
+    /// `..` has the directory's own number until the parent's is known.
     fn dot(&self, offset: u64, name: &'static [u8]) -> Line {
         Line { offset, name: Bytes::from_static(name), inode: self.directory, kind: FileKind::Directory }
     }

@@ -5,6 +5,7 @@
 //! Every operation ends in bounded time ([`SessionConfig::operation_timeout`]) and may be dropped at
 //! any moment: a change that was being asked for then takes effect once, or never.
 
+mod access_times;
 mod attributes;
 mod directories;
 mod error;
@@ -21,6 +22,7 @@ mod space;
 mod write_back;
 mod xattrs;
 
+pub use access_times::{AtimeConfig, AtimeMode};
 pub use error::FsError;
 pub use files::{OpenMode, Opened, WriteMode};
 pub use handles::Handle;
@@ -34,13 +36,15 @@ use crate::cache::{Cache, CacheConfig};
 use crate::data::{Store, StoreConfig};
 use crate::file::{FileConfig, Files};
 use crate::{ClientError, SessionConfig};
+use access_times::AccessTimes;
 use directories::Directory;
 use files::File;
 use handles::Handles;
 use locks::Locks;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
+use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use service::Service;
 use sessions::Sessions;
@@ -52,12 +56,15 @@ use write_back::WriteBack;
 const BEHIND_MAX: u32 = 8;
 /// How late attributes are looked at where a run wants that to be late.
 const LATE: Duration = Duration::from_millis(100);
+/// How long the end of a mount waits for its last access times.
+const REPORT_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug)]
 pub struct MountConfig {
     pub session: SessionConfig,
     pub store: StoreConfig,
     pub file: FileConfig,
+    pub atime: AtimeConfig,
     /// How many files, and how many directories, may be open at a time.
     pub handles_max: usize,
 }
@@ -70,7 +77,7 @@ impl MountConfig {
         let store = StoreConfig::default();
         // Who writes back tries again; what one attempt meets is told in time.
         let store = StoreConfig { write_max: store.write_max.min(operation_timeout), ..store };
-        Self { session, store, file, handles_max: 1 << 20 }
+        Self { session, store, file, atime: AtimeConfig::default(), handles_max: 1 << 20 }
     }
 }
 
@@ -83,6 +90,7 @@ pub struct Mount<E: Env> {
     files: Handles<File<E>>,
     directories: Handles<Directory>,
     locks: Arc<Locks<E>>,
+    access_times: Arc<AccessTimes<E>>,
 }
 
 impl<E: Env> Mount<E> {
@@ -97,6 +105,7 @@ impl<E: Env> Mount<E> {
         Ok(Self {
             env: env.clone(),
             locks: Locks::new(env, sessions.clone(), open_files.clone(), operation_timeout),
+            access_times: AccessTimes::new(env, config.atime, sessions.clone()),
             open_files,
             sessions,
             files: Handles::new(config.handles_max),
@@ -109,8 +118,9 @@ impl<E: Env> Mount<E> {
         self.open_files.flush_all().await;
     }
 
-    /// Ends the session; what it held is released at once.
+    /// Reports the last access times, and ends the session; what it held is released at once.
     pub async fn close(&self) -> Result<(), ClientError> {
+        let _ = timeout(&self.env, REPORT_MAX, self.access_times.report()).await;
         self.sessions.current().await?.close().await
     }
 
@@ -146,13 +156,15 @@ impl<E: Env> Mount<E> {
         let named = op.names().into_iter().flatten();
         let named = named.filter_map(|(parent, name)| self.cache()?.leads_to(parent, name));
         let changed = named.chain(op.inodes().into_iter().flatten());
-        let unwritten: Vec<_> = changed.filter(|inode| self.open_files.has_unwritten(*inode)).collect();
+        let written: Vec<_> = changed.filter(|inode| self.open_files.is_written_back(*inode)).collect();
         match self.sessions.change(caller, op).await? {
             Answer::Done => {}
             other => return Err(surprise(&other)),
         }
-        // The change made a new version of these files: what is written to them later is still based on this mount's own.
-        for inode in unwritten {
+        // The change made a new version of these files, which mostly came with the answer, so that nobody is asked. Should
+        // the mount be cut off, data written to them are committed over that version, and not dropped as if another
+        // client had made it.
+        for inode in written {
             if let Ok(Answer::Attr(now)) = self.sessions.ask(&Caller::ROOT, &Query::GetAttr { inode }).await {
                 self.open_files.changed_here(inode, (&now).into());
             }
@@ -164,9 +176,13 @@ impl<E: Env> Mount<E> {
         Ok(self.newest(attr(self.sessions.ask(caller, query).await?)?).await)
     }
 
+    async fn newest(&self, told: Attr) -> Attr {
+        self.as_here(self.newest_told(told).await)
+    }
+
     /// What was written here may have been committed since the service said so: then nothing shows that it
     /// was written, save what the service says now.
-    async fn newest(&self, mut told: Attr) -> Attr {
+    async fn newest_told(&self, mut told: Attr) -> Attr {
         if self.env.buggify("attributes looked at late") {
             sleep(&self.env, LATE).await;
         }
@@ -180,13 +196,23 @@ impl<E: Env> Mount<E> {
             let Ok(Answer::Attr(now)) = now else { break };
             told = now;
         }
-        self.as_here(told)
+        told
     }
 
-    /// What was written here and is not yet committed is part of a file to whoever looks from here. Open
-    /// files take in what the service said as it is, never this.
+    /// What was written here and is not yet committed is part of a file to whoever looks from here, and so is
+    /// the time of a read. Open files take in what the service said as it is, never this.
     fn as_here(&self, attr: Attr) -> Attr {
-        self.open_files.shown(&attr).unwrap_or(attr)
+        self.access_times.shown(self.open_files.shown(&attr).unwrap_or(attr))
+    }
+
+    /// Something was read at this time, of which the service said `told` some time before.
+    fn was_read(&self, told: Attr, at: WallTime) {
+        if self.access_times.is_off() {
+            return;
+        }
+        let known = self.cache().and_then(|cache| cache.attr(told.inode));
+        let told = known.filter(|known| known.version >= told.version).unwrap_or(told);
+        self.access_times.read(&told, &self.open_files.shown(&told).unwrap_or(told), at);
     }
 }
 

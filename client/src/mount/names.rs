@@ -1,9 +1,12 @@
 //! Names: what makes, moves and removes them.
 
-use super::{FsError, Mount};
+use super::{FsError, Mount, surprise};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Op, Query, RenameMode, Target};
+use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, Refusal, RenameMode, Target};
+
+/// How many moves of a directory are followed while its parent is looked up.
+const MOVES_MAX: u32 = 8;
 
 /// What [`Mount::mknod`] makes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +20,36 @@ pub struct NewInode {
 impl<E: Env> Mount<E> {
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<Attr, FsError> {
         self.ask_attr(caller, &Query::Lookup { parent, name }).await
+    }
+
+    /// Looks up an inode by its number alone, as a file handle holds it. Without a name it is gone: a kernel that
+    /// has it open does not ask.
+    pub async fn lookup_inode(&self, caller: &Caller, inode: InodeId) -> Result<Attr, FsError> {
+        match self.getattr(caller, inode).await? {
+            Attr { links: 0, .. } => Err(FsError::Refused(Refusal::Stale)),
+            attr => Ok(attr),
+        }
+    }
+
+    /// Looks up `..` of a directory. The root is its own parent.
+    pub async fn lookup_parent(&self, caller: &Caller, directory: InodeId) -> Result<Attr, FsError> {
+        for _ in 0..MOVES_MAX {
+            let parent = self.parent_of(caller, directory).await?;
+            match self.getattr(caller, parent).await {
+                // The directory was moved, and its old parent removed.
+                Err(FsError::Refused(Refusal::Stale)) => {}
+                found => return found,
+            }
+        }
+        Err(FsError::Refused(Refusal::Stale))
+    }
+
+    /// The number of a directory's parent.
+    pub(super) async fn parent_of(&self, caller: &Caller, directory: InodeId) -> Result<InodeId, FsError> {
+        match self.sessions.ask(caller, &Query::Parent { directory }).await? {
+            Answer::Parent(parent) => Ok(parent),
+            other => Err(surprise(&other)),
+        }
     }
 
     pub async fn mkdir(

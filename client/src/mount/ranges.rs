@@ -1,7 +1,8 @@
-//! Ranges of open files: room, holes, and where they are.
+//! Ranges of open files: room, holes and where they are, and copies by reference.
 
+use super::files::READ_TRIES;
 use super::{FsError, Handle, Mount, attr, surprise};
-use mooseng_core::env::Env;
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::extent::FileExtent;
 use mooseng_core::namespace::{Answer, Caller, Op, Query, Refusal};
 use mooseng_core::plant;
@@ -29,6 +30,28 @@ pub enum Seek {
 /// How much of a map is asked for at once.
 const MAP_BYTES: u64 = 1 << 30;
 
+/// What several attempts to copy one range have come to.
+#[derive(Default)]
+struct Attempts {
+    /// Of the source, as it was known before the last attempt.
+    version: Option<u64>,
+    /// The most that one of them has copied.
+    copied: u64,
+}
+
+impl Attempts {
+    /// Is the range still to be copied? Not again if nobody has changed the source since: another client may have written
+    /// over the copy by now.
+    fn is_due(&mut self, version: u64) -> bool {
+        self.version.replace(version) != Some(version)
+    }
+
+    /// What an earlier attempt has copied stays in the target, though the source may be shorter now.
+    fn add(&mut self, copied: u64) {
+        self.copied = self.copied.max(copied);
+    }
+}
+
 impl<E: Env> Mount<E> {
     /// Clears set-id bits, as a write does, unless root asks.
     pub async fn reserve(
@@ -51,7 +74,7 @@ impl<E: Env> Mount<E> {
             let inode = file.open.inode();
             let op = Op::Punch { inode, offset, length };
             let attr = attr(self.sessions.change(&Caller::ROOT, &op).await?)?;
-            file.open.learn((&attr).into());
+            self.open_files.changed_here(inode, (&attr).into());
         }
         if matches!(what, Reserve::Grow | Reserve::Zero) {
             // Others may have cut it since it was last looked at here.
@@ -68,6 +91,55 @@ impl<E: Env> Mount<E> {
             self.drop_privileges(file.open.inode()).await?;
         }
         Ok(())
+    }
+
+    /// Copies up to `length` bytes of an open file by reference (copy_file_range(2)). Returns how many were copied;
+    /// 0: the source ends before. Clears set-id bits, as a write does, unless root asks.
+    ///
+    /// [`Refusal::Unsupported`]: the caller reads and writes the bytes instead.
+    pub async fn copy_range(
+        &self,
+        caller: &Caller,
+        (source, offset): (Handle, u64),
+        (target, target_offset): (Handle, u64),
+        length: u64,
+    ) -> Result<u64, FsError> {
+        let at = self.env.clock().wall();
+        let (source, target) = (self.files.get(source)?, self.files.get(target)?);
+        if !source.mode.read || !target.mode.write {
+            return Err(FsError::BadHandle);
+        }
+        let inode = target.open.inode();
+        self.check_locks(source.open.inode(), &source.lockers)?;
+        self.check_locks(inode, &target.lockers)?;
+        // A caller that is interrupted keeps what it has cached of the target, though the copy may take effect.
+        self.sessions.pages().doubt(inode);
+        let is_same = source.open.inode() == inode;
+        let mut attempts = Attempts::default();
+        for _ in 0..READ_TRIES {
+            for file in [&source, &target] {
+                if !file.open.is_delegated() {
+                    self.want_delegation(file).await?;
+                }
+            }
+            if !attempts.is_due(source.open.version()) {
+                break;
+            }
+            let (delegated, standing) = (source.open.is_delegated(), self.sessions.standing());
+            let copied = source.open.copy_range(offset, (&target.open, target_offset), length).await?;
+            attempts.add(copied);
+            // As for a read: another leader may have delegated the source to another client. Before a change of the file
+            // itself, that client has written back.
+            if delegated || is_same && copied > 0 || self.sessions.standing() == standing {
+                break;
+            }
+        }
+        let copied = attempts.copied;
+        self.file_was_read(&source, at);
+        if copied > 0 && !caller.is_root() {
+            self.drop_privileges(inode).await?;
+        }
+        Ok(copied)
     }
 
     /// The first offset at or after `from` with what is sought; `None` behind the end of the file.
@@ -113,6 +185,19 @@ fn sought(extents: &[FileExtent], from: u64, to: u64, what: Seek) -> Option<u64>
 mod tests {
     use super::*;
     use mooseng_core::id::{SliceId, Slot};
+
+    /// Another client cuts the source after the first attempt, and a leader that did not know that it is open here makes
+    /// the second one necessary.
+    #[test]
+    fn what_any_attempt_has_copied_counts() {
+        let mut attempts = Attempts::default();
+        assert!(attempts.is_due(7));
+        attempts.add(5_000);
+        assert!(attempts.is_due(8), "it was cut");
+        attempts.add(0);
+        assert!(!attempts.is_due(8), "nobody has changed it since");
+        assert_eq!(attempts.copied, 5_000);
+    }
 
     #[test]
     fn data_and_holes_are_found() {

@@ -3,7 +3,7 @@
 use super::sessions::Sessions;
 use crate::data::{ChunkServer, Directory};
 use crate::error::ClientError;
-use crate::file::Metadata;
+use crate::file::{Delegation, Metadata};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Op, Outcome, Query};
@@ -21,7 +21,7 @@ impl<E: Env> Directory for Service<E> {
 impl<E: Env> Metadata for Service<E> {
     async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
         let outcome = self.0.current().await?.mutate(op).await?.outcome;
-        self.0.changed(&outcome);
+        self.0.changed(op, &outcome);
         Ok(outcome)
     }
 
@@ -29,11 +29,7 @@ impl<E: Env> Metadata for Service<E> {
         Ok(self.0.current().await?.query(query).await?.outcome)
     }
 
-    fn is_delegated(&self, inode: InodeId) -> bool {
-        self.0.is_delegated(inode)
-    }
-
-    fn tenure(&self) -> u64 {
-        self.0.tenure()
+    fn delegation(&self, inode: InodeId) -> Option<Delegation> {
+        self.0.delegation(inode)
     }
 }

@@ -6,7 +6,7 @@
 use super::pages::Pages;
 use super::{FsError, surprise};
 use crate::cache::Cache;
-use crate::file::WITHOUT_LEASES;
+use crate::file::Delegation;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Clock, Env};
@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How many files it is remembered of which version of theirs is cached elsewhere.
 const PAGES_MAX: usize = 65_536;
+/// Set in a standing that is no epoch of leases: there are none.
+const WITHOUT_LEASES: u64 = 1 << 63;
 
 pub(super) struct Sessions<E: Env> {
     env: E,
@@ -52,27 +54,24 @@ impl<E: Env> Sessions<E> {
         Ok(current.clone())
     }
 
-    /// See [`crate::file::FileService::tenure`].
-    pub(super) fn tenure(&self) -> u64 {
-        let epoch = self.cache.as_ref().and_then(|cache| cache.tenure(self.env.clock().now()));
-        epoch.unwrap_or_else(|| WITHOUT_LEASES | self.lost.load(Ordering::Relaxed))
-    }
-
     /// Changes whenever another client may have been granted a delegation on what is open here: leases have run out, or a
     /// leader did not know what is open here.
     pub(super) fn standing(&self) -> (u64, u64) {
-        (self.tenure(), self.cache.as_ref().map_or(0, Cache::unknown_in))
+        let epoch = self.cache.as_ref().and_then(|cache| cache.tenure(self.env.clock().now()));
+        let epoch = epoch.unwrap_or_else(|| WITHOUT_LEASES | self.lost.load(Ordering::Relaxed));
+        (epoch, self.cache.as_ref().map_or(0, Cache::unknown_in))
     }
 
-    pub(super) fn is_delegated(&self, inode: InodeId) -> bool {
+    /// See [`crate::file::FileService::delegation`].
+    pub(super) fn delegation(&self, inode: InodeId) -> Option<Delegation> {
         let now = self.env.clock().now();
-        self.cache.as_ref().is_some_and(|cache| cache.is_delegated(inode, now))
+        self.cache.as_ref()?.delegated_at(inode, now).map(Delegation::Leased)
     }
 
     pub(super) async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
         let session = self.current().await?;
         let outcome = session.mutate_as(caller, op).await?.outcome;
-        self.changed(&outcome);
+        self.changed(op, &outcome);
         Ok(outcome?)
     }
 
@@ -84,14 +83,17 @@ impl<E: Env> Sessions<E> {
     ) -> Result<(Answer, Option<Hold<E>>), FsError> {
         let change = self.current().await?.begin().await?;
         let (answered, hold) = change.make_open_as(caller, op).await?;
-        self.changed(&answered.outcome);
+        self.changed(op, &answered.outcome);
         Ok((answered.outcome?, hold))
     }
 
     /// A change was answered.
-    pub(super) fn changed(&self, outcome: &Outcome) {
-        if let Ok(Answer::Attr(attr)) = outcome {
-            self.pages().changed(attr.inode, attr.version);
+    pub(super) fn changed(&self, op: &Op, outcome: &Outcome) {
+        match (op, outcome) {
+            // What was cached of the target while it was copied to is of the version before.
+            (Op::CopyRange { inode, .. }, _) => self.pages().doubt(*inode),
+            (_, Ok(Answer::Attr(attr))) => self.pages().changed(attr.inode, attr.version),
+            _ => {}
         }
     }
 

@@ -18,7 +18,6 @@ impl<E: Env> Beyond for WriteBack<E> {
         async move {
             match dropped {
                 Dropped::These(inodes) => {
-                    inodes.iter().for_each(|inode| files.delegation_ends(*inode));
                     join_all(inodes.into_iter().map(|inode| files.flush(inode))).await;
                 }
                 Dropped::Everything => files.flush_all().await,
@@ -27,5 +26,10 @@ impl<E: Env> Beyond for WriteBack<E> {
             }
         }
         .boxed()
+    }
+
+    fn leave(&self, file: InodeId) -> BoxFuture<'static, ()> {
+        let Some(files) = self.0.upgrade() else { return async {}.boxed() };
+        async move { files.flush_delegated(file).await }.boxed()
     }
 }

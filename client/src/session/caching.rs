@@ -106,17 +106,19 @@ impl<E: Env> Drop for Touching<E> {
 }
 
 fn recalls_request(session: SessionId, poll: Poll) -> wire::RecallsRequest {
-    let raw = |inodes: Vec<InodeId>| inodes.into_iter().map(InodeId::raw).collect();
+    let claiming = poll.claims.is_some();
+    let claims = poll.claims.unwrap_or_default().into_iter();
+    let (claims, claims_since) = claims.map(|(inode, since)| (inode.raw(), since)).unzip();
     wire::RecallsRequest {
         session: session.0,
         epoch: poll.epoch,
         acknowledged: poll.acknowledged,
         given_up: poll.given_up,
-        claiming: poll.claims.is_some(),
-        claims: raw(poll.claims.unwrap_or_default()),
-        claimed_since: poll.claimed_since,
+        claiming,
+        claims,
+        claims_since,
         told: poll.told,
-        returned: raw(poll.returned),
+        returned: poll.returned.into_iter().map(InodeId::raw).collect(),
     }
 }
 

@@ -9,7 +9,9 @@ use mooseng_client::file::{CommitLimits, FileConfig, FileError, Files, OpenFile,
 use mooseng_core::chance::{Dice, stream};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, Slot};
+use mooseng_core::namespace::Refusal;
 use mooseng_sim::machine::{Fault, NodeConfig, NodeId, SimEnv};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ pub(crate) struct Cluster {
 pub(crate) struct Mount {
     node: NodeId,
     files: Files<SimEnv, Meta>,
-    books: Arc<Mutex<Books>>,
+    pub(crate) books: Arc<Mutex<Books>>,
 }
 
 impl Mount {
@@ -55,6 +57,7 @@ fn small() -> FileConfig {
         dirty_age: Duration::from_millis(50),
         map_age: Duration::from_millis(20),
         ahead_bytes_max: 256 << 10,
+        inline_bytes_max: 0,
         ..FileConfig::default()
     }
 }
@@ -415,20 +418,44 @@ fn a_slow_stream_is_read_once() {
     assert!(bytes < 13 << 19, "{bytes} bytes of {}", 6 << 20);
 }
 
-/// Many small files in one directory: numbers of slices are asked for once in a while.
+/// Many small files in one directory: numbers of slices are asked for less and less often.
 #[test]
 fn slices_are_granted_ahead() {
     let mut cluster = Cluster::new(18, 3, small());
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
-        for number in 1..=40 {
+        for number in 1..=100 {
             let file = mount.open(number, "copies=2");
             file.write(0, &[1; 500]).await.unwrap();
             file.flush().await.unwrap();
         }
     });
     let books = cluster.books.lock().unwrap();
-    assert_eq!((books.commits, books.grants_asked), (40, 3));
+    assert_eq!((books.commits, books.grants_asked), (100, 3));
+}
+
+/// What the source has not written back yet is copied, too.
+#[test]
+fn a_copy_refers_to_the_slices_of_its_source() {
+    let mut cluster = Cluster::new(24, 3, small());
+    let mount = cluster.mount.clone();
+    cluster.run(&mount, |mount| async move {
+        let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
+        target.write(0, &[9; 60_000]).await.unwrap();
+        target.fsync().await.unwrap();
+        assert_eq!(target.read(0, 10).await.unwrap(), vec![9; 10]);
+        source.write(0, &[1; 30_000]).await.unwrap();
+        source.write(40_000, &[2; 10_000]).await.unwrap();
+        assert_eq!(source.copy_range(0, (&target, 5_000), 1 << 20).await, Ok(50_000));
+        let copied = [vec![9; 5_000], vec![1; 30_000], vec![0; 10_000], vec![2; 10_000], vec![9; 5_000]];
+        assert!(target.read(0, 1 << 20).await.unwrap() == copied.concat());
+        assert_eq!(source.copy_range(50_000, (&target, 0), 1 << 20).await, Ok(0), "the source ends there");
+        let short = source.copy_range(10, (&target, 0), 100).await;
+        assert_eq!(short, Err(FileError::Refused(Refusal::Unsupported)), "it is faster to read and write it");
+    });
+    let extents = |number| cluster.books.lock().unwrap().files[&inode(number)].extents.clone();
+    let slices = |number| extents(number).iter().map(|extent| extent.slice).collect::<BTreeSet<_>>();
+    assert!(slices(2).is_superset(&slices(1)));
 }
 
 /// However few extents a commit may have, scattered writes are taken in and written back.
@@ -475,7 +502,7 @@ fn a_lost_session_loses_no_data() {
         let lose = || {
             let mut books = mount.books.lock().unwrap();
             books.commit_error = Some(FileError::SessionLost);
-            books.tenure += 1;
+            books.sessions_lost += 1;
         };
         file.write(0, b"first").await.unwrap();
         lose();

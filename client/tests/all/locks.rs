@@ -11,13 +11,14 @@ use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv
 use std::sync::Arc;
 use std::time::Duration;
 
-const READ_AND_WRITE: OpenMode = OpenMode { read: true, write: true, execute: false };
+pub(crate) const READ_AND_WRITE: OpenMode =
+    OpenMode { read: true, write: true, execute: false, keeps_atime: false };
 const LONG: Duration = Duration::from_secs(300);
 const LOCKED: Result<bool, FsError> = Err(FsError::Refused(Refusal::Locked));
 
 /// A mount with the files `0` and `1` open.
 pub(crate) struct Seat {
-    env: SimEnv,
+    pub(crate) env: SimEnv,
     pub(crate) mount: Mount<SimEnv>,
     pub(crate) files: [Handle; 2],
 }
@@ -44,7 +45,7 @@ impl Seat {
         self.mount.unlock(self.files[file], owner, LockRange::ALL).await.unwrap();
     }
 
-    async fn pause(&self, ms: u64) {
+    pub(crate) async fn pause(&self, ms: u64) {
         sleep(&self.env, Duration::from_millis(ms)).await;
     }
 }
@@ -236,7 +237,9 @@ fn a_killed_process_leaves_no_locks() {
         let Seat { env, mount, files } = &*seats[0];
         let soon = Duration::from_millis(200);
         seats[0].lock(0, fcntl(7), false).await.unwrap();
-        let _ = timeout(env, soon, mount.write(files[0], 0, b"unwritten", WriteMode::default())).await;
+        // More than goes with a commit.
+        let unwritten = vec![7; 100 << 10];
+        let _ = timeout(env, soon, mount.write(files[0], 0, &unwritten, WriteMode::default())).await;
         let closed = timeout(env, soon, mount.close_descriptor(files[0], 7)).await;
         (closed, timeout(env, Duration::from_secs(120), seats[0].lock(0, fcntl(8), true)).await)
     });

@@ -2,9 +2,11 @@
 //! memory and misbehave on request, and against the servers that there really are.
 #![allow(clippy::unwrap_used, reason = "this is a test")]
 
+mod access_times;
 mod chunk;
 mod data;
 mod file;
+mod inline;
 mod locks;
 mod meta;
 mod numbers;

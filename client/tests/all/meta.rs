@@ -2,7 +2,7 @@
 //! must have. It answers after a moment, as if it were far away.
 
 use crate::chunk::Server;
-use mooseng_client::file::{Commit, FileError, FileService, RangeMap, Size};
+use mooseng_client::file::{Commit, Delegation, FileError, FileService, RangeCopy, RangeMap, Size};
 use mooseng_core::chance::Dice;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
@@ -35,7 +35,7 @@ pub(crate) struct Books {
     /// The most extents of a commit, if there is such a limit, and of pending slices.
     pub(crate) extents_max: Option<usize>,
     pub(crate) pending_max: Option<usize>,
-    pub(crate) tenure: u64,
+    pub(crate) sessions_lost: u64,
     /// Other clients have the files open.
     pub(crate) shared: bool,
     /// The next commit is answered with this.
@@ -144,12 +144,9 @@ impl FileService for Meta {
         Ok(file.size())
     }
 
-    fn is_delegated(&self, _: InodeId) -> bool {
-        !self.books.lock().unwrap().shared
-    }
-
-    fn tenure(&self) -> u64 {
-        self.books.lock().unwrap().tenure
+    fn delegation(&self, _: InodeId) -> Option<Delegation> {
+        let books = self.books.lock().unwrap();
+        (!books.shared).then_some(Delegation::CloseToOpen(books.sessions_lost))
     }
 
     async fn map(&self, inode: InodeId, offset: u64, length: u64) -> Result<RangeMap, FileError> {
@@ -192,6 +189,24 @@ impl FileService for Meta {
         if file.size < size {
             (file.size, file.version) = (size, file.version + 1);
         }
+        Ok(file.size())
+    }
+
+    async fn copy_range(&self, inode: InodeId, copy: RangeCopy) -> Result<Size, FileError> {
+        self.far_away().await;
+        let mut books = self.books.lock().unwrap();
+        let (from, to) = (copy.source_offset, copy.source_offset + copy.length);
+        let source = books.files.entry(copy.source).or_default();
+        assert!(to <= source.size, "the source ends before {to}");
+        let there = source.extents.iter().filter_map(|extent| extent.clipped(from, to));
+        let copied: Vec<_> =
+            there.flat_map(|extent| extent.moved(extent.offset - from + copy.offset)).collect();
+        let file = books.files.entry(inode).or_default();
+        let end = copy.offset + copy.length;
+        file.cut(copy.offset, end);
+        file.extents.extend(copied);
+        file.extents.sort_unstable();
+        (file.size, file.version) = (file.size.max(end), file.version + 1);
         Ok(file.size())
     }
 }

@@ -14,6 +14,7 @@ type Look = fn() -> bool;
 const PLANTED: &[(&str, Look)] = &[
     ("chunk-server-number-taken-over", a_number_stays_with_who_lives),
     ("commit-before-parts-durable", what_is_committed_is_kept),
+    ("copy-misses-unwritten-data", a_copy_has_what_was_just_written),
     ("fsync-forgets-failed-flush", fsync_tells_what_failed),
     ("parity-from-stale-part", parity_brings_data_back),
     ("read-skips-checksum", rot_is_not_read),
@@ -21,8 +22,13 @@ const PLANTED: &[(&str, Look)] = &[
     ("upload-gives-up-on-hard-mount", a_commit_that_times_out_is_repeated),
 ];
 
+/// Small writes go to chunk servers first.
+fn stored() -> FileConfig {
+    FileConfig { inline_bytes_max: 0, ..FileConfig::default() }
+}
+
 fn what_is_committed_is_kept() -> bool {
-    let mut cluster = Cluster::new(1, 3, FileConfig::default());
+    let mut cluster = Cluster::new(1, 3, stored());
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         let file = mount.open(1, "copies=2");
@@ -30,8 +36,17 @@ fn what_is_committed_is_kept() -> bool {
     }) && cluster.books.lock().unwrap().unkept.is_empty()
 }
 
+fn a_copy_has_what_was_just_written() -> bool {
+    let mut cluster = Cluster::new(1, 3, stored());
+    let mount = cluster.mount.clone();
+    cluster.run(&mount, |mount| async move {
+        let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
+        source.write(0, b"new").await.is_ok() && source.copy_range(0, (&target, 0), 3).await == Ok(3)
+    })
+}
+
 fn fsync_tells_what_failed() -> bool {
-    let mut cluster = Cluster::new(1, 3, FileConfig::default());
+    let mut cluster = Cluster::new(1, 3, stored());
     cluster.books.lock().unwrap().commit_error = Some(FileError::Io { what: "refused".to_owned() });
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
@@ -41,7 +56,7 @@ fn fsync_tells_what_failed() -> bool {
 }
 
 fn a_commit_that_times_out_is_repeated() -> bool {
-    let mut cluster = Cluster::new(1, 3, FileConfig::default());
+    let mut cluster = Cluster::new(1, 3, stored());
     cluster.books.lock().unwrap().commit_error = Some(FileError::TimedOut { what: "silence".to_owned() });
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {

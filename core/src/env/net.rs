@@ -61,6 +61,8 @@ pub enum NetError {
 pub enum Body<X> {
     Empty,
     Bytes(Bytes),
+    /// Bytes whose checksums are in the head. The receiver compares them, so the frame has none of its own.
+    Summed(Bytes),
     /// Sent straight from the disk; nobody looks at the bytes before the far end does.
     Extent(X),
 }
@@ -69,7 +71,7 @@ impl<X: Extent> Body<X> {
     pub fn len(&self) -> u64 {
         match self {
             Body::Empty => 0,
-            Body::Bytes(bytes) => bytes.len() as u64,
+            Body::Bytes(bytes) | Body::Summed(bytes) => bytes.len() as u64,
             Body::Extent(extent) => extent.len(),
         }
     }
@@ -86,7 +88,7 @@ pub struct Frame<X> {
     pub body: Body<X>,
 }
 
-/// What arrives: the head is checked by the frame's own checksum, a body that was an extent is not.
+/// What arrives: the head is checked by the frame's own checksum, and so is a body that was sent as plain bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Received {
     pub head: Bytes,

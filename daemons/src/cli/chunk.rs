@@ -45,7 +45,7 @@ pub(super) static SECTION: Section = Section {
         key(
             "compaction",
             "PERCENT",
-            Some("50"),
+            Some("100"),
             "The most of its time that the server moves live file data out of slices that are mostly dead",
         ),
     ],

@@ -101,7 +101,11 @@ impl Info {
             ));
         }
         for slice in self.slices.values() {
-            let SliceInfo { slice: number, class, length, parts } = slice;
+            let SliceInfo { slice: number, class, length, parts, .. } = slice;
+            if slice.is_inline() {
+                lines.push(format!("{number}: {length} bytes on the metadata servers, soon as {class}"));
+                continue;
+            }
             let (alive, needed) = (self.parts_alive(slice), class.data());
             lines.push(format!(
                 "{number}: {length} bytes as {class}; {} alive, {needed} needed",
@@ -147,7 +151,8 @@ impl Info {
                 "slice": slice.slice.raw().to_string(),
                 "class": slice.class.to_string(),
                 "length": slice.length,
-                "parts_needed": slice.class.data(),
+                "inline": slice.is_inline(),
+                "parts_needed": if slice.is_inline() { 0 } else { slice.class.data() },
                 "parts_alive": self.parts_alive(slice),
                 "parts": (0..).zip(&slice.parts).map(part).collect::<Vec<_>>(),
             })

@@ -47,6 +47,12 @@ pub(super) static SECTION: Section = Section {
         ),
         key("session-lifetime", "TIME", Some("60s"), "How long a session lives that is not heard of"),
         key("snapshot-every", "NUMBER", Some("10000"), "Changes between two snapshots"),
+        key(
+            "inline-budget",
+            "SIZE",
+            Some("64MiB"),
+            "How much of small writes it keeps until chunk servers store them; 0: none",
+        ),
         key("journal-segment", "SIZE", Some("64MiB"), "How much the journal preallocates at a time"),
         LOST_AFTER,
         key("cluster", "NUMBER", None, "Which cluster it is, if it has to be that one"),
@@ -71,8 +77,17 @@ pub(super) const LOST_AFTER: Key = key(
 const FIRST_GROUP: GroupId = GroupId(1);
 
 /// What only a running server has a use for: `format` reads it to find slips, and does not offer it.
-const RUNNING: [&str; 8] =
-    ["join", "rejoin", "http", "grpc", "session-lifetime", "snapshot-every", LOST_AFTER.name, "listen"];
+const RUNNING: [&str; 9] = [
+    "join",
+    "rejoin",
+    "http",
+    "grpc",
+    "session-lifetime",
+    "snapshot-every",
+    "inline-budget",
+    LOST_AFTER.name,
+    "listen",
+];
 
 pub(super) fn command() -> Command {
     let command = SECTION.flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()));
@@ -122,6 +137,7 @@ fn server_config(settings: &Settings, address: Option<Address>) -> Result<Server
     config.rejoin = settings.get("rejoin")?;
     config.driver.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
+    ByteSize(config.driver.inline_bytes_max) = settings.get("inline-budget")?;
     config.journal = journal_config(settings)?;
     config.census.lost_after = lost_after(settings)?;
     Ok(config)

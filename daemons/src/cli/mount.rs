@@ -59,7 +59,7 @@ pub(super) static SECTION: Section = Section {
             "options",
             "OPTION,…",
             None,
-            "What the kernel does with the mount: ro, noexec, suid, dev and others of mount(8)",
+            "Options of mount(8): ro, noexec, suid, dev, noatime, strictatime and others",
         ),
         key("http", "HOST:PORT", None, "Where /health, /ready and /metrics are served, if at all"),
     ],
@@ -89,6 +89,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let wanted = settings.find("cluster")?;
     let point: &PathBuf = matches.get_one("point").expect("clap asks for it");
     let options: KernelOptions = settings.find("options")?.unwrap_or_default();
+    config.atime.mode = options.atime_mode();
     let source = config.session.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let place = Place::prepare(point)?;
     if matches.get_flag("background") {

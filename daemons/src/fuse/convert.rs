@@ -85,12 +85,14 @@ pub(super) fn open_mode(flags: i32) -> OpenMode {
     const READ_WRITE: i32 = 2;
     // What the kernel calls FMODE_EXEC: a program is being started from the file.
     const EXECUTE: i32 = 0o40;
+    const NO_ATIME: i32 = 0o1_000_000;
     let access = flags & ACCESS;
     let execute = flags & EXECUTE != 0;
     OpenMode {
         read: access != WRITE_ONLY && !execute,
         write: access == WRITE_ONLY || access == READ_WRITE,
         execute,
+        keeps_atime: flags & NO_ATIME != 0,
     }
 }
 
@@ -202,6 +204,7 @@ mod tests {
         assert_eq!(open_mode(0o2_001), OpenMode { write, ..none });
         assert_eq!(open_mode(2), OpenMode { read, write, ..none });
         assert_eq!(open_mode(0o40), OpenMode { execute: true, ..none });
+        assert_eq!(open_mode(0o1_000_000), OpenMode { read, keeps_atime: true, ..none });
     }
 
     #[test]

@@ -154,6 +154,20 @@ impl Edge {
         let (teller, at) = (self.teller(), place.clone());
         self.serve_with(request, place, work, move |done| teller.entry(reply, &at, done));
     }
+
+    /// Looks up `.` or `..`. No path name leads here: the kernel asks when it opens a file handle and has cached
+    /// neither the inode nor its path. It lets only processes do that which may read and search everything
+    /// (CAP_DAC_READ_SEARCH), so the mount asks as root.
+    pub(super) fn lookup_dot(&self, request: &Request, inode: INodeNo, parent: bool, reply: ReplyEntry) {
+        let work = move |mount: Shared, _| async move {
+            match parent {
+                false => mount.lookup_inode(&Caller::ROOT, known(inode)?).await,
+                true => mount.lookup_parent(&Caller::ROOT, known(inode)?).await,
+            }
+        };
+        let teller = self.teller();
+        self.serve(request, work, move |done| teller.dot(reply, done));
+    }
 }
 
 /// The kernel does not say which supplementary groups a process has, and they seldom matter: they are
@@ -218,6 +232,18 @@ impl Teller {
                 }
                 None => reply.error(error),
             },
+            Err(error) => reply.error(error),
+        }
+    }
+
+    /// An inode that was looked up as `.` or `..`: the kernel must not cache that as a name.
+    fn dot(&self, reply: ReplyEntry, done: Result<Attr, Errno>) {
+        match done {
+            Ok(attr) => {
+                let mut telling = self.kernel.tell();
+                let attr_ttl = self.attr_lifetime(&mut telling, &attr).unwrap_or(NOT_BELIEVED);
+                reply.entry_with_ttls(&attr_ttl, &NOT_BELIEVED, &attributes(&attr), GENERATION);
+            }
             Err(error) => reply.error(error),
         }
     }

@@ -9,10 +9,10 @@ use super::locks::LockRequest;
 use super::process::Process;
 use bytes::Bytes;
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
-    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    TimeOrNow, WriteFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
+    ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, Handle, NewInode, Opened, Space, WriteMode, xattr_there};
@@ -27,8 +27,11 @@ use std::time::SystemTime;
 
 /// What the kernel may do: look up in one directory side by side, keep what links say (they never
 /// change), leave it to us to clear set-id bits when somebody writes, list with attributes where they are looked
-/// at, and ask us for file locks, so that they hold on all mounts.
-const WANTED: [InitFlags; 7] = [
+/// at, ask us for file locks, so that they hold on all mounts, and look up `.` and `..`, so that file handles
+/// outlive its cache.
+const WANTED: [InitFlags; 9] = [
+    // Direct reads and writes of libaio and io_uring go out side by side.
+    InitFlags::FUSE_ASYNC_DIO,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_CACHE_SYMLINKS,
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
@@ -36,6 +39,7 @@ const WANTED: [InitFlags; 7] = [
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
+    InitFlags::FUSE_EXPORT_SUPPORT,
 ];
 /// The longest write that the kernel sends at once.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
@@ -44,6 +48,8 @@ const BACKGROUND_MAX: u16 = 64;
 /// Lines of a directory taken at a time: more than fit the kernel's buffer.
 const LINES_MAX: usize = 1_000;
 const LINES_WITH_ATTRIBUTES_MAX: usize = 256;
+/// The most that is copied at once: the answer has 32 bits for how much it was.
+const COPY_BYTES_MAX: u64 = 1 << 30;
 /// What room is counted in.
 const SPACE_BLOCK_BYTES: u32 = 4_096;
 const O_EXCL: i32 = 0o200;
@@ -61,6 +67,9 @@ impl Filesystem for Edge {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if let b"." | b".." = name.as_bytes() {
+            return self.lookup_dot(request, parent, name == "..", reply);
+        }
         let work = move |mount: Shared, caller, (parent, name)| async move {
             mount.lookup(&caller, parent, name).await
         };
@@ -201,10 +210,14 @@ impl Filesystem for Edge {
             _ => Err(FsError::Refused(Refusal::Invalid)),
         };
         let needed = || Ok((place(parent, name)?, place(newparent, newname)?, mode?));
+        let needed: Result<_, FsError> = needed();
+        if let Ok((source, target, mode)) = &needed {
+            self.kernel.moves_name(source, target, *mode == RenameMode::Exchange);
+        }
         let work = move |mount: Shared, caller, (source, target, mode)| async move {
             mount.rename(&caller, source, target, mode).await
         };
-        self.serve_with(request, needed(), work, |done| empty(reply, done));
+        self.serve_with(request, needed, work, |done| empty(reply, done));
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
@@ -449,6 +462,31 @@ impl Filesystem for Edge {
         self.serve(request, work, |done| empty(reply, done));
     }
 
+    /// Told EOPNOTSUPP, the kernel reads and writes the bytes. (Told ENOSYS, it would not ask again.)
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        _ino_in: INodeNo,
+        fh_in: FileHandle,
+        offset_in: u64,
+        _ino_out: INodeNo,
+        fh_out: FileHandle,
+        offset_out: u64,
+        len: u64,
+        _flags: CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        let (source, target) = ((Handle(fh_in.0), offset_in), (Handle(fh_out.0), offset_out));
+        let length = len.min(COPY_BYTES_MAX);
+        let work = move |mount: Shared, caller| async move {
+            mount.copy_range(&caller, source, target, length).await
+        };
+        self.serve(request, work, |done| match done {
+            Ok(copied) => reply.written(u32::try_from(copied).unwrap_or(u32::MAX)),
+            Err(error) => reply.error(error),
+        });
+    }
+
     fn lseek(
         &self,
         request: &Request,
@@ -472,8 +510,11 @@ impl Filesystem for Edge {
         });
     }
 
-    fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let work = move |mount: Shared, caller| async move { mount.opendir(&caller, known(ino)?).await };
+    fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let keeps_atime = open_mode(flags.0).keeps_atime;
+        let work = move |mount: Shared, caller| async move {
+            mount.opendir(&caller, known(ino)?, keeps_atime).await
+        };
         self.serve(request, work, |done| match done {
             Ok(handle) => opened(reply, handle, false),
             Err(error) => reply.error(error),

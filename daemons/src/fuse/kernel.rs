@@ -12,11 +12,13 @@
 use super::convert::{inode, number};
 use super::notices::Notices;
 use super::told::{Taken, Told};
+use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use mooseng_client::cache::{Beyond, Dropped};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Name;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -50,6 +52,18 @@ impl Kernel {
         let (mut told, now) = (self.lock(), Instant::now());
         let may_last = self.notices.get().is_some() && told.has_room(now);
         Telling { told, now, may_last }
+    }
+
+    /// The kernel is about to give what has the first name the second one, or to exchange them.
+    pub(super) fn moves_name(&self, from: &(InodeId, Name), to: &(InodeId, Name), exchanges: bool) {
+        let now = Instant::now();
+        let [from, to] = [from, to].map(|(parent, name)| (*parent, Bytes::copy_from_slice(name.as_bytes())));
+        let [from, to] = [(from.0, &from.1), (to.0, &to.1)];
+        let mut told = self.lock();
+        told.moves([from, to], now);
+        if exchanges {
+            told.moves([to, from], now);
+        }
     }
 
     /// The kernel is about to put pages of a file into its cache. It is told to drop them when the mount gives the
@@ -94,7 +108,7 @@ impl Telling<'_> {
 
     pub(super) fn name(&mut self, parent: InodeId, name: &[u8], true_for: Duration) -> Option<Duration> {
         let lifetime = self.lifetime(true_for)?;
-        self.told.name(parent, bytes::Bytes::copy_from_slice(name), self.now, true_for);
+        self.told.name(parent, Bytes::copy_from_slice(name), self.now, true_for);
         Some(lifetime)
     }
 

@@ -1,8 +1,9 @@
-//! Options that the kernel keeps for a mount, by their names in mount(8).
+//! Options of mount(8). The kernel keeps all but those for access times, which are up to the mount's process.
 
 use super::{MountError, Place};
 use crate::settings::FromText;
 use fuser::MountOption;
+use mooseng_client::mount::AtimeMode;
 use rustix::mount::{MountFlags, mount_remount};
 use std::fmt;
 
@@ -22,7 +23,7 @@ const fn clears(name: &'static str, option: MountOption, flag: MountFlags) -> Kn
     Known { name, option, flag, sets: false }
 }
 
-static KNOWN: [Known; 13] = [
+static KNOWN: [Known; 15] = [
     sets("ro", MountOption::RO, MountFlags::RDONLY),
     clears("rw", MountOption::RW, MountFlags::RDONLY),
     sets("nosuid", MountOption::NoSuid, MountFlags::NOSUID),
@@ -33,6 +34,8 @@ static KNOWN: [Known; 13] = [
     clears("exec", MountOption::Exec, MountFlags::NOEXEC),
     sets("noatime", MountOption::NoAtime, MountFlags::NOATIME),
     clears("atime", MountOption::Atime, MountFlags::NOATIME),
+    clears("relatime", MountOption::Atime, MountFlags::NOATIME),
+    clears("strictatime", MountOption::Atime, MountFlags::NOATIME),
     sets("sync", MountOption::Sync, MountFlags::SYNCHRONOUS),
     clears("async", MountOption::Async, MountFlags::SYNCHRONOUS),
     sets("dirsync", MountOption::DirSync, MountFlags::DIRSYNC),
@@ -49,6 +52,18 @@ impl KernelOptions {
         self.0.retain(|earlier| earlier.flag != added.flag);
         self.0.push(added);
         true
+    }
+
+    /// Which reads change access times. On a mount for reading only, none does.
+    pub fn atime_mode(&self) -> AtimeMode {
+        let has = |name: &str| self.0.iter().any(|known| known.name == name);
+        if has("noatime") || has("ro") {
+            AtimeMode::Never
+        } else if has("strictatime") {
+            AtimeMode::Strict
+        } else {
+            AtimeMode::Relative
+        }
     }
 
     pub(super) fn for_mount(&self) -> impl Iterator<Item = MountOption> + '_ {
@@ -99,5 +114,24 @@ mod tests {
         let read = |text| KernelOptions::from_text(text).map(|options| options.to_string());
         assert_eq!(read("rw,nosuid,async,noexec,ro,suid,sync,ro"), Ok("noexec,suid,sync,ro".to_owned()));
         assert_eq!(read("ro,fast"), Err("has \"fast\", which is no option of the kernel".to_owned()));
+    }
+
+    #[test]
+    fn access_times_are_relative_unless_something_else_is_wanted() {
+        for (text, mode) in [
+            ("rw", AtimeMode::Relative),
+            ("noatime", AtimeMode::Never),
+            ("ro,strictatime", AtimeMode::Never),
+            ("noatime,strictatime", AtimeMode::Strict),
+            ("strictatime,relatime", AtimeMode::Relative),
+            ("strictatime,atime", AtimeMode::Relative),
+        ] {
+            assert_eq!(
+                KernelOptions::from_text(text).map(|options| options.atime_mode()),
+                Ok(mode),
+                "{text}"
+            );
+        }
+        assert_eq!(KernelOptions::default().atime_mode(), AtimeMode::Relative);
     }
 }

@@ -77,6 +77,18 @@ impl Told {
         }
     }
 
+    /// The kernel is about to move a name, and what it believes of the old one it will believe of the new one. Taken
+    /// meanwhile, both are told to it: that waits until the name has moved.
+    pub(super) fn moves(&mut self, [from, to]: [(InodeId, &Bytes); 2], now: Instant) {
+        let belief = self.names.get(&from.0).and_then(|names| names.get(from.1)).copied();
+        let Some(Belief { until, .. }) = belief.filter(|belief| belief.until > now) else { return };
+        let until = match self.names.get(&to.0).and_then(|names| names.get(to.1)) {
+            Some(before) => before.until.max(until),
+            None => until,
+        };
+        self.name(to.0, to.1.clone(), now, until - now);
+    }
+
     /// The attributes of these, as far as they are believed.
     pub(super) fn take_attributes(&mut self, inodes: &[InodeId], now: Instant) -> Vec<InodeId> {
         let mut taken = Taken::default();
@@ -176,6 +188,20 @@ mod tests {
         assert!(told.take_all_but(&BTreeSet::new(), start + UNDER_WAY / 2).is_fresh);
         told.name(inode(1), "a".into(), start, SECOND);
         assert!(!told.take_all_but(&BTreeSet::new(), start + UNDER_WAY).is_fresh);
+    }
+
+    #[test]
+    fn a_name_is_believed_where_it_was_moved_to() {
+        let (mut told, start) = (Told::default(), Instant::now());
+        let names = ["new", "taken"].map(|name: &'static str| Bytes::from_static(name.as_bytes()));
+        let places = [(inode(1), &names[0]), (inode(2), &names[1])];
+        told.moves(places, start);
+        assert!(told.take(&[inode(2)], start).is_empty(), "nothing was told of it");
+        told.name(inode(1), names[0].clone(), start, SECOND);
+        told.moves(places, start);
+        assert_eq!(told.take(&[inode(2)], start + SECOND / 2).names, [(inode(2), names[1].clone())]);
+        told.moves(places, start + SECOND);
+        assert!(told.take(&[inode(2)], start + SECOND).is_empty(), "it is believed no more");
     }
 
     #[test]

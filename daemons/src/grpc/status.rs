@@ -30,7 +30,7 @@ fn code(code: Code) -> tonic::Code {
         Code::Overloaded | Code::NoSpace => tonic::Code::ResourceExhausted,
         // The door has followed whoever was named: at this moment nobody leads.
         Code::Unavailable | Code::NotLeader => tonic::Code::Unavailable,
-        Code::WrongGroup | Code::AnswerGone => tonic::Code::FailedPrecondition,
+        Code::WrongGroup | Code::AnswerGone | Code::StoreFirst => tonic::Code::FailedPrecondition,
         Code::Deadline => tonic::Code::DeadlineExceeded,
         Code::Invalid => tonic::Code::InvalidArgument,
         Code::UnknownSession | Code::NotHere => tonic::Code::NotFound,

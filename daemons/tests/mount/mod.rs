@@ -1,11 +1,14 @@
 //! The file system as programs see it: a real mount of a real cluster. Needs root and /dev/fuse; where
 //! they are missing, each case says so and passes.
 
+mod access_times;
 mod conform;
 mod doors;
+mod handles;
 mod kills;
 mod leases;
 mod locks;
+mod older;
 mod programs;
 mod verify;
 
@@ -139,6 +142,7 @@ fn a_mount_does_what_programs_ask_of_a_file_system() {
     let Some(mounted) = Mounted::start("a_mount_does_what_programs_ask_of_a_file_system") else { return };
     names_and_attributes(&mounted);
     times_stay(&mounted);
+    access_times::reads_change_access_times(&mounted);
     refusals_have_their_errno(&mounted);
     large_directories_are_listed_whole(&mounted);
     two_mounts_agree(&mounted);
@@ -146,6 +150,8 @@ fn a_mount_does_what_programs_ask_of_a_file_system() {
     holes_are_made_and_found(&mounted);
     what_is_open_outlives_its_name(&mounted);
     attributes_are_kept(&mounted);
+    handles::parents_are_listed(&mounted);
+    handles::handles_outlive_the_cache_of_the_kernel(&mounted);
     doors::room_is_told(&mounted);
     doors::a_mount_says_how_it_is(&mounted);
     doors::mount_by_fstab(&mounted);
@@ -247,7 +253,20 @@ fn two_mounts_agree(mounted: &Mounted) {
         fs::remove_dir(mounted.path(&moved)).expect("it is empty");
         assert!(!there(&moved).exists(), "round {round}");
     }
+    names_that_moved_are_looked_up(mounted, second.point.path());
     what_stays_is_listed_whatever_goes(mounted, second.point.path());
+}
+
+/// The kernel goes on believing a name that it has moved: another mount may give it to another file.
+fn names_that_moved_are_looked_up(mounted: &Mounted, there: &Path) {
+    let (first, second) = (mounted.path("taken"), there.join("taken"));
+    for round in 0..20 {
+        let (writer, reader) = if round % 2 == 0 { (&first, &second) } else { (&second, &first) };
+        let new = writer.with_extension("new");
+        fs::write(&new, format!("round {round}")).expect("it is written");
+        fs::rename(&new, writer).expect("it takes the name");
+        assert_eq!(fs::read_to_string(reader).expect("it is there"), format!("round {round}"));
+    }
 }
 
 /// What goes while somebody lists is no end of the listing, however much of it goes.

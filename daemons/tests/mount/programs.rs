@@ -25,6 +25,20 @@ pub(super) fn installed(case: &str, programs: &[&str]) -> bool {
     false
 }
 
+/// A directory with a program of one source. `None`, and a line that says why, without a C compiler.
+pub(super) fn compiled(case: &str, name: &str, text: &str) -> Option<Directory> {
+    if !installed(case, &["cc"]) {
+        return None;
+    }
+    let directory = Directory::fresh();
+    let source = directory.path().join(format!("{name}.c"));
+    fs::write(&source, text).expect("it is written");
+    let program = directory.path().join(name);
+    let done = Command::new("cc").arg("-O1").arg("-o").arg(program).arg(source).status();
+    assert!(done.expect("it starts").success(), "it compiles");
+    Some(directory)
+}
+
 #[test]
 fn programs_find_what_they_expect_of_a_file_system() {
     let Some(mounted) = Mounted::start("programs_find_what_they_expect_of_a_file_system") else { return };

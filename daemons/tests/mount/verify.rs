@@ -1,7 +1,7 @@
 //! Random operations on files, at two mounts of one cluster by turns, against a model in memory: every
 //! byte that is read, every size and every hole is held against it. 20 seconds; `MOOSENG_VERIFY_SECONDS`
 //! says how long else, `MOOSENG_VERIFY_SEED` which dice, `MOOSENG_VERIFY_DIRECTORY` where instead of on
-//! a mount of its own.
+//! mounts of its own: one directory, or one on each of two mounts (`/one:/other`).
 
 use super::{Mounted, Second};
 use crate::support::Directory;
@@ -31,8 +31,9 @@ fn files_hold_what_a_model_says() {
     let length = Duration::from_secs(number("MOOSENG_VERIFY_SECONDS").unwrap_or(20));
     let seed = number("MOOSENG_VERIFY_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     if let Some(directory) = std::env::var_os("MOOSENG_VERIFY_DIRECTORY") {
-        let directory = PathBuf::from(directory);
-        return verify([&directory, &directory], seed, length);
+        let directories: Vec<PathBuf> = std::env::split_paths(&directory).collect();
+        let (first, last) = (directories.first().expect("one"), directories.last().expect("one"));
+        return verify([first, last], seed, length);
     }
     let Some(mounted) = Mounted::start("files_hold_what_a_model_says") else { return };
     let second = Second::start(&mounted.cluster, &[]);
@@ -83,18 +84,8 @@ struct Mapper {
 }
 
 impl Mapper {
-    /// `None`, and a line that says why, without a C compiler.
     fn compile() -> Option<Directory> {
-        if !super::programs::installed("mappings", &["cc"]) {
-            return None;
-        }
-        let directory = Directory::fresh();
-        let source = directory.path().join("mapper.c");
-        fs::write(&source, include_str!("mapper.c")).expect("it is written");
-        let program = directory.path().join("mapper");
-        let done = Command::new("cc").arg("-O1").arg("-o").arg(program).arg(source).status();
-        assert!(done.expect("it starts").success(), "it compiles");
-        Some(directory)
+        super::programs::compiled("mappings", "mapper", include_str!("mapper.c"))
     }
 
     fn start(directory: &Path) -> Self {
@@ -206,7 +197,7 @@ impl File {
 
     fn step(&mut self, dice: &mut impl Dice, mapper: Option<&mut Mapper>) {
         // The first three suit an empty file as well.
-        let weights = [30, 8, 6, 25, 6, 6, 6, 8, 5, 8, 6, 3, 2, 2, 2, 2];
+        let weights = [30, 8, 6, 25, 6, 6, 6, 8, 5, 8, 6, 3, 2, 2, 2, 2, 3];
         let choice = if self.bytes.is_empty() { dice.below(3) as usize } else { dice.weighted(&weights) };
         match (choice, mapper) {
             (0, _) => self.write(dice),
@@ -225,6 +216,7 @@ impl File {
             (13, _) => self.make_anew(),
             (14, _) => self.forget_cached(),
             (15, _) => self.sync(dice),
+            (16, _) => self.copy_all(),
             _ => self.check_size(),
         }
     }
@@ -324,6 +316,26 @@ impl File {
             self.put(to, &new);
         }
         self.check(to, length);
+    }
+
+    /// As `cp` does, which moves no data. The copy takes the name.
+    fn copy_all(&mut self) {
+        self.tell("copy all of it to another file".to_owned());
+        let copy = self.path().with_extension("copy");
+        let mut options = fs::OpenOptions::new();
+        let new = options.read(true).write(true).create(true).truncate(true).open(&copy);
+        let new = self.hold("create", new);
+        let (mut source, mut target) = (0, 0);
+        loop {
+            let done = copy_file_range(&self.open, Some(&mut source), &new, Some(&mut target), 1 << 40);
+            if self.hold("copy", done) == 0 {
+                break;
+            }
+        }
+        self.hold("rename", fs::rename(&copy, self.path()));
+        self.open = new;
+        self.check_size();
+        self.check(0, self.bytes.len() + 1);
     }
 
     /// What is called a hole holds nothing, and the last one is at the end.

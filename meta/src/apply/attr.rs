@@ -1,4 +1,4 @@
-//! setattr.
+//! setattr, and access times that clients report.
 
 use super::Moment;
 use super::data;
@@ -6,8 +6,10 @@ use crate::permission;
 use crate::state::State;
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, AttrChange, FileKind, NewTime, Outcome, Refusal};
-use mooseng_core::plant;
+use mooseng_core::namespace::{
+    ACCESS_TIMES_MAX, AccessTime, Answer, AttrChange, FileKind, NewTime, Outcome, Refusal,
+};
+use mooseng_core::{plant, probe};
 
 /// Every call counts as a change of the inode at the command's time, even one that asks for nothing.
 /// A size, even the one the file has, counts as a change of its data, unless `mtime` is set too.
@@ -45,4 +47,22 @@ pub(super) fn set(state: &mut State, moment: &Moment<'_>, inode: InodeId, change
         plant!("setattr-keeps-version", held.changed(moment.time), held.ctime = moment.time);
     });
     changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+}
+
+/// No lease is recalled for it, so neither ctime nor version may change: caches compare them.
+pub(super) fn set_access_times(state: &mut State, times: &[AccessTime]) -> Outcome {
+    if times.is_empty() || times.len() > ACCESS_TIMES_MAX {
+        return Err(Refusal::Invalid);
+    }
+    for time in times {
+        let Some(held) = state.inodes.get(&time.inode) else { continue };
+        let (version, atime) = (held.version(), held.atime);
+        let replaces = time.replaces(version, atime);
+        if plant!("late-access-time-undoes-a-set-one", replaces, time.atime > atime) {
+            state.inodes.change(&time.inode, |held| held.atime = time.atime);
+        } else {
+            probe!("a reported access time is outdated");
+        }
+    }
+    Ok(Answer::Done)
 }

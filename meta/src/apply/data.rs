@@ -1,10 +1,16 @@
-//! What files are made of: slices granted and given back, committed as extents, and cut off again
-//! where a file is written over, shortened or punched.
+//! What files are made of: slices granted and given back, committed as extents, copied by reference, and cut off
+//! again where a file is written over, shortened or punched.
 
 mod commit;
+mod copy;
+mod format_1;
+mod inline;
 mod rules;
 
 pub(super) use commit::{commit, compact};
+pub(super) use copy::copy_range;
+pub(super) use format_1::carry_out as carry_out_format_1;
+pub(super) use inline::store_inline;
 
 use super::Moment;
 use crate::permission;
@@ -87,7 +93,10 @@ pub(super) fn lengthen(state: &mut State, moment: &Moment<'_>, inode: InodeId, s
 /// ranges may be left to delete: what a change does to them takes time, too.
 pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
     let inode = match op {
-        Op::Commit { inode, .. } | Op::Compact { inode, .. } | Op::Punch { inode, .. } => *inode,
+        Op::Commit { inode, .. }
+        | Op::Compact { inode, .. }
+        | Op::Punch { inode, .. }
+        | Op::CopyRange { inode, .. } => *inode,
         Op::SetAttr { inode, change } if change.size.is_some() => *inode,
         _ => return false,
     };
@@ -108,7 +117,7 @@ pub(super) fn drop_all(state: &mut State, inode: InodeId) {
     if state.extents_in(inode, 0, u64::MAX).next().is_some() {
         state.hide(inode, 0, u64::MAX);
     }
-    state.delete_removed(inode);
+    state.delete_hidden_of(inode);
 }
 
 pub(super) fn set_class(

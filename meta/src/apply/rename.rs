@@ -190,7 +190,7 @@ fn settle(state: &mut State, moment: &Moment<'_>, named: &Named, parent: InodeId
     let changed = state.inodes.change(&named.id, |inode| {
         inode.changed(moment.time);
         if inode.is_directory() {
-            inode.set_parent(parent);
+            plant!("moved-directory-keeps-its-parent", inode.set_parent(parent), ());
         }
     });
     assert!(changed.is_some(), "{:?} was found by its name", named.id);

@@ -1,5 +1,6 @@
 //! The rules of apply: as scripts, one case after the other, and at random beside a naive model.
 
+mod access_time;
 mod bounds;
 mod data;
 mod lock;
@@ -25,7 +26,7 @@ struct Shard {
     state: State,
     session: SessionId,
     sequence: u64,
-    /// The most extents that a command deletes; 0: all.
+    /// The most extents that a command deletes.
     deleted_max: u32,
     /// What a script goes on with by its number.
     opened: Option<InodeId>,
@@ -37,7 +38,7 @@ impl Shard {
         let applied =
             apply(&mut state, 1, &command(0, CommandKind::OpenSession { nonce: [1; 16], caches: false }));
         let Reply::Session { session } = applied.reply else { panic!("a session: {applied:?}") };
-        Self { state, session, sequence: 0, deleted_max: 0, opened: None }
+        Self { state, session, sequence: 0, deleted_max: u32::MAX, opened: None }
     }
 
     /// Applies the command at the next index.
@@ -69,7 +70,7 @@ impl Shard {
         let kind = CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller };
         let mut applied = self.apply(time, kind.clone());
         while applied.reply == Reply::HasToWait {
-            assert_eq!(self.apply(time, CommandKind::DeleteCut).reply, Reply::Done);
+            assert_eq!(self.apply(time, CommandKind::DeleteCut { first: None }).reply, Reply::Done);
             applied = self.apply(time, kind.clone());
         }
         let Reply::Outcome { outcome, index } = applied.reply else { panic!("an outcome: {applied:?}") };
@@ -83,5 +84,11 @@ impl Shard {
 }
 
 fn command(time: i64, kind: CommandKind) -> Command {
-    Command { time: WallTime(time), stamp: Stamp(time.unsigned_abs()), region: 0, deleted_max: 0, kind }
+    Command {
+        time: WallTime(time),
+        stamp: Stamp(time.unsigned_abs()),
+        region: 0,
+        deleted_max: u32::MAX,
+        kind,
+    }
 }

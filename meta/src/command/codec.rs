@@ -3,8 +3,8 @@
 
 use super::{Command, CommandKind};
 use bytes::Bytes;
-use mooseng_core::id::{ServerId, SessionId};
-use mooseng_core::namespace::Op;
+use mooseng_core::id::{InodeId, ServerId, SessionId};
+use mooseng_core::namespace::{NewSlice, Op};
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_net::convert::{
     self, Malformed, caller, count, nonce, part_index, required, session, sessions, slice, slot, write_caller,
@@ -13,8 +13,9 @@ use mooseng_net::proto::log as proto;
 use prost::Message;
 
 /// The newest format of a command that this build knows. Format 2 limits how many extents it deletes, format 3
-/// has [`Op::Lengthen`].
-pub const FORMAT: u32 = 3;
+/// has [`Op::Lengthen`], format 4 says which file's extents are deleted first, format 5 has [`Op::CopyRange`], format 6
+/// [`Op::SetAccessTimes`], format 7 inline slices.
+pub const FORMAT: u32 = 7;
 
 /// Why bytes are not a command that this build can apply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -44,6 +45,15 @@ impl Command {
     /// The oldest format that has all of it: builds that know that one go on.
     fn format(&self) -> u32 {
         match &self.kind {
+            CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => 7,
+            CommandKind::Mutate { op: Op::Commit { slices, .. }, .. }
+                if slices.iter().any(NewSlice::is_inline) =>
+            {
+                7
+            }
+            CommandKind::Mutate { op: Op::SetAccessTimes { .. }, .. } => 6,
+            CommandKind::Mutate { op: Op::CopyRange { .. }, .. } => 5,
+            CommandKind::DeleteCut { first: Some(_) } => 4,
             CommandKind::Mutate { op: Op::Lengthen { .. }, .. } => 3,
             _ if self.deleted_max > 0 => 2,
             _ => 1,
@@ -106,7 +116,9 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
             let orphans = orphans.iter().map(|inode| inode.raw()).collect();
             Kind::Collect(proto::CollectCommand { orphans })
         }
-        CommandKind::DeleteCut => Kind::DeleteCut(proto::DeleteCutCommand {}),
+        CommandKind::DeleteCut { first } => {
+            Kind::DeleteCut(proto::DeleteCutCommand { first: first.map_or(0, InodeId::raw) })
+        }
         CommandKind::RegisterServer { server, address, rack } => {
             let (address, rack) = (address.to_string(), rack.to_string());
             Kind::RegisterServer(proto::RegisterServerCommand { server: server.0, address, rack })
@@ -163,7 +175,10 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::Collect(collect) => {
             CommandKind::Collect { orphans: convert::inodes("collect.orphans", collect.orphans)? }
         }
-        Kind::DeleteCut(proto::DeleteCutCommand {}) => CommandKind::DeleteCut,
+        Kind::DeleteCut(proto::DeleteCutCommand { first: 0 }) => CommandKind::DeleteCut { first: None },
+        Kind::DeleteCut(proto::DeleteCutCommand { first }) => {
+            CommandKind::DeleteCut { first: Some(convert::inode("delete_cut.first", first)?) }
+        }
         Kind::RegisterServer(register) => CommandKind::RegisterServer {
             server: ServerId(count("register_server.server", register.server)?),
             address: register.address.into(),

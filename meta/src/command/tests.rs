@@ -6,8 +6,8 @@ use mooseng_core::chance::{self, Dice};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{
-    AttrChange, Caller, CommitTerms, FileExtent, FileKind, Name, NewSlice, NewTime, Op, RenameMode, Target,
-    XattrMode, XattrName,
+    AccessTime, AttrChange, Caller, CommitTerms, FileExtent, FileKind, InlinePlace, Name, NewSlice, NewTime,
+    Op, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_net::proto::log as proto;
@@ -35,7 +35,7 @@ fn every_kind() -> Vec<CommandKind> {
     let slice = SliceId::from_raw(78).unwrap();
     let extent = FileExtent { offset: 1 << 50, length: 7, slice, slice_offset: 3 };
     let parts = vec![Some(ServerId(4)), None];
-    let info = NewSlice { slice, class: StorageClass::default(), length: 10, parts };
+    let info = NewSlice::stored(slice, StorageClass::default(), 10, parts);
     let rename = |mode| Op::Rename {
         source_parent: parent,
         source_name: name("a"),
@@ -62,9 +62,18 @@ fn every_kind() -> Vec<CommandKind> {
             mtime: WallTime(-1),
             terms: CommitTerms::default(),
         },
+        Op::Commit {
+            inode,
+            slices: vec![NewSlice { parts: vec![], inline: Bytes::from_static(b"bytes"), ..info.clone() }],
+            extents: vec![extent],
+            mtime: WallTime(1),
+            terms: CommitTerms::default(),
+        },
+        Op::StoreInline { slice: info.clone(), places: vec![InlinePlace { inline: slice, offset: 3 }] },
         Op::Compact { inode, replaced: vec![extent, extent], slices: vec![info], extents: vec![extent] },
         Op::Punch { inode, offset: u64::MAX, length: 1 },
         Op::Lengthen { inode, size: u64::MAX },
+        Op::CopyRange { source: inode, source_offset: 1 << 50, inode, offset: 0, length: u64::MAX },
         Op::SetClass { inode, class: StorageClass::default() },
         Op::SetXattr {
             inode,
@@ -82,6 +91,9 @@ fn every_kind() -> Vec<CommandKind> {
             rdev: 259,
             uid: 1,
             gid: 2,
+        },
+        Op::SetAccessTimes {
+            times: vec![AccessTime { inode, atime: WallTime(-1), seen_version: 7, seen_atime: WallTime(9) }],
         },
     ];
     let mutate = |op: Op| CommandKind::Mutate {
@@ -102,7 +114,8 @@ fn every_kind() -> Vec<CommandKind> {
         CommandKind::SetCaching { sessions: vec![SessionId(1), SessionId(2)], caches: true },
         CommandKind::SetCaching { sessions: vec![SessionId(3)], caches: false },
         CommandKind::Collect { orphans: vec![inode, InodeId::from_raw(78).unwrap()] },
-        CommandKind::DeleteCut,
+        CommandKind::DeleteCut { first: None },
+        CommandKind::DeleteCut { first: Some(inode) },
         CommandKind::AllotReplica { server: ServerId(8), nonce: [9; 16] },
         CommandKind::RegisterServer { server: ServerId(8), address: "a:1".into(), rack: "".into() },
         CommandKind::RetireServer { server: ServerId(8) },
@@ -150,8 +163,8 @@ fn what_cannot_be_is_called_by_its_name() {
 
 #[test]
 fn what_a_newer_build_wrote_stops_a_replica_and_says_so() {
-    let wrong = refused(|record| record.format = 4);
-    assert_eq!(wrong, "a command of a newer version (format 4, this build knows 3): upgrade this server");
+    let wrong = refused(|record| record.format = 8);
+    assert_eq!(wrong, "a command of a newer version (format 8, this build knows 7): upgrade this server");
     let wrong = refused(|record| record.kind = None);
     assert_eq!(wrong, "a command of a newer version (of an unknown kind): upgrade this server");
 }
@@ -160,15 +173,23 @@ fn what_a_newer_build_wrote_stops_a_replica_and_says_so() {
 #[test]
 fn only_what_is_new_has_a_new_format() {
     let formats = every_kind().into_iter().map(|kind| {
-        let lengthens = matches!(&kind, CommandKind::Mutate { op: Op::Lengthen { .. }, .. });
+        let expected = match &kind {
+            CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => [7, 7],
+            CommandKind::Mutate { op: Op::Commit { slices, .. }, .. } if slices[0].is_inline() => [7, 7],
+            CommandKind::Mutate { op: Op::SetAccessTimes { .. }, .. } => [6, 6],
+            CommandKind::Mutate { op: Op::CopyRange { .. }, .. } => [5, 5],
+            CommandKind::DeleteCut { first: Some(_) } => [4, 4],
+            CommandKind::Mutate { op: Op::Lengthen { .. }, .. } => [3, 3],
+            _ => [1, 2],
+        };
         let formats = [0, 4_096].map(|deleted_max| {
             let bytes = Command { deleted_max, ..command(kind.clone()) }.encode();
             proto::CommandRecord::decode(bytes).unwrap().format
         });
-        (lengthens, formats)
+        (expected, formats)
     });
-    for (lengthens, formats) in formats {
-        assert_eq!(formats, if lengthens { [3, 3] } else { [1, 2] });
+    for (expected, formats) in formats {
+        assert_eq!(formats, expected);
     }
 }
 

@@ -17,6 +17,8 @@ const SMALL: CompactionConfig = CompactionConfig {
     looks_max: 100,
     found_max: 100,
     job_max: Duration::from_secs(60),
+    inline_age: Duration::from_secs(5),
+    inline_bytes_urgent: 10_000,
 };
 
 /// When all files were changed last.
@@ -48,6 +50,18 @@ impl Files {
         Self { state, slices: 0 }
     }
 
+    /// An inline slice of a file, committed at this index.
+    fn inline(&mut self, inode: InodeId, index: u64, length: u32, class: &str) -> SliceId {
+        self.slices += 1;
+        self.state.marks.applied = index;
+        let slice = SliceId::from_raw(self.slices).unwrap();
+        let info = SliceInfo::stored(slice, class.parse().unwrap(), length, Vec::new());
+        self.state.enliven(&SliceInfo { inline: vec![7; length as usize].into(), ..info });
+        self.state.lay(inode, &extent(slice, self.slices * 1_000, length, 0));
+        self.state.release(slice);
+        slice
+    }
+
     /// A slice of `length` bytes, of which these (offset in the file, length, offset in the slice) are live.
     fn slice(&mut self, inode: InodeId, length: u32, live: &[(u64, u32, u32)]) -> SliceId {
         self.slices += 1;
@@ -55,7 +69,7 @@ impl Files {
         self.state.pending.insert(slice, Pending { session: SessionId(1) });
         self.state.pending_of.insert((SessionId(1), slice), ());
         let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
-        self.state.enliven(&SliceInfo { slice, class: StorageClass::default(), length, parts });
+        self.state.enliven(&SliceInfo::stored(slice, StorageClass::default(), length, parts));
         for (offset, length, slice_offset) in live {
             self.state.lay(inode, &extent(slice, *offset, *length, *slice_offset));
         }
@@ -75,7 +89,7 @@ fn slices_of_which_less_than_half_is_live_are_copied_file_by_file() {
     let first = files.slice(file(1), 100, &[(0, 10, 0), (50, 10, 50), (500, 10, 70)]);
     files.slice(file(1), 100, &[(100, 50, 0)]);
     let second = files.slice(file(1), 100, &[(10, 10, 0)]);
-    files.slice(file(2), 100, &[(0, 100, 0)]);
+    files.slice(file(2), 1_000, &[(0, 1_000, 0)]);
     let third = files.slice(file(3), 100, &[(0, 49, 9)]);
     let mut planner = Planner::new(SMALL);
     let wanted = [
@@ -111,6 +125,22 @@ fn a_job_that_is_over_may_be_found_again() {
     );
     planner.lead(4);
     assert_eq!(planner.next(&files.state, at(4), WRITTEN).map(|again| again.extents), Some(job.extents));
+}
+
+#[test]
+fn a_worker_that_did_not_hear_of_its_job_is_given_it_again() {
+    let mut files = Files::new(1);
+    let slice = files.slice(file(1), 100, &[(0, 10, 0)]);
+    let mut planner = Planner::new(SMALL);
+    let mut next = |finished, worker| {
+        planner.finished(finished);
+        planner.next_for(worker, &files.state, at(1), WRITTEN)
+    };
+    let first = next(0, 7).unwrap();
+    let second = next(0, 7).unwrap();
+    assert_eq!((&first.extents[..], &second.extents), (&[extent(slice, 0, 10, 0)][..], &first.extents));
+    assert_eq!(next(0, 8), None, "the other one has it");
+    assert!(next(second.number, 8).is_some(), "it is to be copied still");
 }
 
 #[test]
@@ -152,15 +182,45 @@ fn a_walk_in_small_steps_finds_the_same() {
 
 #[test]
 fn a_long_extent_is_copied_piece_by_piece() {
-    let slice = SliceId::from_raw(1).unwrap();
-    let lengths = |found: Vec<Vec<FileExtent>>| -> Vec<Vec<u32>> {
-        found.iter().map(|job| job.iter().map(|extent| extent.length).collect()).collect()
+    let mut files = Files::new(1);
+    files.slice(file(1), 100, &[(0, 25, 0)]);
+    files.slice(file(1), 100, &[(90, 3, 40), (80, 3, 50)]);
+    let lengths = |bytes_max| -> Vec<Vec<u32>> {
+        let mut planner = Planner::new(CompactionConfig { bytes_max, ..SMALL });
+        let jobs = all(&mut planner, &files.state, at(1)).into_iter();
+        jobs.map(|(_, extents)| extents.iter().map(|extent| extent.length).collect()).collect()
     };
-    let long = vec![extent(slice, 0, 25, 0)];
-    assert_eq!(lengths(jobs([long.clone()].into_iter(), 4, 10)), [[10], [10], [5]]);
-    let short = vec![extent(slice, 90, 3, 40), extent(slice, 80, 3, 50)];
-    assert_eq!(lengths(jobs([short, long].into_iter(), 4, 100)), [[25, 3, 3]]);
-    assert_eq!(jobs([].into_iter(), 4, 100), Vec::<Vec<FileExtent>>::new());
+    assert_eq!(lengths(10), [vec![3, 3], vec![10], vec![10], vec![5]]);
+    assert_eq!(lengths(100), [[25, 3, 3]]);
+}
+
+/// Four slices have extents all over a file. They are from 40 to 10 % live, and a walk remembers two of them.
+/// Which ones does each job copy?
+fn copied_together() -> Vec<Vec<usize>> {
+    let mut files = Files::new(1);
+    let slices = [20, 15, 10, 5].map(|length: u32| {
+        let offset = 10 * u64::from(length);
+        files.slice(file(1), 100, &[(offset, length, 0), (1_000 + offset, length, 50)])
+    });
+    let mut planner = Planner::new(CompactionConfig { found_max: 4, ..SMALL });
+    let jobs = all(&mut planner, &files.state, at(1)).into_iter();
+    let copies =
+        |extents: &[FileExtent], slice| extents.iter().filter(|extent| extent.slice == slice).count();
+    jobs.map(|(_, extents)| (0..4).filter(|number| copies(&extents, slices[*number]) == 2).collect())
+        .collect()
+}
+
+#[test]
+fn the_emptiest_slices_of_a_file_are_copied_first() {
+    assert_eq!(copied_together(), [[2, 3], [0, 1]]);
+}
+
+#[test]
+fn a_walk_that_leaves_the_emptiest_slices_alone_is_seen() {
+    mooseng_core::plant::activate(Some("emptiest-slices-left-alone"));
+    let copied = copied_together();
+    mooseng_core::plant::activate(None);
+    assert_eq!(copied, [[0, 1], [2, 3]]);
 }
 
 #[test]
@@ -197,12 +257,85 @@ fn slices_follow_the_storage_class_of_their_file_when_there_are_enough_servers()
 }
 
 #[test]
-fn a_walk_that_finds_nothing_is_not_repeated_at_once() {
+fn fuller_slices_are_copied_while_more_than_a_third_of_all_data_is_dead() {
     let mut files = Files::new(1);
-    files.slice(file(1), 100, &[(0, 100, 0)]);
+    let slice = files.slice(file(1), 100, &[(0, 60, 0)]);
+    let found = |files: &Files| all(&mut Planner::new(SMALL), &files.state, at(1));
+    assert_eq!(found(&files), [(file(1), vec![extent(slice, 0, 60, 0)])]);
+    files.slice(file(1), 100, &[(100, 100, 0)]);
+    assert_eq!(found(&files), []);
+}
+
+#[test]
+fn a_walk_that_finds_nothing_is_not_repeated_before_more_has_died() {
+    let mut files = Files::new(1);
+    files.slice(file(1), 10_000, &[(0, 10_000, 0)]);
     let mut planner = Planner::new(CompactionConfig { pause: Duration::from_secs(10), ..SMALL });
-    assert_eq!(planner.next(&files.state, at(1), WRITTEN), None);
-    files.slice(file(1), 100, &[(100, 10, 0)]);
-    assert_eq!(planner.next(&files.state, at(10), WRITTEN), None);
-    assert!(planner.next(&files.state, at(11), WRITTEN).is_some());
+    let mut next = |files: &Files, seconds| planner.next(&files.state, at(seconds), WRITTEN);
+    assert_eq!(next(&files, 1), None);
+    files.slice(file(1), 100, &[(10_000, 10, 0)]);
+    assert_eq!(next(&files, 10), None);
+    assert!(next(&files, 11).is_some());
+    assert_eq!(next(&files, 12), None, "a worker has it");
+    files.slice(file(1), 1_000, &[(20_000, 10, 0)]);
+    assert!(next(&files, 13).is_some());
+}
+
+/// Their slices, in the order of the jobs.
+fn inline_jobs(planner: &mut Planner, files: &Files, seconds: u64) -> Vec<Vec<SliceId>> {
+    let jobs = std::iter::from_fn(|| planner.next(&files.state, at(seconds), WRITTEN));
+    let slices = |job: CompactionJob| job.slices.iter().map(|info| info.slice).collect();
+    jobs.filter(CompactionJob::is_of_inline).map(slices).collect()
+}
+
+#[test]
+fn inline_slices_are_stored_together_when_they_are_old() {
+    let mut files = Files::new(3);
+    let early = [(1, "copies=2"), (2, "copies=3"), (1, "copies=2"), (3, "copies=2")];
+    let early = early.map(|(number, class)| files.inline(file(number), 10, 40, class));
+    let mut planner = Planner::new(CompactionConfig { live_permille: 0, ..SMALL });
+    assert_eq!(inline_jobs(&mut planner, &files, 1), Vec::<Vec<SliceId>>::new());
+    let late = files.inline(file(1), 11, 40, "copies=2");
+    assert_eq!(inline_jobs(&mut planner, &files, 5), Vec::<Vec<SliceId>>::new());
+    let wanted = [vec![early[0], early[2], early[3]], vec![early[1]]];
+    assert_eq!(inline_jobs(&mut planner, &files, 6), wanted, "slices of one class, of several files");
+    assert_eq!(inline_jobs(&mut planner, &files, 11), [[late]], "a worker has the others");
+    assert_eq!(inline_jobs(&mut planner, &files, 80).concat().len(), 5, "they have not come back");
+}
+
+#[test]
+fn inline_slices_are_stored_at_once_when_they_take_much_memory() {
+    let mut files = Files::new(1);
+    let mut planner = Planner::new(CompactionConfig { inline_bytes_urgent: 2_000, bytes_max: 700, ..SMALL });
+    let slices: Vec<SliceId> = (0..3).map(|_| files.inline(file(1), 10, 350, "copies=2")).collect();
+    assert_eq!(inline_jobs(&mut planner, &files, 1), Vec::<Vec<SliceId>>::new());
+    let next = files.inline(file(1), 11, 701, "copies=2");
+    let wanted = [vec![slices[0], slices[1]], vec![slices[2]], vec![next]];
+    assert_eq!(inline_jobs(&mut planner, &files, 1), wanted, "as many as fit a job, and one at least");
+}
+
+/// Disks are full, or there are too few chunk servers for the storage class.
+#[test]
+fn one_worker_now_and_then_tries_to_store_what_could_not_be_stored() {
+    let mut files = Files::new(1);
+    let slices = ["copies=2", "copies=2", "copies=3"].map(|class| files.inline(file(1), 10, 350, class));
+    let mut planner = Planner::new(CompactionConfig { live_permille: 0, bytes_max: 400, ..SMALL });
+    let next = |planner: &mut Planner, files: &Files, seconds| {
+        let job = planner.next(&files.state, at(seconds), WRITTEN)?;
+        Some((job.number, job.slices[0].slice))
+    };
+    assert_eq!(next(&mut planner, &files, 1), None);
+    let (failed, first) = next(&mut planner, &files, 6).unwrap();
+    planner.finished(failed);
+    let (failed, second) = next(&mut planner, &files, 7).unwrap();
+    let (_, other_class) = next(&mut planner, &files, 8).unwrap();
+    assert_eq!([first, second, other_class], slices);
+    assert_eq!(next(&mut planner, &files, 9), None, "one worker tries");
+    planner.finished(failed);
+    assert_eq!([10, 19].map(|seconds| next(&mut planner, &files, seconds)), [None; 2]);
+    let (stored, first) = next(&mut planner, &files, 20).unwrap();
+    assert_eq!((first, next(&mut planner, &files, 21)), (slices[0], None));
+    files.state.cut(file(1), &extent(first, 1_000, 350, 0), 0, u64::MAX);
+    planner.finished(stored);
+    assert_eq!(next(&mut planner, &files, 22).map(|(_, slice)| slice), Some(slices[1]));
 }

@@ -13,6 +13,7 @@
 
 mod apply;
 mod config;
+mod inline;
 pub mod inquire;
 mod leading;
 mod leasing;
@@ -37,6 +38,7 @@ use super::opens::Opens;
 use super::replica::{Notice, Output, Refusal, Replica};
 use super::room::Measured;
 use super::trail::Trail;
+use crate::back_pressure::BackPressure;
 use crate::state::State;
 use leasing::{Leasing, Passage, Proposal};
 use mooseng_core::env::{Clock, Env};
@@ -117,13 +119,13 @@ pub struct Driver<E: Env> {
     clock: HybridClock,
     snapshots: Snapshots,
     rooms: Rooms,
+    back_pressure: BackPressure,
     doubt: Option<Doubt>,
     ticks: u64,
     last_tick: Instant,
     /// A clock that is not believed when it jumps: only a planted bug looks at it.
     smooth: Instant,
-    /// Extents that were cut out of files are being deleted.
-    deleting: bool,
+    deletion: maps::Deletion,
     /// The applied index that was compared last.
     compared: u64,
     fenced: Option<String>,
@@ -152,6 +154,7 @@ impl<E: Env> Driver<E> {
         trail.begin(replica.applied(), state.hash());
         let lock_calls_max = config.lock_calls_max;
         let last_tick = env.clock().now();
+        let back_pressure = BackPressure::new(config.back_pressure);
         let driver = Self {
             stream: StreamId(replica.group().0),
             snapshots: Snapshots::new(directory, manifest),
@@ -173,11 +176,12 @@ impl<E: Env> Driver<E> {
             trail,
             clock: HybridClock::default(),
             rooms: Rooms::new(disk, segment_bytes),
+            back_pressure,
             doubt,
             ticks: 0,
             last_tick,
             smooth: last_tick,
-            deleting: false,
+            deletion: maps::Deletion::default(),
             compared: 0,
             fenced: None,
             halted: false,

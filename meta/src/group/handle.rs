@@ -34,6 +34,8 @@ pub enum Denied {
     TooLarge,
     /// Not carried out: the tree would grow, and there is no room for that.
     NoSpace,
+    /// Not carried out: the bytes of the commit have to be stored on chunk servers first.
+    StoreFirst,
     /// Not carried out: not now.
     Unavailable(String),
     /// Leadership was lost while it was under way.
@@ -109,6 +111,8 @@ pub struct Dropped {
     /// How many changes the client had given up.
     pub given_up: u64,
     pub inodes: Vec<InodeId>,
+    /// An earlier attempt may be carried out.
+    pub in_doubt: bool,
 }
 
 /// A command that was applied, or had been before.
@@ -119,12 +123,14 @@ pub struct Done {
     pub lent: Lent,
     /// What it made is open under the number that was wanted for it.
     pub held: bool,
+    /// For how long back pressure delays its client.
+    pub pause: Duration,
 }
 
 impl Done {
     /// It had been done before: nothing comes with it.
     pub(super) fn told(reply: Reply, index: u64) -> Self {
-        Self { reply, index, lent: Lent::default(), held: false }
+        Self { reply, index, lent: Lent::default(), held: false, pause: Duration::ZERO }
     }
 }
 

@@ -101,20 +101,27 @@ pub enum Polled {
     Sleeps,
 }
 
+/// A session's lease on an inode.
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    /// Under which it was granted last.
+    epoch: u64,
+    /// The log index since which no other session has changed the inode: each of them would have had to wait until the
+    /// lease was returned.
+    since: u64,
+}
+
 #[derive(Clone, Debug, Default)]
 struct Held {
     /// 0: it has none.
     epoch: u64,
     /// It has asked under its epoch, so it has nothing of an earlier one.
     confirmed: bool,
-    /// The epoch since which its leases have not been broken.
-    since: u64,
     /// When its leases end; before it has any, how long it is waited for that it asks for them.
     until: Instant,
     /// It was proposed that it may hold none any more, and what becomes of that is not known yet.
     resting: bool,
-    /// Under which epoch each was granted.
-    leases: BTreeMap<InodeId, u64>,
+    leases: BTreeMap<InodeId, Lease>,
     /// Not acknowledged yet, by number and by inode.
     recalls: BTreeMap<u64, InodeId>,
     recalled: BTreeMap<InodeId, u64>,
@@ -286,7 +293,6 @@ impl Leases {
             probe!("a session begins a new epoch of leases");
             self.epoch += 1;
             (held.epoch, held.confirmed, held.claims_granted) = (self.epoch, false, false);
-            held.since = self.epoch;
             if plant!("session-believed-before-it-confirms", false, true) {
                 self.confirm(session);
             }
@@ -329,7 +335,7 @@ impl Leases {
     }
 
     /// Gives a session leases on these, as far as may be: the state told of them is the newest, or
-    /// nobody changes it.
+    /// nobody changes it. `applied`: the log index of that state.
     pub fn grant(
         &mut self,
         session: SessionId,
@@ -342,14 +348,15 @@ impl Leases {
         if held.epoch == 0 || now >= held.until || applied < self.unwatched {
             return Lent::default();
         }
-        let mut lent = Lent { epoch: held.epoch, ..Lent::default() };
+        let epoch = held.epoch;
+        let mut lent = Lent { epoch, ..Lent::default() };
         for inode in inodes {
             let changing = plant!("lease-granted-while-changing", self.changes.touch(inode), false);
             let full = held.leases.len() >= LEASES_MAX && !held.leases.contains_key(&inode);
             if changing || full || held.recalled.contains_key(&inode) || self.contended.contains_key(&inode) {
                 continue;
             }
-            held.leases.insert(inode, held.epoch);
+            held.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch;
             self.holders.entry(inode).or_default().insert(session);
             lent.inodes.push(inode);
         }
@@ -475,28 +482,34 @@ impl Leases {
     fn grant_claims(&mut self, session: SessionId, poll: &Poll, now: Instant) -> bool {
         let waited_for = self.suspects.contains(&session) && now < self.suspects_until;
         let waited_for = plant!("late-claims-granted", waited_for, true);
-        let Some(claims) = poll.claims.as_deref().filter(|claims| claims.len() <= CLAIMS_MAX) else {
+        let Some(claims) = poll.claims.as_ref().filter(|claims| claims.len() <= CLAIMS_MAX) else {
             return false;
         };
         let Some(held) = self.sessions.get_mut(&session) else { return false };
-        if !waited_for && !claims.iter().all(|inode| held.leases.contains_key(inode)) {
+        if !waited_for && !claims.keys().all(|inode| held.leases.contains_key(inode)) {
             return false;
         }
         probe!("leases of an earlier epoch claimed");
         held.claims_granted = true;
-        held.since = held.since.min(poll.claimed_since);
-        for inode in claims {
-            held.leases.insert(*inode, held.epoch);
+        let epoch = held.epoch;
+        for (inode, since) in claims {
+            let lease = held.leases.entry(*inode).or_insert(Lease { epoch, since: *since });
+            lease.epoch = epoch;
+            // An earlier leader granted it. What this one has granted itself, it knows better.
+            if waited_for {
+                lease.since = lease.since.min(*since);
+            }
             self.holders.entry(*inode).or_default().insert(session);
         }
         true
     }
 
-    /// Has the session held its lease on this since that epoch, without a break? Then no other session has changed the
-    /// contents of the file that were delegated to it.
-    pub fn is_held_since(&self, session: SessionId, inode: InodeId, epoch: u64, now: Instant) -> bool {
+    /// Has the session held its lease on this since that log index, without a break? A lease that was recalled is held
+    /// until it is returned. No other session has changed the file since then.
+    pub fn is_held_since(&self, session: SessionId, inode: InodeId, index: u64, now: Instant) -> bool {
         let held = self.sessions.get(&session).filter(|held| held.epoch != 0 && now < held.until);
-        let unbroken = held.is_some_and(|held| held.since <= epoch && held.leases.contains_key(&inode));
+        let lease = held.and_then(|held| held.leases.get(&inode));
+        let unbroken = lease.is_some_and(|lease| lease.since <= index);
         plant!("delegation-believed-unchecked", unbroken, true)
     }
 
@@ -507,7 +520,7 @@ impl Leases {
         held.confirmed = true;
         let epoch = held.epoch;
         let old: Vec<InodeId> =
-            held.leases.iter().filter(|(_, granted)| **granted != epoch).map(|(inode, _)| *inode).collect();
+            held.leases.iter().filter(|(_, lease)| lease.epoch != epoch).map(|(inode, _)| *inode).collect();
         for inode in &old {
             held.leases.remove(inode);
             if let Some(number) = held.recalled.remove(inode) {

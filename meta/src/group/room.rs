@@ -72,6 +72,12 @@ impl Needs {
         let next = self.snapshot.saturating_add(self.snapshot / 8).saturating_add(self.journal);
         self.segment.saturating_add(next)
     }
+
+    /// May the journal grow long on a disk with so much free space? Each of its bytes takes some, and the next snapshot needs
+    /// as much again.
+    pub fn allow_long_journal(&self, free: u64) -> bool {
+        free / 2 >= self.kept()
+    }
 }
 
 /// How a disk stands, with what it takes to change that.
@@ -116,6 +122,7 @@ mod tests {
     fn what_is_kept_is_a_segment_and_a_snapshot() {
         assert_eq!(NEEDS.kept(), 100 + 900 + 100);
         assert_eq!(Needs { segment: u64::MAX, ..NEEDS }.kept(), u64::MAX);
+        assert!(NEEDS.allow_long_journal(2_200) && !NEEDS.allow_long_journal(2_199));
     }
 
     #[test]

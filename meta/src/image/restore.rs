@@ -1,10 +1,10 @@
 //! From chunks back to a state. They come from disks and networks, so nothing in them is believed:
 //! what is damaged, missing, out of order or of another version is refused in one line.
 
-use super::{FORMAT, HEAD, HEADER_BYTES, MAGIC, TRAILER, header};
+use super::{FORMAT, FORMAT_OLDEST, HEAD, HEADER_BYTES, MAGIC, TRAILER, header, is_read};
 use crate::state::{
-    Allotted, Caches, ChunkServer, Condemned, Counter, Cut, Entry, Extent, Inode, Live, Lock, Marks, Orphan,
-    Pending, Reader, Record, Recorded, Says, Session, SliceCounter, State, StateConfig, Table, Xattr,
+    Allotted, Caches, ChunkServer, Condemned, Counter, Cut, Entry, Extent, Inline, Inode, Live, Lock, Marks,
+    Orphan, Pending, Reader, Record, Recorded, Says, Session, SliceCounter, State, StateConfig, Table, Xattr,
 };
 use bytes::Bytes;
 
@@ -73,13 +73,13 @@ impl Restorer {
         if !head.starts_with(MAGIC) {
             return Err("not a chunk of an image".into());
         }
-        if head[7] != FORMAT {
+        if !is_read(head[7]) {
             return Err(format!(
-                "format {}, this build reads {FORMAT}: use the build that wrote it",
+                "format {}, this build reads {FORMAT_OLDEST} to {FORMAT}: use the build that wrote it",
                 head[7]
             ));
         }
-        if *head != header(self.chunks, records) {
+        if *head != header(head[7], self.chunks, records) {
             return Err("damaged, or out of order".into());
         }
         let mut reader = Reader::new(records);
@@ -112,6 +112,7 @@ impl Restorer {
             Cut::TABLE => put(&mut state.cuts, reader),
             Live::TABLE => put(&mut state.live, reader),
             Condemned::TABLE => put(&mut state.condemned, reader),
+            Inline::TABLE => put(&mut state.inline, reader),
             SliceCounter::TABLE => put(&mut state.slice_counters, reader),
             ChunkServer::TABLE => put(&mut state.chunk_servers, reader),
             Pending::TABLE => {

@@ -55,7 +55,7 @@ fn populated(files: u64) -> State {
     }
     for (index, kind) in (1..).zip(kinds) {
         let command =
-            Command { time: WallTime(-5), stamp: Stamp(index * 3), region: 2, deleted_max: 0, kind };
+            Command { time: WallTime(-5), stamp: Stamp(index * 3), region: 2, deleted_max: u32::MAX, kind };
         apply(&mut state, index, &command);
     }
     assert_eq!(check(&state), Ok(()));
@@ -77,7 +77,7 @@ fn data(seed: u64) -> Vec<CommandKind> {
     ];
     for counter in 1..=30 {
         let parts = (0..62).map(|part| (part != 3).then_some(ServerId(1 + part))).collect();
-        let info = NewSlice { slice: slice(counter), class, length: 1_000, parts };
+        let info = NewSlice::stored(slice(counter), class, 1_000, parts);
         let offset = dice.below(40_000);
         let extent = FileExtent { offset, length: 900, slice: info.slice, slice_offset: 100 };
         let (slices, extents) = (vec![info], vec![extent]);
@@ -95,6 +95,15 @@ fn data(seed: u64) -> Vec<CommandKind> {
     ops.push(Op::SetXattr { inode: file, name: attribute, value, mode: XattrMode::Set });
     ops.push(Op::AbandonSlices { slices: vec![slice(31)] });
     ops.push(Op::Punch { inode: file, offset: 0, length: 10_000 });
+    let inline =
+        NewSlice { inline: Bytes::from_static(b"small"), ..NewSlice::stored(slice(32), class, 5, vec![]) };
+    ops.push(Op::Commit {
+        inode: file,
+        slices: vec![inline],
+        extents: vec![FileExtent { offset: 50_000, length: 5, slice: slice(32), slice_offset: 0 }],
+        mtime: WallTime(9),
+        terms: CommitTerms::default(),
+    });
     let mut kinds: Vec<CommandKind> = (1..)
         .zip(ops)
         .map(|(sequence, op)| CommandKind::Mutate {
@@ -115,7 +124,7 @@ fn data(seed: u64) -> Vec<CommandKind> {
 fn what_is_restored_is_the_same() {
     for files in [0, 1, 200, 3_000] {
         let state = populated(files);
-        assert!(state.extents().count() > 5 && state.condemned().count() > 0 && state.pending().count() == 9);
+        assert!(state.extents().count() > 5 && state.condemned().count() > 0 && state.pending().count() == 8);
         for chunk_bytes in [CHUNK_BYTES_MIN, 5_000, 1 << 20] {
             let chunks: Vec<Bytes> = Image::new(state.clone(), chunk_bytes).collect();
             let bytes_max = chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
@@ -128,6 +137,7 @@ fn what_is_restored_is_the_same() {
             let restored = restore(chunks).unwrap();
             assert_eq!(restored.hash(), state.hash());
             assert_eq!(check(&restored), Ok(()));
+            assert_eq!(restored.usage(), state.usage());
             assert_eq!(restored.config(), state.config());
             assert!(Image::new(restored, 5_000).eq(Image::new(state.clone(), 5_000)));
         }
@@ -150,7 +160,7 @@ fn a_restored_state_goes_on_as_the_original() {
             op,
             caller: Caller::ROOT,
         };
-        let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: 0, kind };
+        let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: u32::MAX, kind };
         let index = original.applied() + 1;
         // The first few are retries of what was applied before the image was taken.
         assert_eq!(apply(&mut original, index, &command), apply(&mut restored, index, &command));
@@ -180,7 +190,7 @@ fn an_image_is_of_the_moment_it_was_asked_for() {
         apply(
             &mut state,
             index,
-            &Command { time: WallTime(0), stamp: Stamp(0), region: 0, deleted_max: 0, kind },
+            &Command { time: WallTime(0), stamp: Stamp(0), region: 0, deleted_max: u32::MAX, kind },
         );
         taken.extend(chunks.next());
     }
@@ -208,8 +218,8 @@ fn what_is_not_whole_is_refused_in_one_line() {
     let ordinal = chunks.len();
     assert_eq!(refusal(&longer), format!("image refused: chunk {ordinal}: damaged, or out of order"));
     let mut newer = chunks.clone();
-    newer[0] = Bytes::from([&b"mng-img\x03"[..], &chunks[0][8..]].concat());
-    let wanted = "image refused: chunk 0: format 3, this build reads 2: use the build that wrote it";
+    newer[0] = Bytes::from([&b"mng-img\x04"[..], &chunks[0][8..]].concat());
+    let wanted = "image refused: chunk 0: format 4, this build reads 2 to 3: use the build that wrote it";
     assert_eq!(refusal(&newer), wanted);
     let mut restorer = Restorer::new();
     assert!(restorer.chunk(b"rubbish").is_err());
@@ -250,7 +260,7 @@ fn rubbish_with_a_sound_checksum_does_not_panic() {
                 break;
             }
         }
-        let chunk = [&header(0, &records)[..], &records].concat();
+        let chunk = [&header(2, 0, &records)[..], &records].concat();
         let restored = restore([Bytes::from(chunk)]);
         let unharmed = records == chunks[0][HEADER_BYTES..];
         assert_eq!(restored.is_ok(), unharmed, "a changed image was believed");
@@ -263,7 +273,7 @@ fn written_twice() -> Vec<CommandKind> {
     let slice = |counter| SliceId::new(1, inode.slot(), counter).unwrap();
     let commit = |counter, length| {
         let (slice, class) = (slice(counter), StorageClass::default());
-        let info = NewSlice { slice, class, length, parts: vec![Some(ServerId(6)), Some(ServerId(7))] };
+        let info = NewSlice::stored(slice, class, length, vec![Some(ServerId(6)), Some(ServerId(7))]);
         let extent = FileExtent { offset: 4_096, length: length - 1, slice, slice_offset: 1 };
         Op::Commit {
             inode,
@@ -311,7 +321,7 @@ fn the_bytes_of_a_small_image_are_pinned() {
     kinds.extend(written_twice());
     kinds.push(open(5, true));
     for (index, kind) in (1..).zip(kinds) {
-        let command = Command { time: WallTime(7), stamp: Stamp(9), region: 1, deleted_max: 0, kind };
+        let command = Command { time: WallTime(7), stamp: Stamp(9), region: 1, deleted_max: u32::MAX, kind };
         apply(&mut state, index, &command);
     }
     let chunks: Vec<Bytes> = image(&state).collect();
@@ -346,6 +356,25 @@ const PINNED: [&str; 22] = [
     "250504000000000000000f060000000000000003683a31017210020000000000",
     "0000ffd4328c15e622dd6fce9c0bc9d3eee9d7",
 ];
+
+/// Builds that know no inline slices read images without them.
+#[test]
+fn only_an_image_with_inline_slices_has_a_new_format() {
+    let format = |state: &State| image(state).next().expect("a first chunk")[MARK_BYTES - 1];
+    assert_eq!((format(&State::new(StateConfig::default())), format(&populated(1))), (2, 3));
+}
+
+#[test]
+fn an_image_without_the_bytes_of_inline_slices_is_seen() {
+    let state = populated(9);
+    let same = |bug| {
+        mooseng_core::plant::activate(bug);
+        let chunks: Vec<Bytes> = image(&state).collect();
+        mooseng_core::plant::activate(None);
+        restore(chunks).unwrap().hash() == state.hash()
+    };
+    assert!(same(None) && !same(Some("image-without-inline-data")));
+}
 
 /// Which format it is can be told from the first bytes, whatever follows.
 #[test]

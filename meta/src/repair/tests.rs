@@ -55,7 +55,7 @@ impl Cluster {
         let parts = parts.iter().map(|server| (*server != 0).then_some(ServerId(*server))).collect();
         self.state.pending.insert(slice, crate::state::Pending { session: SessionId(1) });
         self.state.pending_of.insert((SessionId(1), slice), ());
-        self.state.enliven(&SliceInfo { slice, class, length: 100, parts });
+        self.state.enliven(&SliceInfo::stored(slice, class, 100, parts));
         let offset = 100 * counter;
         self.state.lay(InodeId::ROOT, &FileExtent { offset, length: 9, slice, slice_offset: 0 });
         slice

@@ -8,7 +8,7 @@ use crate::group::handle::{Handle, Look};
 use crate::map_memory::EXTENT_BYTES;
 use crate::repair::{forget_lost, note_damaged};
 use crate::state::{PLACE_BYTES_MAX, State};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Body, Clock, Env};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGED_MAX};
@@ -16,7 +16,7 @@ use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServerLife, ChunkServerStatus, ChunkServersReply,
     NextJobReply, NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, SlicesStatus,
 };
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::{BodyOf, Code, Status};
 use std::sync::PoisonError;
 
 impl<E: Env> Server<E> {
@@ -139,7 +139,10 @@ impl<E: Env> Server<E> {
 
 impl<E: Env> Server<E> {
     /// What a worker is to compact next.
-    pub(super) async fn next_job(&self, request: NextJobRequest) -> Result<NextJobReply, Status> {
+    pub(super) async fn next_job(
+        &self,
+        request: NextJobRequest,
+    ) -> Result<(NextJobReply, BodyOf<E>), Status> {
         let (_, look, state) = self.leading().await?;
         let usage = state.usage();
         let (planner, term) = (self.planner.clone(), look.answer.term);
@@ -149,16 +152,18 @@ impl<E: Env> Server<E> {
             let mut planner = planner.lock().unwrap_or_else(PoisonError::into_inner);
             planner.lead(term);
             planner.finished(request.finished);
-            planner.next(&state, now, wall)
+            (planner.next_for(request.session, &state, now, wall), planner.is_looking(now))
         };
-        let mut job = self.env.compute(self.config.compaction.looks_max * EXTENT_BYTES as usize, look).await;
+        let looked_at = self.config.compaction.looks_max * EXTENT_BYTES as usize;
+        let (mut job, looking) = self.env.compute(looked_at, look).await;
         // A worker makes no slice that is less safe than the old ones: parts that are lost do not count.
         self.with_census(|census| {
             let slices = job.iter_mut().flat_map(|job| &mut job.slices);
             slices.for_each(|info| forget_lost(&registry, census, now, info));
         });
-        let job = job.as_ref().map(convert::put_job);
-        Ok(NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead })
+        let (job, body) = job.map(convert::put_job).unzip();
+        let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
+        Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, looking }, body))
     }
 }
 

@@ -18,7 +18,7 @@ use mooseng_net::proto::cluster::{
     StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
 };
 use mooseng_net::proto::raft::ReplicaState;
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use std::sync::Arc;
 
 pub(super) struct Service<E: Env> {
@@ -170,7 +170,7 @@ impl<E: Env> Cluster<E> for Service<E> {
         self.server.chunk_servers().await
     }
 
-    async fn next_job(&self, _: Call, request: NextJobRequest) -> Result<NextJobReply, Status> {
+    async fn next_job(&self, _: Call, request: NextJobRequest) -> Result<(NextJobReply, BodyOf<E>), Status> {
         self.server.next_job(request).await
     }
 }

@@ -54,6 +54,7 @@ pub(super) fn status(denied: Denied) -> Status {
         Denied::NoSpace => {
             Status::new(Code::NoSpace, "they are nearly full; remove files, or make them larger")
         }
+        Denied::StoreFirst => Status::new(Code::StoreFirst, "the data belong on chunk servers"),
         Denied::Unavailable(why) => Status::new(Code::Unavailable, why),
         Denied::Uncertain => Status::new(Code::Uncertain, "leadership was lost meanwhile"),
     }
@@ -141,15 +142,17 @@ impl<E: Env> Metadata<E> for Service<E> {
             caller: convert::caller("caller", request.caller)?,
         };
         let inodes = convert::inodes("dropped", request.dropped)?;
-        let dropped = Dropped { epoch: request.lease_epoch, given_up: request.given_up, inodes };
+        let MutateRequest { given_up, in_doubt, .. } = request;
+        let dropped = Dropped { epoch: request.lease_epoch, given_up, inodes, in_doubt };
         let saying = Saying { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (request.hold_number != 0).then_some(saying);
         match self.group()?.change(kind, dropped, open).await.map_err(status)? {
-            Done { reply: Reply::Outcome { outcome, index }, lent, held, .. } => {
+            Done { reply: Reply::Outcome { outcome, index }, lent, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&lent);
                 let attrs = lent.attrs.iter().map(Into::into).collect();
                 let (outcome, delegated) = (Some((&outcome).into()), lent.delegated);
-                Ok(MutateReply { outcome, index, lease_epoch, leased, attrs, held, delegated })
+                let pause_ms = milliseconds(pause);
+                Ok(MutateReply { outcome, index, lease_epoch, leased, attrs, held, delegated, pause_ms })
             }
             Done { reply, .. } => Err(refused(&reply)),
         }
@@ -223,7 +226,8 @@ impl<E: Env> Metadata<E> for Service<E> {
 
     async fn recalls(&self, _: Call, request: RecallsRequest) -> Result<RecallsReply, Status> {
         let session = convert::session("session", request.session)?;
-        let claims = convert::inodes("claims", request.claims)?;
+        let since = request.claims_since.into_iter().chain(std::iter::repeat(u64::MAX));
+        let claims = convert::inodes("claims", request.claims)?.into_iter().zip(since).collect();
         let returned = convert::inodes("returned", request.returned)?;
         let poll = Poll {
             epoch: request.epoch,
@@ -232,7 +236,6 @@ impl<E: Env> Metadata<E> for Service<E> {
             told: request.told,
             returned,
             claims: request.claiming.then_some(claims),
-            claimed_since: request.claimed_since,
         };
         match attached(self.group()?.read(session, Asked::Recalls(poll)).await.map_err(status)?) {
             (Seen::Recalls(recalls), attach_term) => {

@@ -26,7 +26,7 @@ pub use keeper::KeeperConfig;
 pub use place::{Found, found};
 
 use crate::census::Census;
-use crate::compaction::Planner;
+use crate::compaction::{CompactionConfig, Planner};
 use crate::group::driver::Channels;
 use crate::group::room::Measured;
 use keeper::Progress;
@@ -89,7 +89,9 @@ pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError
     let census = Mutex::new(Census::new(config.census));
     let own = rooms.clone();
     let progress = Mutex::default();
-    let planner = Arc::new(Mutex::new(Planner::new(config.compaction)));
+    let inline_bytes_urgent = config.driver.inline_bytes_max / 2;
+    let planner = Planner::new(CompactionConfig { inline_bytes_urgent, ..config.compaction });
+    let planner = Arc::new(Mutex::new(planner));
     let disk = Arc::default();
     let server = Server {
         env: env.clone(),

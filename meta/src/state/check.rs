@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// - every directory is reached from the root, and none twice: no cycles, no orphans;
 /// - extents lie in files, within their size and within their slices, none over another;
 ///   every slice is live, pending (of a session there is), condemned or forgotten, and a live one counts
-///   its extents;
+///   its extents; an inline one has its bytes here;
 /// - locks that conflict have one owner; their inode and their session exist;
 /// - no counter will give an id again; every answer belongs to a session and lies in its window;
 /// - the hash that was kept is the hash of what is there.
@@ -53,6 +53,7 @@ pub fn check(state: &State) -> Result<(), String> {
     check_counters(state)?;
     check_sessions(state)?;
     data::check_extents(state)?;
+    data::check_inline(state)?;
     data::check_slices(state)
 }
 

@@ -168,7 +168,7 @@ impl State {
         }
         probe!("a write lies in a range that is still being cut out");
         if let Some(extent) = self.extents.remove(&key) {
-            self.delete_hidden_extent(extent);
+            self.delete_hidden_extent(key, extent);
         }
         self.cuts.insert(key, cut);
         self.cuts.insert(border, Cut { from: end });
@@ -183,8 +183,8 @@ impl State {
         }
     }
 
-    /// Deletes what is left of a file that was removed, as much as the command may delete.
-    pub(crate) fn delete_removed(&mut self, inode: InodeId) {
+    /// The same, of one file.
+    pub(crate) fn delete_hidden_of(&mut self, inode: InodeId) {
         while self.deletable > 0 {
             let next = self.cuts_in(inode, 0, u64::MAX).next();
             let Some((border, cut)) = next else { return };
@@ -203,7 +203,7 @@ impl State {
             };
             let removed = self.extents.remove(&key);
             assert!(removed.is_some(), "it was just found");
-            self.delete_hidden_extent(extent);
+            self.delete_hidden_extent(key, extent);
             from = key.end;
         }
         probe!("the rest of a cut is left for the next entry");
@@ -214,7 +214,8 @@ impl State {
         }
     }
 
-    fn delete_hidden_extent(&mut self, extent: Extent) {
+    fn delete_hidden_extent(&mut self, key: ExtentKey, extent: Extent) {
+        self.unnote_inline(extent.slice, key);
         self.count(extent.slice, 0, extent.length);
         self.release(extent.slice);
     }

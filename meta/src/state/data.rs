@@ -1,8 +1,9 @@
 //! Finding and keeping what files are made of: extents, and the slices they refer to. Every extent
-//! is counted by its slice; a slice that loses its last one is condemned at once.
+//! is counted by its slice; a slice that loses its last one is condemned at once, or gone if it was inline.
 
 use super::cut::Shown;
 use super::{Condemned, Extent, ExtentKey, Live, Pending, Servers, SliceCounter, State};
+use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{FileExtent, SliceInfo};
@@ -11,9 +12,18 @@ use mooseng_core::plant;
 /// The bytes of live slices, each counted once however many parts it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
+    /// On chunk servers.
     pub stored: u64,
     /// Of these, such as no file refers to any more.
     pub dead: u64,
+    /// Of inline slices.
+    pub inline: u64,
+}
+
+impl Usage {
+    pub fn live(&self) -> u64 {
+        self.stored - self.dead + self.inline
+    }
 }
 
 /// What a state says of a slice.
@@ -23,6 +33,8 @@ pub enum SliceState {
     Unknown,
     Pending(SessionId),
     Live,
+    /// Live, but its bytes are in the state: no chunk server has a part of it.
+    Inline,
     Condemned,
     /// Nothing refers to it and nothing ever will: its parts may go wherever they are found.
     Forgotten,
@@ -31,27 +43,31 @@ pub enum SliceState {
 impl State {
     pub fn slice_state(&self, slice: SliceId) -> SliceState {
         let next = self.slice_counters.get(&slice.slot().get()).map_or(1, |counter| counter.0);
+        let live = self.live.get(&slice);
         match self.pending.get(&slice) {
             Some(pending) => SliceState::Pending(pending.session),
-            None if self.live.get(&slice).is_some() => SliceState::Live,
+            None if live.is_some_and(Live::is_inline) => SliceState::Inline,
+            None if live.is_some() => SliceState::Live,
             None if self.condemned.get(&slice).is_some() => SliceState::Condemned,
             None if slice.counter() < next => SliceState::Forgotten,
             None => SliceState::Unknown,
         }
     }
 
-    /// A live slice.
+    /// A live slice, with its bytes if it is inline.
     pub fn slice(&self, slice: SliceId) -> Option<SliceInfo> {
-        self.live.get(&slice).map(|live| live.info(slice))
+        let info = self.live.get(&slice)?.info(slice);
+        let held = if info.is_inline() { self.inline.get(&slice) } else { None };
+        Some(SliceInfo { inline: held.map_or_else(Bytes::new, |held| held.bytes.clone()), ..info })
     }
 
-    /// Live slices from a number on, in order.
+    /// Live slices on chunk servers from a number on, in order.
     pub fn slices_from(&self, from: Option<SliceId>) -> impl Iterator<Item = SliceInfo> + '_ {
         let from = match &from {
             Some(from) => self.live.iter_from(from),
             None => self.live.iter(),
         };
-        from.map(|(slice, live)| live.info(*slice))
+        from.filter(|(_, live)| !live.is_inline()).map(|(slice, live)| live.info(*slice))
     }
 
     pub fn condemned_count(&self) -> usize {
@@ -169,13 +185,17 @@ impl State {
 
     /// Makes a slice live, held once by whoever calls, until [`Self::release`].
     pub(crate) fn enliven(&mut self, info: &SliceInfo) {
-        let SliceInfo { slice, class, length, ref parts } = *info;
+        let SliceInfo { slice, class, length, ref parts, ref inline } = *info;
         self.take_pending(slice);
         let servers = Servers::new(parts);
-        let before = self.live.insert(slice, Live { extents: 1, referred: 0, length, class, servers });
+        let live = Live { extents: 1, referred: 0, length, class, servers };
+        self.usage.stored += u64::from(live.stored());
+        self.usage.dead += u64::from(live.dead());
+        let before = self.live.insert(slice, live);
         assert!(before.is_none(), "{slice:?} was not live while it was pending");
-        self.usage.stored += u64::from(length);
-        self.usage.dead += u64::from(length);
+        if info.is_inline() {
+            self.keep_inline(slice, inline);
+        }
     }
 
     /// Lays an extent of a live slice where there is none.
@@ -185,6 +205,7 @@ impl State {
         self.free_end(inode, key.end);
         let before = self.extents.insert(key, Extent::of(extent));
         assert!(before.is_none(), "the place was cleared");
+        self.note_inline(extent.slice, key);
         self.hold(extent.slice);
         self.count(extent.slice, extent.length, 0);
     }
@@ -198,12 +219,17 @@ impl State {
         let held = match right {
             // What is left at the end keeps its place in the table.
             Some(right) => self.extents.change(&key, |held| *held = Extent::of(&right)).is_some(),
-            None => self.extents.remove(&key).is_some(),
+            None => {
+                self.unnote_inline(extent.slice, key);
+                self.extents.remove(&key).is_some()
+            }
         };
         assert!(held, "the extent was there");
         if let Some(left) = left {
             self.free_end(inode, left.end());
-            self.extents.insert(ExtentKey { inode, end: left.end() }, Extent::of(&left));
+            let key = ExtentKey { inode, end: left.end() };
+            self.extents.insert(key, Extent::of(&left));
+            self.note_inline(extent.slice, key);
         }
         plant!("live-bytes-not-reduced", self.count(extent.slice, 0, inside), ());
         match (left.is_some(), right.is_some()) {
@@ -233,16 +259,17 @@ impl State {
 
     /// Counts what is derived from extents and slices, after an image was read.
     pub(crate) fn count_all(&mut self) {
-        let lengths = self.live.iter().map(|(_, live)| u64::from(live.length));
+        let lengths = self.live.iter().map(|(_, live)| u64::from(live.stored()));
         let stored = lengths.sum();
-        self.usage = Usage { stored, dead: stored };
+        self.usage = Usage { stored, dead: stored, inline: 0 };
+        self.count_inline();
         let extents = self.extents.clone();
         for (_, extent) in extents.iter() {
             self.count(extent.slice, extent.length, 0);
         }
     }
 
-    fn hold(&mut self, slice: SliceId) {
+    pub(super) fn hold(&mut self, slice: SliceId) {
         let held = self.live.change(&slice, |live| live.extents += 1);
         assert!(held.is_some(), "{slice:?} is live as long as something refers to it");
     }
@@ -257,9 +284,14 @@ impl State {
         let live = self.live.remove(&slice);
         assert!(live.is_some(), "{slice:?} was referred to");
         if let Some(live) = live {
-            self.usage.stored -= u64::from(live.length);
+            self.usage.stored -= u64::from(live.stored());
             self.usage.dead -= u64::from(live.dead());
-            self.condemn(slice, live.class, live.servers);
+            if live.is_inline() {
+                // No chunk server has a part that would have to be deleted.
+                self.drop_inline(slice);
+            } else {
+                self.condemn(slice, live.class, live.servers);
+            }
         }
     }
 

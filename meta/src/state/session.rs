@@ -54,6 +54,7 @@ impl Kept {
                 Answer::Entries { .. }
                 | Answer::Map { .. }
                 | Answer::Target(_)
+                | Answer::Parent(_)
                 | Answer::Value(_)
                 | Answer::XattrNames(_)
                 | Answer::Lock(_),

@@ -7,6 +7,9 @@
 //!               given back, or the session ended
 //! ```
 //!
+//! An inline slice is a live one without parts: its bytes are in the state ([`super::inline`]). It is forgotten as soon
+//! as nothing refers to it.
+//!
 //! A slice that is in no table and whose number was given out is forgotten, for good: nothing can
 //! come to refer to it, so its parts may be deleted wherever they turn up. A number that was not
 //! given out yet says nothing.
@@ -16,8 +19,11 @@ use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::id::{ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
 
+/// Marks the storage class of an inline slice in an image.
+const INLINE: u32 = 1 << 24;
+
 /// The servers of a slice's parts, in the order of the parts. Server 0, which does not exist,
-/// stands for a deficit.
+/// stands for a deficit. An inline slice has none.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Servers(Box<[ServerId]>);
 
@@ -87,9 +93,18 @@ pub(crate) struct Pending {
 pub(crate) struct SliceCounter(pub(crate) u64);
 
 impl Live {
-    /// Bytes that nothing refers to. Extents may lie over each other in the slice.
+    pub(crate) fn is_inline(&self) -> bool {
+        self.servers.0.is_empty()
+    }
+
+    /// Its bytes on chunk servers, counted once however many parts it has.
+    pub(crate) fn stored(&self) -> u32 {
+        if self.is_inline() { 0 } else { self.length }
+    }
+
+    /// Those of them that nothing refers to. Extents may lie over each other in the slice.
     pub(crate) fn dead(&self) -> u32 {
-        self.length.saturating_sub(self.referred)
+        self.stored().saturating_sub(self.referred)
     }
 
     /// Extents refer to `gained` bytes more, and to `lost` fewer.
@@ -101,7 +116,7 @@ impl Live {
 
     pub(crate) fn info(&self, slice: SliceId) -> SliceInfo {
         let parts = self.servers.iter().collect();
-        SliceInfo { slice, class: self.class, length: self.length, parts }
+        SliceInfo::stored(slice, self.class, self.length, parts)
     }
 }
 
@@ -121,7 +136,7 @@ impl Record for Live {
         sink.u64(key.raw());
         sink.u32(self.extents);
         sink.u32(self.length);
-        sink.u32(self.class.to_raw());
+        sink.u32(self.class.to_raw() | if self.is_inline() { INLINE } else { 0 });
         self.servers.put(sink);
     }
 
@@ -132,8 +147,9 @@ impl Record for Live {
         if extents == 0 || length > SLICE_BYTES_MAX {
             return Err("extents or length of a slice");
         }
-        let class = take_class(reader)?;
-        let servers = Servers::take(reader, class.parts())?;
+        let raw = reader.u32("storage class")?;
+        let class = StorageClass::from_raw(raw & !INLINE).ok_or("storage class")?;
+        let servers = Servers::take(reader, if raw & INLINE == 0 { class.parts() } else { 0 })?;
         Ok((slice, Self { extents, referred: 0, length, class, servers }))
     }
 }

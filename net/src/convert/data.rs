@@ -4,10 +4,11 @@ use super::Malformed;
 use super::field::inode;
 use crate::proto::cluster;
 use crate::proto::namespace as proto;
+use bytes::{Bytes, BytesMut};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{ServerId, SliceId};
-use mooseng_core::namespace::{FileExtent, SliceInfo};
+use mooseng_core::namespace::{FileExtent, InlinePlace, SliceInfo};
 
 /// The most parts that one request of the chunk service names, or one inventory lists.
 pub const PARTS_MAX: usize = 4_096;
@@ -34,23 +35,36 @@ pub fn server(raw: u64) -> Option<ServerId> {
     (raw != 0).then_some(ServerId(raw))
 }
 
-pub fn put_job(job: &CompactionJob) -> cluster::CompactionJob {
-    cluster::CompactionJob {
+/// A job, and behind it the bytes of its inline slices: they may be longer than a message.
+pub fn put_job(mut job: CompactionJob) -> (cluster::CompactionJob, Bytes) {
+    let mut bytes = BytesMut::new();
+    for info in &mut job.slices {
+        bytes.extend_from_slice(&std::mem::take(&mut info.inline));
+    }
+    let job = cluster::CompactionJob {
         number: job.number,
         inode: job.inode.raw(),
         class: job.class.to_raw(),
         extents: put_extents(&job.extents),
         slices: put_slices(&job.slices),
-    }
+    };
+    (job, bytes.freeze())
 }
 
-pub fn job(job: cluster::CompactionJob) -> Result<CompactionJob, Malformed> {
+pub fn job(job: cluster::CompactionJob, mut bytes: Bytes) -> Result<CompactionJob, Malformed> {
+    let mut slices = slices("job.slices", job.slices)?;
+    for info in slices.iter_mut().filter(|info| info.is_inline()) {
+        if bytes.len() < info.length as usize {
+            return Err(Malformed::new("job.slices", "bytes of an inline slice are missing"));
+        }
+        info.inline = bytes.split_to(info.length as usize);
+    }
     Ok(CompactionJob {
         number: job.number,
         inode: inode("job.inode", job.inode)?,
         class: class("job.class", job.class)?,
         extents: extents("job.extents", job.extents)?,
-        slices: slices("job.slices", job.slices)?,
+        slices,
     })
 }
 
@@ -83,6 +97,7 @@ pub(super) fn put_slices(slices: &[SliceInfo]) -> Vec<proto::SliceInfo> {
         class: info.class.to_raw(),
         length: info.length,
         parts: info.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect(),
+        inline: info.inline.clone(),
     };
     slices.iter().map(put).collect()
 }
@@ -97,7 +112,25 @@ pub(super) fn slices(
             class: class(field, info.class)?,
             length: info.length,
             parts: info.parts.into_iter().map(server).collect(),
+            inline: info.inline,
         })
     };
     slices.into_iter().map(take).collect()
+}
+
+pub(super) fn put_places(places: &[InlinePlace]) -> Vec<proto::InlinePlace> {
+    places
+        .iter()
+        .map(|place| proto::InlinePlace { inline: place.inline.raw(), offset: place.offset })
+        .collect()
+}
+
+pub(super) fn places(
+    field: &'static str,
+    places: Vec<proto::InlinePlace>,
+) -> Result<Vec<InlinePlace>, Malformed> {
+    let take = |place: proto::InlinePlace| {
+        Ok(InlinePlace { inline: slice(field, place.inline)?, offset: place.offset })
+    };
+    places.into_iter().map(take).collect()
 }

@@ -1,7 +1,7 @@
 //! Operations and queries.
 
 use super::Malformed;
-use super::data::{class, extents, put_extents, put_slices, slice, slices};
+use super::data::{class, extents, places, put_extents, put_places, put_slices, slice, slices};
 use super::field::{inode, mode, name, required, session, target, unknown, xattr_name};
 use super::lock::range;
 use super::outcome::file_kind;
@@ -9,7 +9,8 @@ use crate::proto::namespace as proto;
 use crate::proto::namespace::op::Kind as OpKind;
 use crate::proto::namespace::query::Kind as QueryKind;
 use mooseng_core::namespace::{
-    Access, AttrChange, CALLER_GROUPS_MAX, Caller, CommitTerms, NewTime, Op, Query, RenameMode, XattrMode,
+    Access, AccessTime, AttrChange, CALLER_GROUPS_MAX, Caller, CommitTerms, NewTime, Op, Query, RenameMode,
+    XattrMode,
 };
 use mooseng_core::time::WallTime;
 
@@ -76,11 +77,24 @@ impl From<&Op> for proto::Op {
                 slices: put_slices(slices),
                 extents: put_extents(extents),
             }),
+            Op::StoreInline { slice, places } => OpKind::StoreInline(proto::StoreInline {
+                slice: put_slices(std::slice::from_ref(slice)).pop(),
+                places: put_places(places),
+            }),
             Op::Punch { inode, offset, length } => {
                 OpKind::Punch(proto::Punch { inode: inode.raw(), offset: *offset, length: *length })
             }
             Op::Lengthen { inode, size } => {
                 OpKind::Lengthen(proto::Lengthen { inode: inode.raw(), size: *size })
+            }
+            Op::CopyRange { source, source_offset, inode, offset, length } => {
+                OpKind::CopyRange(proto::CopyRange {
+                    source: source.raw(),
+                    source_offset: *source_offset,
+                    inode: inode.raw(),
+                    offset: *offset,
+                    length: *length,
+                })
             }
             Op::SetClass { inode, class } => {
                 OpKind::SetClass(proto::SetClass { inode: inode.raw(), class: class.to_raw() })
@@ -119,6 +133,9 @@ impl From<&Op> for proto::Op {
                 owner: Some((*owner).into()),
                 first: range.first(),
                 last: range.last(),
+            }),
+            Op::SetAccessTimes { times } => OpKind::SetAccessTimes(proto::SetAccessTimes {
+                times: times.iter().map(proto::AccessTime::from).collect(),
             }),
         };
         proto::Op { kind: Some(kind) }
@@ -192,10 +209,24 @@ impl TryFrom<proto::Op> for Op {
                 slices: slices("compact.slices", op.slices)?,
                 extents: extents("compact.extents", op.extents)?,
             },
+            OpKind::StoreInline(op) => {
+                let slice = slices("store_inline.slice", op.slice.into_iter().collect())?.pop();
+                Op::StoreInline {
+                    slice: required("store_inline.slice", slice)?,
+                    places: places("store_inline.places", op.places)?,
+                }
+            }
             OpKind::Punch(op) => {
                 Op::Punch { inode: inode("punch.inode", op.inode)?, offset: op.offset, length: op.length }
             }
             OpKind::Lengthen(op) => Op::Lengthen { inode: inode("lengthen.inode", op.inode)?, size: op.size },
+            OpKind::CopyRange(op) => Op::CopyRange {
+                source: inode("copy_range.source", op.source)?,
+                source_offset: op.source_offset,
+                inode: inode("copy_range.inode", op.inode)?,
+                offset: op.offset,
+                length: op.length,
+            },
             OpKind::SetClass(op) => Op::SetClass {
                 inode: inode("set_class.inode", op.inode)?,
                 class: class("set_class.class", op.class)?,
@@ -235,6 +266,30 @@ impl TryFrom<proto::Op> for Op {
                 owner: required("unlock.owner", op.owner)?.try_into()?,
                 range: range("unlock.last", op.first, op.last)?,
             },
+            OpKind::SetAccessTimes(op) => {
+                let times = op.times.into_iter().map(AccessTime::try_from);
+                Op::SetAccessTimes { times: times.collect::<Result<_, Malformed>>()? }
+            }
+        })
+    }
+}
+
+impl From<&AccessTime> for proto::AccessTime {
+    fn from(time: &AccessTime) -> Self {
+        let AccessTime { inode, atime, seen_version, seen_atime } = *time;
+        Self { inode: inode.raw(), atime: atime.0, seen_version, seen_atime: seen_atime.0 }
+    }
+}
+
+impl TryFrom<proto::AccessTime> for AccessTime {
+    type Error = Malformed;
+
+    fn try_from(time: proto::AccessTime) -> Result<Self, Malformed> {
+        Ok(Self {
+            inode: inode("set_access_times.times.inode", time.inode)?,
+            atime: WallTime(time.atime),
+            seen_version: time.seen_version,
+            seen_atime: WallTime(time.seen_atime),
         })
     }
 }
@@ -354,6 +409,7 @@ impl From<&Query> for proto::Query {
                 QueryKind::Map(proto::MapRange { inode: inode.raw(), offset: *offset, length: *length })
             }
             Query::ReadLink { inode } => QueryKind::ReadLink(proto::ReadLink { inode: inode.raw() }),
+            Query::Parent { directory } => QueryKind::Parent(proto::Parent { directory: directory.raw() }),
             Query::Access { inode, access } => {
                 QueryKind::Access(proto::Access { inode: inode.raw(), access: u32::from(access.bits()) })
             }
@@ -392,6 +448,9 @@ impl TryFrom<proto::Query> for Query {
                 length: query.length,
             },
             QueryKind::ReadLink(query) => Query::ReadLink { inode: inode("read_link.inode", query.inode)? },
+            QueryKind::Parent(query) => {
+                Query::Parent { directory: inode("parent.directory", query.directory)? }
+            }
             QueryKind::Access(query) => Query::Access {
                 inode: inode("access.inode", query.inode)?,
                 access: access("access.access", query.access)?,

@@ -28,6 +28,7 @@ impl From<&Outcome> for proto::Outcome {
                 end: *end,
             }),
             Ok(Answer::Target(target)) => Kind::Target(target.clone().into_bytes()),
+            Ok(Answer::Parent(parent)) => Kind::Parent(parent.raw()),
             Ok(Answer::Value(value)) => Kind::Value(value.clone()),
             Ok(Answer::XattrNames(names)) => Kind::XattrNames(proto::XattrNames {
                 names: names.iter().map(|name| name.clone().into_bytes()).collect(),
@@ -64,6 +65,7 @@ impl TryFrom<proto::Outcome> for Outcome {
                 end: map.end,
             }),
             Kind::Target(bytes) => Ok(Answer::Target(target("outcome.target", bytes)?)),
+            Kind::Parent(parent) => Ok(Answer::Parent(inode("outcome.parent", parent)?)),
             Kind::Value(value) => Ok(Answer::Value(value)),
             Kind::XattrNames(list) => {
                 let names = list.names.into_iter().map(|bytes| xattr_name("xattr_names.names", bytes));

@@ -5,11 +5,12 @@ use crate::proto::{cluster, log, metadata, namespace as proto, raft, rpc};
 use bytes::Bytes;
 use mooseng_core::chance::{Dice, stream};
 use mooseng_core::class::StorageClass;
+use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{
-    Access, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry, FileExtent, FileKind, FileLock,
-    HeldRange, LockKind, LockOwner, LockRange, Name, NewTime, Op, Outcome, Query, Refusal, RenameMode,
-    SliceInfo, Target, XattrMode, XattrName,
+    Access, AccessTime, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry, FileExtent, FileKind,
+    FileLock, HeldRange, InlinePlace, LockKind, LockOwner, LockRange, Name, NewTime, Op, Outcome, Query,
+    Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
 };
 use mooseng_core::time::WallTime;
 use prost::Message;
@@ -122,7 +123,12 @@ fn extent(dice: &mut ChaCha8Rng) -> FileExtent {
 
 fn info(dice: &mut ChaCha8Rng) -> SliceInfo {
     let parts = several(dice, |dice| maybe(dice, |dice| ServerId(dice.between(1, 9))));
-    SliceInfo { slice: slice(dice), class: class(dice), length: dice.word() as u32, parts }
+    let info = SliceInfo::stored(slice(dice), class(dice), dice.word() as u32, parts);
+    SliceInfo { inline: value(dice), ..info }
+}
+
+fn place(dice: &mut ChaCha8Rng) -> InlinePlace {
+    InlinePlace { inline: slice(dice), offset: dice.word() as u32 }
 }
 
 fn owner(dice: &mut ChaCha8Rng) -> LockOwner {
@@ -139,9 +145,14 @@ fn lock(dice: &mut ChaCha8Rng) -> FileLock {
     FileLock { owner: owner(dice), held }
 }
 
+fn access_time(dice: &mut ChaCha8Rng) -> AccessTime {
+    let (inode, atime, seen_version) = (inode(dice), time(dice), dice.word());
+    AccessTime { inode, atime, seen_version, seen_atime: time(dice) }
+}
+
 fn op(dice: &mut ChaCha8Rng) -> Op {
     let (mode, uid, gid) = (dice.below(0o10000) as u16, dice.word() as u32, dice.word() as u32);
-    match dice.below(20) {
+    match dice.below(23) {
         0 => Op::Mkdir { parent: inode(dice), name: name(dice), mode, uid, gid },
         1 => Op::Create { parent: inode(dice), name: name(dice), mode, uid, gid },
         2 => Op::Unlink { parent: inode(dice), name: name(dice) },
@@ -191,12 +202,21 @@ fn op(dice: &mut ChaCha8Rng) -> Op {
         16 => Op::Lock { inode: inode(dice), lock: lock(dice) },
         17 => Op::Unlock { inode: inode(dice), owner: owner(dice), range: range(dice) },
         18 => Op::Lengthen { inode: inode(dice), size: dice.word() },
+        19 => Op::CopyRange {
+            source: inode(dice),
+            source_offset: dice.word(),
+            inode: inode(dice),
+            offset: dice.word(),
+            length: dice.word(),
+        },
+        20 => Op::SetAccessTimes { times: several(dice, access_time) },
+        21 => Op::StoreInline { slice: info(dice), places: several(dice, place) },
         _ => Op::SetAttr { inode: inode(dice), change: change(dice) },
     }
 }
 
 fn query(dice: &mut ChaCha8Rng) -> Query {
-    match dice.below(9) {
+    match dice.below(10) {
         0 => Query::Lookup { parent: inode(dice), name: name(dice) },
         1 => Query::GetAttr { inode: inode(dice) },
         2 => Query::ReadLink { inode: inode(dice) },
@@ -205,6 +225,7 @@ fn query(dice: &mut ChaCha8Rng) -> Query {
         5 => Query::GetXattr { inode: inode(dice), name: xattr_name(dice) },
         6 => Query::ListXattr { inode: inode(dice) },
         7 => Query::GetLock { inode: inode(dice), session: SessionId(dice.between(1, 9)), lock: lock(dice) },
+        8 => Query::Parent { directory: inode(dice) },
         _ => Query::ReadDir { directory: inode(dice), cookie: dice.word(), limit: dice.word() as u32 },
     }
 }
@@ -229,7 +250,7 @@ fn attr(dice: &mut ChaCha8Rng) -> Attr {
 }
 
 fn outcome(dice: &mut ChaCha8Rng) -> Outcome {
-    match dice.below(10) {
+    match dice.below(11) {
         0 => Err(*dice.pick(&REFUSALS)),
         1 => Ok(Answer::Attr(attr(dice))),
         2 => Ok(Answer::Done),
@@ -244,6 +265,7 @@ fn outcome(dice: &mut ChaCha8Rng) -> Outcome {
         6 => Ok(Answer::Value(value(dice))),
         7 => Ok(Answer::XattrNames(several(dice, xattr_name))),
         8 => Ok(Answer::Lock(maybe(dice, lock))),
+        9 => Ok(Answer::Parent(inode(dice))),
         _ => {
             let entries = (0..dice.below(5))
                 .map(|_| DirEntry {
@@ -346,6 +368,9 @@ fn what_cannot_be_is_called_by_its_name() {
     let backwards =
         proto::Unlock { inode: 9, owner: Some(proto::LockOwner { kind: 1, number: 0 }), first: 2, last: 1 };
     assert_eq!(Op::try_from(op(op::Kind::Unlock(backwards))).unwrap_err().field, "unlock.last");
+    let read = proto::SetAccessTimes { times: vec![proto::AccessTime::default()] };
+    let wrong = Op::try_from(op(op::Kind::SetAccessTimes(read))).unwrap_err();
+    assert_eq!(wrong.field, "set_access_times.times.inode");
     let refusal = proto::Outcome { kind: Some(outcome::Kind::Refusal(99)) };
     let error = Outcome::try_from(refusal).unwrap_err();
     assert_eq!(error.to_string(), "outcome.refusal: value 99 is unknown here");
@@ -428,4 +453,23 @@ fn decode_everything(bytes: &Bytes) -> u32 {
         + plain::<log::CommandRecord>(bytes)
         + plain::<rpc::Hello>(bytes)
         + plain::<rpc::StatusDetail>(bytes)
+}
+
+#[test]
+fn the_bytes_of_inline_slices_follow_their_job() {
+    let mut dice = stream(1, "jobs", 0, 0);
+    let stored = SliceInfo { parts: vec![Some(ServerId(1))], inline: Bytes::new(), ..info(&mut dice) };
+    let inline = |bytes: &'static [u8]| SliceInfo {
+        length: bytes.len() as u32,
+        parts: Vec::new(),
+        inline: Bytes::from_static(bytes),
+        ..stored.clone()
+    };
+    let slices = vec![inline(b"one"), stored.clone(), inline(b"three")];
+    let (inode, class) = (inode(&mut dice), stored.class);
+    let sent = CompactionJob { number: 7, inode, class, extents: vec![extent(&mut dice)], slices };
+    let (message, bytes) = put_job(sent.clone());
+    assert_eq!(bytes, "onethree");
+    assert_eq!(job(message.clone(), bytes.clone()), Ok(sent));
+    assert_eq!(job(message, bytes.slice(1..)).unwrap_err().field, "job.slices");
 }

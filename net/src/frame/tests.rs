@@ -37,11 +37,12 @@ fn the_bytes_are_pinned() {
 }
 
 #[test]
-fn the_three_bodies_come_back() {
+fn all_kinds_of_bodies_come_back() {
     let head = Bytes::from_static(b"what is asked");
     let bodies = [
         (Body::Empty, &b""[..]),
         (Body::Bytes(Bytes::from_static(b"bytes")), b"bytes"),
+        (Body::Summed(Bytes::from_static(b"summed")), b"summed"),
         (Body::Extent(Sealed(6)), b"sealed"),
     ];
     for (body, bytes) in bodies {
@@ -52,7 +53,7 @@ fn the_three_bodies_come_back() {
 }
 
 #[test]
-fn only_an_extents_body_may_change_unseen() {
+fn only_a_body_without_a_checksum_may_change_unseen() {
     for (checked, expected) in [(true, Err(FrameError::BodyDamaged)), (false, Ok(received(b"h", b"bodi")))] {
         let mut wire = encode_whole(&received(b"h", b"body"), checked).unwrap();
         let last = wire.len() - 1;

@@ -32,6 +32,8 @@ pub enum Code {
     Uncertain,
     /// It would make the tree grow, and there is no room for that on the disks of metadata servers.
     NoSpace,
+    /// A commit brings bytes that have to be stored on chunk servers first.
+    StoreFirst,
 }
 
 impl Code {
@@ -47,7 +49,8 @@ impl Code {
             | Code::Unimplemented
             | Code::WrongGroup
             | Code::NotHere
-            | Code::NoSpace => false,
+            | Code::NoSpace
+            | Code::StoreFirst => false,
         }
     }
 }
@@ -102,6 +105,7 @@ impl From<&Status> for StatusDetail {
             Code::NotHere => StatusCode::NotHere,
             Code::Uncertain => StatusCode::Uncertain,
             Code::NoSpace => StatusCode::NoSpace,
+            Code::StoreFirst => StatusCode::StoreFirst,
         };
         Self {
             code: code as i32,
@@ -128,6 +132,7 @@ impl From<StatusDetail> for Status {
             Ok(StatusCode::NotHere) => Code::NotHere,
             Ok(StatusCode::Uncertain) => Code::Uncertain,
             Ok(StatusCode::NoSpace) => Code::NoSpace,
+            Ok(StatusCode::StoreFirst) => Code::StoreFirst,
             Ok(StatusCode::Internal | StatusCode::Unspecified) | Err(_) => Code::Internal,
         };
         let leader = (!detail.leader.is_empty()).then(|| Address::new(detail.leader));
@@ -186,7 +191,7 @@ impl From<Status> for CallError {
 mod tests {
     use super::*;
 
-    const CODES: [Code; 13] = [
+    const CODES: [Code; 14] = [
         Code::Overloaded,
         Code::NotLeader,
         Code::Unavailable,
@@ -200,6 +205,7 @@ mod tests {
         Code::NotHere,
         Code::Uncertain,
         Code::NoSpace,
+        Code::StoreFirst,
     ];
 
     #[test]

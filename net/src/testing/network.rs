@@ -170,7 +170,7 @@ impl FrameSender for TestSender {
         .await?;
         let body = match frame.body {
             Body::Empty => Bytes::new(),
-            Body::Bytes(bytes) | Body::Extent(Sealed(bytes)) => bytes,
+            Body::Bytes(bytes) | Body::Summed(bytes) | Body::Extent(Sealed(bytes)) => bytes,
         };
         self.0.change(|pipe| {
             if !pipe.silent {

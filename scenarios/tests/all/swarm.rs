@@ -66,6 +66,14 @@ fn mounts_show_what_the_others_have_done() {
 }
 
 #[test]
+fn mounts_that_work_at_the_same_time_keep_every_promise() {
+    let tally = sweep(700, &Weights::races());
+    println!("{tally}");
+    assert!(tally.findings.is_empty(), "{tally}");
+    assert!(percentile(&tally.acknowledged_each, 50) > 150, "hardly anything was judged: {tally}");
+}
+
+#[test]
 fn every_class_survives_what_it_is_made_for() {
     let tally = sweep_of(150, "stripes", &|seed| Plan::stripes(seed, Budget::Within));
     assert!(tally.findings.is_empty(), "{tally}");

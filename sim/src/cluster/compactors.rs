@@ -10,8 +10,8 @@ use crate::plan::Plan;
 use futures::channel::oneshot;
 use futures::future::{pending, select};
 use mooseng_client::data::Store;
-use mooseng_client::file::Metadata;
 use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, Reopening};
+use mooseng_client::file::{Delegation, Metadata};
 use mooseng_client::{Answered, ClientError, SessionConfig};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};
@@ -125,12 +125,8 @@ impl Metadata for Worker {
         self.reopening.ask(query).await
     }
 
-    fn is_delegated(&self, inode: InodeId) -> bool {
-        self.reopening.is_delegated(inode)
-    }
-
-    fn tenure(&self) -> u64 {
-        self.reopening.tenure()
+    fn delegation(&self, inode: InodeId) -> Option<Delegation> {
+        self.reopening.delegation(inode)
     }
 }
 

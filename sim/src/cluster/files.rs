@@ -4,16 +4,17 @@
 
 use super::workload::{Client, Stop, Walker};
 use crate::machine::SimEnv;
-use crate::model::contents::{Change, Ledger, Moment, Read, bytes_of};
+use crate::model::contents::{Change, Ledger, Moment, Origin, Read, bytes_of};
 use crate::oracle::Sight;
 use crate::plan::{Action, Budget, Plan};
 use mooseng_client::ClientError;
 use mooseng_client::data::{ChunkServer, Directory, Store, StoreConfig};
-use mooseng_client::file::{CommitLimits, FileConfig, FileError, Metadata, OpenFile, WITHOUT_LEASES};
+use mooseng_client::file::{CommitLimits, Delegation, FileConfig, FileError, Metadata, OpenFile};
+use mooseng_client::mount::{AtimeConfig, AtimeMode};
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::hello::Versions;
@@ -26,6 +27,7 @@ use std::time::Duration;
 pub(super) struct DataConfig {
     pub(super) store: StoreConfig,
     pub(super) file: FileConfig,
+    pub(super) atime: AtimeConfig,
     /// How many chunk servers the faults of the run may damage.
     damaged_max: usize,
 }
@@ -56,13 +58,21 @@ impl DataConfig {
             ahead_bytes_max: data.ahead_bytes_max,
             ahead_age: millis(data.ahead_age_ms),
             map_age: millis(data.map_age_ms),
+            copy_bytes_min: 0,
+            inline_bytes_max: data.inline_bytes_max as usize,
             grant_batch: data.grant_batch,
             operation_timeout: deadline,
             ..FileConfig::default()
         };
+        let mode = match data.atime_ms {
+            0 => AtimeMode::Never,
+            _ if data.atime_strict => AtimeMode::Strict,
+            _ => AtimeMode::Relative,
+        };
+        let atime = AtimeConfig { mode, delay: millis(data.atime_ms) };
         // Within the budget no class is asked for more than it is made for.
         let damaged_max = if plan.budget == Budget::Within { 0 } else { plan.chunk_servers_damaged() };
-        Self { store, file, damaged_max }
+        Self { store, file, atime, damaged_max }
     }
 
     pub(super) fn speaking(&self, versions: Versions) -> Self {
@@ -104,12 +114,8 @@ impl Metadata for Asking {
     }
 
     /// Clients without mounts write back at close, and look again at open.
-    fn is_delegated(&self, _: InodeId) -> bool {
-        true
-    }
-
-    fn tenure(&self) -> u64 {
-        WITHOUT_LEASES | self.client.sessions_lost()
+    fn delegation(&self, _: InodeId) -> Option<Delegation> {
+        Some(Delegation::CloseToOpen(self.client.sessions_lost()))
     }
 }
 
@@ -203,6 +209,11 @@ impl Files {
                 let open = self.opened(walker, walker.find(file).await?).await?;
                 self.cut(&open, *size).await;
             }
+            Action::Copy { source, from, file, offset, length } => {
+                let source = self.opened(walker, walker.find(source).await?).await?;
+                let open = self.opened(walker, walker.find(file).await?).await?;
+                self.copy(&source, *from, &open, (*offset, *length)).await;
+            }
             _ => unreachable!("what is not done through an open file is done elsewhere"),
         }
         Ok(())
@@ -290,6 +301,24 @@ impl Files {
             }
             Err(error) => self.give_up(open, "cut", &error),
         }
+    }
+
+    async fn copy(&self, source: &Open, from: u64, open: &Open, (offset, length): (u64, u64)) {
+        let (file, begun, record) = (open.file.inode(), self.moment(), &self.client.watch.record);
+        let origin = Origin { file: source.file.inode(), offset: from, opened: source.opened };
+        let (number, change) = (self.client.number, Change::Copy { offset, length, origin });
+        let stamp = record.ledger(|ledger| ledger.begin(file, number, open.handle, change, begun));
+        let copied = match source.file.copy_range(from, (&open.file, offset), length).await {
+            Ok(copied) => copied,
+            // A program reads and writes the bytes then, as other steps do.
+            Err(FileError::Refused(Refusal::Unsupported)) => 0,
+            Err(error) => return self.give_up(open, "copy", &error),
+        };
+        let (inode, now) = (source.file.inode(), self.moment());
+        record.ledger(|ledger| ledger.copied(file, stamp, copied, now));
+        self.say(|| {
+            format!("handle {}: change {stamp} copies {copied} bytes at {from} of {inode:?}", open.handle)
+        });
     }
 
     /// Reads, and shows the judge what came of it.

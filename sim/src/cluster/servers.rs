@@ -185,7 +185,7 @@ fn final_replica(number: u32, look: &Look, state: &State) -> Option<FinalReplica
             inodes: state.attrs().collect(),
             entries: entries.collect(),
             extents: state.extents().collect(),
-            live: state.slices_from(None).map(|info| info.slice).collect(),
+            live: state.referred().map(|(slice, _)| slice).collect(),
             hidden: state.hidden_extents().collect(),
             pending: state.pending().collect(),
             condemned: state.condemned().map(|(slice, _)| slice).collect(),
@@ -286,6 +286,13 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
     config.compaction.live_permille = data.compaction_live_permille;
     config.compaction.extents_max = data.compaction_extents_max as usize;
     config.compaction.bytes_max = data.compaction_bytes_max;
+    config.compaction.inline_age = Duration::from_millis(data.inline_age_ms);
+    driver.inline_bytes_max = data.inline_budget;
+    let pressure = &mut driver.back_pressure;
+    pressure.dead_bytes_free = data.pressure_dead_bytes;
+    pressure.dead_permille_min = data.pressure_dead_permille;
+    pressure.bytes_per_second = data.pressure_bytes_per_second;
+    pressure.pause_max = Duration::from_millis(data.pressure_pause_ms_max);
     let group = &mut driver.group;
     group.seed = plan.seed;
     group.tick = Duration::from_millis(knobs.tick_ms);

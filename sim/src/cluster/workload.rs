@@ -170,7 +170,11 @@ impl Client {
         let Ok(walker) = self.walker(env, step.caller.clone()).await else { return };
         let act = async {
             match files {
-                Some(files) if step.action.is_of_open_file() => files.act(&walker, &step.action).await,
+                Some(files)
+                    if step.action.is_of_open_file() || matches!(step.action, Action::Copy { .. }) =>
+                {
+                    files.act(&walker, &step.action).await
+                }
                 _ => walker.act(&step.action, step.label).await,
             }
         };

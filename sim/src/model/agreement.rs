@@ -7,8 +7,8 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{
-    Access, Answer, Attr, AttrChange, Caller, CommitTerms, FileExtent, FileKind, Name, NewSlice, NewTime, Op,
-    Outcome, Query, RenameMode, Target, XattrMode, XattrName,
+    Access, AccessTime, Answer, Attr, AttrChange, Caller, CommitTerms, FileExtent, FileKind, InlinePlace,
+    Name, NewSlice, NewTime, Op, Outcome, Query, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::plant;
 use mooseng_core::time::{Instant, Stamp, WallTime};
@@ -27,7 +27,7 @@ pub(crate) struct Shard {
     pub(crate) index: u64,
     pub(crate) session: SessionId,
     sequence: u64,
-    /// The most extents that a command deletes; 0: all.
+    /// The most extents that a command deletes.
     deleted_max: u32,
 }
 
@@ -59,7 +59,9 @@ impl Shard {
         loop {
             match self.apply(kind.clone()) {
                 Reply::Outcome { outcome, .. } => return outcome,
-                Reply::HasToWait => assert_eq!(self.apply(CommandKind::DeleteCut), Reply::Done),
+                Reply::HasToWait => {
+                    assert_eq!(self.apply(CommandKind::DeleteCut { first: None }), Reply::Done)
+                }
                 reply => panic!("{reply:?}"),
             }
         }
@@ -90,7 +92,7 @@ impl Shard {
             }
         }
         tree.extents = self.state.extents().collect();
-        tree.live = self.state.slices_from(None).map(|info| info.slice).collect();
+        tree.live = self.state.referred().map(|(slice, _)| slice).collect();
         tree.hidden = self.state.hidden_extents().collect();
         tree
     }
@@ -226,7 +228,7 @@ impl Draw {
 
     fn data_op(&mut self) -> Op {
         let inode = self.file();
-        match self.dice.below(9) {
+        match self.dice.below(10) {
             0..=2 => Op::GrantSlices { inode, count: self.dice.below(4) as u32 },
             3 => match (self.dice.below(90), self.dice.below(60)) {
                 (offset, length) if offset.is_multiple_of(3) => Op::Lengthen { inode, size: offset + length },
@@ -237,6 +239,11 @@ impl Draw {
                 Op::SetClass { inode, class: class.parse().unwrap() }
             }
             5 => Op::AbandonSlices { slices: self.some_slices() },
+            9 => {
+                let (source, source_offset) = (self.file(), self.dice.below(60));
+                let (offset, length) = (self.dice.below(90), self.dice.below(40));
+                Op::CopyRange { source, source_offset, inode, offset, length }
+            }
             6 if !self.mapped.is_empty() => {
                 let (inode, replaced) = self.mapped.pop().unwrap();
                 if self.dice.chance(200_000) {
@@ -268,7 +275,7 @@ impl Draw {
                 length += old.length;
             }
             let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
-            slices.push(NewSlice { slice, class: StorageClass::default(), length, parts });
+            slices.push(NewSlice::stored(slice, StorageClass::default(), length, parts));
         }
         Op::Compact { inode, replaced, slices, extents }
     }
@@ -288,7 +295,7 @@ impl Draw {
                 |part| (part != 2).then_some(ServerId(self.dice.between(1, 40) + 40 * u64::from(part)));
             let parts: Vec<Option<ServerId>> = (0..class.parts()).map(server).collect();
             let length = self.dice.below(40) as u32;
-            slices.push(NewSlice { slice, class, length, parts });
+            slices.push(NewSlice::stored(slice, class, length, parts));
             for _ in 0..self.dice.between(1, 2) {
                 let slice_offset = self.dice.below(5) as u32;
                 let length = self.dice.between(1, u64::from(length.max(1))) as u32;
@@ -300,7 +307,8 @@ impl Draw {
     }
 
     pub(crate) fn query(&mut self) -> Query {
-        match self.dice.below(8) {
+        match self.dice.below(9) {
+            8 => Query::Parent { directory: self.id() },
             7 => Query::ListXattr { inode: self.id() },
             6 => Query::GetXattr { inode: self.id(), name: self.xattr_name() },
             5 => Query::Map { inode: self.file(), offset: self.dice.below(70), length: self.dice.below(90) },
@@ -316,13 +324,56 @@ impl Draw {
     }
 }
 
+/// A client reports reads of some inodes that are there, were there, or have changed since.
+fn reads(dice: &mut impl Dice, ids: &[InodeId]) -> Op {
+    let times = (0..dice.between(0, 3)).map(|_| AccessTime {
+        inode: *dice.pick(ids),
+        atime: WallTime(dice.below(9) as i64),
+        seen_version: dice.below(6),
+        seen_atime: WallTime(dice.below(7) as i64),
+    });
+    Op::SetAccessTimes { times: times.collect() }
+}
+
+/// A client commits a few bytes without storing them, or a worker stores all that were committed so, if they are
+/// there still.
+fn inline(dice: &mut impl Dice, draw: &Draw, committed: &mut Vec<(SliceId, u32)>) -> Op {
+    let recent = draw.slices.len().saturating_sub(3);
+    let first = SliceId::from_raw(1).unwrap();
+    let slice = if draw.slices.is_empty() { first } else { *dice.pick(&draw.slices[recent..]) };
+    let class = StorageClass::default();
+    let is_near = |id: &InodeId| id.kind() == IdKind::File && id.slot() == slice.slot();
+    if committed.is_empty() || dice.chance(600_000) {
+        let files: Vec<InodeId> = draw.ids.iter().copied().filter(is_near).collect();
+        let inode = if files.is_empty() { InodeId::ROOT } else { *dice.pick(&files) };
+        let length = dice.between(1, 40) as u32;
+        let bytes = vec![dice.word() as u8; length as usize].into();
+        let extents = vec![FileExtent { offset: dice.below(60), length, slice, slice_offset: 0 }];
+        let slices = vec![NewSlice { inline: bytes, ..NewSlice::stored(slice, class, length, vec![]) }];
+        committed.push((slice, length));
+        return Op::Commit { inode, slices, extents, mtime: WallTime(7), terms: CommitTerms::default() };
+    }
+    let (mut places, mut length) = (Vec::new(), 0);
+    for (inline, bytes) in committed.drain(..).filter(|(inline, _)| inline.slot() == slice.slot()) {
+        places.push(InlinePlace { inline, offset: length });
+        length += bytes;
+    }
+    // The last of them may not fit.
+    length -= dice.below(2) as u32 * length.min(9);
+    let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
+    Op::StoreInline { slice: NewSlice::stored(slice, class, length, parts), places }
+}
+
 fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     let mut shard = Shard::new(config);
     let mut model =
         Model::new(Limits { links_max: config.links_max, numbers_max: (1 << 44) - config.first_counter });
     let mut draw = Draw::new(chance::stream(seed, "agreement", 0, 0));
+    let mut read_dice = chance::stream(seed, "agreement on reads", 0, 0);
+    let mut inline_dice = chance::stream(seed, "agreement on inline slices", 0, 0);
+    let mut committed = Vec::new();
     let mut counts = [0, 0];
-    shard.deleted_max = [0, 1, 2, 5, 4_096][seed as usize % 5];
+    shard.deleted_max = [u32::MAX, 1, 2, 5, 4_096][seed as usize % 5];
     for number in 1..=300 {
         if draw.dice.chance(100_000) {
             shard.collect();
@@ -336,6 +387,15 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
         judged.unwrap_or_else(|why| {
             panic!("seed {seed}, {number}: {op:?} by {caller:?} gave {outcome:?}, not {why}")
         });
+        let op = reads(&mut read_dice, &draw.ids);
+        let outcome = shard.change(&Caller::ROOT, &op);
+        let judged = model.carry_out_of(None, &Caller::ROOT, 1_000 + number, &op, Some(&outcome));
+        judged.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
+        let op = inline(&mut inline_dice, &draw, &mut committed);
+        let outcome = shard.change(&Caller::ROOT, &op);
+        let judged =
+            model.carry_out_of(Some(shard.session), &Caller::ROOT, 2_000 + number, &op, Some(&outcome));
+        judged.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
         let query_one = draw.query();
         let caller = draw.caller();
         let outcome = query(&shard.state, &caller, &query_one);
@@ -383,7 +443,7 @@ fn parts_moved(seed: u64) -> Result<(), String> {
     };
     let mut places: Vec<Option<ServerId>> = (1..=3).map(|server| Some(ServerId(server))).collect();
     let class = "copies=3".parse().unwrap();
-    let slices = vec![NewSlice { slice, class, length: 9, parts: places.clone() }];
+    let slices = vec![NewSlice::stored(slice, class, 9, places.clone())];
     let extents = vec![FileExtent { offset: 0, length: 9, slice, slice_offset: 0 }];
     let commit = Op::Commit { inode, slices, extents, mtime: WallTime(0), terms: CommitTerms::default() };
     assert!(shard.change(&Caller::ROOT, &commit).is_ok());

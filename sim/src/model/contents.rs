@@ -11,6 +11,9 @@ use mooseng_core::chance::mix;
 use mooseng_core::id::InodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Bytes that may have been copied more often, one copy from the other, are not judged.
+const COPIES_MAX: usize = 4;
+
 /// Which change of all that were made, from 1.
 pub type Stamp = u64;
 
@@ -42,12 +45,30 @@ pub enum Change {
         offset: u64,
         length: u64,
     },
+    /// The range has the bytes that another one had while it was copied.
+    Copy {
+        offset: u64,
+        length: u64,
+        origin: Origin,
+    },
+}
+
+/// Where bytes are copied from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Origin {
+    pub file: InodeId,
+    pub offset: u64,
+    /// When the opening began through which they are read.
+    pub opened: Moment,
 }
 
 impl Change {
-    /// Does it put bytes of its own at `at`?
+    /// Does it put bytes at `at`?
     fn covers(self, at: u64) -> bool {
-        matches!(self, Change::Write { offset, length } if offset <= at && at < offset + length)
+        let (Change::Write { offset, length } | Change::Copy { offset, length, .. }) = self else {
+            return false;
+        };
+        offset <= at && at < offset + length
     }
 
     /// Does it leave nothing at `at`?
@@ -68,6 +89,7 @@ impl Change {
     fn extends(self, at: u64) -> bool {
         match self {
             Change::Write { offset, length } => offset + length > at,
+            Change::Copy { offset, length, .. } => length > 0 && offset + length > at,
             Change::Cut { size } | Change::Lengthen { size } => size > at,
             Change::Append { .. } | Change::Punch { .. } => false,
         }
@@ -123,6 +145,13 @@ pub struct Read<'a> {
     /// So many bytes were asked for; fewer came where the file ended.
     pub wanted: u64,
     pub bytes: &'a [u8],
+}
+
+impl<'a> Read<'a> {
+    /// What it shows of a part of its range.
+    fn between(&self, from: u64, to: u64) -> &'a [u8] {
+        &self.bytes[(from - self.offset) as usize..(to - self.offset) as usize]
+    }
 }
 
 /// What is wrong with a read, if anything is.
@@ -205,6 +234,16 @@ impl Ledger {
         }
     }
 
+    /// So many bytes were copied, and are committed.
+    pub fn copied(&mut self, file: InodeId, stamp: Stamp, copied: u64, at: Moment) {
+        if let Some(entry) = self.entry(file, stamp)
+            && let Change::Copy { length, .. } = &mut entry.change
+        {
+            *length = copied;
+        }
+        self.cut(file, stamp, at);
+    }
+
     /// An fsync or a close that began at `begun` was acknowledged: what went through the handle before
     /// is kept.
     pub fn kept(&mut self, file: InodeId, handle: u64, begun: Moment, at: Moment) {
@@ -235,7 +274,9 @@ impl Ledger {
         let (mut end, mut appended) = (0, 0);
         for entry in self.files.get(&file).into_iter().flatten() {
             match entry.change {
-                Change::Write { offset, length } => end = end.max(offset + length),
+                Change::Write { offset, length } | Change::Copy { offset, length, .. } => {
+                    end = end.max(offset + length);
+                }
                 Change::Append { length, .. } => appended += length,
                 Change::Cut { size } | Change::Lengthen { size } => end = end.max(size),
                 Change::Punch { .. } => {}
@@ -245,32 +286,79 @@ impl Ledger {
     }
 
     pub fn judge(&self, read: &Read<'_>) -> Verdict {
-        let none = Vec::new();
-        let all = self.files.get(&read.file).unwrap_or(&none);
-        let known: Vec<&Entry> = all.iter().filter(|entry| entry.begun <= read.ended).collect();
-        let end = read.offset + read.bytes.len() as u64;
-        let mut borders = BTreeSet::from([read.offset, end]);
-        for entry in &known {
-            let (from, to) = match entry.change {
-                Change::Write { offset, length } | Change::Punch { offset, length } => {
-                    (offset, offset + length)
-                }
-                Change::Cut { size } | Change::Lengthen { size } => (size, size),
-                Change::Append { .. } => continue,
-            };
-            borders.extend([from, to].into_iter().filter(|at| (read.offset..end).contains(at)));
-        }
-        let borders: Vec<u64> = borders.into_iter().collect();
-        for pair in borders.windows(2) {
-            let shown = &read.bytes[(pair[0] - read.offset) as usize..(pair[1] - read.offset) as usize];
-            let segment = Segment::new(&known, pair[0], read);
-            match segment.judge(shown) {
-                Verdict::Right => {}
-                wrong => return wrong,
+        let known = self.known(read);
+        for (from, to) in segments(&known, read) {
+            let shown = read.between(from, to);
+            let segment = Segment::new(&known, from, read);
+            let explained = self.explain(&segment, shown, read, &[]);
+            if let Some(place) = segment.unexplained(&explained, shown) {
+                return segment.wrong(place, shown);
             }
         }
+        let end = read.offset + read.bytes.len() as u64;
         if (read.bytes.len() as u64) < read.wanted { ends(&known, end, read) } else { Verdict::Right }
     }
+
+    /// The changes that a read may show.
+    fn known(&self, read: &Read<'_>) -> Vec<&Entry> {
+        let all = self.files.get(&read.file).into_iter().flatten();
+        all.filter(|entry| entry.begun <= read.ended).collect()
+    }
+
+    /// Which of these bytes may be there, appends aside? They came through these copies, and no copy twice.
+    fn explain(&self, segment: &Segment<'_>, shown: &[u8], read: &Read<'_>, through: &[Stamp]) -> Vec<bool> {
+        let mut explained = segment.explain(shown);
+        for copy in segment.copies.iter().filter(|copy| !through.contains(&copy.stamp)) {
+            if explained.iter().all(|explained| *explained) {
+                break;
+            }
+            let Change::Copy { offset, origin, .. } = copy.change else { continue };
+            let source = Read {
+                file: origin.file,
+                client: copy.client,
+                opened: origin.opened,
+                began: copy.begun,
+                ended: copy.taken.unwrap_or(read.ended),
+                offset: segment.at - offset + origin.offset,
+                wanted: shown.len() as u64,
+                bytes: shown,
+            };
+            let copied = self.explain_all(&source, &[through, &[copy.stamp]].concat());
+            explained.iter_mut().zip(copied).for_each(|(explained, copied)| *explained |= copied);
+        }
+        explained
+    }
+
+    fn explain_all(&self, read: &Read<'_>, through: &[Stamp]) -> Vec<bool> {
+        let known = self.known(read);
+        let explain = |(from, to)| {
+            let (segment, shown) = (Segment::new(&known, from, read), read.between(from, to));
+            // Of such bytes nobody knows enough.
+            if through.len() > COPIES_MAX || !segment.appends.is_empty() {
+                return vec![true; shown.len()];
+            }
+            self.explain(&segment, shown, read, through)
+        };
+        segments(&known, read).into_iter().flat_map(explain).collect()
+    }
+}
+
+/// The parts of what was read of which every change concerns all or nothing.
+fn segments(known: &[&Entry], read: &Read<'_>) -> Vec<(u64, u64)> {
+    let end = read.offset + read.bytes.len() as u64;
+    let mut borders = BTreeSet::from([read.offset, end]);
+    for entry in known {
+        let (from, to) = match entry.change {
+            Change::Write { offset, length }
+            | Change::Punch { offset, length }
+            | Change::Copy { offset, length, .. } => (offset, offset + length),
+            Change::Cut { size } | Change::Lengthen { size } => (size, size),
+            Change::Append { .. } => continue,
+        };
+        borders.extend([from, to].into_iter().filter(|at| (read.offset..end).contains(at)));
+    }
+    let borders: Vec<u64> = borders.into_iter().collect();
+    borders.windows(2).map(|pair| (pair[0], pair[1])).collect()
 }
 
 /// May the file end at `at`?
@@ -295,6 +383,8 @@ type Candidate<'a> = (&'a Entry, Option<&'a Entry>);
 struct Segment<'a> {
     at: u64,
     writes: Vec<Candidate<'a>>,
+    /// Copies that nothing has replaced for certain.
+    copies: Vec<&'a Entry>,
     /// Appends of which nobody knows where they are.
     appends: Vec<&'a Entry>,
     /// May there be nothing, which reads as zeros? Otherwise who wrote there.
@@ -313,8 +403,11 @@ impl<'a> Segment<'a> {
         let covering = known.iter().filter(|entry| entry.change.covers(at)).copied();
         let replaced = |write: &'a Entry| replaces.iter().find(|by| write.precedes(by)).copied();
         // The newest is the likeliest.
-        let mut writes: Vec<_> = covering.map(|write| (write, replaced(write))).collect();
-        writes.reverse();
+        let mut covering: Vec<_> = covering.map(|write| (write, replaced(write))).collect();
+        covering.reverse();
+        let (copies, writes): (Vec<_>, Vec<_>) =
+            covering.into_iter().partition(|(entry, _)| matches!(entry.change, Change::Copy { .. }));
+        let copies = copies.into_iter().filter(|(_, by)| by.is_none()).map(|(copy, _)| copy).collect();
         let over: Vec<&Entry> = replaces.iter().filter(|by| by.change.covers(at)).copied().collect();
         let cuts: Vec<&Entry> = known.iter().filter(|entry| entry.change.clears(at)).copied().collect();
         let empty = over.is_empty() || cuts.iter().any(|cut| !over.iter().any(|by| cut.precedes(by)));
@@ -327,33 +420,38 @@ impl<'a> Segment<'a> {
         let inside = known.iter().any(extends);
         let zeros = if empty && inside { Ok(()) } else { Err(over.first().copied()) };
         let appends = known.iter().filter(|entry| matches!(entry.change, Change::Append { .. }));
-        Self { at, writes, appends: appends.copied().collect(), zeros }
+        Self { at, writes, copies, appends: appends.copied().collect(), zeros }
     }
 
-    fn judge(&self, shown: &[u8]) -> Verdict {
-        let zero = shown.iter().all(|byte| *byte == 0);
-        if zero && self.zeros.is_ok() {
-            return Verdict::Right;
+    /// Which of these bytes may be there, copies and appends aside?
+    fn explain(&self, shown: &[u8]) -> Vec<bool> {
+        let zeros = self.zeros.is_ok();
+        if zeros && shown.iter().all(|byte| *byte == 0) {
+            return vec![true; shown.len()];
         }
-        let bytes: Vec<(Vec<u8>, &Candidate<'_>)> =
-            self.writes.iter().map(|write| (write.0.bytes(self.at, shown.len()), write)).collect();
-        if bytes.iter().any(|(bytes, (_, replaced))| replaced.is_none() && bytes == shown) {
-            return Verdict::Right;
-        }
-        let whose = |place: usize| bytes.iter().filter(move |(bytes, _)| bytes[place] == shown[place]);
-        let mut appended = 0;
-        for (place, byte) in shown.iter().enumerate() {
-            let fine = whose(place).any(|(_, (_, replaced))| replaced.is_none());
-            if fine || place < appended || *byte == 0 && self.zeros.is_ok() {
-                continue;
+        let mut explained: Vec<bool> = shown.iter().map(|byte| zeros && *byte == 0).collect();
+        for (write, _) in self.writes.iter().filter(|(_, replaced)| replaced.is_none()) {
+            let bytes = write.bytes(self.at, shown.len());
+            if bytes == shown {
+                return vec![true; shown.len()];
             }
-            appended = place + self.appended(&shown[place..]);
-            if appended > place {
-                continue;
-            }
-            return self.wrong(place, shown, whose(place).map(|(_, write)| **write).next());
+            let alike = bytes.iter().zip(shown).map(|(one, other)| one == other);
+            explained.iter_mut().zip(alike).for_each(|(explained, alike)| *explained |= alike);
         }
-        Verdict::Right
+        explained
+    }
+
+    /// The first byte that cannot be there. Appends may be anywhere.
+    fn unexplained(&self, explained: &[bool], shown: &[u8]) -> Option<usize> {
+        let mut place = 0;
+        while place < shown.len() {
+            let run = if explained[place] { 1 } else { self.appended(&shown[place..]) };
+            if run == 0 {
+                return Some(place);
+            }
+            place += run;
+        }
+        None
     }
 
     /// How many of these bytes are from an append that may be here.
@@ -373,8 +471,9 @@ impl<'a> Segment<'a> {
         self.appends.iter().map(run).max().unwrap_or(0)
     }
 
-    fn wrong(&self, place: usize, shown: &[u8], old: Option<Candidate<'_>>) -> Verdict {
+    fn wrong(&self, place: usize, shown: &[u8]) -> Verdict {
         let at = self.at + place as u64;
+        let old = self.writes.iter().find(|(write, _)| write.bytes(at, 1) == shown[place..=place]).copied();
         let run = &shown[place..shown.len().min(place + 8)];
         match (old, self.zeros) {
             (Some((write, Some(by))), _) => Verdict::Stale(format!(

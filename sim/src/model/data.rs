@@ -3,15 +3,18 @@
 //! reaches over it. Nothing is ever cut.
 
 use super::{Expected, Maker, Model, Tree};
-use mooseng_core::class::{CHUNK_BYTES, SLICE_BYTES_MAX};
+use mooseng_core::checksum::crc32c;
+use mooseng_core::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
-use mooseng_core::namespace::{Attr, FileExtent, FileKind, NewSlice, Op, Refusal, SliceInfo};
+use mooseng_core::namespace::{Attr, FileExtent, FileKind, InlinePlace, NewSlice, Op, Refusal, SliceInfo};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An offset in a file is a signed number to applications.
 const SIZE_MAX: u64 = i64::MAX as u64;
 /// The most slices of one request to grant or give back.
 const GRANT_MAX: u64 = 256;
+/// The most inodes of one report of what was read.
+const READS_MAX: usize = 256;
 
 /// A change of a file's bytes from `from` up to `to`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -22,24 +25,31 @@ pub(super) struct Layer {
     what: Option<(SliceId, u64)>,
 }
 
+/// How a slice was committed. Without parts it is inline, and has the checksum of its bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Stored {
+    class: u32,
+    length: u32,
+    parts: usize,
+    inline: u32,
+}
+
+impl Stored {
+    fn of(info: &SliceInfo) -> Self {
+        let (class, length, parts) = (info.class.to_raw(), info.length, info.parts.len());
+        Self { class, length, parts, inline: crc32c(&info.inline) }
+    }
+}
+
 /// What became of a slice that somebody was told they have.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Slice {
     Pending(SessionId),
     GivenBack,
-    Committed {
-        class: u32,
-        length: u32,
-        parts: usize,
-    },
+    Committed(Stored),
     /// The same, or still pending: nobody heard whether the file without a name that it was committed to
     /// was still there.
-    Doubtful {
-        of: SessionId,
-        class: u32,
-        length: u32,
-        parts: usize,
-    },
+    Doubtful(SessionId, Stored),
 }
 
 /// Every slice that an answer has shown.
@@ -118,12 +128,21 @@ impl Model {
                 let mut reasons = self.at_file(*inode);
                 let old = replaced.iter().all(is_possible) && replaced.len() <= 1_024;
                 let same = old
+                    && !slices.iter().any(|info| info.parts.is_empty())
                     && is_in_order(replaced)
                     && is_in_order(extents)
                     && lie_in_one_place(replaced, extents);
                 reasons.extend(sensible(is_sensible(*inode, slices, extents) && same));
                 reasons.extend(self.not_pending(session, slices.iter().map(|info| info.slice)));
                 reasons.extend(too_few_parts(slices));
+                reasons
+            }
+            Op::StoreInline { slice, places } => {
+                let one_slot = places.iter().all(|place| place.inline.slot() == slice.slice.slot());
+                let few = (1..=1_024).contains(&places.len());
+                let mut reasons = sensible(one_slot && few && !slice.parts.is_empty() && is_slice(slice));
+                reasons.extend(self.not_pending(session, [slice.slice].into_iter()));
+                reasons.extend(too_few_parts(std::slice::from_ref(slice)));
                 reasons
             }
             Op::Punch { inode, offset, length } => {
@@ -137,14 +156,55 @@ impl Model {
                 reasons.extend(sensible(*size <= SIZE_MAX));
                 reasons
             }
+            Op::CopyRange { .. } => self.copy_refusals(operation),
             Op::SetClass { inode, .. } => match self.find(*inode).map(|node| self.nodes[&node].kind) {
                 None => vec![Refusal::Stale],
                 Some(FileKind::Regular | FileKind::Directory) => vec![],
                 Some(_) => vec![Refusal::Invalid],
             },
             Op::Lock { inode, .. } | Op::Unlock { inode, .. } => self.at_file(*inode),
+            Op::SetAccessTimes { times } => sensible((1..=READS_MAX).contains(&times.len())),
             _ => unreachable!("{operation:?} is not about data"),
         }
+    }
+
+    fn copy_refusals(&self, operation: &Op) -> Vec<Refusal> {
+        let Op::CopyRange { source, source_offset, inode, offset, length } = *operation else {
+            return vec![];
+        };
+        let mut reasons = [self.at_file(inode), self.at_file(source)].concat();
+        let ends = [source_offset, offset].map(|from| from.checked_add(length));
+        let overlap = source == inode && source_offset.abs_diff(offset) < length;
+        if length == 0 || overlap || !ends.iter().all(|end| end.is_some_and(|end| end <= SIZE_MAX)) {
+            reasons.push(Refusal::Invalid);
+        }
+        if source.slot() != inode.slot() {
+            reasons.push(Refusal::Unsupported);
+        }
+        let Some(from) = self.find(source) else { return reasons };
+        if self.is_orphan(from) {
+            // Perhaps it is gone.
+            reasons.extend([Refusal::Unsupported, Refusal::Stale]);
+        }
+        let end = source_offset.saturating_add(length);
+        if end > self.nodes[&from].size {
+            reasons.push(Refusal::Conflict);
+        }
+        let class = self.find(inode).map(|node| self.nodes[&node].class);
+        let runs = topmost(&self.nodes[&from].layers, source_offset, end);
+        if class.is_some_and(|class| runs.iter().any(|run| !self.is_stored_as(run.2, class))) {
+            reasons.push(Refusal::Unsupported);
+        }
+        reasons
+    }
+
+    /// Is a slice stored as it would be now, were it written to a file of this class?
+    fn is_stored_as(&self, slice: SliceId, class: StorageClass) -> bool {
+        let Some(Slice::Committed(stored)) = self.slices.0.get(&slice) else { return false };
+        // An inline one has not been stored yet.
+        let asked = if stored.parts == 0 { class } else { class.for_length(stored.length) };
+        // `strict` says how it is written, not how it is stored.
+        asked.to_raw() & 0xffff == stored.class & 0xffff
     }
 
     pub(super) fn at_file(&self, inode: InodeId) -> Vec<Refusal> {
@@ -162,9 +222,7 @@ impl Model {
         slices: impl Iterator<Item = SliceId>,
     ) -> Option<Refusal> {
         let pending = |slice| match self.slices.0.get(&slice) {
-            Some(Slice::Pending(of) | Slice::Doubtful { of, .. }) => {
-                session.is_none_or(|session| session == *of)
-            }
+            Some(Slice::Pending(of) | Slice::Doubtful(of, _)) => session.is_none_or(|session| session == *of),
             _ => false,
         };
         let mut slices = slices;
@@ -177,21 +235,22 @@ impl Model {
         for NewSlice { slice, .. } in slices {
             let before = pending.0.get(slice).copied();
             if let (Some(Slice::Pending(of)), Some(now)) = (before, self.slices.0.get_mut(slice))
-                && let Slice::Committed { class, length, parts } = *now
+                && let Slice::Committed(stored) = *now
             {
-                *now = Slice::Doubtful { of, class, length, parts };
+                *now = Slice::Doubtful(of, stored);
             }
         }
     }
 
     /// Is this refused as if slices were committed of which nobody knows whether they are?
     pub(super) fn may_be_committed(&self, operation: &Op) -> bool {
-        let is_doubtful = |slice: &SliceId| matches!(self.slices.0.get(slice), Some(Slice::Doubtful { .. }));
+        let is_doubtful = |slice: &SliceId| matches!(self.slices.0.get(slice), Some(Slice::Doubtful(..)));
         match operation {
             Op::AbandonSlices { slices } => slices.iter().any(is_doubtful),
             Op::Commit { slices, .. } | Op::Compact { slices, .. } => {
                 slices.iter().any(|info| is_doubtful(&info.slice))
             }
+            Op::StoreInline { slice, .. } => is_doubtful(&slice.slice),
             _ => false,
         }
     }
@@ -239,6 +298,7 @@ impl Model {
                 }
                 Some(node)
             }
+            Op::StoreInline { slice, places } => self.store_inline(slice, places),
             Op::Punch { inode, offset, length } => {
                 let node = self.live(*inode);
                 self.cover(node, *offset, offset + length, None);
@@ -253,14 +313,64 @@ impl Model {
                 }
                 Some(node)
             }
+            Op::CopyRange { source, source_offset, inode, offset, length } => {
+                Some(self.copy_range((*source, *source_offset), (*inode, *offset), *length))
+            }
             Op::SetClass { inode, class } => {
                 let node = self.live(*inode);
                 self.node(node).class = *class;
                 self.node(node).shown.attributes_may_change();
                 Some(node)
             }
+            Op::SetAccessTimes { times } => {
+                self.were_read(times);
+                None
+            }
             _ => unreachable!("{operation:?} is not about data"),
         }
+    }
+
+    /// Whatever shows inline slices shows the same bytes of another one from now on. The answer shows no file.
+    fn store_inline(&mut self, target: &NewSlice, places: &[InlinePlace]) -> Option<Maker> {
+        self.commit_slices(std::slice::from_ref(target));
+        places.iter().for_each(|place| self.store_one_inline(*place, target));
+        None
+    }
+
+    fn store_one_inline(&mut self, InlinePlace { inline, offset }: InlinePlace, target: &NewSlice) {
+        let known = self.slices.0.get(&inline).copied();
+        let Some(Slice::Committed(stored) | Slice::Doubtful(_, stored)) = known else { return };
+        let end = u64::from(offset) + u64::from(stored.length);
+        if stored.parts > 0 || end > u64::from(target.length) {
+            return;
+        }
+        for layer in self.nodes.values_mut().flat_map(|node| &mut node.layers) {
+            if let Some((slice, at)) = &mut layer.what
+                && *slice == inline
+            {
+                (*slice, *at) = (target.slice, *at + u64::from(offset));
+            }
+        }
+    }
+
+    /// What the source is made of, the target is made of, too; where there is nothing, there is nothing.
+    fn copy_range(
+        &mut self,
+        (source, from): (InodeId, u64),
+        (inode, offset): (InodeId, u64),
+        length: u64,
+    ) -> Maker {
+        let (source, node) = (self.live(source), self.live(inode));
+        let runs = topmost(&self.nodes[&source].layers, from, from + length);
+        self.cover(node, offset, offset + length, None);
+        for (start, end, slice, at) in runs {
+            let place = start - from + offset;
+            self.cover(node, place, place + (end - start), Some((slice, at)));
+        }
+        let held = self.node(node);
+        held.size = held.size.max(offset + length);
+        held.shown.content_changes();
+        node
     }
 
     /// Is this to lengthen a file that is as long already? Then it stays as it is.
@@ -296,10 +406,7 @@ impl Model {
     }
 
     fn commit_slices(&mut self, slices: &[NewSlice]) {
-        for info in slices {
-            let (class, length, parts) = (info.class.to_raw(), info.length, info.parts.len());
-            self.slices.0.insert(info.slice, Slice::Committed { class, length, parts });
-        }
+        self.slices.0.extend(slices.iter().map(|info| (info.slice, Slice::Committed(Stored::of(info)))));
     }
 
     /// A file's bytes behind its end are gone.
@@ -363,14 +470,9 @@ impl Model {
     }
 
     fn show_slice(&self, info: &SliceInfo) -> Result<(), Expected> {
-        let (class, length, parts) = (info.class.to_raw(), info.length, info.parts.len());
-        let shown = Slice::Committed { class, length, parts };
         match self.slices.0.get(&info.slice) {
-            Some(known) if *known == shown => Ok(()),
             // Who sees the file sees that the commit was carried out.
-            Some(Slice::Doubtful { class: c, length: l, parts: p, .. })
-                if shown == (Slice::Committed { class: *c, length: *l, parts: *p }) =>
-            {
+            Some(Slice::Committed(stored) | Slice::Doubtful(_, stored)) if *stored == Stored::of(info) => {
                 Ok(())
             }
             known => Err(Expected::Shown(format!("{:?} to be {known:?}", info.slice))),
@@ -411,16 +513,10 @@ impl Model {
 /// New slices of the file's slot, none twice, each with as many places as parts and none at two,
 /// each in some extent; extents of them and of nothing else, each in its slice and in one chunk.
 fn is_sensible(inode: InodeId, slices: &[NewSlice], extents: &[FileExtent]) -> bool {
+    let inline: usize = slices.iter().map(|info| info.inline.len()).sum();
     let one_by_one = slices.iter().all(|info| {
-        let mut servers: Vec<ServerId> = info.parts.iter().flatten().copied().collect();
-        let count = servers.len();
-        servers.sort();
-        servers.dedup();
-        servers.len() == count
-            && info.parts.len() == usize::from(info.class.parts())
+        is_slice(info)
             && info.slice.slot() == inode.slot()
-            && info.length > 0
-            && info.length <= SLICE_BYTES_MAX
             && extents.iter().any(|extent| extent.slice == info.slice)
             && slices.iter().filter(|other| other.slice == info.slice).count() == 1
     });
@@ -432,7 +528,23 @@ fn is_sensible(inode: InodeId, slices: &[NewSlice], extents: &[FileExtent]) -> b
             && from / CHUNK_BYTES == (to - 1) / CHUNK_BYTES
             && of.is_some_and(|info| start + (to - from) <= u64::from(info.length))
     });
-    one_by_one && fits && !extents.is_empty() && extents.len() <= 1_024 && slices.len() <= 256
+    let few = extents.len() <= 1_024 && slices.len() <= 256 && inline <= 65_536;
+    one_by_one && fits && few && !extents.is_empty()
+}
+
+/// As many places as parts and none twice, or no place and all of its bytes.
+fn is_slice(info: &NewSlice) -> bool {
+    if info.parts.is_empty() {
+        return info.length > 0 && info.inline.len() == info.length as usize;
+    }
+    let mut servers: Vec<ServerId> = info.parts.iter().flatten().copied().collect();
+    let count = servers.len();
+    servers.sort();
+    servers.dedup();
+    servers.len() == count
+        && info.parts.len() == usize::from(info.class.parts())
+        && (1..=SLICE_BYTES_MAX).contains(&info.length)
+        && info.inline.is_empty()
 }
 
 /// Can there be such an extent, of whatever slice?
@@ -461,6 +573,7 @@ fn lie_in_one_place(one: &[FileExtent], other: &[FileExtent]) -> bool {
 
 fn too_few_parts(slices: &[NewSlice]) -> Option<Refusal> {
     let durable = |info: &NewSlice| info.parts.iter().flatten().count();
-    let few = |info: &NewSlice| durable(info) < usize::from(info.class.parts_to_commit());
+    let few =
+        |info: &NewSlice| !info.parts.is_empty() && durable(info) < usize::from(info.class.parts_to_commit());
     slices.iter().any(few).then_some(Refusal::NoSpace)
 }

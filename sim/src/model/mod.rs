@@ -234,6 +234,11 @@ impl Model {
             (Query::GetAttr { inode } | Query::Access { inode, .. }, Ok(Answer::Attr(attr))) => {
                 self.show(self.live(*inode), attr)
             }
+            (Query::Parent { directory }, Ok(Answer::Parent(parent))) => {
+                // The root has no name, and is its own parent.
+                let known = self.parent(self.live(*directory)).unwrap_or(ROOT);
+                self.show_id(known, *parent)
+            }
             (Query::ReadLink { inode }, Ok(Answer::Target(target))) => {
                 match &self.nodes[&self.live(*inode)].target {
                     Some(said) if said == target => Ok(()),

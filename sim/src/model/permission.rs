@@ -99,7 +99,10 @@ impl Model {
     /// Data that comes or goes takes the set-id bits along, unless root writes.
     pub(super) fn note_writer(&mut self, caller: &Caller, operation: &Op) {
         let clears = matches!(operation, Op::Commit { terms, .. } if terms.clear_set_id);
-        if let Op::Commit { inode, .. } | Op::Punch { inode, .. } | Op::Lengthen { inode, .. } = operation
+        if let Op::Commit { inode, .. }
+        | Op::Punch { inode, .. }
+        | Op::Lengthen { inode, .. }
+        | Op::CopyRange { inode, .. } = operation
             && (caller.uid != 0 || clears)
             && !self.is_long_enough(operation)
         {

@@ -90,6 +90,9 @@ impl Model {
             Query::ReadDir { directory, .. } => {
                 self.at_directory(*directory, |directory| self.list_refusals(caller, directory))
             }
+            Query::Parent { directory } => {
+                self.at_directory(*directory, |directory| self.search_refusals(caller, directory))
+            }
             Query::GetAttr { inode } | Query::ReadLink { inode } | Query::Access { inode, .. } => {
                 let Some(node) = self.find(*inode) else { return vec![Refusal::Stale] };
                 match query {
@@ -416,7 +419,9 @@ impl Model {
             None => known,
         };
         node.shown.mtime = set(change.mtime, node.shown.mtime);
-        node.shown.atime = set(change.atime, node.shown.atime);
+        if change.atime.is_some() {
+            node.shown.set_atime(set(change.atime, None));
+        }
     }
 
     pub(super) fn node(&mut self, node: Maker) -> &mut Node {

@@ -2,8 +2,9 @@
 
 use super::{Expected, Maker, Model};
 use mooseng_core::id::IdKind;
-use mooseng_core::namespace::{Attr, FileKind};
+use mooseng_core::namespace::{AccessTime, Attr, FileKind};
 use mooseng_core::time::WallTime;
+use std::collections::BTreeSet;
 
 /// What happened to an inode since an answer last showed its version.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -20,7 +21,10 @@ enum Since {
 pub(super) struct Shown {
     since: Since,
     version: u64,
-    pub(super) atime: Option<WallTime>,
+    /// As it was set last.
+    atime: Option<WallTime>,
+    /// Reported since. Clients that keep attributes may go on showing an earlier time.
+    reads: BTreeSet<WallTime>,
     pub(super) mtime: Option<WallTime>,
     ctime: Option<WallTime>,
 }
@@ -59,7 +63,36 @@ impl Shown {
 
     /// Nobody here knows what has become of its bytes.
     pub(super) fn forget(&mut self) {
-        *self = Self { atime: self.atime, ..Self::default() };
+        let reads = std::mem::take(&mut self.reads);
+        *self = Self { atime: self.atime, reads, ..Self::default() };
+    }
+
+    /// The access time is set; `None`: to some time.
+    pub(super) fn set_atime(&mut self, to: Option<WallTime>) {
+        (self.atime, self.reads) = (to, BTreeSet::new());
+    }
+
+    /// A client reports when it has read the inode. That counts unless the access time was set since.
+    fn was_read(&mut self, time: &AccessTime) {
+        let Some(set) = self.atime else {
+            self.reads.insert(time.atime);
+            return;
+        };
+        let is_known = set == time.seen_atime || self.reads.contains(&time.seen_atime);
+        let outdated = self.is_other_version(time.seen_version) && !is_known;
+        if time.atime > set && !outdated {
+            self.reads.insert(time.atime);
+        }
+    }
+
+    /// An answer shows this access time. Gives the one that was set, if it is known then.
+    fn show_atime(&self, shown: WallTime) -> Result<Option<WallTime>, Expected> {
+        match self.atime {
+            _ if self.reads.contains(&shown) => {}
+            None => return Ok(Some(shown)),
+            Some(set) => same("atime", set.0, shown.0)?,
+        }
+        Ok(self.atime)
     }
 
     /// The names in a directory, or the bytes of a file, change.
@@ -97,7 +130,7 @@ impl Model {
         }
         same("class", node.class, attr.class)?;
         same("blocks", blocks, attr.blocks)?;
-        same_if_known("atime", node.shown.atime, attr.atime)?;
+        let atime = node.shown.show_atime(attr.atime)?;
         same_if_known("mtime", node.shown.mtime, attr.mtime)?;
         same_if_known("ctime", node.shown.ctime, attr.ctime)?;
         let seen = node.shown.version;
@@ -116,11 +149,21 @@ impl Model {
         node.shown = Shown {
             since: Since::Unchanged,
             version: attr.version,
-            atime: Some(attr.atime),
+            atime,
+            reads: std::mem::take(&mut node.shown.reads),
             mtime: Some(attr.mtime),
             ctime: Some(attr.ctime),
         };
         Ok(())
+    }
+
+    /// A client reports what it has read.
+    pub(super) fn were_read(&mut self, times: &[AccessTime]) {
+        for time in times {
+            if let Some(node) = self.find(time.inode) {
+                self.node(node).shown.was_read(time);
+            }
+        }
     }
 
     fn show_identity(&mut self, maker: Maker, attr: &Attr) -> Result<(), Expected> {

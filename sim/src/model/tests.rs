@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::oracle::testing::{attr, create_in, directory, entry, file, mkdir_in, name, root_tree, shows};
-use mooseng_core::namespace::{Attr, AttrChange, DirEntry, NewTime, RenameMode};
+use mooseng_core::namespace::{AccessTime, Attr, AttrChange, DirEntry, NewTime, RenameMode};
 use mooseng_core::time::WallTime;
 
 const ROOT_ID: InodeId = InodeId::ROOT;
@@ -214,7 +214,37 @@ fn a_file_is_lengthened_and_never_cut() {
     case.shown(lengthen(50), shown(70, 2));
 }
 
+fn with_atime(atime: i64, version: u64) -> Outcome {
+    Ok(Answer::Attr(Attr { atime: WallTime(atime), ..attr(file(1), 1, version) }))
+}
+
+#[test]
+fn an_access_time_is_that_of_a_read_since_it_was_set() {
+    let (case, inode) = (&mut Case::with_some(), file(1));
+    let read = |at, seen_version, seen_atime| {
+        let (atime, seen_atime) = (WallTime(at), WallTime(seen_atime));
+        Op::SetAccessTimes { times: vec![AccessTime { inode, atime, seen_version, seen_atime }] }
+    };
+    case.done(read(5, 1, 0));
+    assert!(case.may_show(5, 1) && case.may_show(0, 1), "a client may have kept the attributes");
+    assert!(!case.may_show(4, 1) && !case.may_show(5, 2));
+    let change = AttrChange { atime: Some(NewTime::At(WallTime(-7))), ..AttrChange::default() };
+    case.shown(Op::SetAttr { inode, change }, with_atime(-7, 2));
+    case.done(read(9, 1, 5));
+    assert!(case.may_show(-7, 2), "it was set");
+    assert!(!case.may_show(9, 2) && !case.may_show(5, 2), "it was read before");
+    case.done(read(20, 2, -7));
+    assert!(case.may_show(20, 2));
+    case.refused(Op::SetAccessTimes { times: Vec::new() }, &[Refusal::Invalid]);
+}
+
 impl Case {
+    /// May the file `/f` be shown with this access time?
+    fn may_show(&self, atime: i64, version: u64) -> bool {
+        let query = Query::GetAttr { inode: file(1) };
+        self.model.clone().answer(&query, &with_atime(atime, version)).is_ok()
+    }
+
     fn clone_try(&self, operation: &Op, outcome: &Outcome) -> Result<(), Expected> {
         self.model.clone().carry_out(99, operation, Some(outcome))
     }
@@ -267,6 +297,20 @@ fn what_was_never_answered_is_known_by_its_maker_until_it_is_seen() {
     assert_eq!(case.model.answer(&seen, &shows(directory(4), 2, 1)), Ok(()));
     case.shown(create_in(directory(4), "x"), shows(file(1), 1, 1));
     assert!(case.model.answer(&seen, &shows(directory(5), 2, 2)).is_err());
+}
+
+#[test]
+fn a_directory_has_one_parent_and_the_root_has_itself() {
+    let mut case = Case::with_some();
+    let told = |case: &mut Case, directory, parent| {
+        case.model.answer(&Query::Parent { directory }, &Ok(Answer::Parent(parent)))
+    };
+    assert_eq!(told(&mut case, ROOT_ID, ROOT_ID), Ok(()));
+    assert_eq!(told(&mut case, directory(3), directory(2)), Ok(()));
+    case.done(replace((directory(2), "e"), (ROOT_ID, "e")));
+    assert!(told(&mut case, directory(3), directory(2)).is_err());
+    assert_eq!(told(&mut case, directory(3), ROOT_ID), Ok(()));
+    assert!(told(&mut case, file(1), ROOT_ID).is_err());
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Oracle for ExactlyOnce {
             let about = operation.map_or_else(|| format!("request {request}"), |one| one.to_string());
             let what = match (before, operation.map(|operation| &operation.ending)) {
                 (Some(before), _) => format!("{about} took effect at index {before} and again at {index}"),
-                (None, Some(Ending::NotCarriedOut { .. })) => {
+                (None, Some(Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. })) => {
                     format!("{about} took effect at index {index}, against what its client was told")
                 }
                 (None, _) => continue,

@@ -73,6 +73,9 @@ impl<'a> Wishes<'a> {
             Op::Lengthen { size, .. } => {
                 self.sizes.insert(*size);
             }
+            Op::CopyRange { offset, length, .. } => {
+                self.sizes.insert(offset.saturating_add(*length));
+            }
             Op::Commit { inode, terms, .. } if terms.append => {
                 self.appended.insert(*inode);
             }

@@ -90,7 +90,7 @@ mod tests {
         let script = Script::new();
         let mut replica = script.replica(1, root_tree());
         let parts = parts.iter().map(|server| server.map(ServerId)).collect();
-        let info = SliceInfo { slice: part(1, 0).slice, class: StorageClass::default(), length: 9, parts };
+        let info = SliceInfo::stored(part(1, 0).slice, StorageClass::default(), 9, parts);
         replica.slices = vec![info];
         replica.tree.pending = vec![(part(2, 0).slice, SessionId(1))];
         verdict_on(Parts, &script, &[replica], servers).map(|violation| violation.what)

@@ -25,7 +25,7 @@ impl Progress {
             Ending::Answered { at, .. } if at.since(waits_from) > self.limit => {
                 Some(format!("was answered only after {}", seconds(at.since(waits_from))))
             }
-            Ending::Answered { .. } => None,
+            Ending::Answered { .. } | Ending::StoreFirst { .. } => None,
             Ending::Never if end.since(waits_from) > self.limit => {
                 Some(format!("has no answer after {}", seconds(end.since(waits_from))))
             }

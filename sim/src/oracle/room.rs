@@ -34,6 +34,7 @@ fn grows(operation: &Op) -> bool {
             | Op::Link { .. }
             | Op::SetXattr { .. }
             | Op::GrantSlices { .. }
+            | Op::CopyRange { .. }
     )
 }
 
@@ -42,6 +43,8 @@ fn extents_added(operation: &Operation) -> u64 {
     match operation.change() {
         Some(Op::Commit { extents, .. } | Op::Compact { extents, .. }) => 2 * extents.len() as u64,
         Some(Op::Punch { .. }) => 1,
+        // So many are copied at most.
+        Some(Op::CopyRange { .. }) => 1_025,
         _ => 0,
     }
 }
@@ -54,6 +57,10 @@ impl Room {
     /// Somebody was refused for want of room.
     fn refused(&self, number: usize, operations: &[Operation]) -> Result<(), String> {
         let operation = &operations[number];
+        let grows = operation.change().is_some_and(grows);
+        if grows && self.ever {
+            return Ok(());
+        }
         if extents_added(operation) > 0 {
             let most: u64 = operations.iter().map(extents_added).sum();
             // A sixteenth or an eighth is kept for small changes.
@@ -62,13 +69,10 @@ impl Room {
                 || format!("{operation} was refused for want of room, and files have {most} extents at most");
             return if enough { Ok(()) } else { Err(few()) };
         }
-        if !operation.change().is_some_and(grows) {
+        if !grows {
             return Err(format!("{operation} was refused for want of room, and it needs none"));
         }
-        if !self.ever {
-            return Err(format!("{operation} was refused for want of room, and no disk was full"));
-        }
-        Ok(())
+        Err(format!("{operation} was refused for want of room, and no disk was full"))
     }
 
     /// A call was answered by whoever leads.

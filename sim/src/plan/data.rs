@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 const LEAF: u64 = 4_096;
 
-/// The defaults are those of the daemons, but for the size of segments: zeros would be most of what
-/// a run does.
+/// The defaults are those of the daemons, except for smaller write sets, and smaller segments: zeros would be most of
+/// what a run does. Mounts note no access times, and small writes go to chunk servers first, as when most of the kept plans
+/// were made.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DataKnobs {
@@ -55,6 +56,24 @@ pub struct DataKnobs {
     pub compaction_live_permille: u32,
     pub compaction_extents_max: u32,
     pub compaction_bytes_max: u32,
+
+    /// Small writes of at most so many bytes are committed with their data if somebody waits for them; 0: none are. How
+    /// much of that the metadata servers keep, and how long until workers store it.
+    pub inline_bytes_max: u64,
+    pub inline_budget: u64,
+    pub inline_age_ms: u64,
+
+    /// How long access times wait on a mount until they are reported; 0: reads change none. And whether each read changes
+    /// them (`strictatime`).
+    pub atime_ms: u64,
+    pub atime_strict: bool,
+
+    /// When clients that overwrite data are slowed down: beyond so many dead bytes, and from this share of dead data
+    /// on, in thousandths; to how many bytes a second for each chunk server; and the longest pause.
+    pub pressure_dead_bytes: u64,
+    pub pressure_dead_permille: u64,
+    pub pressure_bytes_per_second: u64,
+    pub pressure_pause_ms_max: u64,
 }
 
 impl Default for DataKnobs {
@@ -85,11 +104,20 @@ impl Default for DataKnobs {
             lost_after_ms: 60_000,
             keeper_pause_ms: 500,
             grace_ms: 10_000,
-            compaction_busy_permille: 500,
+            compaction_busy_permille: 1_000,
             compaction_idle_ms: 1_000,
             compaction_live_permille: 500,
             compaction_extents_max: 1_024,
             compaction_bytes_max: 4 << 20,
+            inline_bytes_max: 0,
+            inline_budget: 64 << 20,
+            inline_age_ms: 5_000,
+            atime_ms: 0,
+            atime_strict: false,
+            pressure_dead_bytes: 128 << 20,
+            pressure_dead_permille: 333,
+            pressure_bytes_per_second: 8 << 20,
+            pressure_pause_ms_max: 2_000,
         }
     }
 }
@@ -133,7 +161,31 @@ impl DataKnobs {
             compaction_live_permille: *dice.pick(&[usual.compaction_live_permille, 900, 1_000]),
             compaction_extents_max: *dice.pick(&[4, 32, usual.compaction_extents_max]),
             compaction_bytes_max: *dice.pick(&[5_000, 64 << 10, usual.compaction_bytes_max]),
+            ..usual
         }
+    }
+
+    /// In half of all runs small writes are committed with their data, as far as there is memory for them.
+    pub(super) fn draw_inline(&mut self, dice: &mut impl Dice) {
+        let usual = Self::default();
+        self.inline_bytes_max = *dice.pick(&[0, 0, 0, 1_000, 10_000, 64 << 10]);
+        self.inline_budget = *dice.pick(&[0, 10_000, 100_000, usual.inline_budget, usual.inline_budget]);
+        self.inline_age_ms = *dice.pick(&[0, 100, 1_000, usual.inline_age_ms]);
+    }
+
+    /// Whether and when mounts report what was read.
+    pub(super) fn draw_access_times(&mut self, dice: &mut impl Dice) {
+        self.atime_ms = *dice.pick(&[0, 100, 1_000, 5_000]);
+        self.atime_strict = dice.chance(250_000);
+    }
+
+    /// In half of all runs clients are slowed down. At usual settings files are too small for that.
+    pub(super) fn draw_pressure(&mut self, dice: &mut impl Dice) {
+        let usual = Self::default();
+        self.pressure_dead_bytes = *dice.pick(&[0, usual.pressure_dead_bytes]);
+        self.pressure_dead_permille = *dice.pick(&[10, usual.pressure_dead_permille]);
+        self.pressure_bytes_per_second = *dice.pick(&[1 << 20, usual.pressure_bytes_per_second]);
+        self.pressure_pause_ms_max = *dice.pick(&[2, 10]);
     }
 
     /// The first thing about them that cannot be, with the remedy.

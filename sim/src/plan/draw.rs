@@ -46,6 +46,11 @@ impl Plan {
         }
         if plan.topology.chunk_servers > 0 {
             plan.knobs.data = DataKnobs::draw(&mut dice("plan: data knobs"));
+            plan.knobs.data.draw_pressure(&mut dice("plan: back pressure"));
+            plan.knobs.data.draw_inline(&mut dice("plan: inline slices"));
+            if plan.knobs.segment_bytes < LONG_SEGMENT_BYTES {
+                plan.knobs.data.inline_bytes_max = plan.knobs.data.inline_bytes_max.min(1_000);
+            }
             plan.clients =
                 if weights.mounts { mounts::draw(seed, weights) } else { files::draw(seed, weights) };
         } else {
@@ -64,6 +69,7 @@ impl Plan {
         }
         if weights.mounts {
             mounts::patient(&mut plan, &mut dice("plan: mounts"));
+            plan.knobs.data.draw_access_times(&mut dice("plan: access times"));
         }
         plan.knobs.sessions_max = sessions_max(&plan, &mut dice("plan: sessions"));
         plan.faults = faults::draw(seed, weights, &plan);

@@ -5,7 +5,7 @@ use super::Budget;
 use std::time::Duration;
 
 /// A kind of operation, with the weight it is drawn with.
-const OPERATIONS: [(&str, u32); 30] = [
+const OPERATIONS: [(&str, u32); 31] = [
     ("mkdir", 12),
     ("create", 18),
     ("unlink", 8),
@@ -36,6 +36,7 @@ const OPERATIONS: [(&str, u32); 30] = [
     ("remove-xattr", 2),
     ("get-xattr", 4),
     ("list-xattr", 2),
+    ("parent", 4),
 ];
 
 /// A kind of fault, with the weight it is drawn with.
@@ -169,7 +170,7 @@ const CLUSTER_FAULTS: [(&str, u32); 62] = [
 ];
 
 /// What is done through mounts; some are several steps.
-const MOUNT_OPERATIONS: [(&str, u32); 32] = [
+const MOUNT_OPERATIONS: [(&str, u32); 33] = [
     ("create", 16),
     ("mkdir", 4),
     ("unlink", 10),
@@ -202,6 +203,7 @@ const MOUNT_OPERATIONS: [(&str, u32); 32] = [
     ("reserve", 4),
     ("scene", 36),
     ("access", 2),
+    ("parent", 4),
 ];
 
 /// What may strike a cluster of mounts.

@@ -64,6 +64,15 @@ pub enum Action {
         offset: u64,
         length: u64,
     },
+    /// Copies a range by reference, of another file or of the same one. Where the bytes of files matter: through open
+    /// files.
+    Copy {
+        source: Place,
+        from: u64,
+        file: Place,
+        offset: u64,
+        length: u64,
+    },
     /// Puts what the first chunk of the file is made of into one slice.
     Compact {
         file: Place,
@@ -156,6 +165,10 @@ pub enum Action {
     ReadLink {
         inode: Place,
     },
+    /// Asks for the parent of a directory.
+    Parent {
+        directory: Place,
+    },
     /// Sets an attribute to a text without spaces, or to as many bytes of it as it says behind a `*`.
     SetXattr {
         inode: Place,
@@ -195,6 +208,11 @@ pub enum Action {
     Access {
         inode: Place,
         access: Access,
+    },
+    /// Reports that it was read, so many nanoseconds after the access time that it has.
+    ReportRead {
+        inode: Place,
+        later: u32,
     },
 }
 
@@ -260,6 +278,7 @@ impl Action {
                 | Action::Close
                 | Action::LookAtOpen
                 | Action::Leave
+                | Action::ReportRead { .. }
         )
     }
 
@@ -279,6 +298,7 @@ impl Action {
                 | Action::GetAttr { .. }
                 | Action::ReadDir { .. }
                 | Action::ReadLink { .. }
+                | Action::Parent { .. }
                 | Action::GetXattr { .. }
                 | Action::ListXattr { .. }
                 | Action::Open { .. }

@@ -248,6 +248,7 @@ fn bars(timeline: &Timeline, weaver: &Weaver<'_>, end: u64) -> Vec<Bar> {
             Ending::Answered { outcome: Ok(_), .. } if operation.change().is_some() => "changed",
             Ending::Answered { outcome: Ok(_), .. } => "read",
             Ending::Answered { outcome: Err(_), .. } => "refused",
+            Ending::StoreFirst { .. } => "refused",
             Ending::Never | Ending::NotCarriedOut { .. } | Ending::Unknown { .. } => "unknown",
         };
         Some(Bar {

@@ -78,6 +78,10 @@ fn random_reads(path: &Path, scale: &Scale) -> io::Result<()> {
 fn random_writes(path: &Path, scale: &Scale) -> io::Result<()> {
     let contents = noise(BLOCK_BYTES, 3);
     let file = OpenOptions::new().write(true).open(path)?;
+    let (count, start) = (scale.random * 16, Instant::now());
+    (0..count).try_for_each(|number| file.write_all_at(&contents, block(60, number, scale)))?;
+    file.sync_data()?;
+    say_rate("random_write_4k_one_fsync", count, start.elapsed());
     let written = Times::of(scale.random / 4, |number| {
         file.write_all_at(&contents, block(70, number, scale))?;
         file.sync_data()

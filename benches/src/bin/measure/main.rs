@@ -1,7 +1,8 @@
 //! What programs feel of a file system: names, bytes and trees of small files, each line a figure.
 //! Prints `name value unit`.
 //!
-//! `measure DIRECTORY [--quick]` works in a directory of its own there and removes it at the end.
+//! `measure DIRECTORY [--quick | --bytes]` works in a directory of its own there and removes it at the end. `--bytes`
+//! leaves out names and trees.
 //! `benches/mount.sh` runs it where comparing makes sense.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures the real world")]
@@ -35,15 +36,16 @@ fn main() -> ExitCode {
         eprintln!("usage: measure DIRECTORY [--quick]");
         return ExitCode::from(2);
     };
-    let scale = match arguments.next() {
-        None => USUAL,
-        Some(quick) if quick == "--quick" => QUICK,
+    let (scale, all) = match arguments.next() {
+        None => (USUAL, true),
+        Some(option) if option == "--quick" => (QUICK, true),
+        Some(option) if option == "--bytes" => (USUAL, false),
         Some(other) => {
-            eprintln!("measure: {}: only --quick may follow the directory", other.display());
+            eprintln!("measure: {}: only --quick or --bytes may follow the directory", other.display());
             return ExitCode::from(2);
         }
     };
-    match measure(&directory, &scale) {
+    match measure(&directory, &scale, all) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("measure: {}: {error}", directory.display());
@@ -52,12 +54,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn measure(directory: &Path, scale: &Scale) -> io::Result<()> {
+fn measure(directory: &Path, scale: &Scale, all: bool) -> io::Result<()> {
     let base = directory.join(format!("measure-{}", std::process::id()));
     fs::create_dir(&base)?;
-    let measured = names::measure(&base, scale)
-        .and_then(|()| bytes::measure(&base, scale))
-        .and_then(|()| trees::measure(&base, scale));
+    let measured = match all {
+        true => names::measure(&base, scale)
+            .and_then(|()| bytes::measure(&base, scale))
+            .and_then(|()| trees::measure(&base, scale)),
+        false => bytes::measure(&base, scale),
+    };
     // What failed is said; what it left is in nobody's way.
     let removed = fs::remove_dir_all(&base);
     measured.and(removed)

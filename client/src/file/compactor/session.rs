@@ -1,5 +1,6 @@
 //! The leader as a worker asks it, through a session that is opened again when it was lost.
 
+use super::super::service::Delegation;
 use super::super::session::Metadata;
 use crate::data::{ChunkServer, Directory};
 use crate::{ClientError, Session, SessionConfig};
@@ -19,6 +20,8 @@ pub struct NextJob {
     /// refers to.
     pub bytes: u64,
     pub bytes_dead: u64,
+    /// The leader has not looked at all files yet.
+    pub looking: bool,
 }
 
 /// Whoever plans compactions and commits them.
@@ -85,13 +88,8 @@ impl<E: Env> Metadata for Reopening<E> {
     }
 
     /// A worker caches nothing: it writes no file, and moves only bytes that are still where they were.
-    fn is_delegated(&self, _: InodeId) -> bool {
-        true
-    }
-
-    /// Nothing that a worker was granted outlives its job.
-    fn tenure(&self) -> u64 {
-        0
+    fn delegation(&self, _: InodeId) -> Option<Delegation> {
+        Some(Delegation::CloseToOpen(0))
     }
 }
 

@@ -15,13 +15,18 @@ fn over(state: &State, from: u64, to: u64) -> Vec<u8> {
     seen
 }
 
-fn write(state: &mut State, offset: u64, bytes: &[u8], tenure: u64) {
-    write_as(state, offset, bytes, true, tenure);
+fn leased(at: u64) -> Option<Delegation> {
+    Some(Delegation::Leased(at))
 }
 
-fn write_as(state: &mut State, offset: u64, bytes: &[u8], delegated: bool, tenure: u64) {
+/// While the file is delegated since a log index.
+fn write(state: &mut State, offset: u64, bytes: &[u8], delegated_at: u64) {
+    write_as(state, offset, bytes, leased(delegated_at));
+}
+
+fn write_as(state: &mut State, offset: u64, bytes: &[u8], delegation: Option<Delegation>) {
     let piece = Piece { offset, bytes, clear_set_id: false, continues: false, append: false };
-    state.write(piece, delegated, tenure);
+    state.write(piece, delegation);
 }
 
 fn sealed(state: &mut State) -> u64 {
@@ -39,9 +44,22 @@ fn the_newest_write_is_seen_wherever_it_is() {
     assert_eq!((over(&state, 0, 10), state.size()), (b"..aabbbc..".to_vec(), 8));
     assert_eq!((over(&state, 5, 8), state.unwritten_bytes()), (b"bbc".to_vec(), 9));
     assert!(state.is_first(first) && !state.is_first(second));
-    state.finished(first, Ok(Some(size(6, 2))), 0);
+    state.finished(first, Ok(Some(size(6, 2))));
     assert_eq!((over(&state, 0, 10), state.size()), (b"....bbbc..".to_vec(), 8));
     assert!(state.is_over(second) && !state.is_over(state.number_next()));
+}
+
+#[test]
+fn a_small_set_is_known_to_be_awaited() {
+    let mut state = State::new(size(0, 1));
+    write(&mut state, 0, b"12345", 0);
+    let first = sealed(&mut state);
+    assert!(!state.is_awaited(first, 9), "it is written back in the background");
+    state.await_sealed();
+    assert!(state.is_awaited(first, 5) && !state.is_awaited(first, 4));
+    write(&mut state, 0, b"6", 0);
+    let second = sealed(&mut state);
+    assert!(!state.is_awaited(second, 9));
 }
 
 #[test]
@@ -50,7 +68,7 @@ fn a_failure_is_reported_to_handles_that_were_open_again_and_again() {
     write(&mut state, 0, b"lost", 0);
     let number = sealed(&mut state);
     let opened_before = state.errors();
-    state.finished(number, Err(FileError::SessionLost), 0);
+    state.finished(number, Err(FileError::SessionLost));
     assert_eq!(state.error_since(opened_before), Err(FileError::SessionLost));
     assert_eq!(state.error_since(opened_before), Err(FileError::SessionLost));
     assert_eq!(state.error_since(state.errors()), Ok(()));
@@ -69,10 +87,10 @@ fn a_truncation_takes_its_turn_behind_what_was_written() {
     write(&mut state, 10, b"!", 0);
     assert_eq!(state.size(), 11);
     assert!(!state.discard_cut_off(first) && !state.discard_cut_off(second), "some of it stays");
-    state.finished(first, Ok(Some(size(10, 2))), 0);
-    state.finished(second, Ok(Some(size(11, 3))), 0);
+    state.finished(first, Ok(Some(size(10, 2))));
+    state.finished(second, Ok(Some(size(11, 3))));
     assert!(state.is_first(cut));
-    state.finished(cut, Ok(Some(size(9, 4))), 0);
+    state.finished(cut, Ok(Some(size(9, 4))));
     assert_eq!((state.size(), over(&state, 7, 12)), (11, b"...!.".to_vec()));
 }
 
@@ -97,10 +115,10 @@ fn a_failed_truncation_tells_of_discarded_data() {
         if discards {
             assert!(state.discard_cut_off(set));
         }
-        state.finished(set, Ok(None), 0);
-        state.finished(cuts[0], Err(FileError::SessionLost), 0);
+        state.finished(set, Ok(None));
+        state.finished(cuts[0], Err(FileError::SessionLost));
         assert_eq!(state.error_since(0), Ok(()), "the other truncation may still remove the data");
-        state.finished(cuts[1], Err(FileError::SessionLost), 0);
+        state.finished(cuts[1], Err(FileError::SessionLost));
         assert_eq!(state.error_since(0).is_err(), discards);
     }
 }
@@ -114,9 +132,9 @@ fn a_lengthening_takes_its_turn_and_removes_nothing() {
     assert!(!state.discard_cut_off(set) && !state.is_first(longer));
     assert_eq!(state.next_upload(9).map(|(number, _)| number), Some(set));
     assert_eq!(state.next_upload(9).map(|(number, _)| number), None);
-    state.finished(set, Ok(Some(size(8, 2))), 0);
+    state.finished(set, Ok(Some(size(8, 2))));
     assert!(state.is_first(longer));
-    state.finished(longer, Ok(Some(size(20, 3))), 0);
+    state.finished(longer, Ok(Some(size(20, 3))));
     assert_eq!(state.size(), 20);
 }
 
@@ -125,12 +143,13 @@ fn no_write_is_committed_without_its_beginning() {
     let mut state = State::new(size(0, 1));
     let mut sets = Vec::new();
     for (offset, continues) in [(0, false), (3, true), (6, true), (9, false)] {
-        state.write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, true, 0);
+        state
+            .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
         sets.push(sealed(&mut state));
     }
     for (set, lacks) in sets.into_iter().zip([false, true, true, false]) {
         assert_eq!(state.reason_to_drop(set).is_some(), lacks, "set {set}");
-        state.finished(set, Err(FileError::TooLarge), 0);
+        state.finished(set, Err(FileError::TooLarge));
     }
 }
 
@@ -142,8 +161,8 @@ fn an_append_is_not_committed_where_lost_data_belong() {
         let set = sealed(&mut state);
         let (report, _reported) = oneshot::channel();
         let piece = Piece { offset: 0, bytes: b"def", clear_set_id: false, continues: false, append: true };
-        state.queue_append(piece, report, 0);
-        state.finished(set, if fails { Err(FileError::TooLarge) } else { Ok(Some(size(3, 2))) }, 0);
+        state.queue_append(piece, report);
+        state.finished(set, if fails { Err(FileError::TooLarge) } else { Ok(Some(size(3, 2))) });
         assert_eq!(state.reason_to_drop(set + 1).is_some(), fails);
     }
 }
@@ -153,7 +172,8 @@ fn an_append_is_not_committed_where_lost_data_belong() {
 fn read_after_a_failed_beginning(sealed_too: bool) -> Vec<u8> {
     let mut state = State::new(size(0, 1));
     let mut piece = |offset, continues| {
-        state.write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, true, 0);
+        state
+            .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
         if sealed_too || offset < 6 { state.seal() } else { None }
     };
     let first = piece(0, false).unwrap().0;
@@ -162,7 +182,7 @@ fn read_after_a_failed_beginning(sealed_too: bool) -> Vec<u8> {
     if sealed_too {
         piece(9, false);
     }
-    state.finished(first, Err(FileError::TooLarge), 0);
+    state.finished(first, Err(FileError::TooLarge));
     over(&state, 0, 12)
 }
 
@@ -227,51 +247,114 @@ fn so_many_sets_are_uploaded_at_once() {
     assert_eq!(state.next_upload(2).map(|(number, _)| number), Some(0));
     assert_eq!(state.next_upload(2).map(|(number, _)| number), Some(2));
     assert_eq!(state.next_upload(2), None);
-    state.finished(0, Ok(None), 0);
-    state.finished(1, Ok(None), 0);
+    state.finished(0, Ok(None));
+    state.finished(1, Ok(None));
     assert_eq!(state.next_upload(2).map(|(number, _)| number), Some(4));
+}
+
+fn terms(version: u64, delegated_since: u64) -> CommitTerms {
+    CommitTerms { version: Some(version), delegated_since, ..CommitTerms::default() }
 }
 
 /// What was written under a delegation is committed only over the file that it was written over, unless the leader
 /// confirms that the delegation has not ended since.
 #[test]
 fn delegated_data_are_committed_over_what_they_were_written_over() {
-    let terms = |version, delegated_since| CommitTerms { version, delegated_since, ..CommitTerms::default() };
+    let mut state = State::new(size(0, 3));
+    write(&mut state, 0, b"a", 10);
+    state.learn(size(0, 9));
+    let number = sealed(&mut state);
+    assert_eq!(state.terms(leased(10)), terms(3, 10));
+    write(&mut state, 9, b"b", 20);
+    state.finished(number, Ok(Some(size(6, 12))));
+    sealed(&mut state);
+    assert_eq!(state.terms(leased(20)), terms(12, 20));
+}
+
+/// The leader recalls the lease because another client opens the file. Until it is returned, only this mount can have
+/// changed the file: it was renamed, and nobody here knows its version.
+#[test]
+fn data_that_are_stored_for_a_recall_name_their_delegation() {
+    let mut state = State::new(size(0, 1));
+    write(&mut state, 0, b"a", 10);
+    sealed(&mut state);
+    assert_eq!(state.terms(None), terms(1, 10));
+    plant::activate(Some("recalled-delegation-not-named"));
+    let found = state.terms(None);
+    plant::activate(None);
+    assert_eq!(found, terms(1, 0), "the bug shows");
+}
+
+#[test]
+fn own_changes_are_no_reason_to_give_up_data() {
+    let mut state = State::new(size(0, 3));
+    write(&mut state, 0, b"a", 10);
+    sealed(&mut state);
+    write(&mut state, 5, b"b", 10);
+    state.changed_here(size(0, 4), None);
+    assert_eq!(state.terms(None), terms(4, 10), "nobody can have made a version in between");
+    for (now, version) in [(None, 4), (leased(20), 4), (leased(10), 7)] {
+        state.changed_here(size(0, 7), now);
+        assert_eq!(state.terms(None), terms(version, 10), "{now:?}");
+    }
+    state.changed_here(size(0, 6), leased(10));
+    assert_eq!(state.terms(None), terms(7, 10), "it was answered late");
+}
+
+/// The answer to a commit comes so late that the delegation has ended, another client has changed the file, and this one has
+/// a new delegation.
+#[test]
+fn older_data_are_not_committed_under_a_newer_delegation() {
+    let mut state = State::new(size(0, 3));
+    write(&mut state, 0, b"a", 10);
+    let first = sealed(&mut state);
+    write(&mut state, 5, b"b", 10);
+    let second = sealed(&mut state);
+    write(&mut state, 9, b"c", 20);
+    state.finished(first, Ok(Some(size(1, 4))));
+    assert_eq!(state.terms(leased(20)), terms(4, 10), "the leader knows that it has ended");
+    state.finished(second, Ok(Some(size(6, 5))));
+    sealed(&mut state);
+    assert_eq!(state.terms(leased(20)), terms(5, 20));
+}
+
+/// The answer to a commit is lost, and then the session. Another client changes the file before this one is back.
+#[test]
+fn a_commit_that_is_found_again_says_nothing_of_later_changes() {
     let mut state = State::new(size(0, 3));
     write(&mut state, 0, b"a", 1);
-    state.learn(size(0, 9));
-    write(&mut state, 5, b"b", 2);
-    let number = sealed(&mut state);
-    assert_eq!(state.terms(2), terms(Some(3), 1));
-    state.changed_here(size(0, 4));
-    state.changed_here(size(0, 9));
-    assert_eq!(state.terms(2), terms(Some(4), 1), "only the change that follows is known to be the only one");
-    state.delegation_ends();
-    assert_eq!(state.terms(2), terms(Some(4), 0));
-    write(&mut state, 9, b"c", 2);
-    state.finished(number, Ok(Some(size(6, 12))), 2);
+    let first = sealed(&mut state);
+    write(&mut state, 5, b"b", 1);
+    let second = sealed(&mut state);
+    let found = state.found(size(9, 7));
+    assert_eq!((found, state.known().size()), (size(9, 4), size(9, 7)));
+    state.finished(first, Ok(Some(found)));
+    assert_eq!(state.terms(leased(2)), terms(4, 1));
+    state.finished(second, Err(FileError::Overtaken));
+    // What is written from now on lies over what the other client has written.
+    write(&mut state, 0, b"c", 2);
     sealed(&mut state);
-    assert_eq!(state.terms(2), terms(Some(12), 2));
+    assert_eq!(state.terms(leased(2)).version, Some(7));
 }
 
 /// A write that is still under way may come after those of other clients.
 #[test]
 fn writes_to_a_shared_file_are_committed_whatever_it_is() {
     let mut state = State::new(size(0, 3));
-    write_as(&mut state, 0, b"a", false, 1);
-    assert!(state.differs(true) && !state.differs(false));
+    write_as(&mut state, 0, b"a", None);
+    assert!(state.differs(leased(10)) && !state.differs(None));
     sealed(&mut state);
-    assert!(!state.differs(true), "there is nothing that it could differ from");
-    assert_eq!(state.terms(2), CommitTerms::default());
+    assert!(!state.differs(leased(10)), "there is nothing that it could differ from");
+    assert_eq!(state.terms(leased(10)), CommitTerms::default());
 }
 
 /// Without leases a lost session is all that is known.
 #[test]
 fn a_lost_session_makes_unwritten_data_depend_on_the_version() {
+    let session = |number| Some(Delegation::CloseToOpen(number));
     let mut state = State::new(size(0, 3));
-    write(&mut state, 0, b"a", WITHOUT_LEASES);
+    write_as(&mut state, 0, b"a", session(0));
     sealed(&mut state);
-    assert_eq!(state.terms(WITHOUT_LEASES), CommitTerms::default());
-    let lost = state.terms(WITHOUT_LEASES | 1);
-    assert_eq!(lost, CommitTerms { version: Some(3), ..CommitTerms::default() });
+    assert_eq!(state.terms(session(0)), CommitTerms::default());
+    assert_eq!(state.terms(session(1)), terms(3, 0));
 }

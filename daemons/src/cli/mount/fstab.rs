@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// Options for mount(8) itself, and those that are always in force.
-const IGNORED: [&str; 13] = [
+const IGNORED: [&str; 12] = [
     "defaults",
     "auto",
     "noauto",
@@ -20,7 +20,6 @@ const IGNORED: [&str; 13] = [
     "owner",
     "nofail",
     "_netdev",
-    "relatime",
     "allow_other",
     "default_permissions",
 ];
@@ -112,10 +111,11 @@ mod tests {
 
     #[test]
     fn options_go_where_they_belong() {
-        let options = "rw,_netdev,x-systemd.automount,noexec,soft,timeo=5s,user_id=0,,ro";
+        let options =
+            "rw,relatime,_netdev,x-systemd.automount,noexec,soft,timeo=5s,user_id=0,strictatime,,ro";
         let read = Options::read(options.split(',')).unwrap();
         assert!(!read.remount);
-        assert_eq!(read.kernel.to_string(), "noexec,ro");
+        assert_eq!(read.kernel.to_string(), "noexec,strictatime,ro");
         assert_eq!(read.flags, ["--soft", "--timeo=5s"]);
         assert!(Options::read(["remount", "ro"].into_iter()).unwrap().remount);
         assert!(Options::read(["fast=1"].into_iter()).is_err());

@@ -1,6 +1,7 @@
 //! Frames over streams of bytes. Knows how frames are put on a stream and taken off it, and leaves
 //! to [`Streams`] where streams come from: the kernel's TCP, or a simulated one in tests.
 
+mod buffers;
 mod receiver;
 mod sender;
 mod stream;
@@ -10,6 +11,7 @@ pub use sender::TcpSender;
 pub use stream::{Halves, Streams, Tcp};
 
 use super::RealExtent;
+use buffers::Buffers;
 use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError};
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -20,11 +22,12 @@ const DESCRIPTORS_WAIT: Duration = Duration::from_millis(100);
 
 pub struct TcpNet<S> {
     streams: S,
+    buffers: Buffers,
 }
 
 impl<S: Streams> TcpNet<S> {
     pub fn new(streams: S) -> Self {
-        Self { streams }
+        Self { streams, buffers: Buffers::default() }
     }
 }
 
@@ -45,7 +48,7 @@ impl<S: Streams> Net for TcpNet<S> {
 
     async fn connect(&self, address: &Address) -> Result<TcpConn<S>, NetError> {
         match self.streams.connect(address.as_str()).await {
-            Ok(halves) => Ok(TcpConn { halves }),
+            Ok(halves) => Ok(TcpConn { halves, buffers: self.buffers.clone() }),
             Err(error) => Err(NetError::Unreachable { address: address.clone(), what: error.to_string() }),
         }
     }
@@ -55,13 +58,15 @@ impl<S: Streams> Net for TcpNet<S> {
         let bound = self.streams.bind(address.as_str()).await;
         let (listener, port) = bound.map_err(|error| refuse(why_not(&error)))?;
         let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-        Ok(TcpListener { listener, address: Address::new(format!("{host}:{port}")) })
+        let address = Address::new(format!("{host}:{port}"));
+        Ok(TcpListener { listener, address, buffers: self.buffers.clone() })
     }
 }
 
 pub struct TcpListener<S: Streams> {
     listener: S::Listener,
     address: Address,
+    buffers: Buffers,
 }
 
 impl<S: Streams> Listener for TcpListener<S> {
@@ -71,7 +76,7 @@ impl<S: Streams> Listener for TcpListener<S> {
         loop {
             match S::accept(&mut self.listener).await {
                 Ok((halves, peer)) => {
-                    let conn = TcpConn { halves };
+                    let conn = TcpConn { halves, buffers: self.buffers.clone() };
                     return Ok(Accepted { conn, peer: Address::new(peer.to_string()) });
                 }
                 Err(error) if is_of_one_connection(&error) => {}
@@ -101,6 +106,7 @@ fn is_want_of_descriptors(error: &io::Error) -> bool {
 
 pub struct TcpConn<S: Streams> {
     halves: Halves<S>,
+    buffers: Buffers,
 }
 
 impl<S: Streams> Conn for TcpConn<S> {
@@ -111,7 +117,7 @@ impl<S: Streams> Conn for TcpConn<S> {
     fn split(self) -> (TcpSender<S>, TcpReceiver<S>) {
         let (reader, writer) = self.halves;
         let end = End::default();
-        (TcpSender::new(writer, end.clone()), TcpReceiver::new(reader, end))
+        (TcpSender::new(writer, end.clone()), TcpReceiver::new(reader, end, self.buffers))
     }
 }
 

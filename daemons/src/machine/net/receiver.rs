@@ -1,7 +1,8 @@
 //! The receiving half of a connection: bytes are collected until they are a frame.
 
+use super::buffers::{BUFFER_BYTES, Buffers, FRAME_BYTES_MIN};
 use super::{End, Streams};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mooseng_core::env::{FrameReceiver, NetError, Received};
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use tokio::io::AsyncReadExt;
@@ -19,11 +20,14 @@ pub struct TcpReceiver<S: Streams> {
     collected: BytesMut,
     /// The prefix of the frame whose head and body are being collected.
     prefix: Option<Prefix>,
+    buffers: Buffers,
+    /// The frame is collected in one of `buffers`, alone.
+    is_buffered: bool,
 }
 
 impl<S: Streams> TcpReceiver<S> {
-    pub(super) fn new(reader: S::Reader, end: End) -> Self {
-        Self { reader, end, collected: BytesMut::new(), prefix: None }
+    pub(super) fn new(reader: S::Reader, end: End, buffers: Buffers) -> Self {
+        Self { reader, end, collected: BytesMut::new(), prefix: None, buffers, is_buffered: false }
     }
 
     /// The next frame, if all of it is here.
@@ -44,6 +48,10 @@ impl<S: Streams> TcpReceiver<S> {
         }
         let head = self.cut(prefix.head_bytes);
         let body = self.cut(prefix.body_bytes);
+        if std::mem::take(&mut self.is_buffered) {
+            assert!(self.collected.is_empty(), "a buffer holds one frame");
+            self.buffers.give_back(std::mem::take(&mut self.collected));
+        }
         prefix.check_head(&head)?;
         prefix.check_body(&body)?;
         self.prefix = None;
@@ -61,15 +69,24 @@ impl<S: Streams> TcpReceiver<S> {
         bytes
     }
 
-    /// A large frame is read straight into a buffer of its size.
-    fn make_room(&mut self) {
+    /// A large frame is read straight into a buffer of its size. Returns how much may be read.
+    fn make_room(&mut self) -> usize {
         let whole = self.prefix.map_or(PREFIX_BYTES, |prefix| prefix.head_bytes + prefix.body_bytes);
         assert!(self.collected.len() < whole, "a whole frame is here already");
         let missing = whole - self.collected.len();
+        if (FRAME_BYTES_MIN..=BUFFER_BYTES).contains(&whole) {
+            if !self.is_buffered {
+                let begun = std::mem::replace(&mut self.collected, self.buffers.take());
+                self.collected.extend_from_slice(&begun);
+                self.is_buffered = true;
+            }
+            return missing;
+        }
         let room = self.collected.capacity() - self.collected.len();
         if room < missing.max(ROOM_BYTES_MIN) {
             self.collected.reserve(missing.max(READ_BYTES));
         }
+        usize::MAX
     }
 
     fn fail<T>(&self, error: NetError) -> Result<T, NetError> {
@@ -96,9 +113,10 @@ impl<S: Streams> FrameReceiver for TcpReceiver<S> {
                 Ok(None) => {}
                 Err(error) => return self.fail(NetError::Rubbish { what: error.to_string() }),
             }
-            self.make_room();
+            let most = self.make_room();
             // Cancel-safe: what was read is in `collected`, or was not read.
-            match self.reader.read_buf(&mut self.collected).await {
+            let mut room = (&mut self.collected).limit(most);
+            match self.reader.read_buf(&mut room).await {
                 Ok(0) => return self.at_end(),
                 Ok(_) => {}
                 Err(error) => return self.fail(NetError::Closed { what: error.to_string() }),

@@ -48,7 +48,7 @@ impl<S: Streams> FrameSender for TcpSender<S> {
 async fn write<S: Streams>(writer: &mut S::Writer, head: Bytes, body: Body<RealExtent>) -> io::Result<()> {
     match body {
         Body::Empty => writer.write_all(&head).await,
-        Body::Bytes(body) => writer.write_all_buf(&mut head.chain(body)).await,
+        Body::Bytes(body) | Body::Summed(body) => writer.write_all_buf(&mut head.chain(body)).await,
         Body::Extent(extent) => match extent.read_at_once() {
             Some(body) => writer.write_all_buf(&mut head.chain(body)).await,
             None => {

@@ -58,7 +58,7 @@ pub(in super::super) fn compact(
     check_file(state, inode)?;
     rules::check(state, moment.session, inode, slices, extents)?;
     let same_place = ranges(replaced).is_some_and(|replaced| Some(replaced) == ranges(extents));
-    if replaced.len() > COMMIT_EXTENTS_MAX || !same_place {
+    if replaced.len() > COMMIT_EXTENTS_MAX || !same_place || slices.iter().any(NewSlice::is_inline) {
         return Err(Refusal::Invalid);
     }
     let there = state.still_there(inode, replaced);
@@ -80,7 +80,12 @@ pub(in super::super) fn compact(
 
 /// Lays extents of new slices over a file, one after the other; gives how many bytes of others, or
 /// of each other, they covered, and how many they have.
-fn lay(state: &mut State, inode: InodeId, slices: &[NewSlice], extents: &[FileExtent]) -> (u64, u64) {
+pub(super) fn lay(
+    state: &mut State,
+    inode: InodeId,
+    slices: &[NewSlice],
+    extents: &[FileExtent],
+) -> (u64, u64) {
     let (mut cleared, mut laid) = (0, 0);
     slices.iter().for_each(|info| state.enliven(info));
     for extent in extents {

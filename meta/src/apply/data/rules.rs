@@ -2,10 +2,10 @@
 
 use crate::state::{SliceState, State};
 use mooseng_core::class::SLICE_BYTES_MAX;
-use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX, SIZE_MAX, chunk_of};
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX, INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{FileExtent, NewSlice, Refusal};
-use mooseng_core::{class::CHUNK_BYTES, plant, probe};
+use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// New slices, and extents that refer to them and to nothing else.
@@ -26,6 +26,10 @@ pub(super) fn check(
             return Err(Refusal::Invalid);
         }
     }
+    let inline: usize = slices.iter().map(|info| info.inline.len()).sum();
+    if inline > INLINE_BYTES_MAX as usize {
+        return Err(Refusal::Invalid);
+    }
     let mut referred = BTreeSet::new();
     for extent in extents {
         let length = lengths.get(&extent.slice).ok_or(Refusal::Invalid)?;
@@ -40,11 +44,24 @@ pub(super) fn check(
     if slices.iter().any(|info| !may_commit(state, session, info.slice)) {
         return Err(Refusal::NotPending);
     }
-    let durable = |info: &NewSlice| info.parts.iter().flatten().count();
-    if slices.iter().any(|info| durable(info) < usize::from(info.class.parts_to_commit())) {
-        return Err(Refusal::NoSpace);
+    if slices.iter().any(has_too_few_parts) { Err(Refusal::NoSpace) } else { Ok(()) }
+}
+
+/// A slice that takes the place of inline ones.
+pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
+    if info.is_inline() || !is_possible(info) {
+        return Err(Refusal::Invalid);
     }
-    Ok(())
+    if !may_commit(state, session, info.slice) {
+        return Err(Refusal::NotPending);
+    }
+    if has_too_few_parts(info) { Err(Refusal::NoSpace) } else { Ok(()) }
+}
+
+/// The bytes of an inline slice are as durable as the log.
+fn has_too_few_parts(info: &NewSlice) -> bool {
+    let durable = info.parts.iter().flatten().count();
+    !info.is_inline() && durable < usize::from(info.class.parts_to_commit())
 }
 
 fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
@@ -52,17 +69,21 @@ fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
     plant!(
         "commit-accepts-condemned-slice",
         own,
-        !matches!(state.slice_state(slice), SliceState::Unknown | SliceState::Live)
+        !matches!(state.slice_state(slice), SliceState::Unknown | SliceState::Live | SliceState::Inline)
     )
 }
 
-/// As many places as its class has parts, each on a server of its own.
+/// As many places as its class has parts, each on a server of its own; or none and its bytes.
 fn is_possible(info: &NewSlice) -> bool {
+    if info.is_inline() {
+        return info.length > 0 && info.inline.len() == info.length as usize;
+    }
     let servers: BTreeSet<ServerId> = info.parts.iter().flatten().copied().collect();
     (1..=SLICE_BYTES_MAX).contains(&info.length)
         && info.parts.len() == usize::from(info.class.parts())
         && servers.len() == info.parts.iter().flatten().count()
         && !servers.contains(&ServerId(0))
+        && info.inline.is_empty()
 }
 
 /// The extents of a commit as they are laid: appended ones behind the end of the file, none across the border
@@ -77,13 +98,10 @@ pub(super) fn placed(extents: &[FileExtent], size: u64, append: bool) -> Result<
     for extent in extents {
         let offset = extent.offset.checked_sub(base).and_then(|distance| size.checked_add(distance));
         let offset = offset.ok_or(Refusal::Invalid)?;
-        let moved = FileExtent { offset, ..*extent };
-        if moved.end() > SIZE_MAX {
+        if offset.saturating_add(u64::from(extent.length)) > SIZE_MAX {
             return Err(Refusal::Invalid);
         }
-        let border = (chunk_of(offset) + 1).saturating_mul(CHUNK_BYTES);
-        placed.extend(moved.clipped(0, border));
-        placed.extend(moved.clipped(border, u64::MAX));
+        placed.extend(extent.moved(offset));
     }
     Ok(placed)
 }

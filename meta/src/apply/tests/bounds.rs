@@ -21,9 +21,9 @@ impl Shard {
         let mut commands = 0;
         while self.state.has_cuts() {
             let before = self.state.extents_count();
-            assert_eq!(self.apply(1, CommandKind::DeleteCut).reply, Reply::Done);
+            assert_eq!(self.apply(1, CommandKind::DeleteCut { first: None }).reply, Reply::Done);
             let deleted = before - self.state.extents_count();
-            assert!(self.deleted_max == 0 || deleted <= self.deleted_max as usize, "{deleted} at once");
+            assert!(deleted <= self.deleted_max as usize, "{deleted} at once");
             assert_eq!(check(&self.state), Ok(()));
             commands += 1;
         }
@@ -131,6 +131,24 @@ fn a_file_with_many_cuts_is_changed_when_some_are_deleted() {
     assert_eq!(shard.state.extents_count(), 0);
 }
 
+/// A write waits for the cuts of its own file only, however much was removed before.
+#[test]
+fn the_file_that_is_written_to_comes_first() {
+    let mut shard = shard(10);
+    let (removed, _) = shard.scattered("f", 100);
+    let (file, old) = shard.scattered("g", 25);
+    shard.ask(2, Op::Unlink { parent: InodeId::ROOT, name: named("f") }).unwrap();
+    shard.collect();
+    shard.truncate(file, 0).unwrap();
+    assert!(removed < file, "what was removed is first in order");
+    for _ in 0..2 {
+        shard.apply(3, CommandKind::DeleteCut { first: Some(file) });
+        assert_eq!(check(&shard.state), Ok(()));
+    }
+    assert_eq!((shard.state.slice_state(old), shard.state.extents_count()), (SliceState::Condemned, 86));
+    assert_eq!(shard.delete_all(), 9);
+}
+
 #[test]
 fn an_image_holds_what_is_left_to_delete() {
     let mut shard = shard(3);
@@ -143,7 +161,7 @@ fn an_image_holds_what_is_left_to_delete() {
 
 /// May these changes of a file of 40 pages go on, by how many extents there are of at most 1,600?
 fn may_go_on(extents: u64) -> [bool; 6] {
-    let mut shard = shard(0);
+    let mut shard = shard(u32::MAX);
     let (inode, slice) = shard.scattered("f", 40);
     let commit = |pages: std::ops::Range<u64>, start, length| {
         let extent = |page| FileExtent { offset: page * PAGE + start, length, slice, slice_offset: 0 };
@@ -174,12 +192,27 @@ fn scattered_writes_wait_for_memory_first_and_removals_never() {
     assert_eq!(without, [true; 6], "the bug shows");
 }
 
+#[test]
+fn a_copy_of_many_extents_waits_for_memory_first() {
+    let mut shard = shard(u32::MAX);
+    let (file, _) = shard.scattered("f", 40);
+    let may_go_on = |extents| {
+        [40, 2].map(|pages| {
+            let (source, inode, offset, length) = (file, file, 100 * PAGE, pages * PAGE);
+            let copy = Op::CopyRange { source, source_offset: 0, inode, offset, length };
+            has_room(&shard.state, &copy, extents, 16_000)
+        })
+    };
+    assert_eq!([12_975, 12_976].map(may_go_on), [[true, true], [false, true]]);
+    assert_eq!([13_975, 13_976].map(may_go_on), [[false, true], [false, false]]);
+}
+
 /// What is wrong after a file was cut in parts?
 fn cut_in_parts() -> Option<String> {
     let mut shard = shard(3);
     let (file, _) = shard.scattered("f", 20);
     shard.truncate(file, 0).unwrap();
-    shard.apply(1, CommandKind::DeleteCut);
+    shard.apply(1, CommandKind::DeleteCut { first: None });
     let shown = shard.shown(file);
     check(&shard.state).err().or_else(|| (!shown.is_empty()).then_some(shown))
 }

@@ -1,6 +1,9 @@
 //! What files are made of: case by case, and at random beside a model that keeps every byte.
 
 mod compaction;
+mod copy;
+mod format_1;
+mod inline;
 
 use super::{Shard, command};
 use crate::apply::apply;
@@ -86,7 +89,7 @@ impl Shard {
 
 pub(super) fn stored(slice: SliceId, length: u32) -> NewSlice {
     let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
-    NewSlice { slice, class: StorageClass::default(), length, parts }
+    NewSlice::stored(slice, StorageClass::default(), length, parts)
 }
 
 #[test]
@@ -503,13 +506,13 @@ fn a_model_that_keeps_every_byte_agrees() {
     for seed in 0..25 {
         let mut dice = chance::stream(seed, "extents", 0, 0);
         let mut shard = Shard::new(StateConfig::default());
-        shard.deleted_max = [0, 1, 3, 8, 4_096][seed as usize % 5];
+        shard.deleted_max = [u32::MAX, 1, 3, 8, 4_096][seed as usize % 5];
         let file = shard.file("f");
         let mut bytes = Bytes::default();
         for _ in 0..120 {
             let (from, to) = (offset(&mut dice), offset(&mut dice));
             if dice.chance(200_000) {
-                shard.apply(1, CommandKind::DeleteCut);
+                shard.apply(1, CommandKind::DeleteCut { first: None });
             }
             match dice.below(8) {
                 0 => {

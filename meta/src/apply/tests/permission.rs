@@ -32,11 +32,13 @@ fn a_name_is_found_by_who_may_search_and_listed_by_who_may_read() {
          as 5 read /d
          as 5 lookup /d/f => AccessDenied
          as 5 lookup /d/x => AccessDenied
+         as 5 parent /d / => AccessDenied
          as 5 unlink /d/x => AccessDenied
          chmod /d 711
          as 5 read /d => AccessDenied
          as 5 lookup /d/f
          as 5 lookup /d/x => NotFound
+         as 5 parent /d /
          as 5 create /d/f => Exists
          as 5 create /d/g => AccessDenied
          as 5 symlink /d/g x => AccessDenied

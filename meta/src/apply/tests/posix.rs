@@ -163,6 +163,25 @@ fn directories_change_parents() {
 }
 
 #[test]
+fn a_directory_tells_its_parent() {
+    run("parent / /
+         mkdir /a
+         mkdir /a/x
+         mkdir /b
+         create /f
+         parent /a/x /a
+         parent /f / => NotDirectory
+         rename /a/x /b/y
+         parent /b/y /b
+         rename /b/y /a exchange
+         parent /a /
+         parent /b/y /b
+         open /b/y
+         rmdir /b/y
+         fparent => Stale");
+}
+
+#[test]
 fn no_directory_moves_into_itself() {
     run("mkdir /a
          mkdir /a/b

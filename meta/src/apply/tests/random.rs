@@ -136,6 +136,7 @@ fn ids_that_lead_nowhere_are_stale() {
             Query::GetAttr { inode },
             Query::Lookup { parent: inode, name: name.clone() },
             Query::ReadDir { directory: inode, cookie: dice.word(), limit: 9 },
+            Query::Parent { directory: inode },
         ];
         for question in queries {
             assert_eq!(query(&shard.state, &Caller::ROOT, &question), Err(Refusal::Stale));

@@ -9,7 +9,8 @@
 //!   as 5:6,7 rmdir /a             in the name of user 5 with the groups 6 and 7; root otherwise
 //!   lookup /a/f                   access /a/f 4              read /a
 //!   readlink /a/s ../b            what it says
-//!   open /f                       fstat links=0              flink /g, of what is open; collect
+//!   parent /a/b /a                which directory it is in
+//!   open /f                       fstat links=0              flink /g, fparent, of what is open; collect
 //!   stat /a links=3 mtime=7       times are the numbers of the lines
 //!   list /a f g                   the names in it, sorted
 //!   same /f /g                    two names of one inode
@@ -80,6 +81,15 @@ fn step(shard: &mut Shard, time: i64, line: &str) {
             assert_eq!(says, Answer::Target(wanted), "line {time}: {line}");
             Ok(())
         }),
+        ["parent", path, above] => walk(shard, path).and_then(|attr| {
+            let parent = query(&shard.state, &caller, &Query::Parent { directory: attr.inode })?;
+            assert_eq!(parent, Answer::Parent(walk(shard, above)?.inode), "line {time}: {line}");
+            Ok(())
+        }),
+        ["fparent"] => {
+            let directory = shard.opened.unwrap();
+            query(&shard.state, &caller, &Query::Parent { directory }).map(drop)
+        }
         ["stat", path, ref wanted @ ..] => see(shard, line, path, wanted),
         ["list", path, ref wanted @ ..] => {
             assert_eq!(names(shard, path), wanted, "line {time}: {line}");

@@ -7,11 +7,13 @@ use crate::group::handle::{Answering, Denied, Done, Dropped};
 use crate::group::opens::Saying;
 use crate::group::replica::Committed;
 use crate::sessions::answered;
+use crate::state::Usage;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::Answer;
 use mooseng_core::{plant, probe};
+use std::time::Duration;
 
 impl<E: Env> Driver<E> {
     /// Takes a proposal in. A request that was carried out before needs neither room nor another entry:
@@ -20,7 +22,7 @@ impl<E: Env> Driver<E> {
     /// not, and then the leader's reads under its lease would miss what was acknowledged.
     pub(super) fn proposed(
         &mut self,
-        kind: CommandKind,
+        mut kind: CommandKind,
         dropped: Dropped,
         open: Option<Saying>,
         reply: Answering<Done>,
@@ -44,6 +46,12 @@ impl<E: Env> Driver<E> {
         }
         if leads && let Some(denied) = self.obstacle(&kind) {
             return drop(reply.send(Err(denied)));
+        }
+        if leads && self.has_to_store_first(&kind, &dropped) {
+            return drop(reply.send(Err(Denied::StoreFirst)));
+        }
+        if leads {
+            self.limit_in_doubt(&mut kind, &dropped);
         }
         let change = Passage::opening(open).adding(&kind);
         self.admit(Proposal { kind, dropped, change, reply, came: self.now() });
@@ -72,9 +80,11 @@ impl<E: Env> Driver<E> {
             };
             let data = self.stamp(kind);
             if data.len() > self.config.group.entry_bytes_max() {
-                self.lend_changed(change, &Reply::Done);
+                self.withdrawn(change);
                 self.leasing.stay(&rests);
-                let _ = reply.send(Err(Denied::TooLarge));
+                // Without its bytes the commit may fit.
+                let denied = if change.inline > 0 { Denied::StoreFirst } else { Denied::TooLarge };
+                let _ = reply.send(Err(denied));
                 continue;
             }
             resting.extend(rests);
@@ -98,7 +108,7 @@ impl<E: Env> Driver<E> {
                 self.leasing.stay(&resting);
                 let denied = self.denied(refusal);
                 for (reply, change) in waiters {
-                    self.lend_changed(change, &Reply::Done);
+                    self.withdrawn(change);
                     let _ = reply.send(Err(denied.clone()));
                 }
             }
@@ -125,14 +135,17 @@ impl<E: Env> Driver<E> {
         }
         let mut reply = Reply::Done;
         let mut request = None;
+        let mut pause = Duration::ZERO;
         if !data.is_empty() {
             let command = match Command::decode(data) {
                 Ok(command) => command,
                 // Whoever does not understand the log stops rather than guess: a newer build will.
                 Err(error) => return self.halt(format!("entry {index}: {error}")),
             };
+            let before = self.state.usage();
             let applied = apply(&mut self.state, index, &command);
             request = took_effect(&command.kind, &applied.reply, index);
+            pause = self.pause(&command.kind, &applied.reply, index, before);
             self.effects(&applied.effects, index, term);
             self.look_at_lock_waits(&command.kind, &applied.reply, &applied.effects);
             reply = applied.reply;
@@ -142,7 +155,18 @@ impl<E: Env> Driver<E> {
         self.trail.step(index, hash);
         let (group, replica) = (self.replica.group(), self.replica.id());
         self.env.note(Event::Applied { group, replica, index, term, hash, request });
-        self.answer(index, term, reply);
+        self.answer(index, term, reply, pause);
+    }
+
+    /// For how long back pressure delays the client of a change that was applied at this index.
+    fn pause(&mut self, kind: &CommandKind, reply: &Reply, at: u64, before: Usage) -> Duration {
+        match (kind, reply) {
+            (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(_), index }) if *index == at => {
+                let (after, servers, now) = (self.state.usage(), self.state.chunk_servers.len(), self.now());
+                self.back_pressure.pause(op, (before, after), servers, now)
+            }
+            _ => Duration::ZERO,
+        }
     }
 
     fn effects(&mut self, effects: &[Effect], index: u64, term: u64) {
@@ -175,7 +199,7 @@ impl<E: Env> Driver<E> {
 
     /// Answers whoever proposed this entry. Whoever proposed another one at this index, or before
     /// it, was overtaken by a later leader.
-    fn answer(&mut self, index: u64, term: u64, reply: Reply) {
+    fn answer(&mut self, index: u64, term: u64, reply: Reply, pause: Duration) {
         while let Some((waiting, ..)) = self.waiting.front() {
             if *waiting > index {
                 return;
@@ -185,10 +209,10 @@ impl<E: Env> Driver<E> {
             match waiter {
                 Waiter::Command(answer, change) if mine => {
                     let held = self.hold_made(change, &reply, index);
-                    let mut lent = self.lend_changed(change, &reply);
+                    let mut lent = self.lend_changed(change, &reply, index);
                     // Nobody else can have opened what was made just now.
                     lent.delegated = held && made(&reply).is_some_and(|made| lent.inodes.contains(&made));
-                    let _ = answer.send(self.granted(Done { reply, index, lent, held }));
+                    let _ = answer.send(self.granted(Done { reply, index, lent, held, pause }));
                     return;
                 }
                 Waiter::Wish(answer) if mine => {
@@ -196,7 +220,7 @@ impl<E: Env> Driver<E> {
                     return;
                 }
                 Waiter::Command(answer, change) => {
-                    self.lend_changed(change, &Reply::Done);
+                    self.withdrawn(change);
                     let _ = answer.send(Err(self.not_leader()));
                 }
                 Waiter::Wish(answer) => {

@@ -1,5 +1,6 @@
 //! The limits of a group's task, and which of them make sense.
 
+use crate::back_pressure::BackPressureConfig;
 use crate::group::config::GroupConfig;
 use crate::group::leases::LeasesConfig;
 use std::time::Duration;
@@ -23,6 +24,11 @@ pub struct DriverConfig {
     pub deleted_max: u32,
     /// The most memory that extents may take. Beyond it commits that add some are refused.
     pub extent_bytes_max: u64,
+    /// The most memory that inline slices may take. Beyond it data are stored on chunk servers before they are
+    /// committed.
+    pub inline_bytes_max: u64,
+    /// When clients are slowed down that overwrite data.
+    pub back_pressure: BackPressureConfig,
     /// What clients may keep, and for how long.
     pub leases: LeasesConfig,
     pub snapshot_every_entries: u64,
@@ -54,6 +60,8 @@ impl Default for DriverConfig {
             session_lifetime: Duration::from_secs(60),
             deleted_max: 4096,
             extent_bytes_max: 512 << 20,
+            inline_bytes_max: 64 << 20,
+            back_pressure: BackPressureConfig::default(),
             leases: LeasesConfig::default(),
             snapshot_every_entries: 10_000,
             journal_pinned_bytes_max: 64 << 20,

@@ -7,6 +7,7 @@ use crate::command::{CommandKind, Reply};
 use crate::group::handle::{Answering, Denied, Done, Dropped, Seen};
 use crate::group::leases::{Changer, Leases, Lent, Polled};
 use crate::group::opens::Saying;
+use crate::inline_budget::inline_memory;
 use crate::map_memory::added_max;
 use crate::sessions::{answered, is_given_up};
 use mooseng_core::env::Env;
@@ -38,6 +39,8 @@ pub(super) struct Passage {
     epoch: u64,
     /// The most extents that it adds to files.
     pub(super) extents: u64,
+    /// What it takes of the budget for inline slices.
+    pub(super) inline: u64,
 }
 
 impl Passage {
@@ -45,12 +48,12 @@ impl Passage {
 
     /// The leases know nothing of it.
     pub(super) const fn opening(open: Option<Saying>) -> Self {
-        Self { open, number: 0, session: SessionId(0), epoch: 0, extents: 0 }
+        Self { open, number: 0, session: SessionId(0), epoch: 0, extents: 0, inline: 0 }
     }
 
     pub(super) fn adding(self, kind: &CommandKind) -> Self {
-        let extents = if let CommandKind::Mutate { op, .. } = kind { added_max(op) } else { 0 };
-        Self { extents, ..self }
+        let CommandKind::Mutate { op, .. } = kind else { return self };
+        Self { extents: added_max(op), inline: inline_memory(op), ..self }
     }
 }
 
@@ -93,6 +96,10 @@ impl Leasing {
 
     pub(super) fn parked_extents(&self) -> u64 {
         self.parked.iter().map(|proposal| proposal.change.extents).sum()
+    }
+
+    pub(super) fn parked_inline(&self) -> u64 {
+        self.parked.iter().map(|proposal| proposal.change.inline).sum()
     }
 
     pub(super) fn polls(&self) -> usize {
@@ -213,8 +220,13 @@ impl<E: Env> Driver<E> {
         !self.proposals.is_empty()
     }
 
-    /// What an applied change was answered with, and what its session holds leases on from now on.
-    pub(super) fn lend_changed(&mut self, change: Passage, reply: &Reply) -> Lent {
+    /// A change will not be applied.
+    pub(super) fn withdrawn(&mut self, change: Passage) {
+        self.leasing.table.over(change.number);
+    }
+
+    /// A change was applied at this index, and is answered with this. On what does its session hold leases from now on?
+    pub(super) fn lend_changed(&mut self, change: Passage, reply: &Reply, index: u64) -> Lent {
         let touched = self.leasing.table.over(change.number);
         let (Reply::Outcome { outcome: Ok(answer), .. }, false) = (reply, change.epoch == 0) else {
             return Lent::default();
@@ -226,7 +238,7 @@ impl<E: Env> Driver<E> {
         let made = told.filter(|told| !touched.contains(told));
         let mut inodes: Vec<InodeId> = touched.into_iter().chain(made).collect();
         inodes.retain(|inode| self.state.attr(*inode).is_some());
-        let mut lent = self.lend(change.session, inodes);
+        let mut lent = self.lend(change.session, inodes, index);
         let untold = lent.inodes.iter().filter(|inode| told != Some(**inode));
         lent.attrs = untold.filter_map(|inode| self.state.attr(*inode)).collect();
         lent
@@ -244,7 +256,7 @@ impl<E: Env> Driver<E> {
         }
         let there = |inode: &InodeId| outcome.is_ok() || self.state.attr(*inode).is_some();
         let inodes: Vec<InodeId> = inodes.into_iter().flatten().filter(there).collect();
-        self.lend(session, inodes)
+        self.lend(session, inodes, self.replica.applied())
     }
 
     /// Leases on a directory and on what was listed of it, and what that is like: mostly it is asked next.
@@ -260,21 +272,22 @@ impl<E: Env> Driver<E> {
         let inodes =
             entries.iter().map(|entry| entry.inode).filter(|inode| self.state.attr(*inode).is_some());
         let inodes = std::iter::once(directory).chain(inodes).collect();
-        let mut lent = self.lend(session, inodes);
+        let mut lent = self.lend(session, inodes, self.replica.applied());
         let listed = lent.inodes.iter().filter(|inode| **inode != directory);
         lent.attrs = listed.filter_map(|inode| self.state.attr(*inode)).collect();
         assert!(lent.attrs.len() <= entries.len(), "what is told beside fits the answer");
         lent
     }
 
-    fn lend(&mut self, session: SessionId, mut inodes: Vec<InodeId>) -> Lent {
+    /// `index`: that of the answer with which the leases come.
+    fn lend(&mut self, session: SessionId, mut inodes: Vec<InodeId>, index: u64) -> Lent {
         if inodes.is_empty() || self.env.buggify("lease kept back") {
             return Lent::default();
         }
         // What is being collected goes without a change of anybody.
         inodes.retain(|inode| !self.opens.is_condemned(*inode));
-        let (applied, now) = (self.replica.applied(), self.now());
-        self.leasing.table.grant(session, inodes, applied, now)
+        let now = self.now();
+        self.leasing.table.grant(session, inodes, index, now)
     }
 
     /// A session waits for recalls, and acknowledges those before.

@@ -12,13 +12,24 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
 use mooseng_core::probe;
 
+/// The deletion of extents that were cut out of files.
+#[derive(Default)]
+pub(super) struct Deletion {
+    /// A command that deletes some is proposed and not applied yet.
+    pub(super) under_way: bool,
+    /// The file to which a write was refused last because too many of its ranges are still to be deleted. It
+    /// comes first: before it may be millions of extents of files that were removed.
+    awaited: Option<InodeId>,
+}
+
 impl<E: Env> Driver<E> {
     /// Why the leader does not propose a change now. *Overloaded*: extents that it writes over are still being
     /// deleted, or changes under way may fill the memory of extents. *No space*: that memory is full.
-    pub(super) fn obstacle(&self, kind: &CommandKind) -> Option<Denied> {
+    pub(super) fn obstacle(&mut self, kind: &CommandKind) -> Option<Denied> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
         if waits_for_deletion(&self.state, self.config.deleted_max, (*session, *sequence), op) {
             probe!("a write waits until extents are deleted");
+            self.deletion.awaited = op.inodes()[0];
             return Some(Denied::Overloaded);
         }
         if self.has_map_memory(op) {
@@ -66,10 +77,11 @@ impl<E: Env> Driver<E> {
     /// other changes get their turn between two of them. True if something is to be proposed.
     pub(super) fn go_on_deleting(&mut self) -> bool {
         let leads = self.replica.leads().is_some() && self.replica.knows_all();
-        let due = leads && self.state.has_cuts() && !self.deleting && !self.is_full();
+        let due = leads && self.state.has_cuts() && !self.deletion.under_way && !self.is_full();
         if due {
-            self.deleting = true;
-            self.propose_own(CommandKind::DeleteCut);
+            self.deletion.under_way = true;
+            let first = self.deletion.awaited.take();
+            self.propose_own(CommandKind::DeleteCut { first });
         }
         !self.proposals.is_empty()
     }
@@ -77,7 +89,7 @@ impl<E: Env> Driver<E> {
     /// A command that deletes extents was applied, which may have left some.
     pub(super) fn deleted(&mut self, kind: CommandKind) {
         match kind {
-            CommandKind::DeleteCut => self.deleting = false,
+            CommandKind::DeleteCut { .. } => self.deletion.under_way = false,
             CommandKind::Collect { orphans } if self.replica.leads().is_some() => {
                 let left = orphans.into_iter().filter(|orphan| self.state.is_orphan(*orphan));
                 let orphans: Vec<InodeId> = left.collect();

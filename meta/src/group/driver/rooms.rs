@@ -14,11 +14,13 @@ pub(super) struct Rooms {
     gauge: Gauge,
     /// Of the voters, this replica included, too few have room.
     short: bool,
+    /// The own disk has space for a long journal.
+    spacious: bool,
 }
 
 impl Rooms {
     pub(super) fn new(disk: Arc<Measured>, segment_bytes: u64) -> Self {
-        Self { disk, segment_bytes, gauge: Gauge::default(), short: false }
+        Self { disk, segment_bytes, gauge: Gauge::default(), short: false, spacious: false }
     }
 
     pub(super) fn room(&self) -> Room {
@@ -28,6 +30,16 @@ impl Rooms {
     /// Is the own disk too full?
     pub(super) fn is_full(&self) -> bool {
         self.room() != Room::Enough
+    }
+
+    /// May much of the log lie on the own disk before the next snapshot?
+    pub(super) fn is_spacious(&self) -> bool {
+        self.spacious
+    }
+
+    /// Has the own disk, or a majority of all, no room for a tree that grows?
+    pub(super) fn is_short(&self) -> bool {
+        self.short
     }
 
     /// Is this a change that there is no room for?
@@ -47,6 +59,7 @@ impl<E: Env> Driver<E> {
             journal: self.journal.pinned_bytes(self.stream),
         };
         let free_bytes = self.rooms.disk.free();
+        self.rooms.spacious = needs.allow_long_journal(free_bytes);
         let written = self.snapshots.is_writing();
         let full = self.rooms.gauge.look(free_bytes, &needs, written) != Room::Enough;
         if full != before {

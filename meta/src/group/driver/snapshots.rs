@@ -26,6 +26,8 @@ const PIECE_TRIES_MAX: u32 = 5;
 /// How long to wait after a snapshot that could not be taken: a full disk does not empty itself
 /// by being asked again at once.
 const FAILURE_REST: Duration = Duration::from_millis(500);
+/// So many times as much log as usual comes before the next snapshot if the last one is very large.
+const LOG_TIMES_MAX: u64 = 16;
 
 pub(super) struct Snapshots {
     directory: String,
@@ -86,14 +88,23 @@ struct Since {
     entries: u64,
     journal_bytes: u64,
     snapshot_bytes: u64,
+    /// The disk has space for a long log.
+    spacious: bool,
 }
 
 impl Since {
-    /// Is it time for another one? While a replica fetches the newest, or catches up behind it, the next one
-    /// would send it back to the start: it waits until the journal is longer than the snapshot.
+    /// Is it time for another one? The log grows fast, because small writes are in it with their data, and a large
+    /// snapshot would be written all the time. So the larger the last one was, the more log comes before the next, unless
+    /// that could fill the disk.
+    ///
+    /// While a replica fetches the newest, or catches up behind it, the next one would send it back to the start: it waits
+    /// until the journal is longer than the snapshot.
     fn is_much(&self, config: &DriverConfig, is_awaited: impl Fn() -> bool) -> bool {
         let bytes_max = config.journal_pinned_bytes_max;
-        let much = self.entries >= config.snapshot_every_entries || self.journal_bytes > bytes_max;
+        let times_max = if self.spacious { LOG_TIMES_MAX } else { 1 };
+        let times = (self.snapshot_bytes / bytes_max.max(1)).clamp(1, times_max);
+        let much = self.entries >= config.snapshot_every_entries.saturating_mul(times)
+            || self.journal_bytes > bytes_max.saturating_mul(times);
         much && (self.journal_bytes > bytes_max.max(self.snapshot_bytes) || !is_awaited())
     }
 }
@@ -131,6 +142,7 @@ impl<E: Env> Driver<E> {
             entries: behind,
             journal_bytes: self.journal.pinned_bytes(self.stream),
             snapshot_bytes: self.snapshots.newest_bytes(),
+            spacious: self.rooms.is_spacious(),
         };
         let due = self.replica.snapshot_wanted() || since.is_much(&self.config, || self.is_awaited());
         if due || (behind > 8 && self.env.buggify("snapshot taken early")) {
@@ -429,18 +441,38 @@ impl<E: Env> FetchJob<E> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn no_snapshot_takes_the_place_of_one_that_is_being_fetched() {
+    fn is_due(snapshot_bytes: u64, (entries, journal_bytes): (u64, u64), is_awaited: bool) -> bool {
         let config = DriverConfig {
             snapshot_every_entries: 10,
             journal_pinned_bytes_max: 1_000,
             ..DriverConfig::default()
         };
-        let due = |entries, journal_bytes, awaited| {
-            Since { entries, journal_bytes, snapshot_bytes: 5_000 }.is_much(&config, || awaited)
-        };
+        Since { entries, journal_bytes, snapshot_bytes, spacious: true }.is_much(&config, || is_awaited)
+    }
+
+    #[test]
+    fn no_snapshot_takes_the_place_of_one_that_is_being_fetched() {
+        let due = |entries, journal_bytes, awaited| is_due(1_900, (entries, journal_bytes), awaited);
         assert!(!due(9, 1_000, false) && due(10, 100, false) && due(1, 1_001, false));
-        assert!(!due(10, 100, true) && !due(1_000, 5_000, true));
-        assert!(due(1_000, 5_001, true), "a journal as long as the snapshot is no help any more");
+        assert!(!due(10, 100, true) && !due(1_000, 1_900, true));
+        assert!(due(1_000, 1_901, true), "a journal as long as the snapshot is no help any more");
+    }
+
+    #[test]
+    fn a_large_snapshot_is_written_less_often() {
+        assert!(!is_due(5_000, (49, 5_000), false) && is_due(5_000, (50, 100), false));
+        assert!(is_due(5_000, (1, 5_001), false));
+        assert!(!is_due(1 << 30, (159, 16_000), false), "the log is in memory");
+        assert!(is_due(1 << 30, (160, 100), false) && is_due(1 << 30, (1, 16_001), false));
+    }
+
+    /// Otherwise the disk would be nearly full before each snapshot, and programs would get ENOSPC.
+    #[test]
+    fn the_log_stays_short_on_a_disk_that_could_fill_up() {
+        let config = DriverConfig::default();
+        let is_due = |journal_bytes, spacious| {
+            Since { entries: 1, journal_bytes, snapshot_bytes: 1 << 30, spacious }.is_much(&config, || false)
+        };
+        assert!(!is_due(65 << 20, true) && is_due(65 << 20, false) && !is_due(64 << 20, false));
     }
 }

@@ -10,6 +10,7 @@ use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::namespace::{Answer, Caller, Name, Op, Query, Refusal, RenameMode, XattrMode, XattrName};
 use mooseng_core::time::{Instant, Stamp, WallTime};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const ONE: SessionId = SessionId(1);
@@ -70,7 +71,8 @@ fn state() -> (State, InodeId, InodeId, InodeId) {
     let mut last = 0;
     let mut run = |state: &mut State, kind| {
         last += 1;
-        let command = Command { time: WallTime(1), stamp: Stamp(last), region: 1, deleted_max: 0, kind };
+        let command =
+            Command { time: WallTime(1), stamp: Stamp(last), region: 1, deleted_max: u32::MAX, kind };
         apply(state, last, &command)
     };
     run(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: true });
@@ -282,54 +284,81 @@ fn a_lease_is_returned_before_one_that_was_recalled_earlier() {
     assert_eq!(leases.answer(TWO, at(40)).inodes, [directory]);
 }
 
+/// Claims of leases that are held since a log index.
+fn claims(inodes: &[InodeId], since: u64) -> Option<BTreeMap<InodeId, u64>> {
+    Some(inodes.iter().map(|inode| (*inode, since)).collect())
+}
+
 #[test]
-fn a_lease_is_held_since_an_epoch_if_it_was_never_broken() {
+fn a_lease_is_held_since_it_was_granted_first() {
     let (_, _, a, b) = state();
+    let mut leases = led();
+    leases.grant(TWO, [a], 100, at(0));
+    leases.grant(TWO, [a], 200, at(0));
+    let held = |leases: &Leases, inode, index, now| leases.is_held_since(TWO, inode, index, at(now));
+    assert!(held(&leases, a, 100, 900) && held(&leases, a, 101, 900));
+    assert!(!held(&leases, b, 200, 900), "it has none on this");
+    assert!(!held(&leases, a, 99, 900), "others may have had it before");
+    mooseng_core::plant::activate(Some("delegation-believed-unchecked"));
+    let believed = held(&leases, a, 99, 900);
+    mooseng_core::plant::activate(None);
+    assert!(believed, "the bug shows");
+    assert!(!held(&leases, a, 100, 2_000), "its time is up");
+    // The next leader believes claims.
+    let epoch = leases.epoch(TWO);
+    leases.lead(4, [TWO].into_iter(), at(900));
+    poll(&mut leases, TWO, epoch, 0, at(910));
+    let epoch = leases.answer(TWO, at(910)).epoch;
+    leases.grant(TWO, [a], 300, at(910));
+    leases.poll(TWO, &Poll { epoch, claims: claims(&[a], 100), ..Poll::default() }, at(920));
+    assert!(held(&leases, a, 100, 930) && !held(&leases, a, 99, 930));
+}
+
+/// A client has data of a file for which another one waits. Its commit may come while the lease is being recalled, or so
+/// late that the other client has changed the file, and this one has it again.
+#[test]
+fn a_lease_that_was_returned_proves_nothing_when_it_is_granted_again() {
+    let (state, _, a, _) = state();
     let mut leases = led();
     let epoch = leases.epoch(TWO);
     leases.grant(TWO, [a], 100, at(0));
-    let held = |leases: &Leases, inode, since, now| leases.is_held_since(TWO, inode, since, at(now));
-    assert!(held(&leases, a, epoch, 900) && held(&leases, a, epoch + 1, 900));
-    assert!(!held(&leases, b, epoch, 900), "it has none on this");
-    assert!(!held(&leases, a, epoch - 1, 900), "others may have had it before");
-    mooseng_core::plant::activate(Some("delegation-believed-unchecked"));
-    let believed = held(&leases, a, epoch - 1, 900);
-    mooseng_core::plant::activate(None);
-    assert!(believed, "the bug shows");
-    assert!(!held(&leases, a, epoch, 2_000), "its time is up");
-    // The next leader believes claims.
-    leases.lead(4, [TWO].into_iter(), at(900));
-    poll(&mut leases, TWO, epoch, 0, at(910));
-    let next = leases.answer(TWO, at(910)).epoch;
-    let claims = Poll { epoch: next, claims: Some(vec![a]), claimed_since: epoch, ..Poll::default() };
-    leases.poll(TWO, &claims, at(920));
-    assert!(held(&leases, a, epoch, 930) && !held(&leases, a, epoch - 1, 930));
+    let op = set_xattr(a);
+    let change = leases.enter(&op);
+    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(10)));
+    let number = leases.answer(TWO, at(10)).number;
+    assert!(leases.is_held_since(TWO, a, 100, at(20)), "it is recalled, and not returned");
+    poll(&mut leases, TWO, epoch, number, at(30));
+    assert!(leases.may_go(change, &of(ONE, &op), &state, at(30)));
+    assert!(!leases.is_held_since(TWO, a, 100, at(30)));
+    leases.over(change);
+    leases.grant(TWO, [a], 101, at(200));
+    assert!(leases.is_held_since(TWO, a, 101, at(210)) && !leases.is_held_since(TWO, a, 100, at(210)));
 }
 
-/// A poll that came late began a new epoch under the same leader.
+/// A poll that came late began a new epoch under the same leader. What that has granted itself it knows better.
 #[test]
 fn a_leader_grants_claims_to_leases_that_it_knows_of() {
     let (_, _, a, b) = state();
-    for (claims, granted) in [(vec![a], true), (vec![a, b], false)] {
+    for (claimed, granted) in [(vec![a], true), (vec![a, b], false)] {
         let mut leases = led();
         let epoch = leases.epoch(TWO);
         leases.grant(TWO, [a], 100, at(0));
         poll(&mut leases, TWO, epoch - 1, 0, at(10));
-        let next = leases.answer(TWO, at(10)).epoch;
-        let claims = Poll { epoch: next, claims: Some(claims), claimed_since: epoch, ..Poll::default() };
-        leases.poll(TWO, &claims, at(20));
+        let epoch = leases.answer(TWO, at(10)).epoch;
+        leases.poll(TWO, &Poll { epoch, claims: claims(&claimed, 50), ..Poll::default() }, at(20));
         assert_eq!(leases.answer(TWO, at(20)).claims_granted, granted);
-        assert_eq!(leases.is_held_since(TWO, a, epoch, at(30)), granted);
+        assert_eq!(leases.is_held_since(TWO, a, 100, at(30)), granted);
+        assert!(!leases.is_held_since(TWO, a, 99, at(30)));
     }
 }
 
 /// A session that a new leader of term 4 waits for since 2,000, and its epoch there.
-fn claiming(claims: Vec<InodeId>, now: u64) -> (Leases, Polled, bool) {
+fn claiming(claimed: &[InodeId], now: u64) -> (Leases, Polled, bool) {
     let mut leases = led();
     leases.lead(4, [ONE].into_iter(), at(2_000));
     poll(&mut leases, ONE, 7, 0, at(2_010));
     let epoch = leases.answer(ONE, at(2_010)).epoch;
-    let polled = leases.poll(ONE, &Poll { epoch, claims: Some(claims), ..Poll::default() }, at(now));
+    let polled = leases.poll(ONE, &Poll { epoch, claims: claims(claimed, 5), ..Poll::default() }, at(now));
     let granted = leases.answer(ONE, at(now)).claims_granted;
     (leases, polled, granted)
 }
@@ -337,7 +366,7 @@ fn claiming(claims: Vec<InodeId>, now: u64) -> (Leases, Polled, bool) {
 #[test]
 fn a_session_keeps_its_leases_after_a_change_of_leader() {
     let (state, _, a, b) = state();
-    let (mut leases, polled, granted) = claiming(vec![a], 2_020);
+    let (mut leases, polled, granted) = claiming(&[a], 2_020);
     assert_eq!((polled, granted), (Polled::Answer, true));
     let mut opens = Opens::default();
     opens.lead(4, [ONE, TWO].into_iter());
@@ -350,13 +379,13 @@ fn a_session_keeps_its_leases_after_a_change_of_leader() {
     let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| (leases.enter(&op), op));
     assert!(!leases.may_go(first.0, &of(TWO, &first.1), &state, at(2_030)), "it is recalled first");
     assert!(leases.may_go(second.0, &of(TWO, &second.1), &state, at(2_030)), "nothing is left to wait for");
-    let many = vec![a; CLAIMS_MAX + 1];
-    assert!(!claiming(many, 2_020).2);
+    let many: Vec<InodeId> = (1..=CLAIMS_MAX as u64 + 1).map(inode).collect();
+    assert!(!claiming(&many, 2_020).2);
 }
 
 #[test]
 fn leases_are_not_claimed_from_a_leader_that_waits_no_longer() {
-    let late = || claiming(vec![inode(50)], 3_001).2;
+    let late = || claiming(&[inode(50)], 3_001).2;
     assert!(!late());
     mooseng_core::plant::activate(Some("late-claims-granted"));
     let granted = late();
@@ -407,7 +436,11 @@ fn changes_of_one_name_keep_their_order() {
     assert!(!leases.may_go(numbers[1], &of(TWO, &second), &state, at(0)));
     let (slot, caller) = (first.slot(), Caller::ROOT);
     let kind = CommandKind::Mutate { session: ONE, sequence: 50, low_water: 50, slot, op: first, caller };
-    apply(&mut state, 50, &Command { time: WallTime(1), stamp: Stamp(50), region: 1, deleted_max: 0, kind });
+    apply(
+        &mut state,
+        50,
+        &Command { time: WallTime(1), stamp: Stamp(50), region: 1, deleted_max: u32::MAX, kind },
+    );
     assert_eq!(leases.over(numbers[0]), touched_once(&[directory, a, b]));
     assert!(leases.take_stirred());
     assert!(leases.may_go(numbers[1], &of(TWO, &second), &state, at(0)));
@@ -534,6 +567,8 @@ fn a_change_touches_what_it_names_and_what_its_names_lead_to() {
     let link = Op::Link { inode: a, parent: InodeId::ROOT, name: name("l") };
     assert_eq!(touched(&state, &link), touched_once(&[InodeId::ROOT, a]));
     assert_eq!(touched(&state, &Op::GrantSlices { inode: a, count: 1 }), []);
+    let copy = Op::CopyRange { source: a, source_offset: 0, inode: b, offset: 0, length: 1 };
+    assert_eq!(touched(&state, &copy), [b], "the source does not change");
     assert_eq!(keys(&rename(directory, "a", "a")).len(), 1);
     assert_eq!(keys(&rename(directory, "a", "b")).len(), 2);
     assert_eq!(keys(&set_xattr(a)), []);
@@ -547,6 +582,8 @@ fn an_answer_is_covered_by_all_that_it_follows_from() {
     assert_eq!(covering(&lookup, &Ok(Answer::Attr(attr))), [Some(directory), Some(a)]);
     assert_eq!(covering(&lookup, &Err(Refusal::NotFound)), [Some(directory), None]);
     assert_eq!(covering(&lookup, &Err(Refusal::Stale)), [None, None]);
+    let parent = Query::Parent { directory };
+    assert_eq!(covering(&parent, &Ok(Answer::Parent(InodeId::ROOT))), [Some(directory), None]);
     let map = Query::Map { inode: a, offset: 0, length: 1 };
     assert_eq!(covering(&map, &Ok(Answer::Done)), [None, None]);
 }

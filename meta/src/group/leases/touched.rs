@@ -23,7 +23,7 @@ pub fn touched(state: &State, op: &Op) -> Vec<InodeId> {
     if op.changes_nothing_cached() {
         return Vec::new();
     }
-    let mut touched: Vec<InodeId> = op.inodes().into_iter().flatten().collect();
+    let mut touched: Vec<InodeId> = op.changed_inodes().into_iter().flatten().collect();
     // What is there already when a name is given stays as it is: the change is refused.
     if let Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } = op {
         let [source, target] = op.names();
@@ -52,7 +52,8 @@ pub fn covering(query: &Query, outcome: &Outcome) -> [Option<InodeId>; 2] {
         | Query::ReadLink { inode }
         | Query::GetXattr { inode, .. }
         | Query::ListXattr { inode } => [Some(*inode), None],
-        Query::ReadDir { directory, .. } => [Some(*directory), None],
+        // A directory that gets another parent is changed by that.
+        Query::ReadDir { directory, .. } | Query::Parent { directory } => [Some(*directory), None],
         // What a file is made of moves without any change of the file, and so do its locks.
         Query::Map { .. } | Query::GetLock { .. } => [None, None],
     }

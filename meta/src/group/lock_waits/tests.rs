@@ -54,7 +54,8 @@ impl Queue {
 
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
-        let command = Command { time: WallTime(1), stamp: Stamp(index), region: 0, kind, deleted_max: 0 };
+        let command =
+            Command { time: WallTime(1), stamp: Stamp(index), region: 0, kind, deleted_max: u32::MAX };
         apply(&mut self.state, index, &command).reply
     }
 

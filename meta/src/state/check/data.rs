@@ -11,6 +11,8 @@ pub(super) fn check_tables(state: &State) -> Result<(), String> {
     state.live.check()?;
     state.pending.check()?;
     state.condemned.check()?;
+    state.inline.check()?;
+    state.inline_extents.check()?;
     state.slice_counters.check()?;
     state.chunk_servers.check()?;
     state.pending_of.check()
@@ -71,6 +73,28 @@ pub(super) fn check_extents(state: &State) -> Result<(), String> {
     Ok(())
 }
 
+/// Every inline slice has its bytes, nothing else has any, and its extents are found by its number.
+pub(super) fn check_inline(state: &State) -> Result<(), String> {
+    let mut count = 0;
+    for (slice, live) in state.live.iter().filter(|(_, live)| live.is_inline()) {
+        let held = state.inline.get(slice).map_or(0, |held| held.bytes.len());
+        if held != live.length as usize {
+            return Err(format!("{slice:?} has {} bytes in the state, and {held} are there", live.length));
+        }
+        count += 1;
+    }
+    if count != state.inline.len() {
+        return Err("the state has bytes of a slice that is not inline".into());
+    }
+    let referring = state.extents.iter().filter(|(_, extent)| state.inline.get(&extent.slice).is_some());
+    let referring: Vec<_> = referring.map(|(key, extent)| (extent.slice, *key)).collect();
+    let found = referring.iter().filter(|extent| state.inline_extents.contains(extent)).count();
+    if found != referring.len() || found != state.inline_extents.len() {
+        return Err(format!("{} extents refer to inline slices, and {found} are found", referring.len()));
+    }
+    Ok(())
+}
+
 pub(super) fn check_slices(state: &State) -> Result<(), String> {
     let mut extents: BTreeMap<SliceId, (u32, u64)> = BTreeMap::new();
     for (_, extent) in state.held_extents() {
@@ -95,7 +119,8 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         if live.referred != u32::MAX && u64::from(live.referred) != bytes {
             return Err(format!("{slice:?} counts {} live bytes, and there are {bytes}", live.referred));
         }
-        if live.servers.iter().count() != usize::from(live.class.parts()) {
+        let parts = live.servers.iter().count();
+        if !live.is_inline() && parts != usize::from(live.class.parts()) {
             return Err(format!("{slice:?} has another number of parts than its class"));
         }
         if state.condemned.get(slice).is_some() || state.pending.get(slice).is_some() {
@@ -103,8 +128,9 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         }
     }
     let usage = state.live.iter().fold(Usage::default(), |usage, (_, live)| Usage {
-        stored: usage.stored + u64::from(live.length),
+        stored: usage.stored + u64::from(live.stored()),
         dead: usage.dead + u64::from(live.dead()),
+        inline: usage.inline + u64::from(live.length - live.stored()),
     });
     if usage != state.usage {
         return Err(format!("slices take {usage:?}, not {:?}", state.usage));

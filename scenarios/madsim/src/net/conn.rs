@@ -92,7 +92,7 @@ impl FrameSender for MadSender {
         self.end.check()?;
         let body = match frame.body {
             Body::Empty => Bytes::new(),
-            Body::Bytes(bytes) => bytes,
+            Body::Bytes(bytes) | Body::Summed(bytes) => bytes,
             Body::Extent(extent) => extent.read(),
         };
         let mut midway = Midway { end: &self.end, under_way: true };

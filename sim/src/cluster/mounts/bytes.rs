@@ -4,13 +4,13 @@ use super::super::workload::Stop;
 use super::names::READ_AND_WRITE;
 use super::pages::Pages;
 use super::{Seat, Turn, UnderWay, is_silent};
-use crate::model::contents::{Change, Ledger, Moment, Read, Stamp, bytes_of};
+use crate::model::contents::{Change, Ledger, Moment, Origin, Read, Stamp, bytes_of};
 use crate::oracle::Sight;
 use crate::plan::Action;
 use mooseng_client::mount::{FsError, Handle, Reserve, Seek, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, AttrChange, Caller, FileKind};
+use mooseng_core::namespace::{Access, AttrChange, Caller, FileKind, Refusal};
 use std::sync::{MutexGuard, PoisonError};
 
 static ROOT: Caller = Caller::ROOT;
@@ -67,6 +67,8 @@ impl Seat {
             return Err(Stop::Absent);
         }
         let moment = self.moment();
+        // What is cached may be read from now on.
+        self.reads(inode);
         let opened = self.mount.open_file(&ROOT, inode, READ_AND_WRITE).await;
         self.opened(inode, Access::READ.and(Access::WRITE), &opened)?;
         let opened = opened.map_err(|_| Stop::Absent)?;
@@ -129,6 +131,10 @@ impl Seat {
             Action::Punch { file, offset, length } => {
                 let inode = self.find(file).await?;
                 self.punch(inode, *offset, *length).await
+            }
+            Action::Copy { source, from, file, offset, length } => {
+                let (source, inode) = (self.find(source).await?, self.find(file).await?);
+                self.copy((source, *from), (inode, *offset), *length).await
             }
             Action::Reserve { file, offset, length } => {
                 let inode = self.find(file).await?;
@@ -255,6 +261,47 @@ impl Seat {
         Ok(())
     }
 
+    async fn copy(
+        &self,
+        (source, from): (InodeId, u64),
+        (inode, offset): (InodeId, u64),
+        length: u64,
+    ) -> Result<(), Stop> {
+        if source == inode && from.abs_diff(offset) < length {
+            // Two names of one file: the kernel refuses that by itself.
+            return Err(Stop::Absent);
+        }
+        let (read, open) = (self.opened_file(source).await?, self.opened_file(inode).await?);
+        let (record, begun) = (&self.mounts.watch.record, self.moment().0);
+        // As a read, it has what was committed before it began, whenever the source was opened.
+        let origin = Origin { file: source, offset: from, opened: begun };
+        let change = Change::Copy { offset, length, origin };
+        let stamp = record.ledger(|ledger| ledger.begin(inode, self.number, open.number, change, begun));
+        let under_way = self.doubt(inode);
+        let (source_at, target_at) = ((read.handle, from), (open.handle, offset));
+        self.reads(source);
+        let copied = match self.mount.copy_range(&ROOT, source_at, target_at, length).await {
+            Ok(copied) => copied,
+            // A program reads and writes the bytes then, as other steps do.
+            Err(FsError::Refused(Refusal::Unsupported)) => {
+                under_way.over();
+                return Ok(());
+            }
+            Err(error) => {
+                self.give_up(inode).await;
+                return Err(self.failed(inode, "copy", &error));
+            }
+        };
+        under_way.over();
+        let now = self.moment().0;
+        record.ledger(|ledger| ledger.copied(inode, stamp, copied, now));
+        self.pages().forget(inode);
+        self.say(|| format!("change {stamp} copies {copied} bytes at {from} of {source:?} to {inode:?}"));
+        let (range, place) = ((source, from, length), (inode, offset));
+        let verdict = self.mounts.model(|model| model.copied(self.number, range, place, copied));
+        self.hold(&("copy", range, place, copied), verdict)
+    }
+
     async fn reserve(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), Stop> {
         let open = self.opened_file(inode).await?;
         let end = offset + length;
@@ -331,6 +378,7 @@ impl Seat {
         // It shows what was committed before it began, whenever the file was opened.
         let (began, turn) = self.moment();
         let open = Open { opened: began, turn, ..open };
+        self.reads(inode);
         let result = self.mount.read(open.handle, offset, wanted as usize).await;
         let bytes = match result {
             Ok(bytes) => bytes,

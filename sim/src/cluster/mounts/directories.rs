@@ -49,7 +49,7 @@ impl Seat {
     }
 
     async fn begin_listing(&self, directory: InodeId) -> Result<Handle, Stop> {
-        let opened = self.mount.opendir(&ROOT, directory).await;
+        let opened = self.mount.opendir(&ROOT, directory, false).await;
         // Anything can be opened for reading; only a directory is listed.
         self.opened(directory, Access::READ, &opened)?;
         let handle = opened.map_err(|_| Stop::Absent)?;
@@ -71,6 +71,7 @@ impl Seat {
     ) -> Result<(), Stop> {
         match lines {
             Ok(lines) => {
+                self.parent_shown(directory, lines.clone())?;
                 let ends = lines.clone().next().is_none();
                 let entries = entries(lines).map_err(|_| Stop::Absent)?;
                 if entries.is_empty() && !ends {
@@ -91,6 +92,22 @@ impl Seat {
         }
     }
 
+    /// `..` was shown, with the number of the parent.
+    fn parent_shown<'a>(
+        &self,
+        directory: InodeId,
+        mut lines: impl Iterator<Item = &'a Line>,
+    ) -> Result<(), Stop> {
+        let Some(line) = lines.find(|line| &line.name[..] == b"..") else { return Ok(()) };
+        // A removed directory shows its own, and so does one whose parent could not be asked for.
+        if line.inode == directory && directory != InodeId::ROOT {
+            return Ok(());
+        }
+        let (query, outcome) = (Query::Parent { directory }, Ok(Answer::Parent(line.inode)));
+        let verdict = self.mounts.model(|model| model.answered(self.number, &query, &outcome));
+        self.hold(&(&query, &outcome), verdict)
+    }
+
     /// The whole directory; gives what is in it.
     pub(super) async fn list_all(
         &self,
@@ -101,6 +118,7 @@ impl Seat {
         let mut offset = 0;
         let mut all = Vec::new();
         for _ in 0..PAGES_MAX {
+            self.reads(directory);
             let lines = self.mount.readdir(handle, offset, page).await;
             let shown =
                 self.shown((handle, directory), lines.as_ref().map(|lines| lines.iter()), offset == 0);
@@ -124,6 +142,7 @@ impl Seat {
             Some(listed) => listed,
             None => Listed { handle: self.begin_listing(directory).await?, offset: 0 },
         };
+        self.reads(directory);
         let lines = self.mount.readdir_with_attributes(handle, offset, lines_max).await;
         let shown = self.shown(
             (handle, directory),

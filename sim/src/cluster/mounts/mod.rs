@@ -20,7 +20,7 @@ use bytes::Open;
 use directories::Listed;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig};
-use mooseng_core::env::{Env, sleep, timeout};
+use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Op, Outcome, Query, Refusal};
@@ -44,6 +44,8 @@ pub(super) struct Mounts {
     together: Option<Mutex<Together>>,
     /// All mounts work at once, and nothing goes wrong: others see at once what a mount has written.
     calm: bool,
+    /// Reads change access times.
+    notes_reads: bool,
     /// By their numbers.
     seats: Mutex<BTreeMap<usize, Weak<Seat>>>,
     watch: Arc<Watch>,
@@ -54,7 +56,8 @@ impl Mounts {
         let (turn, seats) = (Arc::default(), Mutex::default());
         let together = (!plan.topology.concurrent).then(|| Mutex::new(Together::new(limits)));
         let calm = plan.topology.concurrent && plan.is_calm();
-        Self { turn, together, calm, seats, watch }
+        let notes_reads = plan.knobs.data.atime_ms > 0;
+        Self { turn, together, calm, notes_reads, seats, watch }
     }
 
     /// Does another mount have this file open, which the metadata leader knows for certain? Then nobody may keep
@@ -136,6 +139,7 @@ impl Seat {
         let config = MountConfig {
             store: data.store.clone(),
             file: data.file.clone(),
+            atime: data.atime,
             ..MountConfig::new(session.clone())
         };
         // A mount may be told to keep nothing.
@@ -178,6 +182,14 @@ impl Seat {
     fn surprise(&self, what: &dyn Debug, error: &FsError) -> Stop {
         let expected = Expected::Shown(format!("anything else than: {error}"));
         self.hold(what, Some(Err(expected))).err().unwrap_or(Stop::Absent)
+    }
+
+    /// Something is about to be read, and may have this time as its access time from now on.
+    fn reads(&self, inode: InodeId) {
+        if self.mounts.notes_reads {
+            let at = self.env.clock().wall();
+            self.mounts.model(|model| model.accessed(self.number, inode, at));
+        }
     }
 
     /// A change of names or attributes.

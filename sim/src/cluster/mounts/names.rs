@@ -8,7 +8,8 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Caller, FileKind, Name, Op, Query, XattrName};
 
 static ROOT: Caller = Caller::ROOT;
-pub(super) const READ_AND_WRITE: OpenMode = OpenMode { read: true, write: true, execute: false };
+pub(super) const READ_AND_WRITE: OpenMode =
+    OpenMode { read: true, write: true, execute: false, keeps_atime: false };
 
 fn xattr_name(name: &str) -> Result<XattrName, Stop> {
     XattrName::new(name.to_owned()).map_err(|_| Stop::Absent)
@@ -55,8 +56,17 @@ impl Seat {
             }
             Action::ReadLink { inode } => {
                 let inode = self.find(inode).await?;
+                self.reads(inode);
                 let call = async { self.mount.readlink(&ROOT, inode).await.map(Answer::Target) };
                 self.ask(Query::ReadLink { inode }, call).await.map(|_| ())
+            }
+            Action::Parent { directory } => {
+                let directory = self.find(directory).await?;
+                let call = async {
+                    let parent = self.mount.lookup_parent(&ROOT, directory).await?;
+                    Ok(Answer::Parent(parent.inode))
+                };
+                self.ask(Query::Parent { directory }, call).await.map(|_| ())
             }
             Action::ReadDir { directory, page } => {
                 self.list_all(self.find(directory).await?, *page as usize).await.map(|_| ())

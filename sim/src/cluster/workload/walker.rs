@@ -12,8 +12,8 @@ use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::timeout;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
-    Access, Answer, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange, LockKind, LockOwner,
-    LockRange, Name, NewSlice, Op, Query, Refusal, XATTR_BYTES_MAX, XattrName,
+    Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange, LockKind,
+    LockOwner, LockRange, Name, NewSlice, Op, Query, Refusal, XATTR_BYTES_MAX, XattrName,
 };
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::BTreeSet;
@@ -57,6 +57,9 @@ impl Walker<'_> {
             Action::ReadLink { inode } => {
                 self.ask(Query::ReadLink { inode: self.find(inode).await? }).await?
             }
+            Action::Parent { directory } => {
+                self.ask(Query::Parent { directory: self.find(directory).await? }).await?
+            }
             Action::GetXattr { inode, name } => {
                 let inode = self.find(inode).await?;
                 self.ask(Query::GetXattr { inode, name: xattr_name(name)? }).await?
@@ -84,6 +87,9 @@ impl Walker<'_> {
                 self.change(Op::Commit { inode, slices, extents, mtime, terms }).await?
             }
             Action::Compact { file } => self.compact(self.find(file).await?).await?,
+            Action::ReportRead { inode, later } => {
+                self.report_read(self.find(inode).await?, i64::from(*later)).await?
+            }
             Action::Lock { file, lock, waits } => {
                 let patience = if *waits { LOCK_PATIENCE } else { Duration::ZERO };
                 return self.lock(self.find(file).await?, *lock, patience).await;
@@ -150,6 +156,13 @@ impl Walker<'_> {
             Action::Punch { file, offset, length } => {
                 Op::Punch { inode: self.find(file).await?, offset: *offset, length: *length }
             }
+            Action::Copy { source, from, file, offset, length } => Op::CopyRange {
+                source: self.find(source).await?,
+                source_offset: *from,
+                inode: self.find(file).await?,
+                offset: *offset,
+                length: *length,
+            },
             Action::SetClass { inode, class } => {
                 Op::SetClass { inode: self.find(inode).await?, class: *class }
             }
@@ -168,6 +181,7 @@ impl Walker<'_> {
             | Action::GetAttr { .. }
             | Action::ReadDir { .. }
             | Action::ReadLink { .. }
+            | Action::Parent { .. }
             | Action::Access { .. }
             | Action::Map { .. }
             | Action::Write { .. }
@@ -188,6 +202,7 @@ impl Walker<'_> {
             | Action::Reserve { .. }
             | Action::Seek { .. }
             | Action::ListOn { .. }
+            | Action::ReportRead { .. }
             | Action::AddServer { .. }
             | Action::RemoveServer { .. }
             | Action::Leave => unreachable!("what is no single change is done elsewhere"),
@@ -208,7 +223,7 @@ impl Walker<'_> {
             }
         };
         let parts = vec![Some(ServerId(101)), Some(ServerId(102))];
-        Ok((vec![NewSlice { slice, class: StorageClass::default(), length, parts }], slice))
+        Ok((vec![NewSlice::stored(slice, StorageClass::default(), length, parts)], slice))
     }
 
     async fn compact(&self, inode: InodeId) -> Result<Answered, Stop> {
@@ -222,6 +237,14 @@ impl Walker<'_> {
             |old: &FileExtent| FileExtent { slice, slice_offset: (old.offset - offset) as u32, ..*old };
         let extents = replaced.iter().map(moved).collect();
         Ok(self.change(Op::Compact { inode, replaced, slices, extents }).await?)
+    }
+
+    async fn report_read(&self, inode: InodeId, later: i64) -> Result<Answered, Stop> {
+        let told = self.ask(Query::GetAttr { inode }).await?;
+        let Ok(Answer::Attr(attr)) = told.outcome else { return Err(Stop::Absent) };
+        let atime = WallTime(attr.atime.0.saturating_add(later));
+        let time = AccessTime { inode, atime, seen_version: attr.version, seen_atime: attr.atime };
+        Ok(self.change(Op::SetAccessTimes { times: vec![time] }).await?)
     }
 
     /// Locks bytes, and waits for so long that they are free, if they are not.
@@ -469,6 +492,7 @@ pub(in crate::cluster) fn ending(at: Instant, result: &Result<Answered, ClientEr
         Ok(Answered { outcome, index, cached }) => {
             Ending::Answered { at, outcome: outcome.clone(), index: *index, cached: *cached }
         }
+        Err(ClientError::StoreFirst) => Ending::StoreFirst { at },
         Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. }) => Ending::NotCarriedOut { at },
         // Whether an attempt before the last one got through, nobody can say.
         Err(_) => Ending::Unknown { at },

@@ -156,7 +156,7 @@ impl World {
         let (key, side, source, now) = (hold.key, hold.side, hold.env.node, self.now);
         let body = match &frame.body {
             Body::Empty => Bytes::new(),
-            Body::Bytes(bytes) => bytes.clone(),
+            Body::Bytes(bytes) | Body::Summed(bytes) => bytes.clone(),
             Body::Extent(extent) => match self.read_extent(extent) {
                 Ok(bytes) => bytes,
                 Err(error) => {
@@ -168,7 +168,8 @@ impl World {
             },
         };
         let received = Received { head: frame.head.clone(), body };
-        let load = self.load(source, target, received, !matches!(frame.body, Body::Extent(_)));
+        let body_checked = !matches!(frame.body, Body::Summed(_) | Body::Extent(_));
+        let load = self.load(source, target, received, body_checked);
         let config = &self.config.network;
         let link = &mut self.network.links[source.0 as usize][target.0 as usize];
         let arrival = link.carry(now, bytes, config);

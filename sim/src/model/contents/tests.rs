@@ -222,3 +222,32 @@ fn a_hole_reads_as_zeros_and_leaves_the_length() {
     let filled = [&punched[..30], &bytes_of(again, 30, 10), &punched[40..]].concat();
     assert_eq!(read(&ledger, 50, 0, 200, &filled), Verdict::Right);
 }
+
+/// A copy shows what its source had meanwhile, whatever becomes of the source.
+#[test]
+fn copied_bytes_are_those_of_the_source_while_they_were_copied() {
+    let mut ledger = Ledger::default();
+    let source = InodeId::new(0, IdKind::File, Slot::default(), 8).unwrap();
+    let mut write = |moment: u64, file: InodeId, offset: u64, length: u64| {
+        let stamp = ledger.begin(file, 0, 5, Change::Write { offset, length }, at(moment));
+        ledger.taken(file, stamp, at(moment));
+        ledger.kept(file, 5, at(moment), at(moment + 1));
+        stamp
+    };
+    let (old, new) = (write(10, file(), 0, 100), write(20, source, 0, 40));
+    let later = write(22, source, 60, 40);
+    let origin = Origin { file: source, offset: 10, opened: at(30) };
+    let copy = ledger.begin(file(), 0, 5, Change::Copy { offset: 0, length: 500, origin }, at(30));
+    let before = bytes_of(old, 0, 100);
+    assert_eq!(read(&ledger, 31, 0, 200, &before), Verdict::Right, "it may not have taken effect yet");
+    ledger.copied(file(), copy, 90, at(32));
+    let cut = ledger.begin(source, 0, 5, Change::Cut { size: 0 }, at(40));
+    ledger.cut(source, cut, at(41));
+    let copied = [&bytes_of(new, 10, 30)[..], &[0; 20], &bytes_of(later, 60, 40), &before[90..]].concat();
+    assert_eq!(read(&ledger, 50, 0, 200, &copied), Verdict::Right);
+    assert_ne!(read(&ledger, 50, 0, 200, &before), Verdict::Right, "it is not copied");
+    let holes_ignored = [&copied[..30], &before[30..50], &copied[50..]].concat();
+    assert!(is_stale(&read(&ledger, 50, 0, 200, &holes_ignored)));
+    let cut_first = [&[0; 90][..], &before[90..]].concat();
+    assert_ne!(read(&ledger, 50, 0, 200, &cut_first), Verdict::Right, "it was copied before that was cut");
+}

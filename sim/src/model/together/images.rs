@@ -76,6 +76,34 @@ impl Images {
         });
     }
 
+    /// So many bytes of one file were copied to another, of up to `wanted`. `alone`: nobody else has taken anything in
+    /// of either that is not committed. The error says how many it had to be.
+    pub(super) fn copy(
+        &mut self,
+        mount: usize,
+        (source, from, wanted): (InodeId, u64, u64),
+        (file, offset): (InodeId, u64),
+        alone: bool,
+        copied: u64,
+    ) -> Result<(), String> {
+        let bytes = self.file(source).bytes.clone().filter(|_| alone);
+        let Some(bytes) = bytes else {
+            if copied > 0 {
+                self.change(mount, file, false, |_| {});
+            }
+            return Ok(());
+        };
+        let end = bytes.len().min((from + wanted) as usize);
+        let due = &bytes[end.min(from as usize)..end];
+        if due.len() as u64 != copied {
+            return Err(format!("that {} bytes are copied, not {copied}", due.len()));
+        }
+        if copied > 0 {
+            self.write(mount, file, alone, offset, due);
+        }
+        Ok(())
+    }
+
     /// What was committed of it before, elsewhere, has to be seen by whoever opened it at `opened`.
     fn is_seen(&mut self, mount: usize, file: InodeId, opened: Turn) -> bool {
         self.file(file).touched.iter().all(|(by, turn)| *by == mount || *turn <= opened)

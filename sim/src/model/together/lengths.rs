@@ -129,6 +129,13 @@ impl Lengths {
         file.overtake(mount);
     }
 
+    /// Bytes were committed up to `end`, at some time, and nothing was taken away.
+    pub(super) fn cover(&mut self, mount: usize, file: InodeId, end: u64) {
+        self.punch(mount, file);
+        let file = self.file(file);
+        file.size = file.size.map(|size| size.max(end));
+    }
+
     /// What was written here before is committed before, or never. `None`: to some time.
     pub(super) fn set_time(&mut self, mount: usize, file: InodeId, to: Option<WallTime>) {
         let to = to.map(|time| (time, time));

@@ -1,7 +1,8 @@
 //! What several mounts of one file system show while only one of them does something at a time: what one
 //! has done is seen by the next call of any other. The rules of names and attributes are the
 //! [`Model`]'s; what is beside them here is what mounts add: bytes that are taken in and not yet
-//! committed ([`lengths`], [`images`]), and listings that go on from call to call ([`listings`]).
+//! committed ([`lengths`], [`images`]), access times ([`reads`]), and listings that go on from call to call
+//! ([`listings`]).
 //!
 //! A change of names whose caller heard nothing leaves both possibilities ([`worlds`]), and a change of
 //! bytes like that a file whose length, time and bytes are not predicted any more: what may be read of it then
@@ -10,6 +11,7 @@
 mod images;
 mod lengths;
 mod listings;
+mod reads;
 mod worlds;
 
 #[cfg(test)]
@@ -26,6 +28,8 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Access, Answer, Attr, AttrChange, Caller, FileKind, Name, NewTime, Op, Outcome, Query, Refusal,
 };
+use mooseng_core::time::WallTime;
+use reads::Reads;
 use worlds::{Names, Worlds};
 
 /// See the module. Mounts are told apart by number.
@@ -33,18 +37,21 @@ pub struct Together {
     worlds: Worlds,
     lengths: Lengths,
     images: Images,
+    reads: Reads,
     listings: Listings,
 }
 
-/// The model knows no length of a file: lengths are kept here.
-fn without_length(attr: &Attr) -> Attr {
-    if attr.kind == FileKind::Regular { Attr { size: 0, blocks: 0, ..*attr } } else { *attr }
+/// The model knows no length of a file and no access time: they are kept here.
+fn for_the_model(attr: &Attr) -> Attr {
+    let attr = Attr { atime: WallTime(0), ..*attr };
+    if attr.kind == FileKind::Regular { Attr { size: 0, blocks: 0, ..attr } } else { attr }
 }
 
 impl Together {
     pub fn new(limits: impl Into<Limits>) -> Self {
         let (lengths, images, listings) = (Lengths::default(), Images::default(), Listings::default());
-        Self { worlds: Worlds::new(limits.into()), lengths, images, listings }
+        let (worlds, reads) = (Worlds::new(limits.into()), Reads::default());
+        Self { worlds, lengths, images, reads, listings }
     }
 
     /// So much is in doubt that nothing is predicted any more.
@@ -66,6 +73,7 @@ impl Together {
         let told = self.without_size(op);
         if done {
             self.set_lengths(mount, op);
+            self.set_atime(mount, op);
         }
         let observed = self.look_at(mount, observed)?;
         self.worlds.change(&told, &observed)?;
@@ -79,6 +87,9 @@ impl Together {
             && (size.is_some() || mtime.is_some())
         {
             self.bytes_in_doubt(*inode);
+        }
+        if let Op::SetAttr { inode, change: AttrChange { atime: Some(_), .. } } = op {
+            self.reads.doubt(*inode);
         }
         let told = self.without_size(op);
         self.worlds.doubt(&told);
@@ -118,6 +129,11 @@ impl Together {
         self.lengths.write(mount, file, offset + bytes.len() as u64, at);
     }
 
+    /// A file, a directory or a link is read at this time, by the mount's clock. It may leave that time.
+    pub fn accessed(&mut self, mount: usize, inode: InodeId, at: WallTime) {
+        self.reads.read(mount, inode, at);
+    }
+
     /// A file was made so long.
     pub fn grown(&mut self, mount: usize, file: InodeId, size: u64) {
         self.cut(mount, file, size);
@@ -135,6 +151,26 @@ impl Together {
         self.settled(mount, file);
         self.images.punch(mount, file, self.lengths.is_alone(mount, file), offset, length);
         self.lengths.punch(mount, file);
+    }
+
+    /// So many bytes were copied to a place in a file, and all that was written to it before is committed. `source`
+    /// says from where, and how many were asked for: as many as there are have to be copied.
+    pub fn copied(
+        &mut self,
+        mount: usize,
+        source: (InodeId, u64, u64),
+        (file, offset): (InodeId, u64),
+        copied: u64,
+    ) -> Result<(), Expected> {
+        let known = [source.0, file]
+            .iter()
+            .all(|file| !self.lengths.is_doubtful(*file) && self.lengths.is_alone(mount, *file));
+        if copied > 0 {
+            self.settled(mount, file);
+            self.lengths.cover(mount, file, offset + copied);
+        }
+        let copied = self.images.copy(mount, source, (file, offset), known, copied);
+        copied.map_err(Expected::Shown)
     }
 
     /// All that a mount had taken in of a file is committed.
@@ -229,25 +265,37 @@ impl Together {
         }
     }
 
+    fn set_atime(&mut self, mount: usize, op: &Op) {
+        let Op::SetAttr { inode, change } = op else { return };
+        match change.atime {
+            Some(NewTime::At(time)) => self.reads.set(mount, *inode, Some(time)),
+            Some(NewTime::Now) => self.reads.set(mount, *inode, None),
+            None => {}
+        }
+    }
+
+    /// Without the size of a file and without an access time.
     fn without_size(&self, op: &Op) -> Op {
         match op {
-            Op::SetAttr { inode, change } if self.is_file(*inode) => {
-                Op::SetAttr { inode: *inode, change: AttrChange { size: None, ..*change } }
+            Op::SetAttr { inode, change } => {
+                let size = change.size.filter(|_| !self.is_file(*inode));
+                Op::SetAttr { inode: *inode, change: AttrChange { size, atime: None, ..*change } }
             }
             op => op.clone(),
         }
     }
 
-    /// Judges the length and the time that a mount shows; gives what is left for the model.
+    /// Judges the length and the times that a mount shows; gives what is left for the model.
     fn look_at(&mut self, mount: usize, observed: &Outcome) -> Result<Outcome, Expected> {
         let Ok(Answer::Attr(attr)) = observed else { return Ok(observed.clone()) };
+        self.reads.show(attr).map_err(Expected::Shown)?;
         if attr.kind == FileKind::Regular {
             if self.lengths.is_moving(attr.inode) {
                 self.worlds.bytes_move(attr.inode);
             }
             self.lengths.show(mount, attr).map_err(Expected::Shown)?;
         }
-        Ok(Ok(Answer::Attr(without_length(attr))))
+        Ok(Ok(Answer::Attr(for_the_model(attr))))
     }
 }
 

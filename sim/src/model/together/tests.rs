@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::oracle::testing::{attr, directory, file, name};
-use mooseng_core::time::WallTime;
 
 fn regular(counter: u64, links: u32, version: u64) -> Attr {
     Attr { mode: 0o644, ..attr(file(counter), links, version) }
@@ -124,6 +123,26 @@ fn a_time_that_is_set_stays_when_what_was_written_before_is_committed() {
 }
 
 #[test]
+fn an_access_time_is_the_one_that_was_set_or_of_a_read_since() {
+    let shown = |atime, version| shows(Attr { atime: WallTime(atime), ..regular(2, 1, version) });
+    let get = Query::GetAttr { inode: file(2) };
+    let mut together = with_a_file();
+    together.accessed(1, file(2), WallTime(50));
+    for atime in [50, 0, 50] {
+        assert_eq!(together.answered(0, &get, &shown(atime, 1)), Ok(()), "at some time both see it");
+    }
+    assert!(together.answered(0, &get, &shown(49, 1)).is_err());
+    let time = Some(NewTime::At(WallTime(-5)));
+    let set = Op::SetAttr { inode: file(2), change: AttrChange { atime: time, ..AttrChange::default() } };
+    assert_eq!(together.changed(0, &set, &shown(-5, 2)), Ok(()));
+    assert!(together.answered(1, &get, &shown(50, 2)).is_err(), "it was read before");
+    together.accessed(1, file(2), WallTime(60));
+    assert_eq!(together.answered(0, &get, &shown(60, 2)), Ok(()));
+    together.in_doubt(&set);
+    assert_eq!(together.answered(0, &get, &shown(7, 2)), Ok(()), "nobody knows");
+}
+
+#[test]
 fn what_is_in_doubt_of_bytes_is_not_predicted() {
     let mut together = with_a_write();
     together.begins(0);
@@ -191,4 +210,17 @@ fn what_is_opened_is_there_and_can_be() {
     assert_eq!(together.opened(file(2), Access::READ, Ok(())), Ok(()));
     assert!(together.opened(file(2), Access::READ, Err(Refusal::AccessDenied)).is_err());
     assert!(together.opened(file(7), Access::READ, Ok(())).is_err());
+}
+
+#[test]
+fn a_copy_has_what_its_source_has() {
+    let mut together = with_a_file();
+    assert_eq!(together.changed(0, &create("b"), &shows(regular(3, 1, 1))), Ok(()));
+    together.wrote(0, file(2), 0, &[7; 50], span(5, 6));
+    let mut copied = |count| together.copied(0, (file(2), 10, 100), (file(3), 5), count);
+    assert!(copied(30).is_err(), "what is not committed yet is copied, too");
+    assert_eq!(copied(40), Ok(()));
+    let (opened, bytes) = (together.turn(), [&[0; 5][..], &[7; 40]].concat());
+    assert_eq!(together.read(1, file(3), opened, (0, 100), &bytes), Ok(()));
+    assert!(together.read(1, file(3), opened, (0, 100), &[0; 45]).is_err());
 }

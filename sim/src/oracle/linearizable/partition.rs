@@ -2,8 +2,8 @@
 //!
 //! Operations belong together when they touch one inode, and renames, links and lookups join what
 //! they touch. A directory would join its parent too, and with that everything to the root. But
-//! one that was made before anybody used it, and is never looked up, moved or removed, is just
-//! there for all who work in it: it is **settled**, given to their part as it was made, and only
+//! one that was made before anybody used it, is never looked up, moved or removed, and whose parent nobody asks
+//! for, is just there for all who work in it: it is **settled**, given to their part as it was made, and only
 //! its making belongs to the part of its parent. Slices belong to the file that they were granted for.
 
 use crate::history::{Asked, Ending, History, Operation};
@@ -49,7 +49,9 @@ impl Together {
 }
 
 pub(super) fn partition(history: &History) -> Vec<Part<'_>> {
-    let counted = |operation: &&Operation| !matches!(operation.ending, Ending::NotCarriedOut { .. });
+    let counted = |operation: &&Operation| {
+        !matches!(operation.ending, Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. })
+    };
     let operations: Vec<&Operation> = history.operations().iter().filter(counted).collect();
     let made = made_directories(&operations);
     let granted = granted(&operations);
@@ -133,11 +135,19 @@ fn settled(
                 settled.remove(id);
             }
         }
+        // Where a directory is depends on all that moves it.
+        if let Asked::Question(Query::Parent { directory }) = &operation.asked {
+            settled.remove(directory);
+        }
         let first = touched(operation)[0];
         let after_making =
             |making: &Made<'_>| making.operation.ended().is_some_and(|ended| ended < operation.called);
         if made.get(&first).is_some_and(|making| !after_making(making)) {
             settled.remove(&first);
+        }
+        // All that is reported together belongs together.
+        if let Some(Op::SetAccessTimes { times }) = operation.change() {
+            settled.retain(|id| times.iter().all(|time| time.inode != *id));
         }
         // Whether a directory may move depends on all that lies above the place it moves to.
         if let Some(Op::Rename { source_parent, target_parent, .. }) = operation.change()
@@ -183,14 +193,21 @@ fn touched(operation: &Operation, granted: &BTreeMap<SliceId, InodeId>) -> Vec<I
             Op::Commit { inode, slices, .. } | Op::Compact { inode, slices, .. } => {
                 [*inode].into_iter().chain(slices.iter().map(|info| file_of(&info.slice))).collect()
             }
+            Op::StoreInline { slice, places } => {
+                let inline = places.iter().map(|place| file_of(&place.inline));
+                inline.chain([file_of(&slice.slice)]).collect()
+            }
             Op::AbandonSlices { slices } if slices.is_empty() => vec![InodeId::ROOT],
             Op::AbandonSlices { slices } => slices.iter().map(file_of).collect(),
+            Op::SetAccessTimes { times } if times.is_empty() => vec![InodeId::ROOT],
+            Op::SetAccessTimes { times } => times.iter().map(|time| time.inode).collect(),
             other => other.inodes().into_iter().flatten().collect(),
         },
         Asked::Question(query) => vec![query.inode()],
     };
     match operation.answered() {
         Some((_, Ok(Answer::Attr(attr)), _)) => touched.push(attr.inode),
+        Some((_, Ok(Answer::Parent(parent)), _)) => touched.push(*parent),
         Some((_, Ok(Answer::Entries { entries, .. }), _)) => {
             touched.extend(entries.iter().map(|entry| entry.inode));
         }

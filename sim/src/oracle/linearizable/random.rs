@@ -178,7 +178,7 @@ fn what_a_right_system_answers_is_explained() {
 #[test]
 fn cutting_a_history_into_parts_changes_no_verdict() {
     let (mut counts, mut cuts) = ([0, 0], 0);
-    for seed in 0..300 {
+    for seed in 0..600 {
         let mut run = Concurrent::run(seed, 9);
         let Some(history) = run.with_a_wrong_answer() else { continue };
         let explained = |verdict| match verdict {

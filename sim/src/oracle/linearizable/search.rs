@@ -56,7 +56,7 @@ fn candidates<'a>(part: &Part<'a>) -> Vec<Candidate<'a>> {
         .filter_map(|operation| {
             let (answered, certain) = match &operation.ending {
                 Ending::Answered { at, .. } => (*at, true),
-                Ending::NotCarriedOut { .. } => return None,
+                Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. } => return None,
                 // A question that nobody heard the answer of tells nothing.
                 Ending::Never | Ending::Unknown { .. } if operation.change().is_none() => return None,
                 Ending::Never | Ending::Unknown { .. } => (Instant::MAX, false),

@@ -244,6 +244,32 @@ fn a_move_into_the_own_subtree_is_found_through_settled_directories() {
 }
 
 #[test]
+fn a_parent_of_before_a_move_is_found() {
+    let mut script = Script::new();
+    let [old, new, moved] = [2, 3, 4].map(directory);
+    for (parent, child, id) in [(ROOT, "old", old), (ROOT, "new", new), (old, "moved", moved)] {
+        script.change(0, mkdir_in(parent, child), shows(id, 2, 1));
+    }
+    let moves = Op::Rename {
+        source_parent: old,
+        source_name: name("moved"),
+        target_parent: new,
+        target_name: name("moved"),
+        mode: RenameMode::Replace,
+    };
+    script.change(0, moves, Ok(Answer::Done));
+    let told = |script: &mut Script, parent| {
+        let asked = script.call(1, Asked::Question(Query::Parent { directory: moved }));
+        script.answer(asked, Ok(Answer::Parent(parent)), 4);
+        asked
+    };
+    told(&mut script, new);
+    sound(&script);
+    let wrong = told(&mut script, old);
+    assert_eq!(broken(&script).operation, Some(wrong));
+}
+
+#[test]
 fn a_search_without_steps_gives_up() {
     let mut script = Script::new();
     script.mkdir(0, "a");

@@ -64,7 +64,7 @@ fn places<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Placed<'a>>, 
             let what = format!("request {request} took effect at index {index}, and nobody asked for it");
             return Err(Wrong { at: None, what, operation: None, expected: None });
         };
-        if let Ending::NotCarriedOut { .. } = operation.ending {
+        if let Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. } = operation.ending {
             let what =
                 format!("{operation} took effect at index {index}; its client was told it never would");
             return Err(Wrong::of(operation, what));

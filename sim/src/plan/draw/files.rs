@@ -28,6 +28,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let paused = (actions * u64::from(1_000_000 - burst) / 1_000_000).max(1);
     let pause = (2 * span * clients as u64 / paused).max(2);
     let interrupted = *dice.pick(&[0, 0, 10_000, 100_000]);
+    let copies = *chance::stream(seed, "plan: copying", 0, 0).pick(&[0, 50_000, 200_000]);
     let mut draw = Draw { clients: vec![Vec::new(); clients], labels: 0, large };
     draw.classes(&mut dice, &FILES[..files]);
     for number in 0..actions {
@@ -46,6 +47,12 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         }
         if let [only] = steps {
             only.within = within;
+        }
+        let mut dice = chance::stream(seed, "plan: copy", 0, number);
+        if dice.chance(copies) {
+            let mut file = || named(dice.pick::<&str>(&FILES[..files]));
+            let (source, target) = (file(), file());
+            draw.copy(client, source, target, &mut dice);
         }
     }
     draw.clients
@@ -200,6 +207,30 @@ impl Draw {
         self.push(client, Action::Put { file: file.clone(), offset: 0, length });
         self.push(client, Action::CloseFile { file: file.clone() });
         self.push(client, Action::Get { file, offset: 0, length: length + 1 });
+    }
+
+    /// A range is copied by reference, whatever lay there. Often its source is written over then, or is gone.
+    fn copy(&mut self, client: usize, source: Place, file: Place, dice: &mut ChaCha8Rng) {
+        let (from, length) = (self.offset(dice), self.length(dice));
+        self.push(client, Action::Put { file: source.clone(), offset: from, length });
+        // With what lies before it, to a place behind it: it may be the same file.
+        let (first, offset) = (from / 2, from + u64::from(length));
+        self.push(
+            client,
+            Action::Copy {
+                source: source.clone(),
+                from: first,
+                file: file.clone(),
+                offset,
+                length: offset - first,
+            },
+        );
+        match dice.below(3) {
+            0 => drop(self.push(client, Action::Cut { file: source, size: 0 })),
+            1 => drop(self.push(client, Action::Put { file: source, offset: from, length })),
+            _ => {}
+        }
+        self.push(client, Action::Get { file, offset: 0, length: 600_000 });
     }
 
     fn storm(&mut self, client: usize, dice: &mut ChaCha8Rng) {

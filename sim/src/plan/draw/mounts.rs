@@ -36,6 +36,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let pause = (2 * span / paused).max(2);
     let interrupted = *dice.pick(&[0, 0, 0, 20_000]);
     let files = dice.between(1, NAMES);
+    let copies = *chance::stream(seed, "plan: copying", 0, 0).pick(&[0, 30_000, 100_000]);
     let mut draw = Draw { mounts: vec![Vec::new(); mounts], due: 0, done: vec![0; mounts], files, labels: 0 };
     draw.begin(&mut dice);
     for number in 0..actions {
@@ -49,6 +50,10 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         draw.action(kind, mount, &mut dice);
         if let [only] = &mut draw.mounts[mount][before..] {
             only.within = within;
+        }
+        let mut dice = chance::stream(seed, "plan: copy", 0, number);
+        if dice.chance(copies) {
+            draw.copy(mount, &mut dice);
         }
     }
     draw.mounts
@@ -104,6 +109,14 @@ impl Draw {
             return Place { names: vec![name], ..made };
         }
         place(dice.pick::<&str>(&DIRECTORIES), &format!("n{}", dice.below(NAMES)))
+    }
+
+    /// A directory that may have moved, or be gone.
+    fn made(&self, dice: &mut ChaCha8Rng) -> Place {
+        match self.labels {
+            0 => self.name(dice),
+            labels => Place::made(dice.below(u64::from(labels)) as u32),
+        }
     }
 
     /// Most of what is done to files is done to few of them.
@@ -180,6 +193,7 @@ impl Draw {
                 Action::Symlink { at: self.name(dice), target }
             }
             "readlink" => Action::ReadLink { inode: self.name(dice) },
+            "parent" => Action::Parent { directory: self.made(dice) },
             "lookup" => Action::Lookup { at: self.name(dice) },
             "getattr" if dice.chance(150_000) => Action::GetAttr { inode: self.directory(dice) },
             "getattr" => Action::GetAttr { inode: self.file(dice) },
@@ -337,6 +351,25 @@ impl Draw {
         self.due += *dice.pick(&[0, 1_000, 50_000]);
         for _ in 0..dice.between(3, 8) {
             self.push(mount, Action::GetAttr { inode: file.clone() });
+        }
+    }
+
+    /// As `cp` does, from a file that was just written to.
+    fn copy(&mut self, mount: usize, dice: &mut ChaCha8Rng) {
+        let directory = DIRECTORIES[dice.below(2) as usize];
+        let mut file = || place(directory, &format!("n{}", dice.below(self.files)));
+        let (source, file) = (file(), file());
+        let (from, length) = (self.offset(dice), self.length(dice));
+        self.push(mount, Action::Put { file: source.clone(), offset: from, length });
+        let (from, offset, length) = if source == file {
+            (from, from + u64::from(length), u64::from(length))
+        } else {
+            (0, 0, 1 << 20)
+        };
+        self.push(mount, Action::Copy { source, from, file: file.clone(), offset, length });
+        self.push(mount, Action::Get { file: file.clone(), offset: 0, length: 300_000 });
+        if dice.chance(500_000) {
+            self.push(mount, Action::CloseFile { file });
         }
     }
 

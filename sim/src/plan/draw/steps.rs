@@ -48,7 +48,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let mut plan: Vec<Vec<Step>> = vec![Vec::new(); clients as usize];
     let mut made = Made::default();
     let mut people = People::draw(seed);
-    let locks = Locking::draw(seed);
+    let (locks, copies, reads) = (Locking::draw(seed), Copying::draw(seed), Reading::draw(seed));
     for number in 0..steps {
         let mut dice = chance::stream(seed, "plan: step", 0, number);
         let mut draw = StepDraw { dice: &mut dice, names: &NAMES[..names], nested, made: &made };
@@ -82,6 +82,8 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         plan[client].extend(more);
         if !early {
             plan[client].extend(locks.step(number));
+            plan[client].extend(copies.step(number));
+            plan[client].extend(reads.step(number));
         }
     }
     plan
@@ -147,6 +149,61 @@ impl Locking {
             let held = HeldRange { range, exclusive: dice.chance(600_000), pid: 0 };
             Action::Lock { file, lock: FileLock { owner, held }, waits: dice.chance(500_000) }
         };
+        let wait = Duration::from_micros(dice.below(20_000));
+        Some(Step { wait, action, caller: Caller::ROOT, label: None, within: None })
+    }
+}
+
+/// Copies by reference beside everything else, with dice of their own: between the files that last, whose slices are
+/// then shared.
+struct Copying {
+    seed: u64,
+    /// How often, in millionths, a step is followed by one.
+    often: u32,
+}
+
+impl Copying {
+    fn draw(seed: u64) -> Self {
+        let often = *chance::stream(seed, "plan: copying", 0, 0).pick(&[0, 0, 20_000, 100_000]);
+        Self { seed, often }
+    }
+
+    fn step(&self, number: u64) -> Option<Step> {
+        let mut dice = chance::stream(self.seed, "plan: copy", 0, number);
+        if !dice.chance(self.often) {
+            return None;
+        }
+        let mut file = || Place { base: Base::Root, names: vec![known_name(dice.pick::<&str>(&FILES))] };
+        let (source, file) = (file(), file());
+        let from = *dice.pick(&[0, 5, 50]);
+        let offset = *dice.pick(&[0, 20, 90, CHUNK_BYTES - 10]);
+        let action = Action::Copy { source, from, file, offset, length: *dice.pick(&[1, 20, 100]) };
+        let wait = Duration::from_micros(dice.below(20_000));
+        Some(Step { wait, action, caller: Caller::ROOT, label: None, within: None })
+    }
+}
+
+/// Reports of reads beside everything else, with dice of their own: of what is often changed.
+struct Reading {
+    seed: u64,
+    /// How often, in millionths, a step is followed by one.
+    often: u32,
+}
+
+impl Reading {
+    fn draw(seed: u64) -> Self {
+        let often = *chance::stream(seed, "plan: reads", 0, 0).pick(&[0, 0, 0, 150_000]);
+        Self { seed, often }
+    }
+
+    fn step(&self, number: u64) -> Option<Step> {
+        let mut dice = chance::stream(self.seed, "plan: read", 0, number);
+        if !dice.chance(self.often) {
+            return None;
+        }
+        let name = known_name(dice.pick::<&str>(&[FILES[0], FILES[1], NAMES[0], NAMES[1]]));
+        let inode = Place { base: Base::Root, names: vec![name] };
+        let action = Action::ReportRead { inode, later: *dice.pick(&[1, 1_000, 1_000_000_000]) };
         let wait = Duration::from_micros(dice.below(20_000));
         Some(Step { wait, action, caller: Caller::ROOT, label: None, within: None })
     }
@@ -291,6 +348,10 @@ impl StepDraw<'_> {
             "close" => Action::Close,
             "look-at-open" => Action::LookAtOpen,
             "readlink" => Action::ReadLink { inode: self.anything() },
+            "parent" => {
+                let made = self.remembered(50_000);
+                Action::Parent { directory: made.unwrap_or_else(|| self.directory()) }
+            }
             "set-xattr" => {
                 let mode = *self.dice.pick(&[XattrMode::Set, XattrMode::Create, XattrMode::Replace]);
                 let (inode, name) = (self.anything(), self.xattr_name());

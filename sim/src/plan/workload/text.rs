@@ -111,6 +111,7 @@ impl fmt::Display for Action {
             Action::Mknod { at, rdev: None } => write!(f, "mknod {at}"),
             Action::Mknod { at, rdev: Some(rdev) } => write!(f, "mknod {at} rdev={rdev}"),
             Action::ReadLink { inode } => write!(f, "readlink {inode}"),
+            Action::Parent { directory } => write!(f, "parent {directory}"),
             Action::SetXattr { inode, name, value, mode } => {
                 let mode = match mode {
                     XattrMode::Set => "set",
@@ -132,7 +133,11 @@ impl fmt::Display for Action {
             Action::Punch { file, offset, length } => {
                 write!(f, "punch {file} offset={offset} length={length}")
             }
+            Action::Copy { source, from, file, offset, length } => {
+                write!(f, "copy {source} {file} from={from} offset={offset} length={length}")
+            }
             Action::Compact { file } => write!(f, "compact {file}"),
+            Action::ReportRead { inode, later } => write!(f, "report-read {inode} later={later}"),
             Action::Leave => f.write_str("leave"),
             Action::AddServer { server } => write!(f, "add-server {}", Member::Server(*server)),
             Action::RemoveServer { server } => write!(f, "remove-server {}", Member::Server(*server)),
@@ -273,7 +278,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// What is done to the bytes of a file.
+/// What is done to the bytes of a file, and the report of a read.
 fn read_data(words: &mut Words<'_>) -> Result<Action, String> {
     match words.verb {
         "write" => {
@@ -288,7 +293,16 @@ fn read_data(words: &mut Words<'_>) -> Result<Action, String> {
                 _ => Action::Map { file, offset, length },
             })
         }
+        "copy" => {
+            let (from, offset) = (words.value("from")?.unwrap_or(0), words.value("offset")?.unwrap_or(0));
+            let length = words.value("length")?.unwrap_or(1);
+            Ok(Action::Copy { source: words.place()?, from, file: words.place()?, offset, length })
+        }
         "compact" => Ok(Action::Compact { file: words.place()? }),
+        "report-read" => {
+            let later = words.value("later")?.unwrap_or(1);
+            Ok(Action::ReportRead { inode: words.place()?, later })
+        }
         _ => {
             let inode = words.place()?;
             let class = words.next("a storage class, as `copies=2`")?.parse();
@@ -355,6 +369,14 @@ fn read_xattr(words: &mut Words<'_>, mode: XattrMode) -> Result<Action, String> 
     Ok(Action::SetXattr { inode, name, value: words.next("a value")?.to_owned(), mode })
 }
 
+fn read_pages(words: &mut Words<'_>) -> Result<Action, String> {
+    let page = words.value("page")?.unwrap_or(64);
+    if page == 0 {
+        return Err("`page=0`: a page holds at least one entry".to_owned());
+    }
+    Ok(Action::ReadDir { directory: words.place()?, page })
+}
+
 fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
     let rename = |mode, words: &mut Words<'_>| {
         Ok(Action::Rename { source: words.named()?, target: words.named()?, mode })
@@ -391,6 +413,7 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
         "close" => Ok(Action::Close),
         "look-at-open" => Ok(Action::LookAtOpen),
         "readlink" => Ok(Action::ReadLink { inode: words.place()? }),
+        "parent" => Ok(Action::Parent { directory: words.place()? }),
         "set-xattr" => read_xattr(words, XattrMode::Set),
         "create-xattr" => read_xattr(words, XattrMode::Create),
         "replace-xattr" => read_xattr(words, XattrMode::Replace),
@@ -402,7 +425,7 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
             let access = Access::new(bits).ok_or("`bits`: 4 reads, 2 writes, 1 executes")?;
             Ok(Action::Access { inode: words.place()?, access })
         }
-        "write" | "punch" | "map" | "compact" | "set-class" => read_data(words),
+        "write" | "punch" | "map" | "copy" | "compact" | "set-class" | "report-read" => read_data(words),
         "open-file" | "put" | "get" | "fsync" | "close-file" | "cut" | "append" | "flush" | "reserve"
         | "seek-data" | "seek-hole" | "list-on" => read_of_open_file(words),
         "lock" | "unlock" => read_lock(words),
@@ -411,19 +434,14 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
         "remove-server" => Ok(Action::RemoveServer { server: words.server()? }),
         "lookup" => Ok(Action::Lookup { at: words.named()? }),
         "getattr" => Ok(Action::GetAttr { inode: words.place()? }),
-        "readdir" => {
-            let page = words.value("page")?.unwrap_or(64);
-            if page == 0 {
-                return Err("`page=0`: a page holds at least one entry".to_owned());
-            }
-            Ok(Action::ReadDir { directory: words.place()?, page })
-        }
+        "readdir" => read_pages(words),
         verb => Err(format!(
             "`{verb}` is no operation: mkdir, create, unlink, rmdir, rename, rename-keep, exchange, link, \
-             setattr, write, punch, compact, leave, set-class, symlink, mknod, set-xattr, create-xattr, \
+             setattr, write, punch, copy, compact, leave, set-class, symlink, mknod, set-xattr, create-xattr, \
              replace-xattr, remove-xattr, get-xattr, list-xattr, map, lookup, getattr, readdir, readlink, \
-             access, open, close, look-at-open, open-file, put, get, fsync, close-file, cut, append, flush, \
-             reserve, seek-data, seek-hole, list-on, lock, unlock, add-server and remove-server are"
+             parent, access, open, close, look-at-open, open-file, put, get, fsync, close-file, cut, \
+             append, flush, reserve, seek-data, seek-hole, list-on, lock, unlock, report-read, add-server \
+             and remove-server are"
         )),
     }
 }
@@ -488,6 +506,7 @@ mod tests {
             "unlink /a",
             "write @4 offset=7 length=100",
             "punch /a/f offset=0 length=18446744073709551615",
+            "copy @4 /f from=7 offset=67108854 length=100",
             "compact @4",
             "5ms: leave",
             "add-server meta-4",
@@ -506,6 +525,7 @@ mod tests {
             "mknod /n rdev=259",
             "setattr /a atime=now mtime=now handle=1",
             "readlink @4/s",
+            "parent @4 by=1:1",
             "open @4 by=1:1",
             "close",
             "look-at-open",
@@ -514,6 +534,7 @@ mod tests {
             "get-xattr /a user.a",
             "list-xattr @4/s",
             "access /a bits=5",
+            "report-read @4 later=5",
         ] {
             let step: Step = text.parse().unwrap();
             assert_eq!(step.to_string(), text);

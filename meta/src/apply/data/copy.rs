@@ -1,0 +1,97 @@
+//! Copies by reference: a file shows bytes of another one, or of another range of its own. No data move: both
+//! ranges refer to the same slices.
+
+use super::super::Moment;
+use super::{check_file, clear};
+use crate::permission;
+use crate::state::{Live, State};
+use mooseng_core::class::SLICE_BYTES_MAX;
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::{Answer, FileExtent, Outcome, Refusal};
+use mooseng_core::{plant, probe};
+use std::collections::BTreeSet;
+
+/// The source keeps its extents, so no slice goes while the range of the target is cleared.
+pub(in super::super) fn copy_range(
+    state: &mut State,
+    moment: &Moment<'_>,
+    (source, source_offset): (InodeId, u64),
+    (inode, offset): (InodeId, u64),
+    length: u64,
+) -> Outcome {
+    let class = check_file(state, inode)?.class;
+    check(state, (source, source_offset), (inode, offset), length)?;
+    let extents = moved(state, (source, source_offset), offset, length)?;
+    let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
+    let mut slices = slices.iter().filter_map(|slice| state.live.get(slice));
+    // Inline slices will be stored together with others, so their own length does not matter.
+    let length_stored = |live: &Live| if live.is_inline() { SLICE_BYTES_MAX } else { live.length };
+    if !slices.all(|live| class.is_met_by(live.class, length_stored(live))) {
+        return Err(Refusal::Unsupported);
+    }
+    probe!("a range is copied by reference");
+    let end = offset + length;
+    let cleared = plant!("copy-ignores-holes", clear(state, inode, offset, end), {
+        extents.iter().map(|extent| clear(state, inode, extent.offset, extent.end())).sum::<u64>()
+    });
+    for extent in &extents {
+        plant!("copied-slice-not-counted", state.lay(inode, extent), {
+            state.lay(inode, extent);
+            state.release(extent.slice);
+        });
+    }
+    let laid: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
+    if laid < length {
+        probe!("a hole is copied");
+    }
+    let changed = state.inodes.change(&inode, |held| {
+        held.set_covered((held.covered() + laid).saturating_sub(cleared));
+        held.set_size(held.size().max(end));
+        held.mtime = moment.time;
+        held.mode = permission::written_mode(moment.caller, held.mode);
+        held.changed(moment.time);
+    });
+    changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+}
+
+fn check(
+    state: &State,
+    (source, source_offset): (InodeId, u64),
+    (inode, offset): (InodeId, u64),
+    length: u64,
+) -> Result<(), Refusal> {
+    // Slots move between groups, each with all that refers to its slices.
+    if source.slot() != inode.slot() {
+        return Err(Refusal::Unsupported);
+    }
+    let held = check_file(state, source)?;
+    // It goes as soon as nobody has it open: a client that loses the answer could not tell whether there is a copy.
+    if held.links == 0 {
+        return Err(Refusal::Unsupported);
+    }
+    let is_possible = |from: u64| from.checked_add(length).is_some_and(|end| end <= SIZE_MAX);
+    let overlap = source == inode && source_offset.abs_diff(offset) < length;
+    if length == 0 || overlap || !is_possible(source_offset) || !is_possible(offset) {
+        return Err(Refusal::Invalid);
+    }
+    if source_offset + length > held.size { Err(Refusal::Conflict) } else { Ok(()) }
+}
+
+/// The extents of a range of the source, as they lie in the target.
+fn moved(
+    state: &State,
+    (source, from): (InodeId, u64),
+    offset: u64,
+    length: u64,
+) -> Result<Vec<FileExtent>, Refusal> {
+    let to = from + length;
+    let mut moved = Vec::new();
+    for extent in state.extents_in(source, from, to).filter_map(|extent| extent.clipped(from, to)) {
+        moved.extend(extent.moved(extent.offset - from + offset));
+        if moved.len() > COMMIT_EXTENTS_MAX {
+            return Err(Refusal::Conflict);
+        }
+    }
+    Ok(moved)
+}

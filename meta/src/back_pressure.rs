@@ -1,0 +1,112 @@
+//! Back pressure: slows down clients that overwrite data faster than workers compact them. Otherwise a file that is
+//! overwritten at random would take several times its size. Pure.
+//!
+//! ```text
+//!   dead share of all data   0 ............ 1/3 ............. 45 % ............
+//!   commits are answered     at once        later and later   after the longest pause
+//! ```
+//!
+//! A commit waits in proportion to what it overwrites, so a new file and a small synchronous write hardly do. The
+//! client waits, not the server: a late answer would look like a server that hangs.
+
+use crate::state::Usage;
+use mooseng_core::namespace::Op;
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use std::time::Duration;
+
+/// So many clients that wait are counted.
+const WAITING_MAX: usize = 1_024;
+/// Clients are slowed down only while workers compact: without them it would be of no use.
+const COMPACTED_WITHIN: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BackPressureConfig {
+    /// Up to so many dead bytes slow down no client.
+    pub dead_bytes_free: u64,
+    /// From this share of dead data on, in thousandths, clients are slowed down. At the second one they have almost
+    /// stopped.
+    pub dead_permille_min: u64,
+    pub dead_permille_max: u64,
+    /// For each chunk server: how much all clients may overwrite in a second halfway between the two.
+    pub bytes_per_second: u64,
+    /// No commit waits for longer.
+    pub pause_max: Duration,
+}
+
+impl Default for BackPressureConfig {
+    fn default() -> Self {
+        Self {
+            dead_bytes_free: 128 << 20,
+            dead_permille_min: 333,
+            dead_permille_max: 450,
+            bytes_per_second: 8 << 20,
+            pause_max: Duration::from_secs(2),
+        }
+    }
+}
+
+/// What a leader remembers of those that it slows down.
+pub struct BackPressure {
+    config: BackPressureConfig,
+    /// When a worker compacted something last.
+    compacted: Option<Instant>,
+    /// Until when clients wait that share what may be overwritten.
+    waiting: Vec<Instant>,
+}
+
+impl BackPressure {
+    pub fn new(config: BackPressureConfig) -> Self {
+        Self { config, compacted: None, waiting: Vec::new() }
+    }
+
+    /// A change took effect, before and after which so much was stored. How long is its client to wait?
+    pub fn pause(
+        &mut self,
+        op: &Op,
+        (before, after): (Usage, Usage),
+        chunk_servers: usize,
+        now: Instant,
+    ) -> Duration {
+        match op {
+            Op::Compact { .. } => {
+                self.compacted = Some(now);
+                Duration::ZERO
+            }
+            Op::Commit { slices, .. } => {
+                let written: u64 = slices.iter().map(|info| u64::from(info.length)).sum();
+                // What did not make files longer lies over older data.
+                let overwritten = written.saturating_sub(after.live().saturating_sub(before.live()));
+                let pause = self.pause_for(overwritten, after, chunk_servers, now);
+                plant!("overwriting-outruns-compaction", pause, Duration::ZERO)
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn pause_for(&mut self, overwritten: u64, usage: Usage, chunk_servers: usize, now: Instant) -> Duration {
+        let BackPressureConfig { dead_permille_min, dead_permille_max, pause_max, .. } = self.config;
+        let dead = u128::from(usage.dead.saturating_sub(self.config.dead_bytes_free));
+        let dead_permille = (dead * 1_000 / u128::from(usage.stored.max(1))) as u64;
+        let is_compacted = self.compacted.is_some_and(|compacted| now < compacted + COMPACTED_WITHIN);
+        if dead_permille <= dead_permille_min || !is_compacted {
+            return Duration::ZERO;
+        }
+        self.waiting.retain(|until| *until > now);
+        let (above, below) =
+            (dead_permille - dead_permille_min, dead_permille_max.saturating_sub(dead_permille).max(1));
+        // All clients together may overwrite `bytes_per_second * chunk_servers * below / above`.
+        let bytes = u128::from(overwritten) * (self.waiting.len() as u128 + 1) * u128::from(above);
+        let rate =
+            u128::from(self.config.bytes_per_second) * chunk_servers.max(1) as u128 * u128::from(below);
+        let millis = u64::try_from(bytes * 1_000 / rate.max(1)).unwrap_or(u64::MAX);
+        let pause = Duration::from_millis(millis).min(pause_max);
+        if !pause.is_zero() && self.waiting.len() < WAITING_MAX {
+            self.waiting.push(now + pause);
+        }
+        pause
+    }
+}
+
+#[cfg(test)]
+mod tests;
