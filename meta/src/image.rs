@@ -20,12 +20,13 @@ mod tests;
 
 pub use restore::{ImageError, Restorer, restore};
 
-use crate::state::{AnswerKey, EntryKey, ExtentKey, LockKey, Record, Sink, State, Table, XattrKey};
+use crate::state::{AnswerKey, EntryKey, Extent, ExtentKey, LockKey, Record, Sink, State, Table, XattrKey};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
+use std::borrow::Borrow;
 
 /// The newest format of images that this build knows. An image with inline slices has it; others have format 2, so
 /// that older builds read them.
@@ -155,7 +156,13 @@ impl Image {
             At::Targets(after) => go(&state.targets, after, out, room, At::Targets, At::Orphans(None)),
             At::Orphans(after) => go(&state.orphans, after, out, room, At::Orphans, At::Xattrs(None)),
             At::Xattrs(after) => go(&state.xattrs, after, out, room, At::Xattrs, At::Extents(None)),
-            At::Extents(after) => go(&state.extents, after, out, room, At::Extents, At::Cuts(None)),
+            At::Extents(after) => {
+                let extents = after.map_or_else(|| state.extents.iter(), |key| state.extents.iter_from(&key));
+                match put_after::<Extent>(extents, after, out, room) {
+                    Ok(()) => (At::Cuts(None), false),
+                    Err(last) => (At::Extents(last), true),
+                }
+            }
             At::Cuts(after) => go(&state.cuts, after, out, room, At::Cuts, At::Live(None)),
             At::Live(after) => go(&state.live, after, out, room, At::Live, At::Pending(None)),
             At::Pending(after) => go(&state.pending, after, out, room, At::Pending, At::Condemned(None)),
@@ -195,7 +202,8 @@ fn go<R: Record>(
     same: fn(Option<R::Key>) -> At,
     next: At,
 ) -> (At, bool) {
-    match put_after(table, after, out, room) {
+    let records = after.as_ref().map_or_else(|| table.iter(), |key| table.iter_from(key));
+    match put_after::<R>(records, after, out, room) {
         Ok(()) => (next, false),
         Err(last) => (same(last), true),
     }
@@ -204,17 +212,14 @@ fn go<R: Record>(
 /// Writes the records after a key, into an empty chunk one at least. An error if there is no room
 /// for all: the key of the last one written.
 fn put_after<R: Record>(
-    table: &Table<R>,
+    records: impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)>,
     after: Option<R::Key>,
     out: &mut Vec<u8>,
     room: usize,
 ) -> Result<(), Option<R::Key>> {
-    let from = match &after {
-        Some(key) => table.iter_from(key),
-        None => table.iter(),
-    };
     let mut last = after.clone();
-    for (key, record) in from.filter(|(key, _)| after.as_ref() != Some(*key)) {
+    for (key, record) in records.filter(|(key, _)| after.as_ref() != Some(key.borrow())) {
+        let (key, record) = (key.borrow(), record.borrow());
         let before = out.len();
         out.u8(R::TABLE);
         record.put(key, out);

@@ -14,12 +14,17 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileExtent, Op};
 use mooseng_core::plant;
 
-/// The memory of one extent with its key. What the tree takes beside, about a tenth, is not counted.
-pub const EXTENT_BYTES: u64 = 32;
+/// The memory that a packed extent is counted with, at least. Random pages take less.
+pub const EXTENT_BYTES: u64 = 12;
 /// A commit of so many extents is a small one: scattered writers do not stop a database or small files.
 const FEW: usize = 16;
 /// Of each new extent, how many of those below it are looked at.
 const COVERED_MAX: usize = 4;
+
+/// How many extents count against the limit. Extents that pack badly count with the memory that they take.
+pub fn used(state: &State) -> u64 {
+    (state.extents.len() as u64).max(state.extents.footprint() as u64 / EXTENT_BYTES)
+}
 
 /// The most extents that a change can add: each new one may split another. The range of a copy is cleared as a whole.
 pub fn added_max(op: &Op) -> u64 {

@@ -12,6 +12,7 @@ mod data;
 mod digest;
 mod entry;
 mod extent;
+mod extent_table;
 mod inline;
 mod inode;
 mod lock;
@@ -48,6 +49,7 @@ pub(crate) use xattr::{Xattr, XattrKey};
 
 use crate::tree::Tree;
 use digest::Digest;
+use extent_table::ExtentTable;
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Attr, FileKind, Name, Refusal};
 use mooseng_core::time::Stamp;
@@ -69,7 +71,7 @@ pub struct State {
     pub(crate) caching: Table<Caches>,
     pub(crate) answers: Table<Recorded>,
     pub(crate) replicas: Table<Allotted>,
-    pub(crate) extents: Table<Extent>,
+    pub(crate) extents: ExtentTable,
     /// Ranges of files whose extents are hidden and still to be deleted.
     pub(crate) cuts: Table<Cut>,
     pub(crate) live: Table<Live>,
@@ -135,7 +137,7 @@ impl State {
             caching: Table::default(),
             answers: Table::default(),
             replicas: Table::default(),
-            extents: Table::default(),
+            extents: ExtentTable::default(),
             cuts: Table::default(),
             live: Table::default(),
             pending: Table::default(),

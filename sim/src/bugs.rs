@@ -171,6 +171,10 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", Bug { name: "fsync-forgets-failed-flush", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "length-never-shrinks", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "open-keeps-old-map", oracles: DATA_ORACLES }),
+    (
+        "cluster",
+        Bug { name: "pack-split-loses-extent", oracles: &["data", "linearizable", "contents", "live-bytes"] },
+    ),
     ("cluster", Bug { name: "packed-runs-share-their-bytes", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "parity-from-stale-part", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "part-elsewhere-by-first-part", oracles: DATA_ORACLES }),

@@ -108,7 +108,10 @@ impl Restorer {
             Counter::TABLE => put(&mut state.counters, reader),
             Recorded::TABLE => put(&mut state.answers, reader),
             Allotted::TABLE => put(&mut state.replicas, reader),
-            Extent::TABLE => put(&mut state.extents, reader),
+            Extent::TABLE => {
+                let (key, extent) = Extent::take(reader)?;
+                state.extents.insert(key, extent).map_or(Ok(()), |_| Err("a record that comes twice"))
+            }
             Cut::TABLE => put(&mut state.cuts, reader),
             Live::TABLE => put(&mut state.live, reader),
             Condemned::TABLE => put(&mut state.condemned, reader),

@@ -11,9 +11,10 @@
 //! Extents that end at one of its borders are not hidden: a new extent that covers the whole range has
 //! its place at the end of the cut. Cuts of a file never overlap. A removed file leaves cuts behind.
 
+use super::extent_table::{ExtentTable, Extents};
 use super::inode::take_id;
 use super::record::{Reader, Record, Sink};
-use super::{Extent, ExtentKey, State, Table};
+use super::{Extent, ExtentKey, State};
 use crate::tree::Walk;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
@@ -52,8 +53,8 @@ impl Record for Cut {
 
 /// The extents that files show, from a key on: leaps over those that cuts hide.
 pub(super) struct Shown<'a> {
-    extents: &'a Table<Extent>,
-    walk: Walk<'a, ExtentKey, Extent>,
+    extents: &'a ExtentTable,
+    walk: Extents<'a>,
     cuts: Walk<'a, ExtentKey, Cut>,
     /// The first cut that ends behind the last extent.
     cut: Option<(&'a ExtentKey, &'a Cut)>,
@@ -68,23 +69,23 @@ impl<'a> Shown<'a> {
         Self::walk(state, state.extents.iter_from(first), state.cuts.iter_from(first))
     }
 
-    fn walk(state: &'a State, walk: Walk<'a, ExtentKey, Extent>, mut cuts: Walk<'a, ExtentKey, Cut>) -> Self {
+    fn walk(state: &'a State, walk: Extents<'a>, mut cuts: Walk<'a, ExtentKey, Cut>) -> Self {
         let cut = cuts.next();
         Self { extents: &state.extents, walk, cuts, cut }
     }
 }
 
-impl<'a> Iterator for Shown<'a> {
-    type Item = (&'a ExtentKey, &'a Extent);
+impl Iterator for Shown<'_> {
+    type Item = (ExtentKey, Extent);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let (key, extent) = self.walk.next()?;
-            while self.cut.is_some_and(|(border, _)| border <= key) {
+            while self.cut.is_some_and(|(border, _)| *border <= key) {
                 self.cut = self.cuts.next();
             }
             match self.cut {
-                Some((border, cut)) if cut.hides(*border, *key) => self.walk = self.extents.iter_from(border),
+                Some((border, cut)) if cut.hides(*border, key) => self.walk = self.extents.iter_from(border),
                 _ => return Some((key, extent)),
             }
         }
@@ -109,8 +110,7 @@ impl State {
     /// The extents that a cut hides, in order.
     fn hidden(&self, border: ExtentKey, cut: Cut) -> impl Iterator<Item = (ExtentKey, Extent)> + '_ {
         let first = ExtentKey { end: cut.from.saturating_add(1), ..border };
-        let walk = self.extents.iter_from(&first).map(|(key, extent)| (*key, *extent));
-        walk.take_while(move |(key, _)| *key < border)
+        self.extents.iter_from(&first).take_while(move |(key, _)| *key < border)
     }
 
     /// The cuts of a file that overlap a range, in order.
@@ -136,12 +136,20 @@ impl State {
             covered += last.clipped(from, to).map_or(0, |inside| u64::from(inside.length));
             self.cut(inode, &last, from, to);
         }
-        let hidden: u64 = self.extents_in(inode, from, to).map(|extent| u64::from(extent.length)).sum();
+        let hidden = self.shown_length(inode, from, to);
         if hidden > 0 {
             probe!("extents are left for later entries to delete");
             self.hide(inode, from, to);
         }
         covered + hidden
+    }
+
+    /// The total length of the visible extents that end after `from`, up to `to`. Does not read each of them.
+    fn shown_length(&self, inode: InodeId, from: u64, to: u64) -> u64 {
+        let length = |from: u64, to| self.extents.length_between(inode, from.saturating_add(1), to);
+        let cuts = self.cuts_in(inode, from, to);
+        let hidden: u64 = cuts.map(|(border, cut)| length(cut.from.max(from), to.min(border.end - 1))).sum();
+        length(from, to) - hidden
     }
 
     /// Hides every extent that ends within the range. Cuts that overlap it become one with it.
@@ -220,7 +228,7 @@ impl State {
         self.release(extent.slice);
     }
 
-    /// How many extents there are, hidden ones included: what their memory goes by.
+    /// How many extents there are, hidden ones included.
     pub fn extents_count(&self) -> usize {
         self.extents.len()
     }

@@ -218,7 +218,7 @@ impl State {
         let (left, right) = (extent.clipped(0, from), extent.clipped(to, u64::MAX));
         let held = match right {
             // What is left at the end keeps its place in the table.
-            Some(right) => self.extents.change(&key, |held| *held = Extent::of(&right)).is_some(),
+            Some(right) => self.extents.insert(key, Extent::of(&right)).is_some(),
             None => {
                 self.unnote_inline(extent.slice, key);
                 self.extents.remove(&key).is_some()

@@ -1,4 +1,4 @@
-//! The map of a file's bytes: one record for each extent, 32 bytes with its key. The extents of a
+//! The map of a file's bytes: one record for each extent. The extents of a
 //! file never lie over each other: whatever comes later cuts what it covers.
 //!
 //! They are found by where they end. The first one that ends behind an offset is the one that holds
@@ -22,8 +22,6 @@ pub(crate) struct Extent {
     pub(crate) slice_offset: u32,
     pub(crate) length: u32,
 }
-
-const _: () = assert!(size_of::<(ExtentKey, Extent)>() == 32);
 
 impl Extent {
     pub(crate) fn of(extent: &FileExtent) -> Self {

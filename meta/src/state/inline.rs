@@ -6,7 +6,7 @@
 
 use super::record::{Reader, Record, Sink};
 use super::slice::take_slice;
-use super::{ExtentKey, State};
+use super::{Extent, ExtentKey, State};
 use bytes::Bytes;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId};
@@ -106,12 +106,8 @@ impl State {
             extents.into_iter().take(1).collect()
         });
         for key in extents {
-            let moved = self.extents.change(&key, |extent| {
-                extent.slice = target;
-                extent.slice_offset += offset;
-            });
-            let length = moved.map_or(0, |extent| extent.length);
-            assert!(length > 0, "{key:?} refers to {slice:?}");
+            let Extent { slice_offset, length, .. } = self.extents.remove(&key).expect("the index lists it");
+            self.extents.insert(key, Extent { slice: target, slice_offset: slice_offset + offset, length });
             self.unnote_inline(slice, key);
             self.hold(target);
             self.count(target, length, 0);
@@ -125,7 +121,7 @@ impl State {
         self.usage.inline = self.inline.iter().map(|(_, held)| held.bytes.len() as u64).sum();
         if self.inline.len() > 0 {
             let extents = self.extents.clone();
-            extents.iter().for_each(|(key, extent)| self.note_inline(extent.slice, *key));
+            extents.iter().for_each(|(key, extent)| self.note_inline(extent.slice, key));
         }
     }
 }

@@ -17,7 +17,7 @@ impl<R: Record> Default for Table<R> {
     }
 }
 
-fn hash<R: Record>(key: &R::Key, record: &R) -> u128 {
+pub(super) fn hash<R: Record>(key: &R::Key, record: &R) -> u128 {
     assert!(R::TABLE != 0, "0 is the key of what stands alone");
     let mut digest = Digest::new(R::TABLE);
     record.put(key, &mut digest);

@@ -5,7 +5,7 @@ use super::{Driver, Waiter};
 use crate::apply::waits_for_deletion;
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
-use crate::map_memory::{EXTENT_BYTES, added_max, has_room};
+use crate::map_memory::{EXTENT_BYTES, added_max, has_room, used};
 use mooseng_core::env::Env;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;
@@ -35,7 +35,7 @@ impl<E: Env> Driver<E> {
         if self.has_map_memory(op) {
             return None;
         }
-        let held = self.state.extents_count() as u64;
+        let held = used(&self.state);
         if !self.replica.knows_all() || has_room(&self.state, op, held, self.extents_limit()) {
             probe!("a commit waits for memory of extents");
             return Some(Denied::Overloaded);
@@ -53,7 +53,7 @@ impl<E: Env> Driver<E> {
         if added_max(op) == 0 {
             return true;
         }
-        let (held, limit) = (self.state.extents_count() as u64, self.extents_limit());
+        let (held, limit) = (used(&self.state), self.extents_limit());
         // Mostly there is so much room that it need not be counted.
         let unapplied = self.replica.last().saturating_sub(self.replica.applied()) + self.under_way() as u64;
         if held + (unapplied + 1) * 2 * COMMIT_EXTENTS_MAX as u64 <= limit / 2 {

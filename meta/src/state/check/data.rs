@@ -87,7 +87,7 @@ pub(super) fn check_inline(state: &State) -> Result<(), String> {
         return Err("the state has bytes of a slice that is not inline".into());
     }
     let referring = state.extents.iter().filter(|(_, extent)| state.inline.get(&extent.slice).is_some());
-    let referring: Vec<_> = referring.map(|(key, extent)| (extent.slice, *key)).collect();
+    let referring: Vec<_> = referring.map(|(key, extent)| (extent.slice, key)).collect();
     let found = referring.iter().filter(|extent| state.inline_extents.contains(extent)).count();
     if found != referring.len() || found != state.inline_extents.len() {
         return Err(format!("{} extents refer to inline slices, and {found} are found", referring.len()));
