@@ -19,6 +19,9 @@ pub const COMMIT_SLICES_MAX: usize = 256;
 pub const COMMIT_EXTENTS_MAX: usize = 1_024;
 /// The most bytes of inline slices in one commit.
 pub const INLINE_BYTES_MAX: u32 = 64 << 10;
+/// Max ranges of one `ReadMany` call to a chunk server, and max bytes of each range.
+pub const READ_MANY_RANGES_MAX: usize = 64;
+pub const READ_MANY_RANGE_BYTES_MAX: u32 = 64 << 10;
 /// The largest size a file may have: an offset in it is a signed number to applications.
 pub const SIZE_MAX: u64 = i64::MAX as u64;
 

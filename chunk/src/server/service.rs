@@ -6,9 +6,11 @@ use super::uploads::{Piece, Taken};
 use crate::incoming::is_possible;
 use bytes::Bytes;
 use futures::channel::oneshot;
+use futures::future::join_all;
 use mooseng_core::checksum::{leaf_bad_first, sums_from_bytes, sums_to_bytes};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, Clock, Env, FRAME_BODY_BYTES_MAX};
+use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::probe;
 use mooseng_net::convert::PARTS_MAX;
@@ -38,6 +40,13 @@ fn part(slice: u64, index: u32) -> Result<PartId, Status> {
     let slice = SliceId::from_raw(slice).ok_or_else(|| invalid("slice: no slice has this number"))?;
     let index = u8::try_from(index).map_err(|_| invalid("index: no slice has that many parts"))?;
     Ok(PartId { slice, index })
+}
+
+fn part_to_read(range: &ReadPartRequest) -> Result<PartId, Status> {
+    if !range.offset.is_multiple_of(LEAF_BYTES) {
+        return Err(invalid("offset: it is no multiple of 4096"));
+    }
+    part(range.slice, range.index)
 }
 
 /// What the store's answer is to whoever asked; `None` if it is no answer about the part.
@@ -149,10 +158,7 @@ impl<E: Env> Chunk<E> for Service<E> {
     }
 
     async fn read(&self, _: Call, request: ReadPartRequest) -> Result<(ReadPartReply, BodyOf<E>), Status> {
-        let part = part(request.slice, request.index)?;
-        if !request.offset.is_multiple_of(LEAF_BYTES) {
-            return Err(invalid("offset: it is no multiple of 4096"));
-        }
+        let part = part_to_read(&request)?;
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
         match self.server.store.read(part, request.offset, length).await {
             Ok(found) => {
@@ -168,6 +174,29 @@ impl<E: Env> Chunk<E> for Service<E> {
                 Ok((ReadPartReply { outcome: outcome.into(), ..Default::default() }, Body::Empty))
             }
         }
+    }
+
+    async fn read_many(
+        &self,
+        _: Call,
+        request: ReadManyRequest,
+    ) -> Result<(ReadManyReply, BodyOf<E>), Status> {
+        let too_long = request.ranges.iter().any(|range| range.length > READ_MANY_RANGE_BYTES_MAX);
+        if too_long || request.ranges.len() > READ_MANY_RANGES_MAX {
+            return Err(invalid(format!(
+                "ranges: ask for at most {READ_MANY_RANGES_MAX}, of {READ_MANY_RANGE_BYTES_MAX} bytes each"
+            )));
+        }
+        let mut reads = Vec::with_capacity(request.ranges.len());
+        for range in &request.ranges {
+            reads.push(self.server.store.read_bytes(part_to_read(range)?, range.offset, range.length));
+        }
+        let (data, sums): (Vec<Bytes>, Vec<Vec<u32>>) =
+            join_all(reads).await.into_iter().map(Result::unwrap_or_default).unzip();
+        let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
+        let reply = ReadManyReply { lengths, sums: sums_to_bytes(&sums.concat()).into() };
+        let body = data.concat();
+        Ok((reply, if body.is_empty() { Body::Empty } else { Body::Summed(body.into()) }))
     }
 
     async fn delete(&self, _: Call, request: DeletePartsRequest) -> Result<DeletePartsReply, Status> {

@@ -33,6 +33,27 @@ fn a_part_comes_back_as_it_was_put() {
 }
 
 #[test]
+fn many_ranges_come_in_one_reply() {
+    let mut world = World::new(1, 1);
+    world.run(|caller| async move {
+        let (stored, absent) = (part(1, 0), part(2, 0));
+        let data = bytes(stored, 10_000);
+        caller.put(1, stored, data.clone()).await.unwrap();
+        let range = |offset, length| ReadPartRequest { slice: stored.slice.raw(), index: 0, offset, length };
+        let missing = ReadPartRequest { slice: absent.slice.raw(), ..range(0, 1) };
+        let ranges = vec![range(8_192, 4_096), missing, range(u32::MAX - 4_095, 9_000), range(0, 1)];
+        let client = caller.client(1);
+        let (reply, body) = client.read_many(&ReadManyRequest { ranges }, caller.soon()).await.unwrap();
+        assert_eq!((reply.lengths, reply.sums.len()), (vec![1_808, 0, 0, 4_096], 8));
+        assert_eq!(body, [&data[8_192..], &data[..4_096]].concat());
+        for ranges in [vec![range(0, 1); 65], vec![range(0, 65_537)], vec![range(1, 1)]] {
+            let refused = client.read_many(&ReadManyRequest { ranges }, caller.soon()).await;
+            assert!(matches!(refused, Err(CallError::Status(status)) if status.code == Code::Invalid));
+        }
+    });
+}
+
+#[test]
 fn runs_may_come_in_any_order_and_are_sealed_when_all_are_there() {
     let mut world = World::new(2, 1);
     world.run(|caller| async move {

@@ -5,6 +5,7 @@
 //! [`fetch`] (which parts to read, and what to make of them), [`table`] (whom to trust).
 //! [`servers`] makes the calls; this file lets them run side by side, and waits.
 
+mod batch;
 pub(crate) mod directory;
 mod encode;
 mod error;
@@ -87,6 +88,14 @@ impl Default for StoreConfig {
     }
 }
 
+/// Bytes of a slice.
+#[derive(Clone, Copy, Debug)]
+pub struct SliceRange<'a> {
+    pub info: &'a SliceInfo,
+    pub offset: u32,
+    pub length: u32,
+}
+
 /// A handle; clones share the channels and what is known of the servers.
 pub struct Store<E: Env> {
     servers: Arc<Servers<E>>,
@@ -158,7 +167,7 @@ impl<E: Env> Store<E> {
         if info.is_inline() {
             return read_inline(info, offset, length);
         }
-        if info.parts.len() != usize::from(info.class.parts()) || info.length > SLICE_BYTES_MAX {
+        if !is_stored(info) {
             let what =
                 format!("its map makes no sense: {} bytes in {} places", info.length, info.parts.len());
             return Err(DataError::Lost { slice: info.slice, what });
@@ -171,6 +180,33 @@ impl<E: Env> Store<E> {
         let strips: Vec<Vec<Strip>> =
             stream::iter(reads).buffered(self.servers.config.reads_max).try_collect().await?;
         Ok(join(&layout, offset.min(info.length), length, &strips.concat()))
+    }
+
+    /// Reads several ranges as [`Self::read`] does. Short ranges on one server share a call.
+    pub async fn read_many(&self, ranges: &[SliceRange<'_>]) -> Result<Vec<Bytes>, DataError> {
+        if let [range] = ranges {
+            return Ok(vec![self.read(range.info, range.offset, range.length).await?]);
+        }
+        let StoreConfig { rack, reads_max, .. } = &self.servers.config;
+        let batches = self.servers.with_table(|table, salt, now, _| {
+            batch::plan(ranges, |info| {
+                let mut parts = table.order(info.slice, &info.parts, rack, salt, now);
+                let server = |part: &u8| info.parts[usize::from(*part)];
+                parts.retain(|part| server(part).is_some_and(|server| table.is_healthy(server, now)));
+                parts
+            })
+        });
+        let calls: Vec<_> = batches.iter().map(|batch| self.servers.get_batch(batch)).collect();
+        let mut found = vec![None; ranges.len()];
+        for (index, bytes) in stream::iter(calls).buffer_unordered(*reads_max).concat().await {
+            found[index] = Some(bytes);
+        }
+        let missing = ranges.iter().zip(&found).filter(|(_, found)| found.is_none());
+        let reads: Vec<_> =
+            missing.map(|(range, _)| self.read(range.info, range.offset, range.length)).collect();
+        let read: Vec<Bytes> = stream::iter(reads).buffered(*reads_max).try_collect().await?;
+        let mut read = read.into_iter();
+        Ok(found.into_iter().filter_map(|found| found.or_else(|| read.next())).collect())
     }
 
     async fn read_rectangle(
@@ -242,6 +278,11 @@ impl<E: Env> Store<E> {
         let (least, longest) = (config.hedge_least, config.hedge_longest);
         self.servers.with_table(|table, _, _, _| table.patience(&named, least, longest))
     }
+}
+
+/// Does this describe a valid slice on chunk servers?
+fn is_stored(info: &SliceInfo) -> bool {
+    info.parts.len() == usize::from(info.class.parts()) && info.length <= SLICE_BYTES_MAX
 }
 
 /// Bytes of an inline slice: they came with the map.

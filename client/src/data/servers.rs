@@ -3,6 +3,7 @@
 //! [`super::upload`].
 
 use super::StoreConfig;
+use super::batch::Batch;
 use super::encode::Encoded;
 use super::fetch::{Ask, Failure, Sent};
 use super::table::{ChunkServer, Table};
@@ -15,8 +16,8 @@ use mooseng_core::checksum::{sums_from_bytes, sums_to_bytes};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Address, Body, Clock, Env};
 use mooseng_core::id::{PartId, ServerId};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
     ChunkClient, PartOutcome, PutPartReply, PutPartRequest, ReadPartReply, ReadPartRequest, ReportBadRequest,
 };
@@ -172,6 +173,26 @@ impl<E: Env> Servers<E> {
             Ok(_) | Err(Failure::Gone) => table.succeeded(ask.server, Some(now.since(begun))),
         }
         (ask, result)
+    }
+
+    /// Reads a batch. Returns the ranges that arrived intact, each with its index.
+    pub(super) async fn get_batch(&self, batch: &Batch) -> Vec<(usize, Bytes)> {
+        let Ok(client) = self.client(batch.server) else { return Vec::new() };
+        // The ordinary reads that follow avoid a slow server, so it gets no more time than before a hedged read.
+        match client.read_many(&batch.request(), self.now() + self.config.hedge_longest).await {
+            Ok((reply, body)) => {
+                self.lock().table.succeeded(batch.server, None);
+                probe!("several ranges are read in one call");
+                batch.verified(&reply, body)
+            }
+            // The server answered: it is busy, or older than this call.
+            Err(CallError::Status(_)) => Vec::new(),
+            Err(_) => {
+                let now = self.now();
+                self.lock().table.failed(batch.server, now);
+                Vec::new()
+            }
+        }
     }
 
     async fn get_once(&self, ask: &Ask) -> Result<(ReadPartReply, Bytes), CallError> {

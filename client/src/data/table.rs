@@ -100,7 +100,7 @@ impl Table {
         let key = |index: &u8| {
             let Some(server) = parts[usize::from(*index)] else { return (true, true, true, 0) };
             let known = self.servers.get(&server);
-            let doubtful = known.is_none_or(|known| !known.alive) || self.is_suspect(server, now);
+            let doubtful = !self.is_healthy(server, now);
             let far = known.is_none_or(|known| &*known.rack != rack);
             (false, doubtful, far, mix(slice.raw() ^ mix(server.0 ^ salt)))
         };
@@ -131,6 +131,11 @@ impl Table {
     pub(super) fn patience(&self, servers: &[ServerId], least: Duration, longest: Duration) -> Duration {
         let usual = servers.iter().filter_map(|server| self.manners.get(server)).map(|one| one.latency);
         (usual.max().unwrap_or_default() * 4).clamp(least, longest)
+    }
+
+    /// Is the server alive, and has no call to it failed lately?
+    pub(super) fn is_healthy(&self, server: ServerId, now: Instant) -> bool {
+        self.servers.get(&server).is_some_and(|known| known.alive) && !self.is_suspect(server, now)
     }
 
     fn is_suspect(&self, server: ServerId, now: Instant) -> bool {

@@ -6,7 +6,6 @@
 //! Which data are worth copying the leader decides; what changed meanwhile the commit leaves as it is.
 
 mod session;
-mod spans;
 
 pub use session::{Leader, NextJob, Reopening};
 
@@ -14,6 +13,7 @@ use super::dirty::Run;
 use super::error::FileError;
 use super::pack::{Packed, pack};
 use super::service::FileService;
+use super::spans::{Span, spans};
 use crate::data::Store;
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
@@ -23,7 +23,6 @@ use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, Slice
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{InlinePlace, Op};
 use mooseng_core::probe;
-use spans::{Span, spans};
 use std::time::Duration;
 
 /// Up to the first of these shares of dead data, in thousandths, a worker works as little as it may: the longer a slice
@@ -183,11 +182,8 @@ impl<E: Env, L: Leader> Worker<E, L> {
         if bytes.len() != length as usize {
             return Vec::new();
         }
-        let copy = |extent: &FileExtent| {
-            let start = (extent.slice_offset - span.from) as usize;
-            // The rest of the span need not stay in memory.
-            (*extent, Bytes::copy_from_slice(&bytes[start..start + extent.length as usize]))
-        };
+        // The rest of the span need not stay in memory.
+        let copy = |extent: &FileExtent| (*extent, Bytes::copy_from_slice(&bytes[span.place_of(extent)]));
         span.extents.iter().map(copy).collect()
     }
 

@@ -20,6 +20,7 @@ mod reading;
 mod service;
 mod session;
 mod shared;
+mod spans;
 mod state;
 mod write_back;
 

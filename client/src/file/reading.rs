@@ -5,19 +5,19 @@ use super::error::FileError;
 use super::map::{KnownMap, by_chunk};
 use super::service::FileService;
 use super::shared::Shared;
-use crate::data::DataError;
+use super::spans::{Span, spans};
+use crate::data::{DataError, SliceRange};
 use bytes::Bytes;
-use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::extent::{FileExtent, chunk_of};
+use mooseng_core::extent::chunk_of;
 use mooseng_core::probe;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Slices that are read side by side for one read.
-const READS_MAX: usize = 8;
+/// Extents of a slice are read together if at most so many bytes lie between them.
+const GAP_BYTES_MAX: u32 = 16 << 10;
 /// How long to wait before a map is looked at again that has not changed.
 const WAIT: Duration = Duration::from_millis(200);
 /// A long map comes in pieces. If the file changes between them they are asked for again, so that a write is seen whole or
@@ -68,31 +68,22 @@ impl<E: Env, S: FileService> Shared<E, S> {
 
     async fn read_by(&self, map: &KnownMap, from: u64, to: u64) -> Result<Bytes, DataError> {
         let extents = map.in_range(from, to);
-        let reads: Vec<_> = extents.iter().map(|extent| self.read_extent(map, *extent)).collect();
-        let read: Vec<Bytes> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
+        let spans = spans(&extents, GAP_BYTES_MAX);
+        let ranges = spans.iter().map(|span| range_of(map, span)).collect::<Result<Vec<_>, _>>()?;
+        let read = self.mounted.store.read_many(&ranges).await?;
         if let ([extent], [bytes]) = (&extents[..], &read[..])
             && (extent.offset, extent.end()) == (from, to)
         {
             return Ok(bytes.clone());
         }
         let mut joined = vec![0; (to - from) as usize];
-        for (extent, bytes) in extents.iter().zip(read) {
-            let at = (extent.offset - from) as usize;
-            joined[at..at + bytes.len()].copy_from_slice(&bytes);
+        for (span, bytes) in spans.iter().zip(read) {
+            for extent in &span.extents {
+                let at = (extent.offset - from) as usize;
+                joined[at..at + extent.length as usize].copy_from_slice(&bytes[span.place_of(extent)]);
+            }
         }
         Ok(joined.into())
-    }
-
-    async fn read_extent(&self, map: &KnownMap, extent: FileExtent) -> Result<Bytes, DataError> {
-        let nonsense = |what: String| DataError::Lost { slice: extent.slice, what };
-        let Some(info) = map.slices.get(&extent.slice) else {
-            return Err(nonsense("the map does not say where it is".to_owned()));
-        };
-        let bytes = self.mounted.store.read(info, extent.slice_offset, extent.length).await?;
-        if bytes.len() != extent.length as usize {
-            return Err(nonsense(format!("it ends before offset {} that the map names", extent.slice_end())));
-        }
-        Ok(bytes)
     }
 
     async fn map(&self, from: u64, to: u64) -> Result<Arc<KnownMap>, FileError> {
@@ -137,4 +128,14 @@ impl<E: Env, S: FileService> Shared<E, S> {
         });
         Ok(map)
     }
+}
+
+fn range_of<'a>(map: &'a KnownMap, span: &Span) -> Result<SliceRange<'a>, DataError> {
+    let lost = |what: String| DataError::Lost { slice: span.slice, what };
+    let info =
+        map.slices.get(&span.slice).ok_or_else(|| lost("the map does not say where it is".to_owned()))?;
+    if span.to > info.length {
+        return Err(lost(format!("it ends before offset {} that the map names", span.to)));
+    }
+    Ok(SliceRange { info, offset: span.from, length: span.to - span.from })
 }

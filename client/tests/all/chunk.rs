@@ -48,6 +48,24 @@ impl Server {
         *bytes = spoiled.into();
     }
 
+    fn read_range(&self, request: &ReadPartRequest) -> (ReadPartReply, Bytes) {
+        let mut kept = self.kept();
+        let Some((bytes, sums)) = kept.sealed.get(&part(request.slice, request.index)) else {
+            let outcome = PartOutcome::Absent.into();
+            return (ReadPartReply { outcome, ..ReadPartReply::default() }, Bytes::new());
+        };
+        let from = (request.offset as usize).min(bytes.len());
+        let to = (from + request.length as usize).next_multiple_of(4_096).min(bytes.len());
+        let reply = ReadPartReply {
+            outcome: PartOutcome::Done.into(),
+            part_length: bytes.len() as u32,
+            sums: checksum::sums_to_bytes(&sums[from / 4_096..to.div_ceil(4_096)]).into(),
+        };
+        let bytes = bytes.slice(from..to);
+        kept.read_bytes += bytes.len() as u64;
+        (reply, bytes)
+    }
+
     fn take_in(&self, request: &PutPartRequest, body: Bytes) -> PartOutcome {
         let part = part(request.slice, request.index);
         let sums = sums(&request.sums);
@@ -112,24 +130,21 @@ impl Chunk<SimEnv> for Server {
         _: Call,
         request: ReadPartRequest,
     ) -> Result<(ReadPartReply, BodyOf<SimEnv>), Status> {
-        let mut kept = self.kept();
-        kept.reads += 1;
-        let Some((bytes, sums)) = kept.sealed.get(&part(request.slice, request.index)) else {
-            let outcome = PartOutcome::Absent.into();
-            return Ok((ReadPartReply { outcome, ..ReadPartReply::default() }, Body::Empty));
-        };
-        let from = (request.offset as usize).min(bytes.len());
-        let to = (from + request.length as usize).next_multiple_of(4_096).min(bytes.len());
-        let sums = &sums[from / 4_096..to.div_ceil(4_096)];
-        let bytes_sent = (to - from) as u64;
-        let reply = ReadPartReply {
-            outcome: PartOutcome::Done.into(),
-            part_length: bytes.len() as u32,
-            sums: checksum::sums_to_bytes(sums).into(),
-        };
-        let body = Body::Bytes(bytes.slice(from..to));
-        kept.read_bytes += bytes_sent;
-        Ok((reply, body))
+        self.kept().reads += 1;
+        let (reply, bytes) = self.read_range(&request);
+        Ok((reply, if bytes.is_empty() { Body::Empty } else { Body::Bytes(bytes) }))
+    }
+
+    async fn read_many(
+        &self,
+        _: Call,
+        request: ReadManyRequest,
+    ) -> Result<(ReadManyReply, BodyOf<SimEnv>), Status> {
+        self.kept().reads += 1;
+        let ranges = request.ranges.iter().map(|range| self.read_range(range));
+        let (sums, data): (Vec<Bytes>, Vec<Bytes>) = ranges.map(|(reply, bytes)| (reply.sums, bytes)).unzip();
+        let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
+        Ok((ReadManyReply { lengths, sums: sums.concat().into() }, Body::Bytes(data.concat().into())))
     }
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {

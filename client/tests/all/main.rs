@@ -12,4 +12,5 @@ mod meta;
 mod numbers;
 mod plants;
 mod ranges;
+mod reading;
 mod whole;

@@ -53,17 +53,12 @@ impl<E: Env> Store<E> {
         offset: u32,
         length: u32,
     ) -> Result<Found<ExtentOf<E>>, StoreError> {
-        assert!(offset.is_multiple_of(LEAF_BYTES), "a range begins with a leaf");
         let (entry, spot) = self.find(part).await?;
-        let end = u64::from(offset) + u64::from(length);
-        let end = end.next_multiple_of(u64::from(LEAF_BYTES)).min(u64::from(entry.length)) as u32;
-        if end <= offset {
-            return Ok(Found { part_length: entry.length, sums: Vec::new(), data: Body::Empty });
+        let (end, sums) = self.sums_of_range(part, &entry, &spot, offset, length).await?;
+        if sums.is_empty() {
+            return Ok(Found { part_length: entry.length, sums, data: Body::Empty });
         }
         let first = offset / LEAF_BYTES;
-        let count = end.div_ceil(LEAF_BYTES) - first;
-        let at = spot.sums_at + u64::from(first) * 4;
-        let sums = sums_from_bytes(&self.bytes(part, &entry, &spot.file, at, count as usize * 4).await?);
         let data = if entry.damaged {
             Body::Bytes(self.read_leaves(part, &entry, &spot, first, &sums).await?)
         } else {
@@ -71,6 +66,42 @@ impl<E: Env> Store<E> {
             Body::Extent(extent.map_err(|error| self.unreadable(part, &entry, error))?)
         };
         Ok(Found { part_length: entry.length, sums, data })
+    }
+
+    /// Reads the leaves that a short range touches into memory, with their checksums. Does not verify them.
+    pub async fn read_bytes(
+        &self,
+        part: PartId,
+        offset: u32,
+        length: u32,
+    ) -> Result<(Bytes, Vec<u32>), StoreError> {
+        let (entry, spot) = self.find(part).await?;
+        if entry.damaged {
+            return Err(StoreError::Damaged);
+        }
+        let (end, sums) = self.sums_of_range(part, &entry, &spot, offset, length).await?;
+        let at = spot.data_at + u64::from(offset);
+        Ok((self.bytes(part, &entry, &spot.file, at, (end - offset) as usize).await?, sums))
+    }
+
+    /// Where the leaves end that a range touches, and their checksums.
+    async fn sums_of_range(
+        &self,
+        part: PartId,
+        entry: &Entry,
+        spot: &Spot<FileOf<E>>,
+        offset: u32,
+        length: u32,
+    ) -> Result<(u32, Vec<u32>), StoreError> {
+        assert!(offset.is_multiple_of(LEAF_BYTES), "a range begins with a leaf");
+        let end = u64::from(offset) + u64::from(length);
+        let end = end.next_multiple_of(u64::from(LEAF_BYTES)).min(u64::from(entry.length)) as u32;
+        if end <= offset {
+            return Ok((offset, Vec::new()));
+        }
+        let at = spot.sums_at + u64::from(offset / LEAF_BYTES) * 4;
+        let sums = self.bytes(part, entry, &spot.file, at, leaf_count(end - offset) * 4).await?;
+        Ok((end, sums_from_bytes(&sums)))
     }
 
     /// Reads leaves of a damaged part one by one, so that an unreadable sector costs only the leaves that it

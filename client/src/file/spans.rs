@@ -3,6 +3,7 @@
 
 use mooseng_core::extent::FileExtent;
 use mooseng_core::id::SliceId;
+use std::ops::Range;
 
 /// Bytes of a slice from `from` up to `to`, and the extents in them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -11,6 +12,14 @@ pub(super) struct Span {
     pub(super) from: u32,
     pub(super) to: u32,
     pub(super) extents: Vec<FileExtent>,
+}
+
+impl Span {
+    /// Where one of its extents lies in its bytes.
+    pub(super) fn place_of(&self, extent: &FileExtent) -> Range<usize> {
+        let start = (extent.slice_offset - self.from) as usize;
+        start..start + extent.length as usize
+    }
 }
 
 /// The spans that hold these extents. None has a gap of more than `gap_max` between two extents.

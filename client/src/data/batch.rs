@@ -1,0 +1,99 @@
+//! Groups short reads into one `ReadMany` call per chunk server, and verifies the replies. Pure.
+//!
+//! A batch is a single attempt. The caller reads every range that it does not deliver in the ordinary way, which
+//! tries other servers, decodes parity and reports damage.
+
+use super::SliceRange;
+use bytes::Bytes;
+use mooseng_core::checksum::{leaves, sums_from_bytes};
+use mooseng_core::class::LEAF_BYTES;
+use mooseng_core::erasure::{Layout, Piece};
+use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX, SliceInfo};
+use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::plant;
+use mooseng_net::proto::chunk::{ReadManyReply, ReadManyRequest, ReadPartRequest};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The reads of one call.
+pub(super) struct Batch {
+    pub(super) server: ServerId,
+    reads: Vec<Read>,
+}
+
+#[derive(Clone)]
+struct Read {
+    /// The index of the range among those that the caller wants.
+    index: usize,
+    part: PartId,
+    /// The bytes of the part that the server sends: whole leaves.
+    leaves: Range<u32>,
+    wanted: Range<u32>,
+}
+
+/// Plans batches of two or more ranges. `parts` lists the parts of a slice on healthy servers, the best first.
+pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<u8>) -> Vec<Batch> {
+    let mut by_server: BTreeMap<ServerId, Vec<Read>> = BTreeMap::new();
+    for (index, range) in ranges.iter().enumerate().filter(|(_, range)| super::is_stored(range.info)) {
+        if let Some((server, read)) = Read::plan(index, range, &parts(range.info)) {
+            by_server.entry(server).or_default().push(read);
+        }
+    }
+    let mut batches = Vec::new();
+    for (server, reads) in by_server {
+        let calls = reads.chunks(READ_MANY_RANGES_MAX).filter(|reads| reads.len() > 1);
+        batches.extend(calls.map(|reads| Batch { server, reads: reads.to_vec() }));
+    }
+    batches
+}
+
+impl Read {
+    /// `None` if the range is long, or if none of `parts` contains all of it.
+    fn plan(index: usize, range: &SliceRange<'_>, parts: &[u8]) -> Option<(ServerId, Self)> {
+        let info = range.info;
+        let layout = Layout::new(info.class, info.length);
+        let [Piece { part, offset, length }] = layout.locate(range.offset, range.length)[..] else {
+            return None;
+        };
+        let part = parts.iter().copied().find(|index| info.class.is_copies() || *index == part)?;
+        let (server, wanted) = (info.parts[usize::from(part)]?, offset..offset + length);
+        let end = wanted.end.next_multiple_of(LEAF_BYTES).min(layout.part_bytes(part));
+        let leaves = offset / LEAF_BYTES * LEAF_BYTES..end;
+        let is_short = leaves.end - leaves.start <= READ_MANY_RANGE_BYTES_MAX;
+        let part = PartId { slice: info.slice, index: part };
+        is_short.then_some((server, Self { index, part, leaves, wanted }))
+    }
+
+    fn verifies(&self, bytes: &[u8], sums: &[u32]) -> bool {
+        let first = u64::from(self.leaves.start / LEAF_BYTES);
+        bytes.len() == self.leaves.len()
+            && plant!("batch-skips-checksum", leaves(self.part, first, bytes) == sums, true)
+    }
+}
+
+impl Batch {
+    pub(super) fn request(&self) -> ReadManyRequest {
+        let range = |Read { part, leaves, .. }: &Read| ReadPartRequest {
+            slice: part.slice.raw(),
+            index: u32::from(part.index),
+            offset: leaves.start,
+            length: leaves.end - leaves.start,
+        };
+        ReadManyRequest { ranges: self.reads.iter().map(range).collect() }
+    }
+
+    /// The ranges that arrived intact, each with its index.
+    pub(super) fn verified(&self, reply: &ReadManyReply, mut body: Bytes) -> Vec<(usize, Bytes)> {
+        let all_sums = sums_from_bytes(&reply.sums);
+        let (mut sums_left, mut intact) = (&all_sums[..], Vec::with_capacity(self.reads.len()));
+        for (read, length) in self.reads.iter().zip(&reply.lengths) {
+            let Some(sums) = sums_left.split_off(..length.div_ceil(LEAF_BYTES) as usize) else { break };
+            let bytes = body.split_to(body.len().min(*length as usize));
+            if read.verifies(&bytes, sums) {
+                let start = (read.wanted.start - read.leaves.start) as usize;
+                intact.push((read.index, bytes.slice(start..start + read.wanted.len())));
+            }
+        }
+        intact
+    }
+}

@@ -1,0 +1,58 @@
+//! What reads cost: calls to chunk servers, map sizes and read-ahead memory.
+
+use crate::file::Cluster;
+use mooseng_client::file::FileConfig;
+use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::plant;
+
+const PAGES: usize = 240;
+
+fn contents() -> Vec<u8> {
+    (0..PAGES * 4_096).map(|at| (at % 251) as u8).collect()
+}
+
+/// A cluster of three servers whose file 1 has each page in a slice of its own.
+fn fragmented() -> Cluster {
+    let config = FileConfig { inline_bytes_max: 0, ahead_max: 0, ..FileConfig::default() };
+    let mut cluster = Cluster::new(1, 3, config);
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        let file = mount.open(1, "copies=2");
+        for (page, bytes) in (0..).zip(contents().chunks(4_096)) {
+            file.write(page * 4_096, bytes).await.unwrap();
+            file.fsync().await.unwrap();
+        }
+    });
+    cluster
+}
+
+fn reads_right(cluster: &mut Cluster) -> bool {
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        mount.open(1, "copies=2").read(100, 1 << 20).await.unwrap() == contents()[100..]
+    })
+}
+
+fn calls(cluster: &Cluster) -> u32 {
+    cluster.world.servers.values().map(|server| server.kept().reads).sum()
+}
+
+#[test]
+fn a_fragmented_file_takes_few_calls_and_survives_a_dead_server() {
+    let mut cluster = fragmented();
+    assert!(reads_right(&mut cluster));
+    assert!(calls(&cluster) <= 6, "{} calls for {PAGES} pages", calls(&cluster));
+    cluster.world.kill(2);
+    assert!(reads_right(&mut cluster));
+}
+
+#[test]
+fn a_batch_delivers_no_damaged_page() {
+    let mut cluster = fragmented();
+    let server = cluster.world.server(ServerId(1)).clone();
+    let parts: Vec<PartId> = server.kept().sealed.keys().copied().step_by(3).collect();
+    parts.iter().for_each(|part| server.rot(*part, 2_000));
+    assert!(reads_right(&mut cluster));
+    assert!(!server.kept().reported.is_empty(), "the server learns of the damage");
+    plant::activate(Some("batch-skips-checksum"));
+    assert!(!reads_right(&mut cluster));
+    plant::activate(None);
+}
