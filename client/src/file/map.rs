@@ -10,8 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Ranges whose maps are kept.
-const MAPS_MAX: usize = 128;
+/// Max cached maps of a file, and max extents in them.
+const MAPS_MAX: usize = 512;
+const EXTENTS_MAX: usize = 65_536;
+/// A query asks for about so many extents, or for more if the read needs them.
+const QUERY_EXTENTS: u64 = 32;
 
 /// What a range within one chunk is made of.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,6 +52,10 @@ impl KnownMap {
 #[derive(Debug, Default)]
 pub(super) struct Maps {
     known: BTreeMap<u64, (Instant, Arc<KnownMap>)>,
+    /// How many extents they have together.
+    extents: usize,
+    /// Bytes per extent in the newest map.
+    extent_bytes: Option<u64>,
 }
 
 impl Maps {
@@ -58,18 +65,42 @@ impl Maps {
         (to <= map.to && now.since(*learned) <= age).then(|| map.clone())
     }
 
+    /// The range to query for a read of `from..to`: the whole chunk, or less in a fragmented file. A random read
+    /// would otherwise fetch hundreds of extents and use one.
+    pub(super) fn query_range(&self, from: u64, to: u64) -> (u64, u64) {
+        let Some(extent_bytes) = self.extent_bytes else {
+            return (from, (from + 1).next_multiple_of(CHUNK_BYTES));
+        };
+        // Aligned, so that the maps of random reads do not overlap.
+        let window = (extent_bytes * QUERY_EXTENTS).next_power_of_two().min(CHUNK_BYTES);
+        (from / window * window, to.max(from + 1).next_multiple_of(window))
+    }
+
+    /// Notes how fragmented the file is, by the answer to a query that began at `start`.
+    pub(super) fn measure(&mut self, start: u64, answer: &RangeMap) {
+        let bytes = answer.end.min(answer.size.bytes).saturating_sub(start);
+        if bytes > 0 {
+            self.extent_bytes = Some(bytes / answer.extents.len().max(1) as u64);
+        }
+    }
+
     /// `asked`: when the question was sent.
     pub(super) fn learn(&mut self, asked: Instant, map: Arc<KnownMap>) {
-        self.known.retain(|from, _| *from < map.from || *from >= map.to);
-        if self.known.len() >= MAPS_MAX {
+        for (_, (_, replaced)) in self.known.extract_if(map.from..map.to.max(map.from + 1), |_, _| true) {
+            self.extents -= replaced.extents.len();
+        }
+        self.extents += map.extents.len();
+        while self.known.len() >= MAPS_MAX || self.extents > EXTENTS_MAX {
             let oldest = self.known.iter().min_by_key(|(_, (learned, _))| *learned).map(|(from, _)| *from);
-            oldest.map(|from| self.known.remove(&from));
+            let Some((_, oldest)) = oldest.and_then(|from| self.known.remove(&from)) else { break };
+            self.extents -= oldest.extents.len();
         }
         self.known.insert(map.from, (asked, map));
     }
 
     pub(super) fn forget(&mut self) {
         self.known.clear();
+        self.extents = 0;
     }
 }
 
@@ -97,6 +128,22 @@ mod tests {
 
     fn of(from: u64, to: u64) -> Arc<KnownMap> {
         Arc::new(KnownMap { from, to, ..KnownMap::default() })
+    }
+
+    #[test]
+    fn queries_are_short_where_a_file_is_fragmented() {
+        let (mut maps, at) = (Maps::default(), CHUNK_BYTES + (1 << 20));
+        assert_eq!(maps.query_range(at, at + 1), (at, 2 * CHUNK_BYTES));
+        let one_extent = |bytes| {
+            let size = crate::file::Size { bytes, version: 1 };
+            RangeMap { size, extents: map(1, 2).extents, slices: Vec::new(), end: CHUNK_BYTES }
+        };
+        maps.measure(0, &one_extent(4_096));
+        maps.measure(at, &one_extent(4_096));
+        assert_eq!(maps.query_range(at + 5, at + 6), (at, at + (128 << 10)));
+        assert_eq!(maps.query_range(at, at + (1 << 20)), (at, at + (1 << 20)));
+        maps.measure(0, &one_extent(4 << 20));
+        assert_eq!(maps.query_range(at, at), (CHUNK_BYTES, 2 * CHUNK_BYTES));
     }
 
     #[test]

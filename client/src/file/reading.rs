@@ -8,10 +8,8 @@ use super::shared::Shared;
 use super::spans::{Span, spans};
 use crate::data::{DataError, SliceRange};
 use bytes::Bytes;
-use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::extent::chunk_of;
 use mooseng_core::probe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,9 +95,19 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Asks what a range within one chunk is made of. The answer tells of more than that if there is room for it.
     pub(super) async fn fetch_map(&self, from: u64, to: u64) -> Result<Arc<KnownMap>, FileError> {
         let asked = self.mounted.env.clock().now();
-        let generation = self.with(|state| state.generation);
-        let border = (chunk_of(from) + 1).saturating_mul(CHUNK_BYTES);
-        let mut map = self.mounted.service.map(self.inode, from, border - from).await?;
+        let (generation, (mut start, border)) =
+            self.with(|state| (state.generation, state.maps.query_range(from, to)));
+        if !self.is_delegated() {
+            // The map of a shared file serves one read only.
+            start = from;
+        }
+        let mut map = self.mounted.service.map(self.inode, start, border - start).await?;
+        self.with(|state| state.maps.measure(start, &map));
+        if map.end < from {
+            // The file is more fragmented before the range than expected.
+            start = from;
+            map = self.mounted.service.map(self.inode, start, border - start).await?;
+        }
         let mut changes = 0;
         while map.end < to {
             let next = self.mounted.service.map(self.inode, map.end, border - map.end).await?;
@@ -109,7 +117,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
             if next.size != map.size && changes < CHANGES_MAX {
                 // It changed between the pieces: begin anew.
                 changes += 1;
-                map = self.mounted.service.map(self.inode, from, border - from).await?;
+                map = self.mounted.service.map(self.inode, start, border - start).await?;
                 continue;
             }
             map.extents.extend(next.extents);
@@ -117,7 +125,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
             (map.size, map.end) = (next.size, next.end);
         }
         let size = map.size;
-        let map = Arc::new(KnownMap::new(map, from, border));
+        let map = Arc::new(KnownMap::new(map, start, border));
         self.with(|state| {
             // What changed here while the answer was on its way is not in it.
             let fresh = state.generation == generation;
