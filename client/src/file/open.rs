@@ -6,12 +6,12 @@ use super::budget::Share;
 use super::dirty::{Run, gaps};
 use super::error::FileError;
 use super::service::{FileService, RangeCopy, Size};
-use super::shared::{Full, Piece, Shared};
+use super::shared::{Full, Mounted, Piece, Shared};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
 use mooseng_core::class::CHUNK_BYTES;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
@@ -19,18 +19,21 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// The most bytes taken in at once: a longer write lets others in between.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 /// How often a file is read again that is cut each time meanwhile.
 const READS_MAX: u32 = 8;
+/// A handle that was not read for so long is idle.
+const IDLE: Duration = Duration::from_secs(1);
 
 pub struct OpenFile<E: Env, S: FileService> {
     files: Files<E, S>,
     file: Arc<Shared<E, S>>,
     /// Failures that were there before it was opened are not its own.
     errors_seen: u64,
-    stream: Mutex<Stream>,
+    stream: Arc<Mutex<Stream>>,
 }
 
 /// What is read ahead for this handle.
@@ -38,6 +41,10 @@ pub struct OpenFile<E: Env, S: FileService> {
 struct Stream {
     ahead: Ahead,
     blocks: VecDeque<Block>,
+    /// When the handle was read last.
+    read_at: Instant,
+    /// A task drops the blocks when the handle is idle.
+    watched: bool,
 }
 
 #[derive(Clone)]
@@ -59,7 +66,7 @@ fn is_current(block: &Block, generation: u64) -> bool {
 impl<E: Env, S: FileService> OpenFile<E, S> {
     pub(super) fn new(files: Files<E, S>, file: Arc<Shared<E, S>>) -> Self {
         let errors_seen = file.with(|state| state.errors());
-        Self { files, file, errors_seen, stream: Mutex::default() }
+        Self { files, file, errors_seen, stream: Arc::default() }
     }
 
     pub fn inode(&self) -> InodeId {
@@ -180,6 +187,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         let now = mounted.env.clock().now();
         let oldest = now - mounted.config.ahead_age;
         let mut stream = self.stream();
+        stream.read_at = now;
         let before = stream.blocks.len();
         stream.blocks.retain(|block| is_current(block, generation) && block.asked >= oldest);
         if stream.blocks.len() < before {
@@ -203,6 +211,30 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
             mounted.env.spawn("read-ahead", async move { drop(driven.await) });
             stream.blocks.push_back(Block { from, to, generation, asked: now, bytes, _share: share });
         }
+        if !stream.blocks.is_empty() && !std::mem::replace(&mut stream.watched, true) {
+            self.drop_blocks_when_idle();
+        }
+    }
+
+    /// Frees the read-ahead memory of an idle handle: after a second if memory is short, else when it has expired.
+    fn drop_blocks_when_idle(&self) {
+        let Mounted { env, config, ahead, .. } = &*self.file.mounted;
+        let (age, short) = (config.ahead_age, config.ahead_max / 2);
+        let (stream, budget, timer) = (Arc::downgrade(&self.stream), ahead.clone(), env.clone());
+        env.spawn("read-ahead expiry", async move {
+            loop {
+                sleep(&timer, IDLE).await;
+                let Some(stream) = stream.upgrade() else { return };
+                let mut stream = stream.lock().unwrap_or_else(PoisonError::into_inner);
+                let idle_max = if budget.left() < short { IDLE } else { age };
+                if timer.clock().now().since(stream.read_at) >= idle_max {
+                    stream.blocks.clear();
+                    stream.ahead.forget();
+                    stream.watched = false;
+                    return;
+                }
+            }
+        });
     }
 
     fn stream(&self) -> MutexGuard<'_, Stream> {

@@ -1,9 +1,11 @@
-//! What reads cost: calls to chunk servers, map sizes and read-ahead memory.
+//! What reads cost: calls to chunk servers, and read-ahead memory.
 
 use crate::file::Cluster;
 use mooseng_client::file::FileConfig;
+use mooseng_core::env::sleep;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::plant;
+use std::time::Duration;
 
 const PAGES: usize = 240;
 
@@ -55,4 +57,28 @@ fn a_batch_delivers_no_damaged_page() {
     plant::activate(Some("batch-skips-checksum"));
     assert!(!reads_right(&mut cluster));
     plant::activate(None);
+}
+
+#[test]
+fn idle_readers_give_their_read_ahead_memory_back() {
+    let mut cluster = Cluster::new(2, 3, FileConfig { ahead_max: 4 << 20, ..FileConfig::default() });
+    let env = cluster.world.sim.env(cluster.world.client);
+    let _idle = cluster.run(&cluster.mount.clone(), |mount| async move {
+        let handles: Vec<_> = (0..40).map(|_| mount.open(1, "copies=1")).collect();
+        handles[0].write(0, &contents()).await.unwrap();
+        handles[0].fsync().await.unwrap();
+        for handle in &handles {
+            handle.read(0, 4_096).await.unwrap();
+        }
+        sleep(&env, Duration::from_secs(2)).await;
+        handles
+    });
+    let before = calls(&cluster);
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        let file = mount.open(1, "copies=1");
+        for page in 0..PAGES as u64 {
+            file.read(page * 4_096, 4_096).await.unwrap();
+        }
+    });
+    assert!(calls(&cluster) - before < 10, "{} calls for {PAGES} pages", calls(&cluster) - before);
 }
