@@ -206,8 +206,8 @@ pub enum Op {
     /// Copies a range by reference: both files refer to the same slices. What was there is gone, and holes stay
     /// holes. The file ends at its size or at the end of the range, whichever is farther.
     ///
-    /// [`Refusal::Unsupported`]: the source lies in another slot, has no name, or is not stored as the class of
-    /// the target asks for. [`Refusal::Conflict`]: it is shorter than that, or made of too many extents.
+    /// [`Refusal::Unsupported`]: the source has no name, is not stored as the class of the target asks for, or has
+    /// inline slices that cannot be shared. [`Refusal::Conflict`]: it is shorter than that, or made of too many extents.
     CopyRange {
         source: InodeId,
         source_offset: u64,

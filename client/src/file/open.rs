@@ -374,7 +374,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         target.check()?;
         let (source, unsupported) = (self.inode(), FileError::Refused(Refusal::Unsupported));
         let is_short = length < self.file.mounted.config.copy_bytes_min;
-        if source.slot() != target.inode().slot() || is_short && (offset > 0 || length < self.size()) {
+        if is_short && (offset > 0 || length < self.size()) {
             return Err(unsupported);
         }
         // Unwritten data have no slice yet. What was written to the target comes before the copy.

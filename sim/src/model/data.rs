@@ -178,9 +178,6 @@ impl Model {
         if length == 0 || overlap || !ends.iter().all(|end| end.is_some_and(|end| end <= SIZE_MAX)) {
             reasons.push(Refusal::Invalid);
         }
-        if source.slot() != inode.slot() {
-            reasons.push(Refusal::Unsupported);
-        }
         let Some(from) = self.find(source) else { return reasons };
         if self.is_orphan(from) {
             // Perhaps it is gone.
@@ -192,6 +189,11 @@ impl Model {
         }
         let class = self.find(inode).map(|node| self.nodes[&node].class);
         let runs = topmost(&self.nodes[&from].layers, source_offset, end);
+        let is_inline =
+            |slice| matches!(self.slices.0.get(&slice), Some(Slice::Committed(stored)) if stored.parts == 0);
+        if source.slot() != inode.slot() && runs.iter().any(|run| is_inline(run.2)) {
+            reasons.push(Refusal::Unsupported);
+        }
         if class.is_some_and(|class| runs.iter().any(|run| !self.is_stored_as(run.2, class))) {
             reasons.push(Refusal::Unsupported);
         }

@@ -24,6 +24,10 @@ pub(in super::super) fn copy_range(
     check(state, (source, source_offset), (inode, offset), length)?;
     let extents = moved(state, (source, source_offset), offset, length)?;
     let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
+    // A worker stores an inline slice under a number that it gets for one of the slice's files.
+    if slices.iter().any(|slice| slice.slot() != inode.slot() && state.inline.get(slice).is_some()) {
+        return Err(Refusal::Unsupported);
+    }
     let mut slices = slices.iter().filter_map(|slice| state.live.get(slice));
     // Inline slices will be stored together with others, so their own length does not matter.
     let length_stored = |live: &Live| if live.is_inline() { SLICE_BYTES_MAX } else { live.length };
@@ -61,10 +65,6 @@ fn check(
     (inode, offset): (InodeId, u64),
     length: u64,
 ) -> Result<(), Refusal> {
-    // Slots move between groups, each with all that refers to its slices.
-    if source.slot() != inode.slot() {
-        return Err(Refusal::Unsupported);
-    }
     let held = check_file(state, source)?;
     // It goes as soon as nobody has it open: a client that loses the answer could not tell whether there is a copy.
     if held.links == 0 {

@@ -73,14 +73,23 @@ fn a_copied_extent_is_divided_at_the_border_of_a_chunk() {
 }
 
 #[test]
-fn what_cannot_be_copied_by_reference_is_refused() {
-    let (mut shard, source, target) = two_files();
-    let gone = InodeId::from_raw(999).unwrap();
+fn a_copy_in_another_directory_outlives_its_source() {
+    let (mut shard, source, _) = two_files();
     let mkdir = Op::Mkdir { parent: ROOT, name: named("d"), mode: 0o755, uid: 0, gid: 0 };
     let parent = attr(shard.ask(1, mkdir)).inode;
     let create = Op::Create { parent, name: named("f"), mode: 0o644, uid: 0, gid: 0 };
-    let elsewhere = attr(shard.ask(1, create)).inode;
-    assert_ne!(elsewhere.slot(), target.slot());
+    let target = attr(shard.ask(1, create)).inode;
+    assert_ne!(source.slot(), target.slot());
+    shard.ask(2, copy((source, 0), (target, 0), 100)).unwrap();
+    shard.ask(3, Op::Punch { inode: source, offset: 0, length: 1_000 }).unwrap();
+    assert_eq!(shard.shown(target), "0..100=x1+0");
+    assert_eq!(shard.state.slices_from(None).filter(|info| info.slice.counter() == 1).count(), 1);
+}
+
+#[test]
+fn what_cannot_be_copied_by_reference_is_refused() {
+    let (mut shard, source, target) = two_files();
+    let gone = InodeId::from_raw(999).unwrap();
     for (op, refusal) in [
         (copy((source, 0), (target, 0), 0), Refusal::Invalid),
         (copy((source, 0), (target, SIZE_MAX - 5), 10), Refusal::Invalid),
@@ -89,7 +98,6 @@ fn what_cannot_be_copied_by_reference_is_refused() {
         (copy((ROOT, 0), (target, 0), 10), Refusal::IsDirectory),
         (copy((source, 0), (gone, 0), 10), Refusal::Stale),
         (copy((source, 101), (target, 0), 100), Refusal::Conflict),
-        (copy((elsewhere, 0), (target, 0), 10), Refusal::Unsupported),
     ] {
         assert_eq!(shard.ask(2, op.clone()), Err(refusal), "{op:?}");
     }
