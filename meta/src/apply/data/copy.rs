@@ -12,6 +12,9 @@ use mooseng_core::namespace::{Answer, FileExtent, Outcome, Refusal};
 use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;
 
+/// An inline slice with so many extents is not copied by reference.
+const INLINE_EXTENTS_MAX: u32 = 128;
+
 /// The source keeps its extents, so no slice goes while the range of the target is cleared.
 pub(in super::super) fn copy_range(
     state: &mut State,
@@ -24,8 +27,7 @@ pub(in super::super) fn copy_range(
     check(state, (source, source_offset), (inode, offset), length)?;
     let extents = moved(state, (source, source_offset), offset, length)?;
     let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-    // A worker stores an inline slice under a number that it gets for one of the slice's files.
-    if slices.iter().any(|slice| slice.slot() != inode.slot() && state.inline.get(slice).is_some()) {
+    if !slices.iter().all(|slice| can_share(state, *slice, inode)) {
         return Err(Refusal::Unsupported);
     }
     let mut slices = slices.iter().filter_map(|slice| state.live.get(slice));
@@ -57,6 +59,13 @@ pub(in super::super) fn copy_range(
         held.changed(moment.time);
     });
     changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+}
+
+/// May another extent of this file refer to the slice? A worker stores an inline slice under a number of its files'
+/// slot, and one log entry then moves all of its extents.
+fn can_share(state: &State, slice: SliceId, inode: InodeId) -> bool {
+    let inline = state.live.get(&slice).filter(|live| live.is_inline());
+    inline.is_none_or(|live| slice.slot() == inode.slot() && live.extents < INLINE_EXTENTS_MAX)
 }
 
 fn check(

@@ -220,3 +220,12 @@ fn bytes_that_are_dropped_too_early_or_counted_for_ever_are_seen() {
         assert!(!stored(Some(bug)), "{bug}");
     }
 }
+
+#[test]
+fn copies_cannot_multiply_the_extents_of_an_inline_slice() {
+    let (mut shard, [source, inode], _) = two_files();
+    let copy =
+        |number: u64| Op::CopyRange { source, source_offset: 0, inode, offset: number * 10, length: 5 };
+    let refused = (0..200).find_map(|number| shard.ask(2, copy(number)).err());
+    assert_eq!(refused, Some(Refusal::Unsupported));
+}
