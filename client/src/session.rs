@@ -2,9 +2,11 @@
 //! the same number until there is an answer, so that each change takes effect once.
 
 mod caching;
+mod expired;
 mod holding;
 mod locking;
 
+pub(crate) use expired::Fate;
 pub use holding::Hold;
 
 use crate::cache::{Cache, CacheConfig, Granted, Tenant};
@@ -247,7 +249,7 @@ impl<E: Env> Session<E> {
     pub async fn begin(&self) -> Result<Change<E>, ClientError> {
         let end = self.shared.end();
         let sequence = self.shared.take_number(end).await?;
-        Ok(Change { shared: self.shared.clone(), sequence, keeps_number: false, end })
+        Ok(Change { shared: self.shared.clone(), sequence, keeps_number: false, in_doubt: false, end })
     }
 
     /// Asks, as root, a question whose answer is true at some moment between the call and the answer.
@@ -321,6 +323,8 @@ pub struct Change<E: Env> {
     shared: Arc<Shared<E>>,
     sequence: u64,
     keeps_number: bool,
+    /// An attempt without an answer may have been applied.
+    in_doubt: bool,
     /// When its time is up.
     end: Instant,
 }
@@ -353,18 +357,18 @@ impl<E: Env> Change<E> {
     }
 
     /// As root.
-    pub async fn carry_out(self, op: &Op) -> Result<Answered, ClientError> {
+    pub async fn carry_out(mut self, op: &Op) -> Result<Answered, ClientError> {
         self.carry_out_as(&Caller::ROOT, op).await
     }
 
-    pub async fn carry_out_as(self, caller: &Caller, op: &Op) -> Result<Answered, ClientError> {
+    pub async fn carry_out_as(&mut self, caller: &Caller, op: &Op) -> Result<Answered, ClientError> {
         Ok(self.ask(caller, op, None).await?.0)
     }
 
     /// A change that makes a file which is open from then on. Without a hold it has to be opened, or was
     /// not made.
     pub async fn make_open_as(
-        self,
+        &mut self,
         caller: &Caller,
         op: &Op,
     ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
@@ -400,7 +404,8 @@ impl<E: Env> Change<E> {
         let mut asking = Asking::new(&shared, self.end);
         loop {
             request.sequence = self.sequence;
-            request.in_doubt = asking.maybe_carried_out;
+            self.in_doubt = asking.maybe_carried_out;
+            request.in_doubt = self.in_doubt;
             let attempt = asking.attempt(|client, deadline| {
                 request.low_water = shared.lock().window.low_water();
                 let request = request.clone();
@@ -418,7 +423,7 @@ impl<E: Env> Change<E> {
 
     /// Answered, and whether the leader knows that what is being made is open.
     async fn ask(
-        mut self,
+        &mut self,
         caller: &Caller,
         op: &Op,
         making: Option<&Making<E>>,

@@ -77,9 +77,11 @@ impl Grants {
         self.pools.lock().await.entry(slot).or_default().slices.extend(slices);
     }
 
-    /// What was granted means nothing any more: the session it was granted to is gone.
-    pub(super) async fn forget(&self) {
-        self.pools.lock().await.clear();
+    /// Empties all pools, because some numbers are of a lost session. Others may be of its successor, and would
+    /// count against its limit for ever.
+    pub(super) async fn forget(&self, service: &impl FileService) {
+        let pools = std::mem::take(&mut *self.pools.lock().await);
+        give_back(service, pools).await;
     }
 }
 
@@ -87,7 +89,9 @@ impl Grants {
 async fn give_back(service: &impl FileService, pools: impl IntoIterator<Item = (Slot, Pool)>) {
     for (_, pool) in pools {
         for slices in Vec::from(pool.slices).chunks(GRANT_MAX as usize) {
-            let _ = service.abandon(slices.to_vec()).await;
+            if let Err(FileError::TimedOut { .. }) = service.abandon(slices.to_vec()).await {
+                return;
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use super::service::{Commit, Delegation, FileService, RangeCopy, RangeMap, Size}
 use crate::{ClientError, Session};
 use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Answer, AttrChange, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{Answer, AttrChange, Op, Outcome, Query};
 use std::future::Future;
 
 /// Whoever asks the metadata service in an open file's name.
@@ -36,7 +36,7 @@ impl<E: Env> Metadata for Session<E> {
 
 impl<M: Metadata> FileService for M {
     async fn grant(&self, inode: InodeId, count: u32) -> Result<Vec<SliceId>, FileError> {
-        match answer(self.change(&Op::GrantSlices { inode, count }).await?)? {
+        match self.change(&Op::GrantSlices { inode, count }).await?? {
             Answer::Slices { first, count } => {
                 Ok((0..u64::from(count)).filter_map(|at| first.plus(at)).collect())
             }
@@ -45,12 +45,12 @@ impl<M: Metadata> FileService for M {
     }
 
     async fn abandon(&self, slices: Vec<SliceId>) -> Result<(), FileError> {
-        answer(self.change(&Op::AbandonSlices { slices }).await?).map(|_| ())
+        Ok(self.change(&Op::AbandonSlices { slices }).await?.map(drop)?)
     }
 
     async fn commit(&self, inode: InodeId, commit: Commit) -> Result<Size, FileError> {
         let Commit { slices, extents, mtime, terms } = commit;
-        size(answer(self.change(&Op::Commit { inode, slices, extents, mtime, terms }).await?)?)
+        size(self.change(&Op::Commit { inode, slices, extents, mtime, terms }).await??)
     }
 
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {
@@ -58,7 +58,7 @@ impl<M: Metadata> FileService for M {
     }
 
     async fn map(&self, inode: InodeId, offset: u64, length: u64) -> Result<RangeMap, FileError> {
-        match answer(Metadata::ask(self, &Query::Map { inode, offset, length }).await?)? {
+        match Metadata::ask(self, &Query::Map { inode, offset, length }).await?? {
             Answer::Map { attr, extents, slices, end } => {
                 Ok(RangeMap { size: (&attr).into(), extents, slices, end })
             }
@@ -68,26 +68,18 @@ impl<M: Metadata> FileService for M {
 
     async fn truncate(&self, inode: InodeId, bytes: u64) -> Result<Size, FileError> {
         let change = AttrChange { size: Some(bytes), ..AttrChange::default() };
-        size(answer(self.change(&Op::SetAttr { inode, change }).await?)?)
+        size(self.change(&Op::SetAttr { inode, change }).await??)
     }
 
     async fn lengthen(&self, inode: InodeId, bytes: u64) -> Result<Size, FileError> {
-        size(answer(self.change(&Op::Lengthen { inode, size: bytes }).await?)?)
+        size(self.change(&Op::Lengthen { inode, size: bytes }).await??)
     }
 
     async fn copy_range(&self, inode: InodeId, copy: RangeCopy) -> Result<Size, FileError> {
         let RangeCopy { source, source_offset, offset, length } = copy;
         let op = Op::CopyRange { source, source_offset, inode, offset, length };
-        size(answer(self.change(&op).await?)?)
+        size(self.change(&op).await??)
     }
-}
-
-/// A slice that is not pending for this session was granted to one that is gone.
-fn answer(outcome: Outcome) -> Result<Answer, FileError> {
-    outcome.map_err(|refusal| match refusal {
-        Refusal::NotPending => FileError::SessionLost,
-        other => FileError::Refused(other),
-    })
 }
 
 fn size(answer: Answer) -> Result<Size, FileError> {

@@ -57,10 +57,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
     ) -> Result<Option<Size>, FileError> {
         let begun = self.mounted.env.clock().now();
         let packed = pack(runs, self.mounted.config.slice_bytes_max);
-        let mut stored = match self.may_be_inline(number, class) {
-            true => self.keep_inline(class, &packed).await,
-            false => self.store(class, &packed).await,
-        };
+        let mut stored = self.prepare(number, class, &packed).await;
         let mut in_turn = false;
         loop {
             let error = match stored {
@@ -94,7 +91,20 @@ impl<E: Env, S: FileService> Shared<E, S> {
             }
             probe!("a write set is stored again");
             assert!(!in_turn || self.with(|state| state.is_first(number)), "a turn lasts until its end");
-            stored = self.store(class, &packed).await;
+            stored = self.prepare(number, class, &packed).await;
+        }
+    }
+
+    /// Stores a set on chunk servers, unless its bytes may come with the commit.
+    async fn prepare(
+        &self,
+        number: u64,
+        class: StorageClass,
+        packed: &[Packed],
+    ) -> Result<Stored, FileError> {
+        match self.may_be_inline(number, class) {
+            true => self.keep_inline(class, packed).await,
+            false => self.store(class, packed).await,
         }
     }
 
@@ -102,10 +112,10 @@ impl<E: Env, S: FileService> Shared<E, S> {
     fn is_worth_retrying(&self, error: &FileError, begun: Instant) -> bool {
         let Mounted { env, config, .. } = &*self.mounted;
         let lasting = match error {
-            FileError::TimedOut { .. }
-            | FileError::NoSpace { .. }
-            | FileError::SessionLost
-            | FileError::StoreFirst => false,
+            FileError::TimedOut { .. } | FileError::NoSpace { .. } | FileError::StoreFirst => false,
+            FileError::SessionLost | FileError::Refused(Refusal::NotPending) => {
+                plant!("session-loss-drops-dirty-data", false, true)
+            }
             FileError::Refused(refusal) => *refusal != Refusal::TooManyPending,
             FileError::Overtaken | FileError::TooLarge | FileError::Io { .. } => true,
         };
@@ -127,7 +137,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
         let Mounted { service, grants, config, .. } = &*self.mounted;
         let numbers = grants.take(service, self.inode, count, config.grant_batch).await;
         if numbers == Err(FileError::SessionLost) {
-            grants.forget().await;
+            grants.forget(service).await;
         }
         numbers
     }
@@ -162,7 +172,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
         match service.commit(self.inode, commit).await {
             Err(FileError::SessionLost) => {
                 self.give_back(granted, &FileError::SessionLost).await;
-                // It may have taken effect before the session was lost.
+                // It may have taken effect before the session was lost, and the leader does not remember.
                 let found = match inline.is_empty() {
                     true => self.find_committed(&extents, terms.append).await?,
                     false => self.find_bytes(&inline).await?,
@@ -210,8 +220,9 @@ impl<E: Env, S: FileService> Shared<E, S> {
 
     async fn give_back(&self, slices: Vec<SliceId>, why: &FileError) {
         let Mounted { service, grants, .. } = &*self.mounted;
-        if *why == FileError::SessionLost {
-            grants.forget().await;
+        // A slice that is not pending for this session was granted to an earlier one.
+        if matches!(why, FileError::SessionLost | FileError::Refused(Refusal::NotPending)) {
+            grants.forget(service).await;
         } else {
             // If it does not arrive, the slices end with the session.
             let _ = service.abandon(slices).await;

@@ -193,6 +193,8 @@ impl<E: Env> Mount<E> {
     pub async fn read(&self, handle: Handle, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let (file, at) = (self.files.get(handle)?, self.env.clock().wall());
         let bytes = self.read_file(&file, offset, length).await?;
+        // The read may have waited for longer than its lock lasted.
+        self.check_locks(file.open.inode(), &file.lockers)?;
         self.file_was_read(&file, at);
         Ok(bytes)
     }
@@ -239,10 +241,10 @@ impl<E: Env> Mount<E> {
         if !file.mode.write {
             return Err(FsError::BadHandle);
         }
-        self.check_locks(file.open.inode(), &file.lockers)?;
         if !file.open.is_delegated() {
             self.want_delegation(&file).await?;
         }
+        self.check_locks(file.open.inode(), &file.lockers)?;
         if mode.append {
             return Ok(file.open.append(bytes, mode.drops_privileges).await?);
         }

@@ -76,12 +76,45 @@ impl Change {
     }
 }
 
+/// What each owner on this mount has locked.
+pub(super) struct LockTable<E: Env>(Mutex<BTreeMap<Key, Arc<Held<E>>>>);
+
+impl<E: Env> Default for LockTable<E> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<E: Env> LockTable<E> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Held<E>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Refuses to change the contents of a file whose lock was lost: the lock's next owner may have written since.
+    /// A commit that names a version is safe, because it fails in that case.
+    pub(super) fn check(&self, op: &Op) -> Result<(), ClientError> {
+        let inode = match op {
+            Op::Commit { inode, terms, .. } if terms.version.is_none() => *inode,
+            Op::SetAttr { inode, change } if change.size.is_some() => *inode,
+            Op::Punch { inode, .. } | Op::CopyRange { inode, .. } => *inode,
+            _ => return Ok(()),
+        };
+        let (table, first) = (self.lock(), LockOwner { kind: LockKind::Flock, number: 0 });
+        let mut owners = table.range((inode, first)..).take_while(|((of, _), _)| *of == inode);
+        if plant!("write-outlives-its-lock", owners.any(|(_, held)| held.is_lost()), false) {
+            return Err(ClientError::Refused {
+                what: "a lock on the file was lost with the session".to_owned(),
+            });
+        }
+        Ok(())
+    }
+}
+
 /// The locks of a mount.
 pub(super) struct Locks<E: Env> {
     env: E,
     sessions: Arc<Sessions<E>>,
     files: Files<E, Service<E>>,
-    held: Mutex<BTreeMap<Key, Arc<Held<E>>>>,
     /// Tells waits apart.
     wait_last: AtomicU64,
     operation_timeout: Duration,
@@ -94,12 +127,11 @@ impl<E: Env> Locks<E> {
         files: Files<E, Service<E>>,
         operation_timeout: Duration,
     ) -> Arc<Self> {
-        let (held, wait_last) = (Mutex::default(), AtomicU64::new(0));
-        Arc::new(Self { env: env.clone(), sessions, files, held, wait_last, operation_timeout })
+        Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0), operation_timeout })
     }
 
     fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Held<E>>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.locks.lock()
     }
 
     /// Does the owner hold locks in this file, or is it about to?
@@ -147,7 +179,13 @@ impl<E: Env> Locks<E> {
                 locks.files.flush(change.inode).await;
             }
             let before = held.known().ranges.clone();
-            let done = locks.carry_out(&held, change).await;
+            let done = loop {
+                match locks.carry_out(&held, change).await {
+                    // The owner had no lock to lose, and a lock that was granted has ended with the session.
+                    Err(FsError::SessionLost) if before.is_empty() => {}
+                    done => break done,
+                }
+            };
             let granted = done.is_ok() && change.to.is_some();
             let heard = tell.send(done).is_ok() && taken.await.is_ok();
             if granted && !heard {

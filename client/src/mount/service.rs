@@ -6,7 +6,7 @@ use crate::error::ClientError;
 use crate::file::{Delegation, Metadata};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, Outcome, Query};
+use mooseng_core::namespace::{Caller, Op, Outcome, Query};
 use std::sync::Arc;
 
 pub(super) struct Service<E: Env>(pub(super) Arc<Sessions<E>>);
@@ -20,13 +20,11 @@ impl<E: Env> Directory for Service<E> {
 
 impl<E: Env> Metadata for Service<E> {
     async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
-        let outcome = self.0.current().await?.mutate(op).await?.outcome;
-        self.0.changed(op, &outcome);
-        Ok(outcome)
+        Ok(self.0.mutate(&Caller::ROOT, op, false).await?.0)
     }
 
     async fn ask(&self, query: &Query) -> Result<Outcome, ClientError> {
-        Ok(self.0.current().await?.query(query).await?.outcome)
+        Ok(self.0.repeat(|session| async move { session.query(query).await }).await?.outcome)
     }
 
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {

@@ -1,17 +1,20 @@
 //! The session that a mount works under, and its successor when it is lost.
 //!
-//! A question that meets a lost session is asked again under the next one. A change is not: it may
-//! have taken effect before the session went, and under another session nobody would know.
+//! A query that meets a lost session is repeated under the next one. A change is repeated only if it certainly was
+//! not applied, which the leader knows.
 
+use super::locks::LockTable;
 use super::pages::Pages;
 use super::{FsError, surprise};
 use crate::cache::Cache;
 use crate::file::Delegation;
+use crate::session::Fate;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Caller, Op, Outcome, Query};
+use mooseng_net::proto::cluster::ChunkServersReply;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// How many files it is remembered of which version of theirs is cached elsewhere.
@@ -26,13 +29,21 @@ pub(super) struct Sessions<E: Env> {
     lost: AtomicU64,
     cache: Option<Cache>,
     pages: std::sync::Mutex<Pages>,
+    pub(super) locks: LockTable<E>,
 }
 
 impl<E: Env> Sessions<E> {
     pub(super) async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
         let session = Session::open(env, config).await?;
         let (cache, pages) = (session.cache().cloned(), std::sync::Mutex::new(Pages::new(PAGES_MAX)));
-        Ok(Self { env: env.clone(), current: Mutex::new(session), lost: AtomicU64::new(0), cache, pages })
+        Ok(Self {
+            env: env.clone(),
+            current: Mutex::new(session),
+            lost: AtomicU64::new(0),
+            cache,
+            pages,
+            locks: LockTable::default(),
+        })
     }
 
     /// One cache for all of them.
@@ -69,10 +80,52 @@ impl<E: Env> Sessions<E> {
     }
 
     pub(super) async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
-        let session = self.current().await?;
-        let outcome = session.mutate_as(caller, op).await?.outcome;
-        self.changed(op, &outcome);
-        Ok(outcome?)
+        Ok(self.mutate(caller, op, false).await?.0?)
+    }
+
+    /// Applies a change once, under as many sessions as that takes. `opens`: the file that it makes is to be open.
+    pub(super) async fn mutate(
+        &self,
+        caller: &Caller,
+        op: &Op,
+        opens: bool,
+    ) -> Result<(Outcome, Option<Hold<E>>), ClientError> {
+        let (answered, hold) = loop {
+            let mut change = self.current().await?.begin().await?;
+            self.locks.check(op)?;
+            let result = match opens {
+                true => change.make_open_as(caller, op).await,
+                false => change.carry_out_as(caller, op).await.map(|answered| (answered, None)),
+            };
+            if !matches!(result, Err(ClientError::SessionLost)) {
+                break result?;
+            }
+            let Some(request) = change.unanswered() else { continue };
+            match self.repeat(|session| async move { session.find_answer(request).await }).await? {
+                Fate::Applied(answered) => break (answered, None),
+                Fate::NeverApplied => {}
+                Fate::Unknown => return Err(ClientError::SessionLost),
+            }
+        };
+        self.changed(op, &answered.outcome);
+        Ok((answered.outcome, hold))
+    }
+
+    /// Makes a call that is safe to repeat; again under the next session if its session is lost.
+    pub(super) async fn repeat<T, F>(&self, call: impl Fn(Session<E>) -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        loop {
+            match call(self.current().await?).await {
+                Err(ClientError::SessionLost) => {}
+                result => return result,
+            }
+        }
+    }
+
+    pub(super) async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
+        self.repeat(|session| async move { session.chunk_servers().await }).await
     }
 
     /// Makes a file that is open, or has to be opened without a hold.
@@ -81,14 +134,12 @@ impl<E: Env> Sessions<E> {
         caller: &Caller,
         op: &Op,
     ) -> Result<(Answer, Option<Hold<E>>), FsError> {
-        let change = self.current().await?.begin().await?;
-        let (answered, hold) = change.make_open_as(caller, op).await?;
-        self.changed(op, &answered.outcome);
-        Ok((answered.outcome?, hold))
+        let (outcome, hold) = self.mutate(caller, op, true).await?;
+        Ok((outcome?, hold))
     }
 
     /// A change was answered.
-    pub(super) fn changed(&self, op: &Op, outcome: &Outcome) {
+    fn changed(&self, op: &Op, outcome: &Outcome) {
         match (op, outcome) {
             // What was cached of the target while it was copied to is of the version before.
             (Op::CopyRange { inode, .. }, _) => self.pages().doubt(*inode),
@@ -98,24 +149,12 @@ impl<E: Env> Sessions<E> {
     }
 
     pub(super) async fn ask(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
-        match self.current().await?.query_as(caller, query).await {
-            Err(ClientError::SessionLost) => {
-                let session = self.current().await?;
-                outcome(session.query_as(caller, query).await)
-            }
-            answered => outcome(answered),
-        }
+        outcome(self.repeat(|session| async move { session.query_as(caller, query).await }).await)
     }
 
     /// Asks for a part of a listing; mostly it is known then what the entries are like, too.
     pub(super) async fn list(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
-        match self.current().await?.list_as(caller, query).await {
-            Err(ClientError::SessionLost) => {
-                let session = self.current().await?;
-                outcome(session.list_as(caller, query).await)
-            }
-            answered => outcome(answered),
-        }
+        outcome(self.repeat(|session| async move { session.list_as(caller, query).await }).await)
     }
 
     /// Opens an inode: it is there as long as the hold is, and the session.
@@ -125,13 +164,9 @@ impl<E: Env> Sessions<E> {
         inode: InodeId,
         (access, writes): (Access, bool),
     ) -> Result<(Answer, Hold<E>), FsError> {
-        let answered = match self.current().await?.open_inode_as(caller, inode, access, writes).await {
-            Err(ClientError::SessionLost) => {
-                self.current().await?.open_inode_as(caller, inode, access, writes).await?
-            }
-            answered => answered?,
-        };
-        let (answer, hold) = answered;
+        let open =
+            |session: Session<E>| async move { session.open_inode_as(caller, inode, access, writes).await };
+        let (answer, hold) = self.repeat(open).await?;
         let answer = answer.outcome?;
         let hold = hold.ok_or_else(|| surprise(&answer))?;
         Ok((answer, hold))

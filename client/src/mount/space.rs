@@ -35,7 +35,7 @@ impl<E: Env> Mount<E> {
     /// What files of the class of `inode` find room for, and how many there are in the tree.
     pub async fn space(&self, inode: InodeId) -> Result<(Space, Inodes), FsError> {
         let class = self.ask_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.class;
-        let told = self.sessions.current().await?.chunk_servers().await?;
+        let told = self.sessions.chunk_servers().await?;
         let inodes = Inodes { used: told.inodes, free: told.inodes_free };
         Ok((space(&directory::known(told), class), inodes))
     }
@@ -43,7 +43,7 @@ impl<E: Env> Mount<E> {
     /// Fails if files of this class certainly find no space for so many bytes.
     pub(super) async fn check_space(&self, class: StorageClass, bytes: u64) -> Result<(), FsError> {
         // Only `write` finds out if nobody can tell now.
-        let Ok(told) = self.sessions.current().await?.chunk_servers().await else { return Ok(()) };
+        let Ok(told) = self.sessions.chunk_servers().await else { return Ok(()) };
         match free_at_most(&directory::known(told), class) {
             Some(free) if free < bytes => {
                 Err(FsError::NoSpace { what: format!("{bytes} bytes are wanted, and {free} are free") })

@@ -24,8 +24,9 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    async fn new(env: SimEnv) -> Self {
-        let config = MountConfig::new(SessionConfig::new((1..=METADATA_SERVERS).map(metadata).collect()));
+    async fn new(env: SimEnv, operation_timeout: Duration) -> Self {
+        let session = SessionConfig::new((1..=METADATA_SERVERS).map(metadata).collect());
+        let config = MountConfig::new(SessionConfig { operation_timeout, ..session });
         let mount = Mount::open(&env, config).await.unwrap();
         let open = |name: &'static str| {
             let (place, mount) = ((InodeId::ROOT, Name::new(name).unwrap()), &mount);
@@ -36,7 +37,7 @@ impl Seat {
     }
 
     /// Locks the whole of a file, for a process or an open file of that number.
-    async fn lock(&self, file: usize, owner: LockOwner, waits: bool) -> Result<bool, FsError> {
+    pub(crate) async fn lock(&self, file: usize, owner: LockOwner, waits: bool) -> Result<bool, FsError> {
         let held = HeldRange { range: LockRange::ALL, exclusive: true, pid: 1 };
         self.mount.lock(self.files[file], FileLock { owner, held }, waits).await
     }
@@ -54,25 +55,29 @@ fn flock(number: u64) -> LockOwner {
     LockOwner { kind: LockKind::Flock, number }
 }
 
-fn fcntl(number: u64) -> LockOwner {
+pub(crate) fn fcntl(number: u64) -> LockOwner {
     LockOwner { kind: LockKind::Fcntl, number }
 }
 
 pub(crate) struct World {
-    sim: Sim,
+    pub(crate) sim: Sim,
     nodes: Vec<NodeId>,
     seats: Vec<Arc<Seat>>,
 }
 
 impl World {
     pub(crate) fn new(seed: u64, mounts: usize) -> Self {
+        Self::with_timeout(seed, mounts, Duration::from_secs(60))
+    }
+
+    pub(crate) fn with_timeout(seed: u64, mounts: usize, operation_timeout: Duration) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         add_metadata_servers(&mut sim);
         let (mut nodes, mut seats) = (Vec::new(), Vec::new());
         for number in 0..mounts {
             let node = sim.add_node(&format!("mount-{number}"), NodeConfig::default());
             sim.boot_idle(node);
-            let seat = Seat::new(sim.env(node));
+            let seat = Seat::new(sim.env(node), operation_timeout);
             seats.push(Arc::new(sim.run(node, LONG, seat).expect("it is mounted")));
             nodes.push(node);
         }
@@ -89,7 +94,7 @@ impl World {
     }
 
     /// Begins something at one of the mounts that goes on by itself.
-    fn begin<F>(&mut self, at: usize, work: impl FnOnce(Arc<Seat>) -> F)
+    pub(crate) fn begin<F>(&mut self, at: usize, work: impl FnOnce(Arc<Seat>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {

@@ -4,6 +4,7 @@
 
 mod access_times;
 mod chunk;
+mod cut_off;
 mod data;
 mod file;
 mod inline;

@@ -1,6 +1,7 @@
 //! The bugs that are planted in the data path, and that each of them shows.
 
 use crate::chunk::World;
+use crate::cut_off::{a_write_under_a_lost_lock_is_refused, changes_are_applied_once};
 use crate::data::{bytes, part, places, read, write};
 use crate::file::Cluster;
 use crate::numbers::a_number_stays_with_who_lives;
@@ -19,7 +20,12 @@ const PLANTED: &[(&str, Look)] = &[
     ("parity-from-stale-part", parity_brings_data_back),
     ("read-skips-checksum", rot_is_not_read),
     ("two-parts-on-one-server", every_part_has_its_own_server),
-    ("upload-gives-up-on-hard-mount", a_commit_that_times_out_is_repeated),
+    ("upload-gives-up-on-hard-mount", || {
+        a_commit_is_repeated(FileError::TimedOut { what: "silence".to_owned() })
+    }),
+    ("session-loss-drops-dirty-data", || a_commit_is_repeated(FileError::SessionLost)),
+    ("applied-commit-repeated", changes_are_applied_once),
+    ("write-outlives-its-lock", a_write_under_a_lost_lock_is_refused),
 ];
 
 /// Small writes go to chunk servers first.
@@ -55,9 +61,9 @@ fn fsync_tells_what_failed() -> bool {
     })
 }
 
-fn a_commit_that_times_out_is_repeated() -> bool {
+fn a_commit_is_repeated(error: FileError) -> bool {
     let mut cluster = Cluster::new(1, 3, stored());
-    cluster.books.lock().unwrap().commit_error = Some(FileError::TimedOut { what: "silence".to_owned() });
+    cluster.books.lock().unwrap().commit_error = Some(error);
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         let file = mount.open(1, "copies=2");

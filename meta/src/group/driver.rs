@@ -29,6 +29,7 @@ pub use config::DriverConfig;
 pub use peers::Channels;
 
 use super::contacts::Contacts;
+use super::expired::ExpiredSessions;
 use super::handle::{Answering, Denied, Done, Handle, Input, Look, Seen};
 use super::inbox::Inbox;
 use super::leases::Leases;
@@ -112,6 +113,7 @@ pub struct Driver<E: Env> {
     waiting: VecDeque<(u64, u64, Waiter)>,
     reads: Reads,
     contacts: Contacts,
+    expired: ExpiredSessions,
     opens: Opens,
     leasing: Leasing,
     lock_waits: LockWaits<Answering<Seen>>,
@@ -170,6 +172,7 @@ impl<E: Env> Driver<E> {
             waiting: VecDeque::new(),
             reads: Reads::default(),
             contacts,
+            expired: ExpiredSessions::default(),
             opens: Opens::default(),
             leasing,
             lock_waits: LockWaits::new(Answering::is_canceled, lock_calls_max),
@@ -302,6 +305,9 @@ impl<E: Env> Driver<E> {
             Input::Transfer { target, reply } => {
                 let begun = self.hand_over_to(target, now).map_err(|refusal| self.denied(refusal));
                 let _ = reply.send(begun);
+            }
+            Input::FindAnswer { session, sequence, reply } => {
+                drop(reply.send(self.find_answer(session, sequence)))
             }
             Input::Look { reply } => {
                 let _ = reply.send(self.look());

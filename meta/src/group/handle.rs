@@ -2,6 +2,7 @@
 //! the order in which they came.
 
 use super::ambiguity::Answer;
+use super::expired::RequestFate;
 use super::inbox::{Full, Inbox, Lane};
 use super::leases::{Lent, Recalls};
 use super::lock_waits::LockWait;
@@ -198,6 +199,11 @@ pub enum Input {
         reply: Answering<Done>,
     },
     Read(Read),
+    FindAnswer {
+        session: SessionId,
+        sequence: u64,
+        reply: Answering<RequestFate>,
+    },
     Wish {
         wish: Wish,
         reply: Answering<u64>,
@@ -287,6 +293,11 @@ impl Handle {
     pub async fn read(&self, session: SessionId, asked: Asked) -> Result<Seen, Denied> {
         let lane = if asked.is_vital() { Lane::KeepAlive } else { Lane::Request };
         self.ask_in(lane, |reply| Input::Read(Read { session, asked, reply })).await
+    }
+
+    /// What became of a request of an expired session.
+    pub async fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
+        self.ask(|reply| Input::FindAnswer { session, sequence, reply }).await
     }
 
     pub async fn keep_alive(&self, session: SessionId) -> Result<Seen, Denied> {

@@ -12,6 +12,7 @@ pub mod config;
 pub mod contacts;
 pub mod driver;
 pub mod election;
+pub mod expired;
 pub mod handle;
 pub mod inbox;
 pub mod lease;

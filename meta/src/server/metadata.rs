@@ -2,6 +2,7 @@
 
 use super::Server;
 use crate::command::{CommandKind, Reply};
+use crate::group::expired::RequestFate;
 use crate::group::handle::{Asked, Denied, Done, Dropped, Handle, Seen};
 use crate::group::leases::Lent;
 use crate::group::lock_waits::LockWait;
@@ -12,9 +13,10 @@ use mooseng_core::namespace::{Op, Query};
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
 use mooseng_net::proto::metadata::{
-    CloseSessionReply, CloseSessionRequest, HoldReply, HoldRequest, KeepAliveReply, KeepAliveRequest,
-    Metadata, MutateReply, MutateRequest, OpenSessionReply, OpenSessionRequest, QueryReply, QueryRequest,
-    RecallsReply, RecallsRequest, WaitForLockReply, WaitForLockRequest,
+    CloseSessionReply, CloseSessionRequest, FindAnswerReply, FindAnswerRequest, HoldReply, HoldRequest,
+    KeepAliveReply, KeepAliveRequest, Metadata, MutateReply, MutateRequest, OpenSessionReply,
+    OpenSessionRequest, QueryReply, QueryRequest, RecallsReply, RecallsRequest, WaitForLockReply,
+    WaitForLockRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
@@ -156,6 +158,17 @@ impl<E: Env> Metadata<E> for Service<E> {
             }
             Done { reply, .. } => Err(refused(&reply)),
         }
+    }
+
+    async fn find_answer(&self, _: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
+        let session = convert::session("session", request.session)?;
+        Ok(match self.group()?.find_answer(session, request.sequence).await.map_err(status)? {
+            RequestFate::Applied { outcome, index } => {
+                FindAnswerReply { known: true, outcome: Some((&outcome).into()), index }
+            }
+            RequestFate::NeverApplied => FindAnswerReply { known: true, ..FindAnswerReply::default() },
+            RequestFate::Unknown => FindAnswerReply::default(),
+        })
     }
 
     async fn query(&self, _: Call, request: QueryRequest) -> Result<QueryReply, Status> {

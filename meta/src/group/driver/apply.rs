@@ -3,6 +3,7 @@
 use super::{Driver, DriverConfig, Passage, Proposal, Waiter};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Effect, Reply};
+use crate::group::expired::RequestFate;
 use crate::group::handle::{Answering, Denied, Done, Dropped};
 use crate::group::opens::Saying;
 use crate::group::replica::Committed;
@@ -55,6 +56,17 @@ impl<E: Env> Driver<E> {
         }
         let change = Passage::opening(open).adding(&kind);
         self.admit(Proposal { kind, dropped, change, reply, came: self.now() });
+    }
+
+    /// What became of a request of an expired session.
+    pub(super) fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
+        if self.fenced.is_some() || self.replica.leads().is_none() {
+            return Err(self.not_leader());
+        }
+        if !self.replica.knows_all() || self.state.sessions.get(&session).is_some() {
+            return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
+        }
+        Ok(self.expired.fate(session, sequence))
     }
 
     /// Proposes what has gathered, as one batch.
@@ -142,6 +154,9 @@ impl<E: Env> Driver<E> {
                 // Whoever does not understand the log stops rather than guess: a newer build will.
                 Err(error) => return self.halt(format!("entry {index}: {error}")),
             };
+            if let CommandKind::ExpireSessions { sessions } = &command.kind {
+                sessions.iter().for_each(|session| self.expired.remember(&self.state, *session));
+            }
             let before = self.state.usage();
             let applied = apply(&mut self.state, index, &command);
             request = took_effect(&command.kind, &applied.reply, index);

@@ -4,10 +4,10 @@ use super::lab::{ECHO, Lab};
 use crate::convert;
 use crate::proto::cluster::cluster_methods;
 use crate::proto::metadata::{
-    CloseSessionReply, CloseSessionRequest, HoldReply, HoldRequest, KeepAliveReply, KeepAliveRequest,
-    Metadata, MetadataClient, MetadataHandler, MutateReply, MutateRequest, OpenSessionReply,
-    OpenSessionRequest, QueryReply, QueryRequest, RecallsReply, RecallsRequest, WaitForLockReply,
-    WaitForLockRequest, metadata_methods,
+    CloseSessionReply, CloseSessionRequest, FindAnswerReply, FindAnswerRequest, HoldReply, HoldRequest,
+    KeepAliveReply, KeepAliveRequest, Metadata, MetadataClient, MetadataHandler, MutateReply, MutateRequest,
+    OpenSessionReply, OpenSessionRequest, QueryReply, QueryRequest, RecallsReply, RecallsRequest,
+    WaitForLockReply, WaitForLockRequest, metadata_methods,
 };
 use crate::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftClient, RaftHandler,
@@ -38,6 +38,7 @@ fn the_numbers_of_methods_are_pinned() {
             (106, "Metadata.Hold", false),
             (107, "Metadata.Recalls", false),
             (108, "Metadata.WaitForLock", false),
+            (109, "Metadata.FindAnswer", false),
             (201, "Raft.Step", true),
             (202, "Raft.Inquire", false),
             (203, "Raft.FetchSnapshot", false),
@@ -74,6 +75,10 @@ impl Metadata<TestEnv> for Server {
 
     async fn mutate(&self, _: Call, request: MutateRequest) -> Result<MutateReply, Status> {
         Ok(MutateReply { index: request.sequence, ..MutateReply::default() })
+    }
+
+    async fn find_answer(&self, _: Call, _: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
+        Ok(FindAnswerReply::default())
     }
 
     async fn hold(&self, _: Call, _: HoldRequest) -> Result<HoldReply, Status> {

@@ -1,0 +1,80 @@
+//! A hard mount that is cut off for longer than its session lasts.
+
+use crate::locks::{Seat, World, fcntl};
+use mooseng_client::WITHOUT_LIMIT;
+use mooseng_client::mount::{FsError, WriteMode};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Caller, Name};
+use mooseng_sim::machine::Fault;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Starts `call` at mount 0, and cuts the mount off `delay` later, for two minutes. Runs `meanwhile`, and returns the
+/// result of the call.
+fn across_a_cut<T: Send + 'static, F>(
+    world: &mut World,
+    delay: Duration,
+    call: impl FnOnce(Arc<Seat>) -> F + Send + 'static,
+    meanwhile: impl FnOnce(&mut World),
+) -> T
+where
+    F: Future<Output = T> + Send,
+{
+    let result = Arc::new(Mutex::new(None));
+    let shared = result.clone();
+    world.begin(0, |seat| async move {
+        let returned = call(seat).await;
+        *shared.lock().unwrap() = Some(returned);
+    });
+    world.sim.run_for(delay);
+    world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: Some(120_000) }).unwrap();
+    meanwhile(world);
+    world.sim.run_for(Duration::from_secs(140));
+    result.lock().unwrap().take().expect("the call returns after the cut")
+}
+
+/// The cut comes before, while and after a change is applied.
+pub(crate) fn changes_are_applied_once() -> bool {
+    (0..8).all(|step| {
+        let mut world = World::with_timeout(step, 1, WITHOUT_LIMIT);
+        let make = |seat: Arc<Seat>| async move {
+            for number in 0..20 {
+                let name = Name::new(format!("d{number}")).unwrap();
+                seat.mount.mkdir(&Caller::ROOT, InodeId::ROOT, name, 0o755).await?;
+            }
+            Ok::<_, FsError>(seat.mount.getattr(&Caller::ROOT, InodeId::ROOT).await?.links)
+        };
+        across_a_cut(&mut world, Duration::from_micros(step * 170), make, |_| {}) == Ok(22)
+    })
+}
+
+pub(crate) fn a_write_under_a_lost_lock_is_refused() -> bool {
+    let mut world = World::with_timeout(1, 2, WITHOUT_LIMIT);
+    world.run(0, |seats| async move {
+        seats[0].lock(0, fcntl(7), false).await.unwrap();
+        seats[0].mount.write(seats[0].files[0], 0, b"one", WriteMode::default()).await.unwrap();
+    });
+    let write = |seat: Arc<Seat>| async move {
+        seat.pause(1).await;
+        seat.mount.write(seat.files[0], 0, b"old", WriteMode::default()).await
+    };
+    let late = across_a_cut(&mut world, Duration::ZERO, write, |world| {
+        world.run(1, |seats| async move {
+            seats[1].lock(0, fcntl(7), true).await.unwrap();
+            seats[1].mount.write(seats[1].files[0], 0, b"new", WriteMode::default()).await.unwrap();
+            seats[1].mount.fsync(seats[1].files[0]).await.unwrap();
+        });
+    });
+    let read = world.run(1, |seats| async move { seats[1].mount.read(seats[1].files[0], 0, 9).await });
+    late.is_err() && read.unwrap() == "new"
+}
+
+#[test]
+fn a_first_lock_and_statfs_wait_for_the_next_session() {
+    let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
+    let calls = |seat: Arc<Seat>| async move {
+        seat.pause(1).await;
+        futures::future::try_join(seat.lock(0, fcntl(7), false), seat.mount.space(InodeId::ROOT)).await
+    };
+    across_a_cut(&mut world, Duration::ZERO, calls, |_| {}).unwrap();
+}

@@ -1,0 +1,67 @@
+//! The last answers of expired sessions. A client that was cut off learns from them which of its changes were
+//! applied, and repeats the others under a new session. Pure.
+//!
+//! Each replica fills this table as it applies the log. The table is not in snapshots: a replica may not know a
+//! session, but an expired session changes nothing any more, so what it knows is final.
+
+use crate::state::{AnswerKey, Recorded, State};
+use mooseng_core::id::SessionId;
+use mooseng_core::namespace::Outcome;
+use mooseng_core::plant;
+use std::collections::VecDeque;
+
+/// Max remembered sessions and answers together: about 8 MiB.
+const RECORDS_MAX: usize = 65_536;
+
+/// What became of a request of an expired session.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RequestFate {
+    Applied { outcome: Outcome, index: u64 },
+    NeverApplied,
+    Unknown,
+}
+
+struct ExpiredSession {
+    id: SessionId,
+    /// Answers below this sequence number were dropped before the session expired.
+    low_water: u64,
+    answers: Vec<(u64, Recorded)>,
+}
+
+#[derive(Default)]
+pub(super) struct ExpiredSessions {
+    /// The oldest first.
+    sessions: VecDeque<ExpiredSession>,
+    records: usize,
+}
+
+impl ExpiredSessions {
+    /// Remembers a session that the next log entry expires.
+    pub(super) fn remember(&mut self, state: &State, id: SessionId) {
+        let Some(session) = state.sessions.get(&id) else { return };
+        let answers = state.answers.iter_from(&AnswerKey { session: id, sequence: 0 });
+        let own = answers.take_while(|(key, _)| key.session == id);
+        let answers: Vec<_> = own.map(|(key, answer)| (key.sequence, answer.clone())).collect();
+        self.records += 1 + answers.len();
+        self.sessions.push_back(ExpiredSession { id, low_water: session.low_water, answers });
+        while self.records > RECORDS_MAX
+            && let Some(oldest) = self.sessions.pop_front()
+        {
+            self.records -= 1 + oldest.answers.len();
+        }
+    }
+
+    pub(super) fn fate(&self, id: SessionId, sequence: u64) -> RequestFate {
+        let session = self.sessions.iter().rfind(|session| session.id == id);
+        let Some(session) = session.filter(|session| sequence >= session.low_water) else {
+            return RequestFate::Unknown;
+        };
+        let answer = session.answers.iter().find(|(number, _)| *number == sequence);
+        match plant!("applied-commit-repeated", answer, None) {
+            Some((_, Recorded { index, kept })) => {
+                RequestFate::Applied { outcome: kept.outcome(), index: *index }
+            }
+            None => RequestFate::NeverApplied,
+        }
+    }
+}
