@@ -409,6 +409,8 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("session-loss-drops-dirty-data", "client/tests/all/plants.rs"),
     ("applied-commit-repeated", "client/tests/all/plants.rs"),
     ("write-outlives-its-lock", "client/tests/all/plants.rs"),
+    ("lock-outlives-its-handle", "client/tests/all/locks.rs"),
+    ("late-release-drops-new-lock", "client/tests/all/locks.rs"),
     ("overwriting-outruns-compaction", "meta/src/back_pressure/tests.rs"),
     ("learner-claims-its-log", "meta/src/group/replica/tests/doubt.rs"),
     ("release-crosses-creation", "client/src/holds.rs"),

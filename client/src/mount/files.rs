@@ -317,7 +317,7 @@ impl<E: Env> Mount<E> {
         let file = self.files.remove(handle)?;
         let flushed = if file.mode.write { file.open.flush().await } else { Ok(()) };
         let flushed = self.kept(&file, flushed);
-        self.unlock_all(file.open.inode(), &file.lockers).await;
+        plant!("lock-outlives-its-handle", self.unlock_all(file.open.inode(), &file.lockers).await, ());
         let hold = file.hold.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(hold) = hold {
             self.sessions.let_go(hold).await;

@@ -365,8 +365,10 @@ impl<E: Env> Mount<E> {
     /// A process closes a descriptor of the file: what was written is committed, and all fcntl locks that the
     /// process has on the file are released, through whichever descriptor it took them.
     pub async fn close_descriptor(&self, handle: Handle, process: u64) -> Result<(), FsError> {
-        let inode = self.files.get(handle)?.open.inode();
-        let owner = LockOwner { kind: LockKind::Fcntl, number: process };
+        let file = self.files.get(handle)?;
+        let (inode, owner) = (file.open.inode(), LockOwner { kind: LockKind::Fcntl, number: process });
+        // The kernel may release this handle much later, when the process holds new locks through another one.
+        plant!("late-release-drops-new-lock", file.lockers.owners().remove(&owner), false);
         let holds = plant!("close-keeps-fcntl-lock", self.locks.holds((inode, owner)), false);
         // The unlock starts first, and flushes by itself: this call is dropped soon if the process is killed.
         let unlock = Change { inode, owner, range: LockRange::ALL, to: None };

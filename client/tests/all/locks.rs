@@ -211,8 +211,22 @@ fn a_close_releases_the_locks_of_the_process() -> bool {
     });
     assert_eq!(seen.1, LOCKED, "it is of the open file, which stays");
     world.run(0, |seats| async move { seats[0].mount.release(seats[0].files[0]).await.unwrap() });
-    assert!(world.run(1, |seats| async move { seats[1].lock(0, flock(7), false).await }).is_ok());
-    seen.0
+    seen.0 && world.run(1, |seats| async move { seats[1].lock(0, flock(7), false).await }).is_ok()
+}
+
+/// A process locks, closes, opens and locks again. Only then the kernel releases the first handle.
+fn a_late_release_leaves_newer_locks() -> bool {
+    let mut world = World::new(9, 2);
+    world.run(0, |seats| async move {
+        let mount = &seats[0].mount;
+        let file = mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("0").unwrap()).await.unwrap();
+        let first = mount.open_file(&Caller::ROOT, file.inode, READ_AND_WRITE).await.unwrap().handle;
+        mount.lock(first, whole(fcntl(7)), false).await.unwrap();
+        mount.close_descriptor(first, 7).await.unwrap();
+        seats[0].lock(0, fcntl(7), false).await.unwrap();
+        mount.release(first).await.unwrap();
+    });
+    world.run(1, |seats| async move { seats[1].lock(0, fcntl(8), false).await }) == LOCKED
 }
 
 fn whole(owner: LockOwner) -> FileLock {
@@ -224,6 +238,8 @@ fn locks_are_given_back() {
     for (bug, look) in [
         ("cancelled-wait-keeps-lock", interrupted_waits_leave_nothing as fn() -> bool),
         ("close-keeps-fcntl-lock", a_close_releases_the_locks_of_the_process),
+        ("lock-outlives-its-handle", a_close_releases_the_locks_of_the_process),
+        ("late-release-drops-new-lock", a_late_release_leaves_newer_locks),
     ] {
         assert!(look(), "{bug}: all is well without it");
         plant::activate(Some(bug));
