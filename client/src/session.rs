@@ -448,7 +448,7 @@ impl<E: Env> Change<E> {
             touching.not_sent();
         }
         let Asked { reply, attempts, .. } = asked?;
-        if reply.pause_ms > 0 {
+        if reply.pause_ms > 0 && !self.shared.is_recalled(op) {
             // To everything in this process, the answer was on its way for longer.
             probe!("back pressure delays a commit");
             sleep(&self.shared.env, Duration::from_millis(reply.pause_ms).min(PAUSE_MAX)).await;
@@ -600,6 +600,13 @@ impl<E: Env> Shared<E> {
 
     fn holds(&self) -> MutexGuard<'_, Holds> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does this commit write back a file whose delegation has ended? Another client waits for that, but only for
+    /// seconds, so back pressure must not delay it.
+    fn is_recalled(&self, op: &Op) -> bool {
+        let (Op::Commit { inode, terms, .. }, Some(tenant)) = (op, &self.tenant) else { return false };
+        terms.delegated_since != 0 && tenant.cache().delegated_at(*inode, self.env.clock().now()).is_none()
     }
 
     /// When the time of something is up that begins now.
