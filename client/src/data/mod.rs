@@ -118,6 +118,15 @@ impl<E: Env> Store<E> {
         Self { servers }
     }
 
+    /// Were too many chunk servers full for this class when the table was fetched last?
+    pub fn is_full(&self, class: StorageClass) -> bool {
+        let full = self.servers.with_table(|table, _, _, _| table.is_full(class.parts_to_commit().into()));
+        if full {
+            self.servers.nudge();
+        }
+        full
+    }
+
     /// Writes a slice under a number that was never used before, not even for an attempt. When it
     /// returns, the parts it names are durable.
     pub async fn write_slice(

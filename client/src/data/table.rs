@@ -82,6 +82,12 @@ impl Table {
         candidates
     }
 
+    /// Are so many servers full that fewer than `parts` are left?
+    pub(super) fn is_full(&self, parts: usize) -> bool {
+        let with_space = self.servers.values().filter(|known| known.has_room()).take(parts).count();
+        with_space < parts.min(self.servers.len())
+    }
+
     /// How many servers have no room, and are not asked.
     pub(super) fn full(&self) -> usize {
         self.servers.values().filter(|known| !known.has_room()).count()

@@ -48,6 +48,14 @@ impl Budget {
         turn
     }
 
+    /// Wakes all tasks that wait in [`Self::given_back`].
+    pub(super) fn wake(&self) {
+        let waiting = std::mem::take(&mut self.lock().waiting);
+        for wake in waiting {
+            let _ = wake.send(());
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // Nothing panics while it holds the lock.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
@@ -78,13 +86,8 @@ impl Share {
         if bytes == 0 {
             return;
         }
-        let mut inner = self.budget.lock();
-        inner.left += bytes;
-        let woken: Vec<_> = inner.waiting.drain(..).collect();
-        drop(inner);
-        for wake in woken {
-            let _ = wake.send(());
-        }
+        self.budget.lock().left += bytes;
+        self.budget.wake();
     }
 }
 

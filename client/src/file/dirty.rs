@@ -44,6 +44,11 @@ impl Dirty {
         self.runs.is_empty()
     }
 
+    /// Where the first run begins.
+    pub(super) fn start(&self) -> Option<u64> {
+        self.runs.keys().next().copied()
+    }
+
     /// Where the last run ends.
     pub(super) fn end(&self) -> u64 {
         self.runs.last_key_value().map_or(0, |(offset, run)| offset + run.len() as u64)

@@ -294,10 +294,24 @@ impl<E: Env, S: FileService> Files<E, S> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).find(inode)
     }
 
-    /// Writes back whatever is dirty in any file: a writer waits for memory.
-    fn start_write_back(&self) {
+    /// Writes back whatever is dirty in any file: a writer waits for memory. Fails if all of that memory belongs to
+    /// files that wait for space.
+    fn free_memory(&self) -> Result<(), FileError> {
+        let (mut stuck, mut moving) = (Ok(()), false);
         for file in self.all() {
             file.start_write_back();
+            match file.with(|state| state.has_space().map(|()| state.unwritten_bytes())) {
+                Ok(unwritten) => moving |= unwritten > 0,
+                Err(error) => stuck = Err(error),
+            }
         }
+        if moving { Ok(()) } else { stuck }
+    }
+
+    /// The files that have data which are not committed, and how many bytes that is.
+    pub fn unwritten(&self) -> Vec<(InodeId, usize)> {
+        let files =
+            self.all().into_iter().map(|file| (file.inode, file.with(|state| state.unwritten_bytes())));
+        files.filter(|(_, bytes)| *bytes > 0).collect()
     }
 }

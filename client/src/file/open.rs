@@ -6,7 +6,7 @@ use super::budget::Share;
 use super::dirty::{Run, gaps};
 use super::error::FileError;
 use super::service::{FileService, RangeCopy, Size};
-use super::shared::{Full, Mounted, Piece, Shared};
+use super::shared::{Full, Mounted, Piece, Shared, Taken};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
@@ -254,20 +254,25 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         }
         let step = self.step();
         let begun = offset;
-        let append = false;
+        let (refusals, mut write_through) = (self.file.with(|state| state.refusals), false);
         let (mut offset, mut rest) = (offset, bytes);
         while !rest.is_empty() {
             // Each piece lies within one chunk, so that it is one run.
             let to_border = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
             let (bytes, behind) = rest.split_at(rest.len().min(step).min(to_border));
-            self.write_piece(Piece { offset, bytes, clear_set_id, continues: offset > begun, append })
-                .await?;
+            let piece = Piece { offset, bytes, clear_set_id, continues: offset > begun, append: false };
+            write_through |= self.write_piece(piece).await?.is_some_and(|taken| !taken.delegated);
             (offset, rest) = (offset + bytes.len() as u64, behind);
         }
         // Other clients that have the file open see the data when this returns.
-        if plant!("shared-write-waits-in-memory", !self.is_delegated(), false) {
+        if plant!("shared-write-waits-in-memory", write_through || !self.is_delegated(), false) {
             probe!("a write to a shared file is committed at once");
             self.fsync().await?;
+            if self.file.with(|state| state.refusals) > refusals {
+                return Err(FileError::NoSpace {
+                    what: "the cluster has no space for this write".to_owned(),
+                });
+            }
         }
         Ok(())
     }
@@ -281,7 +286,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
             let bytes = &rest[..rest.len().min(step)];
             let piece = Piece { offset: 0, bytes, clear_set_id, continues: start.is_some(), append: true };
             let (offset, taken) = match self.write_piece(piece).await? {
-                Some(taken) => taken,
+                Some(taken) => (taken.offset, taken.bytes),
                 None => {
                     // All of it is committed in one place, so it is one slice.
                     let bytes = &bytes[..bytes.len().min(self.file.mounted.config.slice_bytes_max)];
@@ -305,16 +310,16 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         limits.into_iter().fold(WRITE_BYTES_MAX, usize::min)
     }
 
-    /// Takes a piece in when there is memory for it. Returns its offset, and how many bytes were taken; `None` if it is
-    /// an append, and only the metadata service knows where the file ends.
-    async fn write_piece(&self, piece: Piece<'_>) -> Result<Option<(u64, usize)>, FileError> {
+    /// Takes a piece in when there is memory for it. `None` if it is an append, and
+    /// only the metadata service knows where the file ends.
+    async fn write_piece(&self, piece: Piece<'_>) -> Result<Option<Taken>, FileError> {
         let mut given_back = None;
         loop {
             match self.file.try_write(piece) {
                 Ok(taken) => return Ok(Some(taken)),
                 Err(Full::EndUnknown) => return Ok(None),
                 Err(Full::File) => self.file.start_write_back(),
-                Err(Full::Mount) => self.files.start_write_back(),
+                Err(Full::Mount) => self.files.free_memory()?,
                 Err(Full::Cluster(error)) => return Err(error),
             }
             // Asks to be woken and then looks again, so that nothing is missed.

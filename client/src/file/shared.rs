@@ -71,6 +71,14 @@ pub(super) struct Piece<'a> {
     pub(super) append: bool,
 }
 
+/// The bytes of a piece that are in a write set now.
+pub(super) struct Taken {
+    pub(super) offset: u64,
+    pub(super) bytes: usize,
+    /// False: the writer has to wait for their commit.
+    pub(super) delegated: bool,
+}
+
 /// Why a write has to wait, or fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Full {
@@ -123,9 +131,9 @@ impl<E: Env, S: FileService> Shared<E, S> {
         self.wait_for(|state| state.is_first(number).then_some(())).await;
     }
 
-    /// Takes a piece of a write in, if there is memory for it. Returns its offset, and how many bytes were taken: an
-    /// append is taken up to the border of a chunk, so that it is one run.
-    pub(super) fn try_write(self: &Arc<Self>, mut piece: Piece<'_>) -> Result<(u64, usize), Full> {
+    /// Takes a piece of a write in, if there is memory for it. An append is taken up to the border of a chunk, so
+    /// that it is one run.
+    pub(super) fn try_write(self: &Arc<Self>, mut piece: Piece<'_>) -> Result<Taken, Full> {
         let Mounted { config, service, .. } = &*self.mounted;
         let mut guard = self.lock();
         let inner = &mut *guard;
@@ -144,6 +152,9 @@ impl<E: Env, S: FileService> Shared<E, S> {
         }
         let bytes = piece.bytes.len();
         inner.state.has_space().map_err(Full::Cluster)?;
+        if inner.state.dirty_bytes() == 0 && self.mounted.store.is_full(inner.class) {
+            return Err(Full::Cluster(FileError::NoSpace { what: "the chunk servers are full".to_owned() }));
+        }
         if inner.state.unwritten_bytes() + bytes > config.file_unwritten_max
             || inner.state.has_too_many_sets()
         {
@@ -174,7 +185,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
         if wants_timer {
             self.seal_later();
         }
-        Ok((piece.offset, bytes))
+        Ok(Taken { offset: piece.offset, bytes, delegated: delegation.is_some() })
     }
 
     fn seal_later(self: &Arc<Self>) {
@@ -266,6 +277,10 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Truncates or lengthens the file, behind everything that was written before. It takes its turn even if
     /// the caller stops waiting: later changes stand behind it.
     pub(super) async fn truncate(self: &Arc<Self>, size: u64) -> Result<(), FileError> {
+        // Behind data that wait for space it would wait, too, and the kernel would let no process remove the file.
+        if self.with(|state| state.has_unwritten_below(size)) {
+            plant!("cut-leaves-what-is-dirty", self.flush().await?, ());
+        }
         let number = {
             let mut inner = self.lock();
             plant!("cut-leaves-what-is-dirty", inner.seal(), ());

@@ -63,10 +63,19 @@ struct Change {
     /// It begins with the rest of a write whose first part is in the set before.
     continues: bool,
     uploading: bool,
+    /// Its writers got this error while an earlier set waited for space, so it must not be committed.
+    refused: Option<FileError>,
     /// Of a truncation: the new size. Of a lengthening and a copy, which cut nothing off: `u64::MAX`.
     cut: Option<u64>,
     /// Of an append, whose bytes belong wherever the file ends when they are committed.
     append: Option<Append>,
+}
+
+impl Change {
+    /// Is it a write set whose writes return only when it is committed?
+    fn is_write_through(&self) -> bool {
+        self.cut.is_none() && self.delegation.is_none()
+    }
 }
 
 /// Who waits for the outcome of an append.
@@ -123,6 +132,8 @@ pub(super) struct State {
     pub(super) maps: Maps,
     errors: u64,
     error_last: Option<FileError>,
+    /// How many write-through sets found no space. Only the writes that wait for them fail.
+    pub(super) refusals: u64,
     /// The change that failed last.
     failed_last: Option<u64>,
     /// Where the data begin that were discarded because a truncation behind them removes them.
@@ -334,6 +345,7 @@ impl State {
             delegation: if of_set { self.open_delegation.take() } else { None },
             continues: of_set && std::mem::take(&mut self.open_continues),
             uploading: false,
+            refused: None,
             cut,
             append: None,
         });
@@ -409,12 +421,25 @@ impl State {
     /// bytes would be where the lost ones belong.
     pub(super) fn reason_to_drop(&self, number: u64) -> Option<FileError> {
         let first = self.changes.front().filter(|first| first.number == number)?;
+        if first.refused.is_some() {
+            return first.refused.clone();
+        }
         if let Some(append) = &first.append {
             return self.error_since(append.errors).err();
         }
         let first = Some(first).filter(|first| first.continues)?;
         let failed = self.failed_last.is_some_and(|failed| failed + 1 == first.number);
         self.error_last.clone().filter(|_| failed)
+    }
+
+    pub(super) fn is_write_through(&self, number: u64) -> bool {
+        self.changes.iter().any(|change| change.number == number && change.is_write_through())
+    }
+
+    /// Do unwritten data begin below this offset?
+    pub(super) fn has_unwritten_below(&self, offset: u64) -> bool {
+        let sealed = self.sealed().filter_map(<[Run]>::first).map(|run| run.offset);
+        sealed.chain(self.open.start()).any(|start| start < offset)
     }
 
     /// Is it this one's turn to be committed?
@@ -463,6 +488,7 @@ impl State {
     pub(super) fn finished(&mut self, number: u64, mut outcome: Result<Option<Size>, FileError>) {
         let first = self.changes.pop_front();
         assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes end in their order");
+        let is_write_through = first.as_ref().is_some_and(Change::is_write_through);
         let (cut, append) = first.map_or((None, None), |first| (first.cut, first.append));
         if let Some(size) = cut {
             outcome = self.truncated(size, outcome);
@@ -480,6 +506,10 @@ impl State {
                 self.learn(size);
             }
             Ok(None) => {}
+            Err(error @ FileError::NoSpace { .. }) if is_write_through => {
+                self.refusals += 1;
+                (self.failed_last, self.error_last) = (Some(number), Some(error));
+            }
             Err(error) => {
                 self.failed_last = Some(number);
                 plant!("fsync-forgets-failed-flush", self.failed(error), drop(error));
@@ -513,6 +543,9 @@ impl State {
     /// Write-back waits until there is free space. Writers are refused meanwhile; what was accepted stays.
     pub(super) fn wait_for_space(&mut self, why: FileError) {
         probe!("write-back waits for free space");
+        for change in self.changes.iter_mut().filter(|change| change.is_write_through()) {
+            change.refused = Some(why.clone());
+        }
         self.no_space = Some(why);
         self.wake();
     }

@@ -79,7 +79,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
                 }
                 Err(error) => error,
             };
-            if !self.is_worth_retrying(&error, begun) {
+            if !self.is_worth_retrying(number, &error, begun) {
                 self.wait_for_turn(number).await;
                 return Err(error);
             }
@@ -109,10 +109,12 @@ impl<E: Env, S: FileService> Shared<E, S> {
     }
 
     /// What may be different next time. A soft mount gives up when its time is over.
-    fn is_worth_retrying(&self, error: &FileError, begun: Instant) -> bool {
+    fn is_worth_retrying(&self, number: u64, error: &FileError, begun: Instant) -> bool {
         let Mounted { env, config, .. } = &*self.mounted;
         let lasting = match error {
-            FileError::TimedOut { .. } | FileError::NoSpace { .. } | FileError::StoreFirst => false,
+            FileError::TimedOut { .. } | FileError::StoreFirst => false,
+            // Its writer gets the error. Committed later, it could overwrite what other clients wrote since.
+            FileError::NoSpace { .. } => self.with(|state| state.is_write_through(number)),
             FileError::SessionLost | FileError::Refused(Refusal::NotPending) => {
                 plant!("session-loss-drops-dirty-data", false, true)
             }
@@ -127,6 +129,8 @@ impl<E: Env, S: FileService> Shared<E, S> {
         let env = &self.mounted.env;
         if matches!(error, FileError::NoSpace { .. }) {
             self.with(|state| state.wait_for_space(error.clone()));
+            // Writers that wait for memory get the error, too.
+            self.mounted.unwritten.wake();
             return sleep(env, PAUSE_FOR_SPACE).await;
         }
         sleep(env, PAUSE).await;

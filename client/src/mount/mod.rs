@@ -56,6 +56,8 @@ use write_back::WriteBack;
 const BEHIND_MAX: u32 = 8;
 /// How late attributes are looked at where a run wants that to be late.
 const LATE: Duration = Duration::from_millis(100);
+/// How often the end of a mount checks whether data that wait for space are stored.
+const FLUSH_POLL: Duration = Duration::from_millis(100);
 /// How long the end of a mount waits for its last access times.
 const REPORT_MAX: Duration = Duration::from_millis(500);
 
@@ -113,9 +115,17 @@ impl<E: Env> Mount<E> {
         })
     }
 
-    /// Stores what is unwritten.
-    pub async fn flush_all(&self) {
-        self.open_files.flush_all().await;
+    /// Stores what is unwritten, and waits for space if there is none. Returns the files that still have unwritten
+    /// data after `limit`, and how many bytes.
+    pub async fn flush_all(&self, limit: Duration) -> Vec<(InodeId, usize)> {
+        let flush = async {
+            self.open_files.flush_all().await;
+            while self.open_files.unwritten_bytes() > 0 {
+                sleep(&self.env, FLUSH_POLL).await;
+            }
+        };
+        let _ = timeout(&self.env, limit, flush).await;
+        self.open_files.unwritten()
     }
 
     /// Reports the last access times, and ends the session; what it held is released at once.

@@ -246,6 +246,37 @@ fn full_disks_refuse_writes_and_lose_nothing_that_was_accepted() {
     assert!(!cluster.books.lock().unwrap().abandoned.is_empty(), "slices that failed are given back");
 }
 
+/// Neither the file's memory limit, nor the mount's, nor the order of changes makes a call wait for space.
+#[test]
+fn full_disks_let_no_call_hang() {
+    let mut cluster = Cluster::new(25, 3, small());
+    cluster.world.servers.values().for_each(|server| server.kept().full = true);
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        for number in 1..=4 {
+            let written = mount.open(number, "copies=2").write(0, &vec![1; 2 << 20]).await;
+            assert!(matches!(written, Err(FileError::NoSpace { .. })), "file {number}");
+        }
+        assert!(matches!(mount.open(1, "copies=2").truncate(9).await, Err(FileError::NoSpace { .. })));
+    });
+}
+
+#[test]
+fn a_refused_write_to_a_shared_file_is_never_committed() {
+    let mut cluster = Cluster::new(26, 3, small());
+    cluster.books.lock().unwrap().shared = true;
+    let (servers, env) = (cluster.world.servers.clone(), cluster.env());
+    servers.values().for_each(|server| server.kept().full = true);
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        let file = mount.open(1, "copies=2");
+        assert!(matches!(file.write(0, b"refused").await, Err(FileError::NoSpace { .. })));
+        assert!(matches!(file.append(b"refused", false).await, Err(FileError::NoSpace { .. })));
+        servers.values().for_each(|server| server.kept().full = false);
+        sleep(&env, Duration::from_secs(3)).await;
+        file.write(0, b"ok").await.unwrap();
+        assert_eq!(file.read(0, 99).await.unwrap(), "ok");
+    });
+}
+
 /// There is no space for what a truncation removes: it does not wait for that.
 #[test]
 fn a_truncation_frees_a_file_that_waits_for_space() {

@@ -130,8 +130,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         select(pin!(mounted.ended()), stop).await;
         mounted.end().await;
         // Programs that were killed, or still have files open, leave data behind.
-        if tokio::time::timeout(FLUSH_MAX, mount.flush_all()).await.is_err() {
-            mention(format_args!("data could not be stored within {} s and are lost", FLUSH_MAX.as_secs()));
+        for (inode, bytes) in mount.flush_all(FLUSH_MAX).await {
+            let (inode, seconds) = (inode.raw(), FLUSH_MAX.as_secs());
+            mention(format_args!(
+                "inode {inode}: {bytes} bytes could not be stored within {seconds} s and are lost"
+            ));
         }
         // What it held is released at once; if nobody answers, it runs out.
         let _ = tokio::time::timeout(Duration::from_secs(1), mount.close()).await;
