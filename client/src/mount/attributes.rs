@@ -24,8 +24,9 @@ impl<E: Env> Mount<E> {
         if change.atime.is_some() {
             self.access_times.forget(inode).await;
         }
-        if change.mtime.is_some() || change.mode.is_some() {
-            // What was written before must neither change the time when it is committed, nor clear new bits.
+        if change.mtime.is_some() || change.mode.is_some() || change.size.is_none() {
+            // What was written before must neither change the time when it is committed, nor clear new bits, nor
+            // find another version of the file after an outage.
             plant!("time-set-before-what-was-written", self.open_files.flush(inode).await, ());
         }
         let Some(size) = change.size else { return self.set(caller, inode, change).await };

@@ -167,6 +167,10 @@ impl<E: Env> Mount<E> {
         let named = named.filter_map(|(parent, name)| self.cache()?.leads_to(parent, name));
         let changed = named.chain(op.inodes().into_iter().flatten());
         let written: Vec<_> = changed.filter(|inode| self.open_files.is_written_back(*inode)).collect();
+        // After an outage this change could overtake a commit, which would then take it for another client's.
+        for inode in &written {
+            self.open_files.flush(*inode).await;
+        }
         match self.sessions.change(caller, op).await? {
             Answer::Done => {}
             other => return Err(surprise(&other)),

@@ -93,6 +93,7 @@ impl<E: Env> Mount<E> {
         parent: InodeId,
         name: Name,
     ) -> Result<Attr, FsError> {
+        self.open_files.flush(inode).await;
         self.change_attr(caller, &Op::Link { inode, parent, name }).await
     }
 
