@@ -8,13 +8,14 @@ use crate::machine::RealEnv;
 use bytes::Bytes;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr, Request,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, ReplyXattr, Request,
 };
 use futures::FutureExt;
 use futures::future::{Either, select};
-use mooseng_client::mount::{FsError, Handle, Line, Mount};
+use mooseng_client::mount::{FsError, Handle, Line, Mount, Opened, WriteMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, Name, Refusal};
+use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -155,6 +156,26 @@ impl Edge {
         self.serve_with(request, place, work, move |done| teller.entry(reply, &at, done));
     }
 
+    /// Writes through a handle that bypasses the page cache. Other handles may have cached these pages meanwhile, so
+    /// they are dropped before the answer.
+    pub(super) fn write_uncached(
+        &self,
+        request: &Request,
+        (inode, handle): (INodeNo, Handle),
+        (offset, data, mode): (u64, &[u8], WriteMode),
+        reply: ReplyWrite,
+    ) {
+        let (kernel, length) = (self.kernel.clone(), data.len() as u32);
+        let work = move |mount: Shared, _, data: Bytes| async move {
+            mount.write(handle, offset, &data, mode).await
+        };
+        self.serve_with(request, Ok(Bytes::copy_from_slice(data)), work, move |done| match done {
+            Ok(place) if place == offset && !kernel.may_have_pages(inode) => reply.written(length),
+            Ok(place) => kernel.drop_pages_from(inode, place.min(offset), move || reply.written(length)),
+            Err(error) => reply.error(error),
+        });
+    }
+
     /// Looks up `.` or `..`. No path name leads here: the kernel asks when it opens a file handle and has cached
     /// neither the inode nor its path. It lets only processes do that which may read and search everything
     /// (CAP_DAC_READ_SEARCH), so the mount asks as root.
@@ -260,13 +281,19 @@ impl Teller {
     }
 
     /// A file that was made, or was there, and is open now.
-    pub(super) fn created(&self, reply: ReplyCreate, place: &Place, done: Result<(Attr, Handle), Errno>) {
+    pub(super) fn created(
+        &self,
+        reply: ReplyCreate,
+        place: &Place,
+        open_flags: i32,
+        done: Result<(Attr, Handle), Errno>,
+    ) {
         match done {
             Ok((attr, Handle(handle))) => {
                 let mut telling = self.kernel.tell();
                 let (attr_ttl, name_ttl) = self.lifetimes(&mut telling, place, &attr);
                 let (ttl, handle) = (attr_ttl.min(name_ttl), FileHandle(handle));
-                reply.created(&ttl, &attributes(&attr), GENERATION, handle, FopenFlags::empty());
+                reply.created(&ttl, &attributes(&attr), GENERATION, handle, cache_flags(open_flags));
             }
             Err(error) => reply.error(error),
         }
@@ -337,12 +364,18 @@ pub(super) fn empty(reply: ReplyEmpty, done: Result<(), Errno>) {
     }
 }
 
-/// `keeps_bytes`: what the kernel has cached of the bytes is what is there.
-///
-/// Without FOPEN_NOFLUSH, also where nothing can have been written: a process that closes any descriptor of a
-/// file gives up its fcntl locks on it, and nothing else tells of that.
-pub(super) fn opened(reply: ReplyOpen, handle: Handle, keeps_bytes: bool) {
-    let mut flags = FopenFlags::empty();
-    flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_bytes);
-    reply.opened(FileHandle(handle.0), flags);
+/// Does a handle with these open flags bypass the page cache? The kernel splits a cached write at page borders, and
+/// another mount's append could come between the pieces. O_DIRECT bypasses the cache by itself.
+fn cache_flags(open_flags: i32) -> FopenFlags {
+    let flags = OFlags::from_bits_retain(open_flags.cast_unsigned());
+    let appends = flags.contains(OFlags::APPEND) && flags.intersects(OFlags::WRONLY | OFlags::RDWR);
+    if appends && !flags.contains(OFlags::DIRECT) { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
+}
+
+/// Answers an `open`. Without FOPEN_NOFLUSH, also where nothing can have been written: a process that closes any
+/// descriptor of a file gives up its fcntl locks on it, and nothing else tells of that.
+pub(super) fn opened(reply: ReplyOpen, file: Opened, open_flags: i32) {
+    let mut flags = cache_flags(open_flags);
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keeps_bytes);
+    reply.opened(FileHandle(file.handle.0), flags);
 }

@@ -19,6 +19,7 @@ use mooseng_client::mount::{FsError, Handle, NewInode, Opened, Space, WriteMode,
 use mooseng_core::namespace::{
     Access, AttrChange, Caller, NAME_BYTES_MAX, Refusal, RenameMode, SET_GID, Target, XattrName,
 };
+use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -29,7 +30,9 @@ use std::time::SystemTime;
 /// change), leave it to us to clear set-id bits when somebody writes, list with attributes where they are looked
 /// at, ask us for file locks, so that they hold on all mounts, and look up `.` and `..`, so that file handles
 /// outlive its cache.
-const WANTED: [InitFlags; 9] = [
+const WANTED: [InitFlags; 10] = [
+    // Handles that append bypass the page cache, and can be mapped all the same.
+    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     // Direct reads and writes of libaio and io_uring go out side by side.
     InitFlags::FUSE_ASYNC_DIO,
     InitFlags::FUSE_PARALLEL_DIROPS,
@@ -281,7 +284,7 @@ impl Filesystem for Edge {
         let work =
             move |mount: Shared, caller| async move { mount.open_file(&caller, known(ino)?, mode).await };
         self.serve(request, work, move |done| match done {
-            Ok(Opened { handle, keeps_bytes }) => opened(reply, handle, keeps_bytes),
+            Ok(file) => opened(reply, file, flags.0),
             Err(error) => reply.error(error),
         });
     }
@@ -302,7 +305,7 @@ impl Filesystem for Edge {
         let work = move |mount: Shared, caller, place| async move {
             mount.create(&caller, place, permissions(mode), open_mode(flags), exclusive).await
         };
-        self.serve_with(request, place, work, move |done| teller.created(reply, &at, done));
+        self.serve_with(request, place, work, move |done| teller.created(reply, &at, flags, done));
     }
 
     fn read(
@@ -340,7 +343,7 @@ impl Filesystem for Edge {
         data: &[u8],
         write_flags: WriteFlags,
         flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let (handle, length) = (Handle(fh.0), data.len() as u32);
@@ -350,6 +353,10 @@ impl Filesystem for Edge {
             append: flags.0 & O_APPEND != 0 && !cached,
             drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
+        // The kernel names a lock owner only for writes that bypass the page cache.
+        if lock_owner.is_some() && flags.0.cast_unsigned() & OFlags::DIRECT.bits() == 0 {
+            return self.write_uncached(request, (ino, handle), (offset, data, mode), reply);
+        }
         // Mostly there is room: then nothing is copied for a task, and nobody waits for one. What is asked
         // again below was taken in once already, at the same place.
         let delegated = self.keeps_pages(ino, handle);
@@ -515,8 +522,8 @@ impl Filesystem for Edge {
         let work = move |mount: Shared, caller| async move {
             mount.opendir(&caller, known(ino)?, keeps_atime).await
         };
-        self.serve(request, work, |done| match done {
-            Ok(handle) => opened(reply, handle, false),
+        self.serve(request, work, move |done| match done {
+            Ok(handle) => opened(reply, Opened { handle, keeps_bytes: false }, flags.0),
             Err(error) => reply.error(error),
         });
     }

@@ -74,13 +74,22 @@ impl Kernel {
         }
     }
 
+    pub(super) fn may_have_pages(&self, number: INodeNo) -> bool {
+        inode(number).is_ok_and(|inode| self.lock().has_contents(inode))
+    }
+
     /// Drops what is cached of a file's data, and then does what was to come after that. It may wait for reads
     /// of the file that are under way, so it has a thread of its own.
     pub(super) fn drop_contents(&self, inode: INodeNo, after: impl FnOnce() + Send + 'static) {
+        self.drop_pages_from(inode, 0, after);
+    }
+
+    /// The same for the pages from an offset on.
+    pub(super) fn drop_pages_from(&self, inode: INodeNo, offset: u64, after: impl FnOnce() + Send + 'static) {
         let notices = self.notices.get().cloned();
         self.runtime.spawn_blocking(move || {
             if let Some(notices) = notices {
-                notices.contents(inode);
+                notices.contents(inode, offset);
             }
             after();
         });
@@ -122,7 +131,7 @@ impl Telling<'_> {
 fn expire(notices: &Notices, taken: &Taken) {
     taken.attributes.iter().for_each(|inode| notices.attributes(number(*inode)));
     taken.names.iter().for_each(|(parent, name)| notices.name(number(*parent), name));
-    taken.contents.iter().for_each(|inode| notices.contents(number(*inode)));
+    taken.contents.iter().for_each(|inode| notices.contents(number(*inode), 0));
 }
 
 impl Beyond for Kernel {

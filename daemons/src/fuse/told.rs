@@ -63,6 +63,10 @@ impl Told {
         self.contents.insert(inode);
     }
 
+    pub(super) fn has_contents(&self, inode: InodeId) -> bool {
+        self.contents.contains(&inode)
+    }
+
     pub(super) fn attributes(&mut self, inode: InodeId, told: Instant, lifetime: Duration) {
         let until = told + lifetime;
         if self.attributes.insert(inode, Belief { told, until }).is_none() {
