@@ -15,20 +15,24 @@ use super::told::{Taken, Told};
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
-use futures::future::{BoxFuture, ready};
+use futures::future::{BoxFuture, join, ready};
 use mooseng_client::cache::{Beyond, Dropped};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime;
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 /// How long it is waited for that the kernel forgets.
 const FORGET_MAX: Duration = Duration::from_millis(50);
 /// An answer that was sent just before may be taken in just after: it is told once more after this.
 const ONCE_MORE_AFTER: Duration = Duration::from_millis(5);
+/// If dropping the pages of a file takes so long, the next files do not wait for it.
+const STUCK_AFTER: Duration = Duration::from_millis(10);
 
 pub(super) struct Kernel {
     runtime: runtime::Handle,
@@ -131,7 +135,27 @@ impl Telling<'_> {
 fn expire(notices: &Notices, taken: &Taken) {
     taken.attributes.iter().for_each(|inode| notices.attributes(number(*inode)));
     taken.names.iter().for_each(|(parent, name)| notices.name(number(*parent), name));
-    taken.contents.iter().for_each(|inode| notices.contents(number(*inode), 0));
+}
+
+/// Drops the cached pages of files. The kernel first waits for a file's reads in flight, which hang while the mount
+/// is cut off. So another thread takes over the remaining files whenever one file takes long.
+async fn drop_pages(notices: Arc<Notices>, files: Arc<[InodeId]>) {
+    let (next, mut workers) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+    let mut taken_before = 0;
+    while let taken = next.load(Ordering::Relaxed)
+        && taken < files.len()
+    {
+        if taken == std::mem::replace(&mut taken_before, taken) {
+            let (notices, files, next) = (notices.clone(), files.clone(), next.clone());
+            workers.spawn_blocking(move || {
+                while let Some(inode) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    notices.contents(number(*inode), 0);
+                }
+            });
+        }
+        let _ = timeout(STUCK_AFTER, workers.join_next()).await;
+    }
+    while workers.join_next().await.is_some() {}
 }
 
 impl Beyond for Kernel {
@@ -152,15 +176,24 @@ impl Beyond for Kernel {
         let Some(notices) = self.notices.get().filter(|_| !taken.is_empty()).cloned() else {
             return ready(()).boxed();
         };
+        let (files, is_fresh) = (Arc::<[InodeId]>::from(&taken.contents[..]), taken.is_fresh);
+        let for_pages = notices.clone();
+        let dropped = self.runtime.spawn(async move {
+            drop_pages(for_pages.clone(), files.clone()).await;
+            if is_fresh {
+                sleep(ONCE_MORE_AFTER).await;
+                drop_pages(for_pages, files).await;
+            }
+        });
         let expired = self.runtime.spawn_blocking(move || {
             expire(&notices, &taken);
-            if taken.is_fresh {
+            if is_fresh {
                 std::thread::sleep(ONCE_MORE_AFTER);
                 expire(&notices, &taken);
             }
         });
         async move {
-            let _ = timeout(FORGET_MAX, expired).await;
+            let _ = timeout(FORGET_MAX, join(expired, dropped)).await;
         }
         .boxed()
     }
