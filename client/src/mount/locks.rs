@@ -23,7 +23,6 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 type Key = (InodeId, LockOwner);
 
@@ -117,17 +116,11 @@ pub(super) struct Locks<E: Env> {
     files: Files<E, Service<E>>,
     /// Tells waits apart.
     wait_last: AtomicU64,
-    operation_timeout: Duration,
 }
 
 impl<E: Env> Locks<E> {
-    pub(super) fn new(
-        env: &E,
-        sessions: Arc<Sessions<E>>,
-        files: Files<E, Service<E>>,
-        operation_timeout: Duration,
-    ) -> Arc<Self> {
-        Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0), operation_timeout })
+    pub(super) fn new(env: &E, sessions: Arc<Sessions<E>>, files: Files<E, Service<E>>) -> Arc<Self> {
+        Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0) })
     }
 
     fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Held<E>>>> {
@@ -318,7 +311,7 @@ impl<E: Env> Mount<E> {
             return work.await;
         }
         let late = || FsError::TimedOut { last: "nobody answered for a file lock".to_owned() };
-        timeout(&self.env, self.locks.operation_timeout, work).await.unwrap_or_else(|_| Err(late()))
+        timeout(&self.env, self.operation_timeout, work).await.unwrap_or_else(|_| Err(late()))
     }
 
     /// Releases what an owner has locked of these bytes; what was written before is committed first.

@@ -93,6 +93,7 @@ pub struct Mount<E: Env> {
     directories: Handles<Directory>,
     locks: Arc<Locks<E>>,
     access_times: Arc<AccessTimes<E>>,
+    operation_timeout: Duration,
 }
 
 impl<E: Env> Mount<E> {
@@ -106,7 +107,8 @@ impl<E: Env> Mount<E> {
         }
         Ok(Self {
             env: env.clone(),
-            locks: Locks::new(env, sessions.clone(), open_files.clone(), operation_timeout),
+            locks: Locks::new(env, sessions.clone(), open_files.clone()),
+            operation_timeout,
             access_times: AccessTimes::new(env, config.atime, sessions.clone()),
             open_files,
             sessions,
@@ -132,6 +134,11 @@ impl<E: Env> Mount<E> {
     pub async fn close(&self) -> Result<(), ClientError> {
         let _ = timeout(&self.env, REPORT_MAX, self.access_times.report()).await;
         self.sessions.current().await?.close().await
+    }
+
+    /// How long an operation may take.
+    pub fn operation_timeout(&self) -> Duration {
+        self.operation_timeout
     }
 
     /// What it was told and keeps, if it does.

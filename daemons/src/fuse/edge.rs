@@ -23,11 +23,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime;
+use tokio::time::timeout;
 
 /// For how long the kernel may believe a name or attributes of which nobody would tell it that they change:
 /// not at all. It asks once more in one system call than it must, then: the shortest time that it could be
 /// given instead is a tick of its clock or two, in which another mount can change a file and close it.
 const NOT_BELIEVED: Duration = Duration::ZERO;
+/// A request ends so long after its timeout at the latest. Until then, a call that it waits for can fail by itself.
+const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 /// Inode numbers are never used again.
 const GENERATION: Generation = Generation(0);
 
@@ -87,14 +90,19 @@ impl Edge {
         T: Send + 'static,
         F: Future<Output = Result<T, FsError>> + Send + 'static,
     {
-        self.serve_until(request, Process::of(request).told_to_end(), work, answer);
+        // A request may wait for several calls in a row, each with this timeout. One deadline covers them all.
+        let (process, limit) = (Process::of(request), self.mount.operation_timeout() + DEADLINE_MARGIN);
+        let ended = async move {
+            timeout(limit, process.told_to_end()).await.map_or(Errno::ETIMEDOUT, |()| Errno::EINTR)
+        };
+        self.serve_until(request, ended, work, answer);
     }
 
     /// The same, and what ends the wait.
     pub(super) fn serve_until<T, F>(
         &self,
         request: &Request,
-        interrupted: impl Future<Output = ()> + Send + 'static,
+        interrupted: impl Future<Output = Errno> + Send + 'static,
         work: impl Fn(Shared, Caller) -> F + Send + Sync + 'static,
         answer: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) where
@@ -115,7 +123,7 @@ impl Edge {
         self.runtime.spawn(async move {
             let done = match select(work, pin!(interrupted)).await {
                 Either::Left((done, _)) => done.map_err(|error| errno(&error)),
-                Either::Right(((), _)) => Err(Errno::EINTR),
+                Either::Right((error, _)) => Err(error),
             };
             answer(done);
         });

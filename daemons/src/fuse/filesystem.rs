@@ -413,7 +413,7 @@ impl Filesystem for Edge {
         reply: ReplyEmpty,
     ) {
         let work = move |mount: Shared, _| async move { mount.release(Handle(fh.0)).await };
-        self.serve(request, work, |done| empty(reply, done));
+        self.serve_until(request, std::future::pending(), work, |done| empty(reply, done));
     }
 
     fn getlk(

@@ -7,6 +7,7 @@
 use super::edge::{Edge, Shared};
 use super::process::Process;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyLock, Request};
+use futures::FutureExt;
 use mooseng_client::mount::{FsError, Handle};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, Refusal};
 
@@ -91,7 +92,7 @@ impl Edge {
         };
         // flock(2) calls it a wait when it unlocks.
         if waits && asked.typ != UNLOCK {
-            self.serve_until(request, process.signalled(), work, answer);
+            self.serve_until(request, process.signalled().map(|()| Errno::EINTR), work, answer);
         } else {
             self.serve(request, work, answer);
         }
