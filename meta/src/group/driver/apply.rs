@@ -48,8 +48,8 @@ impl<E: Env> Driver<E> {
         if leads && let Some(denied) = self.obstacle(&kind) {
             return drop(reply.send(Err(denied)));
         }
-        if leads && self.has_to_store_first(&kind, &dropped) {
-            return drop(reply.send(Err(Denied::StoreFirst)));
+        if leads && let Some(denied) = self.inline_refusal(&kind, &dropped) {
+            return drop(reply.send(Err(denied)));
         }
         if leads {
             self.limit_in_doubt(&mut kind, &dropped);

@@ -1,27 +1,36 @@
 //! Whether a commit may bring its bytes along: their budget, what is under way included.
 
-use super::{Driver, Waiter};
+use super::Driver;
 use crate::command::CommandKind;
-use crate::group::handle::Dropped;
+use crate::group::handle::{Denied, Dropped};
 use crate::inline_budget::{COMMIT_MEMORY_MAX, drop_bytes, has_memory_in_doubt, inline_memory, is_safe};
 use mooseng_core::env::Env;
 use mooseng_core::probe;
 
 impl<E: Env> Driver<E> {
-    /// Has the client to store the bytes of this commit on chunk servers first? Not if an earlier attempt may be
-    /// carried out: only the log can tell. Those were within the budget of their leader.
-    pub(super) fn has_to_store_first(&self, kind: &CommandKind, dropped: &Dropped) -> bool {
-        let CommandKind::Mutate { op, .. } = kind else { return false };
+    /// Why the leader does not accept the inline bytes of a commit. A retry may exceed the budget, because an earlier
+    /// attempt may be applied. But no commit may be less durable than its storage class requires.
+    pub(super) fn inline_refusal(&self, kind: &CommandKind, dropped: &Dropped) -> Option<Denied> {
+        let CommandKind::Mutate { op, session, sequence, .. } = kind else { return None };
         let wanted = inline_memory(op);
-        if wanted == 0 || dropped.in_doubt {
-            return false;
+        if wanted == 0 {
+            return None;
         }
-        let safe = is_safe(self.replica.members().voters().len(), op);
-        if safe && !self.rooms.is_short() && self.has_inline_budget(wanted) {
-            return false;
+        let allowed = self.config.inline_bytes_max > 0 && is_safe(self.replica.members().voters().len(), op);
+        if allowed && (dropped.in_doubt || !self.rooms.is_short() && self.has_inline_budget(wanted)) {
+            return None;
+        }
+        // An earlier attempt may have been accepted under other settings or voters. The refusal must be true of it.
+        if dropped.in_doubt {
+            // If the session has ended, the log refuses the commit and says so.
+            self.state.sessions.get(session)?;
+            let request = Some((*session, *sequence));
+            if !self.replica.knows_all() || self.changes_under_way().any(|change| change.request == request) {
+                return Some(Denied::Overloaded);
+            }
         }
         probe!("a small write is stored on chunk servers first");
-        true
+        Some(Denied::StoreFirst)
     }
 
     /// A slow leader is asked again about each commit before it has answered. If it took all of those beyond the budget,
@@ -50,11 +59,6 @@ impl<E: Env> Driver<E> {
     }
 
     fn inline_under_way(&self) -> u64 {
-        let waiting = self.waiting.iter().map(|(.., waiter)| match waiter {
-            Waiter::Command(_, change) => change.inline,
-            Waiter::Wish(_) => 0,
-        });
-        let proposed = self.proposals.iter().map(|proposal| proposal.change.inline);
-        waiting.chain(proposed).sum::<u64>() + self.leasing.parked_inline()
+        self.changes_under_way().map(|change| change.inline).sum()
     }
 }

@@ -1,8 +1,8 @@
 //! Changes on their way past the leases that stand against them, and sessions that wait to be told
 //! which they have to give back.
 
-use super::Driver;
 use super::reads::asked_to_attach;
+use super::{Driver, Waiter};
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::{Answering, Denied, Done, Dropped, Seen};
 use crate::group::leases::{Changer, Leases, Lent, Polled};
@@ -41,6 +41,8 @@ pub(super) struct Passage {
     pub(super) extents: u64,
     /// What it takes of the budget for inline slices.
     pub(super) inline: u64,
+    /// The session and sequence number of a client's change.
+    pub(super) request: Option<(SessionId, u64)>,
 }
 
 impl Passage {
@@ -48,12 +50,17 @@ impl Passage {
 
     /// The leases know nothing of it.
     pub(super) const fn opening(open: Option<Saying>) -> Self {
-        Self { open, number: 0, session: SessionId(0), epoch: 0, extents: 0, inline: 0 }
+        Self { open, number: 0, session: SessionId(0), epoch: 0, extents: 0, inline: 0, request: None }
     }
 
     pub(super) fn adding(self, kind: &CommandKind) -> Self {
-        let CommandKind::Mutate { op, .. } = kind else { return self };
-        Self { extents: added_max(op), inline: inline_memory(op), ..self }
+        let CommandKind::Mutate { op, session, sequence, .. } = kind else { return self };
+        Self {
+            extents: added_max(op),
+            inline: inline_memory(op),
+            request: Some((*session, *sequence)),
+            ..self
+        }
     }
 }
 
@@ -94,14 +101,6 @@ impl Leasing {
         self.parked.len()
     }
 
-    pub(super) fn parked_extents(&self) -> u64 {
-        self.parked.iter().map(|proposal| proposal.change.extents).sum()
-    }
-
-    pub(super) fn parked_inline(&self) -> u64 {
-        self.parked.iter().map(|proposal| proposal.change.inline).sum()
-    }
-
     pub(super) fn polls(&self) -> usize {
         self.waiting.len() + self.sleeping.len()
     }
@@ -126,6 +125,15 @@ impl Leasing {
 }
 
 impl<E: Env> Driver<E> {
+    /// The changes that this leader has accepted and not applied yet.
+    pub(super) fn changes_under_way(&self) -> impl Iterator<Item = &Passage> {
+        let in_log = self.waiting.iter().filter_map(|(.., waiter)| match waiter {
+            Waiter::Command(_, change) => Some(change),
+            Waiter::Wish(_) => None,
+        });
+        in_log.chain(self.proposals.iter().chain(&self.leasing.parked).map(|proposal| &proposal.change))
+    }
+
     /// Takes a change in: it is proposed when nobody holds a lease on what it touches. Where nobody may
     /// hold any, nothing is looked at.
     pub(super) fn admit(&mut self, proposal: Proposal) {

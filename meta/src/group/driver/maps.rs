@@ -1,7 +1,7 @@
 //! What the maps of files may cost a group: the memory of their extents, and the time it takes to delete
 //! them.
 
-use super::{Driver, Waiter};
+use super::Driver;
 use crate::apply::waits_for_deletion;
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
@@ -65,12 +65,7 @@ impl<E: Env> Driver<E> {
 
     /// The most extents that changes under way can add.
     fn extents_under_way(&self) -> u64 {
-        let waiting = self.waiting.iter().map(|(.., waiter)| match waiter {
-            Waiter::Command(_, change) => change.extents,
-            Waiter::Wish(_) => 0,
-        });
-        let proposed = self.proposals.iter().map(|proposal| proposal.change.extents);
-        waiting.chain(proposed).sum::<u64>() + self.leasing.parked_extents()
+        self.changes_under_way().map(|change| change.extents).sum()
     }
 
     /// Deletes what was cut out of files: one entry at a time, the next as soon as that is applied, so that
