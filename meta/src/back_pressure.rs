@@ -84,12 +84,16 @@ impl BackPressure {
         }
     }
 
+    /// Has a worker finished a job lately? Only then is it of use to wait for workers.
+    pub fn is_compacting(&self, now: Instant) -> bool {
+        self.compacted.is_some_and(|compacted| now < compacted + COMPACTED_WITHIN)
+    }
+
     fn pause_for(&mut self, overwritten: u64, usage: Usage, chunk_servers: usize, now: Instant) -> Duration {
         let BackPressureConfig { dead_permille_min, dead_permille_max, pause_max, .. } = self.config;
         let dead = u128::from(usage.dead.saturating_sub(self.config.dead_bytes_free));
         let dead_permille = (dead * 1_000 / u128::from(usage.stored.max(1))) as u64;
-        let is_compacted = self.compacted.is_some_and(|compacted| now < compacted + COMPACTED_WITHIN);
-        if dead_permille <= dead_permille_min || !is_compacted {
+        if dead_permille <= dead_permille_min || !self.is_compacting(now) {
             return Duration::ZERO;
         }
         self.waiting.retain(|until| *until > now);

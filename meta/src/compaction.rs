@@ -3,7 +3,7 @@
 //!
 //! - most bytes of a slice are dead: it can be deleted when the live ones are elsewhere;
 //! - a slice is not stored as the file's storage class asks for;
-//! - a file that nobody writes to any more is in very many pieces: few of them take less memory.
+//! - a file is in very many pieces, and it is idle or the memory for extents runs short.
 //!
 //! It walks through the extents of one file after the other, on a copy of the state, and knows neither
 //! clock nor network. What it remembers is lost with the leader; the next one begins anew. A job that is
@@ -15,6 +15,7 @@
 
 mod inline;
 
+use crate::map_memory;
 use crate::state::{Live, State, Usage};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};
@@ -44,6 +45,8 @@ pub struct CompactionConfig {
     pub joins_min: usize,
     /// ...and the file has not changed for this long.
     pub quiet_min: Duration,
+    /// Beyond so many extents in all, files that are being written are defragmented, too.
+    pub extents_urgent: u64,
     /// The most extents and bytes of one job.
     pub extents_max: usize,
     pub bytes_max: u32,
@@ -66,6 +69,7 @@ impl Default for CompactionConfig {
             live_permille: 500,
             joins_min: 31,
             quiet_min: Duration::from_secs(600),
+            extents_urgent: u64::MAX,
             extents_max: COMMIT_EXTENTS_MAX,
             bytes_max: 4 << 20,
             pause: Duration::from_secs(10),
@@ -111,7 +115,7 @@ type Fill = (u64, SliceId);
 struct File {
     /// The class in which its slices should be stored, if there are enough chunk servers for that.
     class: Option<StorageClass>,
-    is_quiet: bool,
+    may_defragment: bool,
 }
 
 pub struct Planner {
@@ -330,13 +334,15 @@ impl Planner {
     fn judge(&self, state: &State, attr: &Attr, wall: WallTime) -> File {
         let enough = state.chunk_servers.len() >= usize::from(attr.class.parts());
         let quiet = i64::try_from(self.config.quiet_min.as_nanos()).unwrap_or(i64::MAX);
-        File { class: enough.then_some(attr.class), is_quiet: attr.ctime.0 < wall.0.saturating_sub(quiet) }
+        let is_quiet = attr.ctime.0 < wall.0.saturating_sub(quiet);
+        let is_urgent = map_memory::used(state) > self.config.extents_urgent;
+        File { class: enough.then_some(attr.class), may_defragment: is_quiet || is_urgent }
     }
 
     fn end_region(&mut self, state: &State) {
         let region = std::mem::take(&mut self.region);
         // A job that is too small for it would leave as many pieces as there were.
-        let can_join = self.file.is_quiet && self.config.extents_max > self.config.joins_min;
+        let can_join = self.file.may_defragment && self.config.extents_max > self.config.joins_min;
         let joined = ranges(&region).map_or(0, |ranges| region.len() - ranges.len());
         let is_given = can_join && region.iter().any(|extent| self.is_given(extent.slice));
         if can_join

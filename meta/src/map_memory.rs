@@ -6,7 +6,7 @@
 //!   may go on                 everything        few extents       what adds none
 //! ```
 //!
-//! The leader refuses what exceeds a limit, and programs get ENOSPC. Removing and truncating files makes room.
+//! A commit that exceeds a limit waits while workers compact; otherwise programs get ENOSPC.
 
 use crate::state::State;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;

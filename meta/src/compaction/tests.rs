@@ -11,6 +11,7 @@ const SMALL: CompactionConfig = CompactionConfig {
     live_permille: 500,
     joins_min: 3,
     quiet_min: Duration::from_secs(600),
+    extents_urgent: u64::MAX,
     extents_max: 4,
     bytes_max: 1_000,
     pause: Duration::ZERO,
@@ -239,6 +240,8 @@ fn a_region_in_many_pieces_is_copied_when_nobody_writes_any_more() {
         jobs.map(|job| (job.extents[0].offset, job.extents.len())).collect::<Vec<_>>()
     };
     assert_eq!((found(599), found(601)), (vec![], vec![(0, 4), (2 * mib, 4)]));
+    let mut urgent = Planner::new(CompactionConfig { extents_urgent: 11, ..SMALL });
+    assert_eq!(all(&mut urgent, &files.state, at(1)).len(), 2, "also a busy file, when memory is short");
 }
 
 #[test]

@@ -29,6 +29,7 @@ use crate::census::Census;
 use crate::compaction::{CompactionConfig, Planner};
 use crate::group::driver::Channels;
 use crate::group::room::Measured;
+use crate::map_memory::EXTENT_BYTES;
 use keeper::Progress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
 use mooseng_net::proto::cluster::ClusterHandler;
@@ -90,7 +91,8 @@ pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError
     let own = rooms.clone();
     let progress = Mutex::default();
     let inline_bytes_urgent = config.driver.inline_bytes_max / 2;
-    let planner = Planner::new(CompactionConfig { inline_bytes_urgent, ..config.compaction });
+    let extents_urgent = config.driver.extent_bytes_max / EXTENT_BYTES / 2;
+    let planner = Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
     let planner = Arc::new(Mutex::new(planner));
     let disk = Arc::default();
     let server = Server {

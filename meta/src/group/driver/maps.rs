@@ -24,7 +24,8 @@ pub(super) struct Deletion {
 
 impl<E: Env> Driver<E> {
     /// Why the leader does not propose a change now. *Overloaded*: extents that it writes over are still being
-    /// deleted, or changes under way may fill the memory of extents. *No space*: that memory is full.
+    /// deleted, or changes under way may fill the memory of extents. *No space*: that memory is full, and
+    /// neither deletion nor compaction frees any.
     pub(super) fn obstacle(&mut self, kind: &CommandKind) -> Option<Denied> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
         if waits_for_deletion(&self.state, self.config.deleted_max, (*session, *sequence), op) {
@@ -36,7 +37,8 @@ impl<E: Env> Driver<E> {
             return None;
         }
         let held = used(&self.state);
-        if !self.replica.knows_all() || has_room(&self.state, op, held, self.extents_limit()) {
+        let may_shrink = self.state.has_cuts() || self.back_pressure.is_compacting(self.now());
+        if may_shrink || !self.replica.knows_all() || has_room(&self.state, op, held, self.extents_limit()) {
             probe!("a commit waits for memory of extents");
             return Some(Denied::Overloaded);
         }
