@@ -7,8 +7,8 @@ use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::id::InodeId;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{AccessTime, Attr, Caller, Name, Op, Query};
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -183,7 +183,7 @@ impl Tenant {
         match self.lock().and_then(lapsed) {
             Some(kernel) => {
                 probe!("leases run out while a client is cut off");
-                kernel.forget(Dropped::Everything)
+                plant!("pages-outlive-their-lease", kernel.forget(Dropped::Everything), ready(()).boxed())
             }
             None => ready(()).boxed(),
         }

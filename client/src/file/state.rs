@@ -481,7 +481,7 @@ impl State {
         outcome: Result<Option<Size>, FileError>,
     ) -> Result<Option<Size>, FileError> {
         let discarded = self.discarded_from.take_if(|from| size <= *from).is_some();
-        if discarded { outcome } else { outcome.or(Ok(None)) }
+        if plant!("failed-truncate-drops-tail", discarded, false) { outcome } else { outcome.or(Ok(None)) }
     }
 
     /// The first change is committed, or has failed for good. `Ok(None)`: nothing was changed.

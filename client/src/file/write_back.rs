@@ -35,6 +35,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
             let file = self.clone();
             self.mounted.env.spawn("write-back", async move {
                 let outcome = file.write_back(number, class, &runs).await;
+                file.wait_for_turn(number).await;
                 file.finish(number, outcome);
             });
         }
@@ -48,7 +49,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
         self.finished(number, outcome);
     }
 
-    /// Stores a set and commits it. Ends in the set's turn, whatever happens.
+    /// Stores a set and commits it.
     async fn write_back(
         &self,
         number: u64,
@@ -62,7 +63,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
         loop {
             let error = match stored {
                 Ok(set) => {
-                    self.wait_for_turn(number).await;
+                    plant!("sets-committed-out-of-order", self.wait_for_turn(number).await, ());
                     in_turn = true;
                     if let Some(error) = self.with(|state| state.reason_to_drop(number)) {
                         self.give_back(set.0.iter().map(|slice| slice.slice).collect(), &error).await;
@@ -80,13 +81,11 @@ impl<E: Env, S: FileService> Shared<E, S> {
                 Err(error) => error,
             };
             if !self.is_worth_retrying(number, &error, begun) {
-                self.wait_for_turn(number).await;
                 return Err(error);
             }
             self.pause(&error).await;
             // A truncation behind it removes what there is no space for: it must not wait for that.
             if self.with(|state| state.discard_cut_off(number)) {
-                self.wait_for_turn(number).await;
                 return Ok(None);
             }
             probe!("a write set is stored again");

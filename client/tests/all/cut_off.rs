@@ -1,7 +1,9 @@
 //! A hard mount that is cut off for longer than its session lasts.
 
 use crate::locks::{Seat, World, fcntl};
+use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
+use mooseng_client::cache::{Beyond, Dropped};
 use mooseng_client::mount::{FsError, WriteMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name};
@@ -77,4 +79,29 @@ fn a_first_lock_and_statfs_wait_for_the_next_session() {
         futures::future::try_join(seat.lock(0, fcntl(7), false), seat.mount.space(InodeId::ROOT)).await
     };
     across_a_cut(&mut world, Duration::ZERO, calls, |_| {}).unwrap();
+}
+
+/// A kernel that records what it has to drop.
+#[derive(Default)]
+struct Kernel(Mutex<Vec<Dropped>>);
+
+impl Beyond for Kernel {
+    fn doubt(&self, _: &[InodeId]) {}
+
+    fn forget(&self, dropped: Dropped) -> BoxFuture<'static, ()> {
+        self.0.lock().unwrap().push(dropped);
+        async {}.boxed()
+    }
+}
+
+pub(crate) fn the_kernel_drops_its_pages_within_a_lease() -> bool {
+    let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
+    let watch = |seat: Arc<Seat>| async move {
+        let kernel = Arc::new(Kernel::default());
+        seat.mount.cache().unwrap().tell(kernel.clone());
+        seat.pause(5_000).await;
+        kernel.0.lock().unwrap().contains(&Dropped::Everything)
+    };
+    world.sim.run_for(Duration::from_secs(1));
+    across_a_cut(&mut world, Duration::ZERO, watch, |_| {})
 }

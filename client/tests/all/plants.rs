@@ -1,7 +1,9 @@
 //! The bugs that are planted in the data path, and that each of them shows.
 
 use crate::chunk::World;
-use crate::cut_off::{a_write_under_a_lost_lock_is_refused, changes_are_applied_once};
+use crate::cut_off::{
+    a_write_under_a_lost_lock_is_refused, changes_are_applied_once, the_kernel_drops_its_pages_within_a_lease,
+};
 use crate::data::{bytes, part, places, read, write};
 use crate::file::Cluster;
 use crate::numbers::a_number_stays_with_who_lives;
@@ -24,6 +26,7 @@ const PLANTED: &[(&str, Look)] = &[
         a_commit_is_repeated(FileError::TimedOut { what: "silence".to_owned() })
     }),
     ("session-loss-drops-dirty-data", || a_commit_is_repeated(FileError::SessionLost)),
+    ("pages-outlive-their-lease", the_kernel_drops_its_pages_within_a_lease),
     ("applied-commit-repeated", changes_are_applied_once),
     ("write-outlives-its-lock", a_write_under_a_lost_lock_is_refused),
 ];
