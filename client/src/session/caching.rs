@@ -279,10 +279,12 @@ impl<E: Env> Shared<E> {
             Attempt::Missed { miss, .. } => {
                 heard.server = None;
                 heard.silent += u32::from(matches!(miss, Miss::Silent));
-                tenant.lapse(self.env.clock().now()).await;
                 // One at a time, and no work for anybody: it costs no retry.
                 let wait = self.reroute(|inner| inner.route.miss(&server, miss, &mut inner.dice));
-                sleep(&self.env, wait.max(WAIT)).await;
+                // The kernel has to drop its pages when the leases end, also during the pause.
+                let next = self.env.clock().now() + wait.max(WAIT);
+                self.env.clock().sleep_until(lapse.map_or(next, |until| until.min(next))).await;
+                tenant.lapse(self.env.clock().now()).await;
                 Told::Something
             }
         }
