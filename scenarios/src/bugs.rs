@@ -13,6 +13,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const SWARM: &str = "swarm";
+/// The seed that caught each bug last time: one line of scenario, bug and seed.
+const CATCHES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/catches.txt");
 
 #[derive(Clone, Debug)]
 pub struct Hunt {
@@ -21,6 +23,8 @@ pub struct Hunt {
     pub control_seeds: u64,
     /// Fewer too for bugs that are known to go unseen.
     pub blind_seeds: u64,
+    /// Try the seed first that caught a bug last time. If it no longer does, the search is the usual one.
+    pub recorded_first: bool,
     pub threads: usize,
     pub shrink: bool,
     pub only: Option<String>,
@@ -104,7 +108,8 @@ fn score(bug: &Bug, control: bool, scenario: &'static str, hunt: &Hunt) -> Score
         shrunk: None,
         right: control || blind,
     };
-    for seed in 0..seeds {
+    let first = recorded(scenario, bug.name).filter(|seed| hunt.recorded_first && *seed < seeds);
+    for seed in first.into_iter().chain((0..seeds).filter(|seed| Some(*seed) != first)) {
         let plan = draw(scenario, seed).with_bug(bug.name);
         let report = run_caught(&plan, &RunOptions::default());
         score.seeds += 1;
@@ -126,6 +131,20 @@ fn score(bug: &Bug, control: bool, scenario: &'static str, hunt: &Hunt) -> Score
     }
     score.right &= score.reached || blind;
     score
+}
+
+#[allow(clippy::disallowed_methods, reason = "the file belongs to the runner, not to a simulation")]
+fn recorded(scenario: &str, bug: &str) -> Option<u64> {
+    let (catches, start) = (std::fs::read_to_string(CATCHES).ok()?, format!("{scenario} {bug} "));
+    catches.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok())
+}
+
+/// Writes down which seed caught each bug.
+#[allow(clippy::disallowed_methods, reason = "the file belongs to the runner, not to a simulation")]
+pub fn record(scores: &[Score]) -> Result<(), String> {
+    let line = |score: &Score| Some(format!("{} {} {}\n", score.scenario, score.bug, score.seed?));
+    let catches: String = scores.iter().filter(|score| score.right).filter_map(line).collect();
+    std::fs::write(CATCHES, catches).map_err(|error| format!("{CATCHES}: {error}"))
 }
 
 fn shrunk(plan: &Plan, failure: &Failure) -> Shrunk {

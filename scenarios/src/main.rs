@@ -63,9 +63,12 @@ enum Command {
     },
     /// Plant each known bug and say whether it is caught.
     Bugs {
-        /// Fewer seeds for each: what CI runs.
+        /// What CI runs: each bug begins with its recorded seed, and controls get fewer seeds.
         #[arg(long)]
         quick: bool,
+        /// Record the seed that catches each bug in scenarios/catches.txt.
+        #[arg(long, conflicts_with = "only")]
+        record: bool,
         #[arg(long)]
         only: Option<String>,
         /// Shrink each finding and count the events left.
@@ -180,12 +183,24 @@ fn dispatch(command: Command) -> Result<bool, String> {
             replay(&which, show)
         }
         Command::Shrink { which, out } => shrink_one(&which, out),
-        Command::Bugs { quick, only, shrink, seeds, json, threads } => {
+        Command::Bugs { quick, record, only, shrink, seeds, json, threads } => {
             let seeds = seeds.unwrap_or(2_000);
             let control_seeds = if quick { 100 } else { seeds.min(1_000) };
             let blind_seeds = if quick { 20 } else { seeds };
-            let hunt = bugs::Hunt { seeds, control_seeds, blind_seeds, threads, shrink, only };
-            Ok(scoreboard(&hunt, json))
+            let hunt = bugs::Hunt {
+                seeds,
+                control_seeds,
+                blind_seeds,
+                recorded_first: quick,
+                threads,
+                shrink,
+                only,
+            };
+            let scores = bugs::scoreboard(&hunt);
+            if record {
+                bugs::record(&scores)?;
+            }
+            Ok(print_scores(&scores, json))
         }
         Command::Bench { seeds, json, threads } => {
             let speed = bench::measure(seeds, threads);
@@ -365,8 +380,7 @@ fn shrink_one(which: &Which, out: Option<PathBuf>) -> Result<bool, String> {
     Ok(true)
 }
 
-fn scoreboard(hunt: &bugs::Hunt, json: bool) -> bool {
-    let scores = bugs::scoreboard(hunt);
+fn print_scores(scores: &[bugs::Score], json: bool) -> bool {
     let wrong = scores.iter().filter(|score| !score.right).count();
     if json {
         say!("{}", serde_json::to_string_pretty(&scores).expect("scores are always JSON"));
