@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # python.sh DIRECTORY: Python's own tests of files, with its temporary files there.
-# Needs: /usr/bin/python3:python3 /usr/lib/python3*/test/test_os.py:libpython3-testsuite
+# Needs: /usr/bin/python3:python3 /usr/lib/python3*/test/test_os.py:^libpython3[.0-9]*-testsuite$
 . "$(dirname "$0")/cases.sh"
 dir=${1:?usage: python.sh DIRECTORY}/python.$$
 mkdir "$dir"
