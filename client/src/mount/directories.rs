@@ -40,6 +40,13 @@ impl<E: Env> Mount<E> {
         self.directories.add(Directory { inode, caller: caller.clone(), told, keeps_atime, listing })
     }
 
+    /// The attributes of a directory that was removed while it is open here. The metadata service has forgotten it,
+    /// but fdopendir(3) needs them.
+    pub fn removed_directory(&self, inode: InodeId) -> Option<Attr> {
+        let directory = self.directories.find(|directory| directory.inode == inode)?;
+        Some(Attr { links: 0, ..directory.told })
+    }
+
     fn listing_is_read(&self, handle: Handle) -> Result<(), FsError> {
         let directory = self.directories.get(handle)?;
         if !directory.keeps_atime {

@@ -80,7 +80,13 @@ impl Filesystem for Edge {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let work = move |mount: Shared, caller| async move { mount.getattr(&caller, known(ino)?).await };
+        let work = move |mount: Shared, caller| async move {
+            let inode = known(ino)?;
+            match mount.getattr(&caller, inode).await {
+                Err(stale @ FsError::Refused(Refusal::Stale)) => mount.removed_directory(inode).ok_or(stale),
+                found => found,
+            }
+        };
         let teller = self.teller();
         self.serve(request, work, move |done| teller.attribute(reply, done));
     }
