@@ -185,7 +185,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", Bug { name: "read-keeps-old-length", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "read-skips-checksum", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "sets-committed-out-of-order", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "set-larger-than-a-commit", oracles: DATA_ORACLES }),
+    ("cluster", Bug { name: "set-larger-than-a-commit", oracles: &["linearizable"] }),
     ("cluster", Bug { name: "chunk-ack-before-sync", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "chunk-compaction-blesses-rot", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "chunk-compaction-frees-before-durable", oracles: DATA_ORACLES }),
