@@ -1,7 +1,7 @@
 //! A hard mount that is cut off for longer than its session lasts.
 
 use crate::locks::{Seat, World, fcntl};
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{Beyond, Dropped};
 use mooseng_client::mount::{FsError, WriteMode};
@@ -104,4 +104,28 @@ pub(crate) fn the_kernel_drops_its_pages_within_a_lease() -> bool {
     };
     world.sim.run_for(Duration::from_secs(1));
     across_a_cut(&mut world, Duration::ZERO, watch, |_| {})
+}
+
+/// A `mkdir` waits for the lease of a mount that is cut off. More changes than the window holds overtake it.
+pub(crate) fn a_waiting_change_blocks_no_others() -> bool {
+    async fn mkdir(seat: &Seat, parent: InodeId, name: String) -> InodeId {
+        seat.mount.mkdir(&Caller::ROOT, parent, Name::new(name).unwrap(), 0o755).await.unwrap().inode
+    }
+    let mut world = World::new(1, 2);
+    let free = world.run(1, |seats| async move { mkdir(&seats[1], InodeId::ROOT, "free".into()).await });
+    world.run(0, |seats| async move {
+        // A recalled inode is not leased for a second.
+        seats[0].pause(2_000).await;
+        seats[0].mount.getattr(&Caller::ROOT, InodeId::ROOT).await.unwrap();
+    });
+    world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: None }).unwrap();
+    world.run(1, |seats| async move {
+        let waiting = mkdir(&seats[1], InodeId::ROOT, "waiting".into());
+        let others = async {
+            for number in 0..200 {
+                mkdir(&seats[1], free, number.to_string()).await;
+            }
+        };
+        matches!(select(waiting.boxed(), others.boxed()).await, Either::Right(_))
+    })
 }

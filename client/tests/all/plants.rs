@@ -2,12 +2,17 @@
 
 use crate::chunk::World;
 use crate::cut_off::{
-    a_write_under_a_lost_lock_is_refused, changes_are_applied_once, the_kernel_drops_its_pages_within_a_lease,
+    a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
+    the_kernel_drops_its_pages_within_a_lease,
 };
 use crate::data::{bytes, part, places, read, write};
-use crate::file::Cluster;
+use crate::file::{Cluster, inode};
+use crate::locks::{self, READ_AND_WRITE};
 use crate::numbers::a_number_stays_with_who_lives;
 use mooseng_client::file::{FileConfig, FileError};
+use mooseng_client::mount::WriteMode;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Caller, Name};
 use mooseng_core::plant;
 use std::collections::BTreeSet;
 
@@ -27,6 +32,9 @@ const PLANTED: &[(&str, Look)] = &[
     }),
     ("session-loss-drops-dirty-data", || a_commit_is_repeated(FileError::SessionLost)),
     ("pages-outlive-their-lease", the_kernel_drops_its_pages_within_a_lease),
+    ("refused-change-keeps-its-place", a_waiting_change_blocks_no_others),
+    ("append-at-the-known-end", an_append_follows_what_others_wrote),
+    ("open-does-not-wait-for-write-back", an_open_shows_what_another_mount_has_buffered),
     ("applied-commit-repeated", changes_are_applied_once),
     ("write-outlives-its-lock", a_write_under_a_lost_lock_is_refused),
 ];
@@ -51,6 +59,31 @@ fn a_copy_has_what_was_just_written() -> bool {
     cluster.run(&mount, |mount| async move {
         let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
         source.write(0, b"new").await.is_ok() && source.copy_range(0, (&target, 0), 3).await == Ok(3)
+    })
+}
+
+fn an_append_follows_what_others_wrote() -> bool {
+    let mut cluster = Cluster::new(1, 3, stored());
+    cluster.books.lock().unwrap().shared = true;
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        let file = mount.open(1, "copies=2");
+        mount.books.lock().unwrap().files.get_mut(&inode(1)).unwrap().size = 9;
+        file.append(b"last", false).await == Ok(9)
+    })
+}
+
+fn an_open_shows_what_another_mount_has_buffered() -> bool {
+    let mut world = locks::World::new(1, 2);
+    let file = world.run(0, |seats| async move {
+        seats[0].pause(2_000).await;
+        let (mount, place) = (&seats[0].mount, (InodeId::ROOT, Name::new("new").unwrap()));
+        let (attr, handle) = mount.create(&Caller::ROOT, place, 0o644, READ_AND_WRITE, true).await.unwrap();
+        mount.write(handle, 0, b"buffered", WriteMode::default()).await.unwrap();
+        attr.inode
+    });
+    world.run(1, |seats| async move {
+        let opened = seats[1].mount.open_file(&Caller::ROOT, file, READ_AND_WRITE).await.unwrap();
+        seats[1].mount.read(opened.handle, 0, 9).await.unwrap() == "buffered"
     })
 }
 
