@@ -289,8 +289,9 @@ impl<'a> Run<'a> {
             // Looking takes a moment, in which a leader may commit something of its own.
             let last = self.record.judge(|judge| (judge.log().last(), Ok(())));
             let (now, all) = (self.sim.now(), replicas.len() == self.servers.running(&self.sim));
-            let settled =
-                |replica: &FinalReplica| replica.applied >= last && replica.tree.condemned.is_empty();
+            let settled = |replica: &FinalReplica| {
+                replica.applied >= last && replica.tree.condemned.is_empty() && replica.tree.hidden.is_empty()
+            };
             let orphans = replicas.iter().map(|replica| replica.tree.orphans().count()).sum();
             if orphans < orphans_before {
                 (orphans_before, stirred) = (orphans, now);
