@@ -243,9 +243,10 @@ const DATA_ORACLES: &[&str] = &["contents", "close-to-open", "fsynced", "parts"]
 /// What watches over mounts: what each of them shows, and the bytes as whole clusters have them.
 const MOUNT_ORACLES: &[&str] = &["mounts", "contents", "close-to-open", "fsynced", "parts"];
 
-/// Planted bugs that the swarm does not catch: where the simulator is known to be blind. The
+/// Planted bugs that seeds do not catch: where the simulator is known to be blind. The
 /// scoreboard prints them every time; one that is caught leaves this list.
-pub const BLIND: &[&str] = &[];
+pub const BLIND: &[&str] =
+    &["append-at-the-known-end", "open-does-not-wait-for-write-back", "refused-change-keeps-its-place"];
 
 /// What is planted and is no bug: reporting it would be seeing what is not there.
 pub const CONTROLS: &[Bug] = &[
@@ -414,6 +415,9 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("late-release-drops-new-lock", "client/tests/all/locks.rs"),
     ("failed-truncate-drops-tail", "client/src/file/state/tests.rs"),
     ("pages-outlive-their-lease", "client/tests/all/plants.rs"),
+    ("append-at-the-known-end", "client/tests/all/plants.rs"),
+    ("open-does-not-wait-for-write-back", "client/tests/all/plants.rs"),
+    ("refused-change-keeps-its-place", "client/tests/all/plants.rs"),
     ("overwriting-outruns-compaction", "meta/src/back_pressure/tests.rs"),
     ("learner-claims-its-log", "meta/src/group/replica/tests/doubt.rs"),
     ("release-crosses-creation", "client/src/holds.rs"),

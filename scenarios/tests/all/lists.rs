@@ -48,8 +48,8 @@ fn the_scoreboard_knows_every_planted_bug() {
     assert_eq!(planted("plant!("), listed);
     assert!(BUGS.len() - BLIND.len() >= 15 && CONTROLS.len() >= 3);
     assert!(
-        BLIND.iter().all(|blind| BUGS.iter().chain(CONTROLS).any(|bug| bug.name == *blind)),
-        "only what is planted can go unseen"
+        BLIND.iter().all(|blind| BUGS_ELSEWHERE.iter().any(|(bug, _)| bug == blind)),
+        "a test has to show each bug that seeds do not catch"
     );
 }
 
