@@ -105,6 +105,8 @@ struct Entry {
     change: Change,
     /// The offset for which the bytes at the beginning of a write were made: an append moves them.
     base: u64,
+    /// Of an append that has returned: where the file ended.
+    appended_at: Option<u64>,
     begun: Moment,
     /// When its caller went on. A write is then taken in, and no more than that.
     taken: Option<Moment>,
@@ -206,7 +208,17 @@ impl Ledger {
             Change::Write { offset: base, .. } | Change::Append { base, .. } => base,
             _ => 0,
         };
-        let entry = Entry { stamp: self.last, client, handle, change, base, begun, taken: None, kept: None };
+        let entry = Entry {
+            stamp: self.last,
+            client,
+            handle,
+            change,
+            base,
+            appended_at: None,
+            begun,
+            taken: None,
+            kept: None,
+        };
         self.files.entry(file).or_default().push(entry);
         self.last
     }
@@ -224,6 +236,7 @@ impl Ledger {
             && let Change::Append { length, .. } = entry.change
         {
             entry.change = Change::Write { offset, length };
+            entry.appended_at = Some(offset);
         }
     }
 
@@ -283,6 +296,31 @@ impl Ledger {
             }
         }
         end + appended + 1
+    }
+
+    /// Checks that every durable append began at the end of the file, and so replaced nothing.
+    pub fn check_appends(&self, file: InodeId) -> Result<(), String> {
+        let all = || self.files.get(&file).into_iter().flatten();
+        let durable = || all().filter(|entry| entry.kept.is_some());
+        // An append begins below the end of an earlier change only if a truncation came between them.
+        let may_be_in_order = |first: &Entry, second: &Entry| {
+            let is_cut =
+                |at| all().any(|cut| cut.change.ends(at) && !cut.precedes(first) && !second.precedes(cut));
+            !second.precedes(first)
+                && second.appended_at.is_none_or(|at| !first.change.extends(at) || is_cut(at))
+        };
+        for append in durable() {
+            let Some(at) = append.appended_at else { continue };
+            for other in durable().filter(|other| other.stamp != append.stamp && other.change.extends(at)) {
+                if !may_be_in_order(other, append) && !may_be_in_order(append, other) {
+                    return Err(format!(
+                        "appends at the end of the file: change {} at offset {at} conflicts with change {}, {:?}",
+                        append.stamp, other.stamp, other.change
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     pub fn judge(&self, read: &Read<'_>) -> Verdict {

@@ -4,6 +4,7 @@ use super::super::workload::Stop;
 use super::names::READ_AND_WRITE;
 use super::pages::Pages;
 use super::{Seat, Turn, UnderWay, is_silent};
+use crate::model::Expected;
 use crate::model::contents::{Change, Ledger, Moment, Origin, Read, Stamp, bytes_of};
 use crate::oracle::Sight;
 use crate::plan::Action;
@@ -327,6 +328,10 @@ impl Seat {
         self.mounts.watch.record.ledger(|ledger| ledger.kept(inode, open.number, begun, now));
         self.mounts.model(|model| model.settled(self.number, inode));
         self.say(|| format!("{verb} of {inode:?} is acknowledged"));
+        if let Err(expected) = self.mounts.watch.record.ledger(|contents| contents.check_appends(inode)) {
+            // The violation is recorded, and ends the run.
+            let _ = self.hold(&(verb, inode), Some(Err(Expected::Shown(expected))));
+        }
     }
 
     async fn keep(&self, inode: InodeId, open: Open, as_close: bool) -> Result<(), Stop> {

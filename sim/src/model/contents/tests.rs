@@ -67,6 +67,32 @@ fn what_was_acknowledged_before_the_opening_has_to_be_seen() {
 }
 
 #[test]
+fn an_append_replaces_nothing() {
+    // Each call takes 5 ticks, and each append has 30 bytes.
+    let is_right = |appends: [(u64, u64); 2], cut: Option<u64>| {
+        let mut contents = Ledger::default();
+        if let Some(begun) = cut {
+            let stamp = contents.begin(file(), 2, 2, Change::Cut { size: 0 }, at(begun));
+            contents.cut(file(), stamp, at(begun + 5));
+        }
+        for (client, (begun, offset)) in appends.into_iter().enumerate() {
+            let (handle, change) = (client as u64, Change::Append { base: 0, length: 30 });
+            let stamp = contents.begin(file(), client, handle, change, at(begun));
+            contents.placed(file(), stamp, offset);
+            contents.taken(file(), stamp, at(begun + 5));
+            contents.kept(file(), handle, at(begun + 5), at(begun + 5));
+        }
+        contents.check_appends(file()).is_ok()
+    };
+    assert!(is_right([(10, 0), (20, 30)], None));
+    assert!(is_right([(10, 30), (11, 0)], None), "concurrent appends have any order");
+    assert!(!is_right([(10, 30), (20, 0)], None), "out of order");
+    assert!(!is_right([(10, 0), (11, 29)], None), "they overlap");
+    assert!(is_right([(10, 0), (11, 0)], Some(9)), "the truncation may come between them");
+    assert!(!is_right([(10, 0), (11, 0)], Some(1)), "the truncation came before both");
+}
+
+#[test]
 fn appended_bytes_may_be_anywhere_until_their_place_is_known() {
     let mut ledger = Ledger::default();
     let first = put(&mut ledger, 0, 10, 0, 50);
