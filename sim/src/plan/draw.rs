@@ -4,6 +4,7 @@
 mod faults;
 mod files;
 mod mounts;
+mod races;
 mod scenes;
 mod spares;
 mod steps;
@@ -75,6 +76,9 @@ impl Plan {
         plan.faults = faults::draw(seed, weights, &plan);
         if weights.concurrent && dice("plan: calm").chance(500_000) {
             plan.calm_down();
+        }
+        if weights.concurrent {
+            races::add_scenes(&mut plan.clients, &mut dice("plan: races"));
         }
         plan
     }

@@ -135,6 +135,10 @@ pub enum Action {
         directory: Place,
         lines: u32,
     },
+    /// A mount waits until the run is so many milliseconds old. Steps of several mounts then begin together.
+    WaitUntil {
+        ms: u32,
+    },
     /// Gives its session up, and goes on in another one.
     Leave,
     /// As an operator: starts a spare metadata server, which asks to take part.
@@ -257,6 +261,7 @@ impl Action {
         matches!(
             self,
             Action::Append { .. }
+                | Action::WaitUntil { .. }
                 | Action::Flush { .. }
                 | Action::Reserve { .. }
                 | Action::Seek { .. }

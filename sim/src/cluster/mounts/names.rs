@@ -4,8 +4,11 @@ use super::super::workload::Stop;
 use super::Seat;
 use crate::plan::{Action, Base, Place};
 use mooseng_client::mount::{FsError, NewInode, OpenMode};
+use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Caller, FileKind, Name, Op, Query, XattrName};
+use mooseng_core::time::Instant;
+use std::time::Duration;
 
 static ROOT: Caller = Caller::ROOT;
 pub(super) const READ_AND_WRITE: OpenMode =
@@ -87,6 +90,11 @@ impl Seat {
             | Action::Symlink { .. }
             | Action::Mknod { .. } => self.change_names(action, label).await,
             Action::SetAttr { inode, change } => self.setattr(self.find(inode).await?, *change).await,
+            Action::WaitUntil { ms } => {
+                let until = Instant::ZERO + Duration::from_millis(u64::from(*ms));
+                sleep(&self.env, until.since(self.mounts.watch.record.now())).await;
+                Ok(())
+            }
             of_file => self.act_on_file(of_file).await,
         }
     }

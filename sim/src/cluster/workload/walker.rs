@@ -202,6 +202,7 @@ impl Walker<'_> {
             | Action::Reserve { .. }
             | Action::Seek { .. }
             | Action::ListOn { .. }
+            | Action::WaitUntil { .. }
             | Action::ReportRead { .. }
             | Action::AddServer { .. }
             | Action::RemoveServer { .. }

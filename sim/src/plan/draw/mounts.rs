@@ -59,7 +59,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     draw.mounts
 }
 
-fn place(directory: &str, name: &str) -> Place {
+pub(super) fn place(directory: &str, name: &str) -> Place {
     let names = [directory, name].into_iter().filter(|name| !name.is_empty());
     let names = names.map(|name| Name::new(name.to_owned()).expect("a drawn name is a name"));
     Place { base: Base::Root, names: names.collect() }

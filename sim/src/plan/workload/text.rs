@@ -138,6 +138,7 @@ impl fmt::Display for Action {
             }
             Action::Compact { file } => write!(f, "compact {file}"),
             Action::ReportRead { inode, later } => write!(f, "report-read {inode} later={later}"),
+            Action::WaitUntil { ms } => write!(f, "wait-until ms={ms}"),
             Action::Leave => f.write_str("leave"),
             Action::AddServer { server } => write!(f, "add-server {}", Member::Server(*server)),
             Action::RemoveServer { server } => write!(f, "remove-server {}", Member::Server(*server)),
@@ -429,6 +430,7 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
         "open-file" | "put" | "get" | "fsync" | "close-file" | "cut" | "append" | "flush" | "reserve"
         | "seek-data" | "seek-hole" | "list-on" => read_of_open_file(words),
         "lock" | "unlock" => read_lock(words),
+        "wait-until" => Ok(Action::WaitUntil { ms: words.value("ms")?.unwrap_or(0) }),
         "leave" => Ok(Action::Leave),
         "add-server" => Ok(Action::AddServer { server: words.server()? }),
         "remove-server" => Ok(Action::RemoveServer { server: words.server()? }),

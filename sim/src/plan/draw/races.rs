@@ -1,0 +1,119 @@
+//! Scenes in which calls of several mounts overlap. They know nothing of the other steps, and use files of their own.
+//!
+//! Mounts start at different times and drift apart by hundreds of milliseconds, while a call takes about one. So the
+//! mounts of a scene wait for a common time.
+
+use super::super::{Action, Place, Step};
+use super::mounts::place;
+use mooseng_core::chance::Dice;
+use mooseng_core::namespace::{Caller, RenameMode};
+use rand_chacha::ChaCha8Rng;
+use std::time::Duration;
+
+/// Without faults, a mount is at most so far behind the sum of its waits.
+const LAG_MS: u32 = 1_000;
+/// The time between the starts of two scenes.
+const SCENE_MS: u32 = 100;
+
+/// Inserts each scene with a chance of one half, one after the other, while faults still strike.
+pub(super) fn add_scenes(mounts: &mut [Vec<Step>], rng: &mut ChaCha8Rng) {
+    assert!(mounts.len() >= 2, "a race takes two mounts");
+    let due_ms = rng.below(3_000);
+    let mut scenes = Scenes { mounts: vec![Vec::new(); mounts.len()], start_ms: due_ms as u32 + LAG_MS };
+    for scene in [Scenes::follow, Scenes::punch, Scenes::append, Scenes::rename_crosswise] {
+        if rng.chance(500_000) {
+            scene(&mut scenes, rng);
+            scenes.start_ms += SCENE_MS;
+        }
+    }
+    for (steps, actions) in mounts.iter_mut().zip(scenes.mounts) {
+        let mut waited = Duration::ZERO;
+        let later = steps.iter().position(|step| {
+            waited += step.wait;
+            waited > Duration::from_millis(due_ms)
+        });
+        let index = later.unwrap_or(steps.len());
+        let step =
+            |action| Step { wait: Duration::ZERO, action, caller: Caller::ROOT, label: None, within: None };
+        steps.splice(index..index, actions.into_iter().map(step));
+    }
+}
+
+struct Scenes {
+    mounts: Vec<Vec<Action>>,
+    /// When the current scene starts.
+    start_ms: u32,
+}
+
+impl Scenes {
+    /// A mount opens and reads a file whose data another mount still buffers.
+    fn follow(&mut self, rng: &mut ChaCha8Rng) {
+        let file = place("", "followed");
+        self.at(0, 0).push(Action::create(file.clone()));
+        self.mounts[0].extend(writes(&file, 3_000, rng));
+        self.at(1, *rng.pick(&[2, 5, 20])).extend(read_and_close(&file));
+        self.at(0, 50).push(Action::CloseFile { file });
+    }
+
+    /// A mount punches a hole while the write-back of that range is pending.
+    fn punch(&mut self, rng: &mut ChaCha8Rng) {
+        let file = place("", "punched");
+        let actions = self.at(0, 0);
+        actions.push(Action::create(file.clone()));
+        actions.extend(writes(&file, 3_000, rng));
+        actions.push(Action::Punch { file: file.clone(), offset: 0, length: rng.between(1, 3_000) });
+        actions.push(Action::Fsync { file: file.clone() });
+        actions.extend(read_and_close(&file));
+    }
+
+    /// All mounts append to one file.
+    fn append(&mut self, rng: &mut ChaCha8Rng) {
+        let file = place("", "log");
+        for mount in 0..self.mounts.len() {
+            let actions = self.at(mount, 0);
+            actions.push(Action::create(file.clone()));
+            for _ in 0..4 {
+                actions.push(Action::Append { file: file.clone(), length: rng.between(1, 3_000) as u32 });
+            }
+            actions.extend(read_and_close(&file));
+        }
+    }
+
+    /// Two mounts rename each other's dirty file. Each rename waits for the other mount's write-back.
+    fn rename_crosswise(&mut self, rng: &mut ChaCha8Rng) {
+        let old = |mount: usize| place("", &format!("old{mount}"));
+        let new = |mount: usize| place("", &format!("new{mount}"));
+        for (mount, other) in [(0, 1), (1, 0)] {
+            self.at(mount, 0).push(Action::create(old(mount)));
+            let actions = self.at(mount, 20);
+            actions.extend(writes(&old(mount), 20_000, rng));
+            actions.push(Action::Rename {
+                source: old(other),
+                target: new(other),
+                mode: RenameMode::Replace,
+            });
+            actions.extend(read_and_close(&new(other)));
+            actions.push(Action::CloseFile { file: new(mount) });
+        }
+    }
+
+    /// The actions of a mount. The next one begins `ms` after the start of the scene.
+    fn at(&mut self, mount: usize, ms: u32) -> &mut Vec<Action> {
+        let actions = &mut self.mounts[mount];
+        actions.push(Action::WaitUntil { ms: self.start_ms + ms });
+        actions
+    }
+}
+
+/// Writes with gaps between them: with small limits they need several commits.
+fn writes(file: &Place, length_max: u64, rng: &mut ChaCha8Rng) -> [Action; 4] {
+    [0, 24 << 10, 48 << 10, 72 << 10].map(|offset| Action::Put {
+        file: file.clone(),
+        offset,
+        length: rng.between(1, length_max) as u32,
+    })
+}
+
+fn read_and_close(file: &Place) -> [Action; 2] {
+    [Action::Get { file: file.clone(), offset: 0, length: 300_000 }, Action::CloseFile { file: file.clone() }]
+}
