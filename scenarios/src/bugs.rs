@@ -4,7 +4,7 @@
 
 use crate::sweep::run_caught;
 use crate::{draw, remark};
-use mooseng_sim::bugs::{BLIND, BUGS, BUGS_OF_SCENARIOS, Bug, CONTROLS};
+use mooseng_sim::bugs::{BUGS, BUGS_OF_SCENARIOS, Bug, CONTROLS};
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{Failure, RunOptions};
 use mooseng_sim::shrink::shrink;
@@ -21,8 +21,6 @@ pub struct Hunt {
     pub seeds: u64,
     /// Fewer seeds for controls: nothing is to be found there, so all of them are run.
     pub control_seeds: u64,
-    /// Fewer too for bugs that are known to go unseen.
-    pub blind_seeds: u64,
     /// Try the seed first that caught a bug last time. If it no longer does, the search is the usual one.
     pub recorded_first: bool,
     pub threads: usize,
@@ -37,8 +35,6 @@ pub struct Score {
     /// Where it was looked for.
     pub scenario: &'static str,
     pub control: bool,
-    /// Known to go unseen: neither right nor wrong.
-    pub blind: bool,
     pub reached: bool,
     pub caught_by: Option<String>,
     pub promise: Option<String>,
@@ -89,24 +85,18 @@ pub fn scoreboard(hunt: &Hunt) -> Vec<Score> {
 }
 
 fn score(bug: &Bug, control: bool, scenario: &'static str, hunt: &Hunt) -> Score {
-    let blind = BLIND.contains(&bug.name);
-    let seeds = match (control, blind) {
-        (true, _) => hunt.control_seeds,
-        (false, true) => hunt.blind_seeds,
-        (false, false) => hunt.seeds,
-    };
+    let seeds = if control { hunt.control_seeds } else { hunt.seeds };
     let mut score = Score {
         bug: bug.name.to_owned(),
         scenario,
         control,
-        blind,
         reached: false,
         caught_by: None,
         promise: None,
         seeds: 0,
         seed: None,
         shrunk: None,
-        right: control || blind,
+        right: control,
     };
     let first = recorded(scenario, bug.name).filter(|seed| hunt.recorded_first && *seed < seeds);
     for seed in first.into_iter().chain((0..seeds).filter(|seed| Some(*seed) != first)) {
@@ -117,8 +107,7 @@ fn score(bug: &Bug, control: bool, scenario: &'static str, hunt: &Hunt) -> Score
         let Some(failure) = report.failure else { continue };
         // A failure that was not the bug's doing would be a finding of its own: `run` reports those.
         let expected = control || bug.oracles.contains(&failure.oracle.as_str());
-        // A bug that is caught is blind no more, and has to leave that list.
-        score.right = !control && !blind && expected;
+        score.right = !control && expected;
         score.seed = Some(seed);
         score.promise = Some(failure.promise.clone());
         score.caught_by = Some(failure.oracle.clone());
@@ -129,7 +118,7 @@ fn score(bug: &Bug, control: bool, scenario: &'static str, hunt: &Hunt) -> Score
             break;
         }
     }
-    score.right &= score.reached || blind;
+    score.right &= score.reached;
     score
 }
 
@@ -159,11 +148,7 @@ fn shrunk(plan: &Plan, failure: &Failure) -> Shrunk {
 
 /// One line of the scoreboard.
 pub fn line(score: &Score) -> String {
-    let mark = match (score.right, score.blind) {
-        (true, false) => "ok   ",
-        (true, true) => "BLIND",
-        (false, _) => "WRONG",
-    };
+    let mark = if score.right { "ok   " } else { "WRONG" };
     let what = match (&score.caught_by, score.control) {
         (Some(oracle), _) => {
             format!(

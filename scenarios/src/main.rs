@@ -186,16 +186,7 @@ fn dispatch(command: Command) -> Result<bool, String> {
         Command::Bugs { quick, record, only, shrink, seeds, json, threads } => {
             let seeds = seeds.unwrap_or(2_000);
             let control_seeds = if quick { 100 } else { seeds.min(1_000) };
-            let blind_seeds = if quick { 20 } else { seeds };
-            let hunt = bugs::Hunt {
-                seeds,
-                control_seeds,
-                blind_seeds,
-                recorded_first: quick,
-                threads,
-                shrink,
-                only,
-            };
+            let hunt = bugs::Hunt { seeds, control_seeds, recorded_first: quick, threads, shrink, only };
             let scores = bugs::scoreboard(&hunt);
             if record {
                 bugs::record(&scores)?;
@@ -393,8 +384,7 @@ fn print_scores(scores: &[bugs::Score], json: bool) -> bool {
         if let (Some(median), Some(most)) = (events.get(events.len() / 2), events.last()) {
             say!("events of the shrunk plans: {median} in the median, {most} at the most");
         }
-        let blind = scores.iter().filter(|score| score.blind).count();
-        say!("{} bugs and controls, {blind} known to go unseen, {wrong} not as they should be", scores.len());
+        say!("{} bugs and controls, {wrong} not as they should be", scores.len());
     }
     wrong == 0
 }

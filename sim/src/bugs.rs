@@ -243,11 +243,6 @@ const DATA_ORACLES: &[&str] = &["contents", "close-to-open", "fsynced", "parts"]
 /// What watches over mounts: what each of them shows, and the bytes as whole clusters have them.
 const MOUNT_ORACLES: &[&str] = &["mounts", "contents", "close-to-open", "fsynced", "parts"];
 
-/// Planted bugs that seeds do not catch: where the simulator is known to be blind. The
-/// scoreboard prints them every time; one that is caught leaves this list.
-pub const BLIND: &[&str] =
-    &["append-at-the-known-end", "open-does-not-wait-for-write-back", "refused-change-keeps-its-place"];
-
 /// What is planted and is no bug: reporting it would be seeing what is not there.
 pub const CONTROLS: &[Bug] = &[
     Bug { name: "control-emptiness-by-listing", oracles: &[] },

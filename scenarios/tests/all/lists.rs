@@ -2,8 +2,8 @@
 //! scoreboard does not know, and nothing is on it that is not planted.
 
 use mooseng_sim::bugs::{
-    BLIND, BUGS, BUGS_ELSEWHERE, BUGS_OF_PLANS, BUGS_OF_SCENARIOS, CLUSTER_PROBES, CONTROLS, MOUNT_PROBES,
-    PROBES, PROBES_ELSEWHERE,
+    BUGS, BUGS_ELSEWHERE, BUGS_OF_PLANS, BUGS_OF_SCENARIOS, CLUSTER_PROBES, CONTROLS, MOUNT_PROBES, PROBES,
+    PROBES_ELSEWHERE,
 };
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -46,11 +46,7 @@ fn the_scoreboard_knows_every_planted_bug() {
     let others = BUGS_OF_SCENARIOS.iter().chain(BUGS_OF_PLANS).map(|(_, bug)| bug.name);
     let listed: BTreeSet<String> = shown.chain(elsewhere).chain(others).map(str::to_owned).collect();
     assert_eq!(planted("plant!("), listed);
-    assert!(BUGS.len() - BLIND.len() >= 15 && CONTROLS.len() >= 3);
-    assert!(
-        BLIND.iter().all(|blind| BUGS_ELSEWHERE.iter().any(|(bug, _)| bug == blind)),
-        "a test has to show each bug that seeds do not catch"
-    );
+    assert!(BUGS.len() >= 15 && CONTROLS.len() >= 3);
 }
 
 /// A bug that only a test sees is named in that test, or the test goes through the list.
