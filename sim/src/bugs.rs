@@ -534,11 +534,11 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a map in several answers", "no workload writes so many extents: the tests of apply reach it"),
     (
         "a commit refused for want of memory for extents",
-        "few runs write so many extents: the tests of groups reach it",
+        "only `races` has so little memory; the tests of groups reach it, too",
     ),
     (
         "a commit waits for memory of extents",
-        "no workload writes so many extents: the tests of groups reach it",
+        "only `races` has so little memory; the tests of groups reach it, too",
     ),
     ("a slice is forgotten twice", "one leader forgets at a time: the tests of apply reach it"),
     (

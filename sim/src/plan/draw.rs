@@ -79,6 +79,10 @@ impl Plan {
         }
         if weights.concurrent {
             races::add_scenes(&mut plan.clients, &mut dice("plan: races"));
+            // Writes may fail with ENOSPC then. Calm runs and the other scenarios expect them to succeed.
+            if !plan.is_calm() {
+                plan.knobs.draw_map_memory(&mut dice("plan: map memory"));
+            }
         }
         plan
     }

@@ -4,6 +4,7 @@
 use super::data::DataKnobs;
 use mooseng_core::chance::Dice;
 use mooseng_core::namespace::LINKS_MAX;
+use mooseng_meta::map_memory::EXTENT_BYTES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
@@ -212,6 +213,13 @@ impl Knobs {
     /// Mostly files are made of few extents: whatever is cut out of one is deleted in several entries.
     pub(super) fn draw_extents(&mut self, dice: &mut impl Dice) {
         self.deleted_max = *dice.pick(&[1, 1, 2, 5, self.deleted_max]);
+    }
+
+    /// In one run of four, the maps of files have memory for so few extents that a run can fill it.
+    pub(super) fn draw_map_memory(&mut self, rng: &mut impl Dice) {
+        if rng.chance(250_000) {
+            self.extent_bytes_max = EXTENT_BYTES * *rng.pick(&[64, 128, 256]);
+        }
     }
 
     /// How many of so many clients keep what they are told, and for how long: in half of all runs some

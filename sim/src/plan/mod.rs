@@ -111,6 +111,7 @@ impl Plan {
         self.knobs.requests_max = usual.requests_max;
         self.knobs.rpc_connections_max = usual.rpc_connections_max;
         self.knobs.rpc_calls_max = usual.rpc_calls_max;
+        self.knobs.extent_bytes_max = usual.extent_bytes_max;
     }
 
     /// Does nothing go wrong, so that no client can lose what it has written?

@@ -15,7 +15,7 @@ use crate::machine::SimEnv;
 use crate::model::together::{Together, Turn};
 use crate::model::{Expected, Limits};
 use crate::oracle::Sight;
-use crate::plan::{Plan, Step};
+use crate::plan::{Knobs, Plan, Step};
 use bytes::Open;
 use directories::Listed;
 use mooseng_client::SessionConfig;
@@ -44,6 +44,8 @@ pub(super) struct Mounts {
     together: Option<Mutex<Together>>,
     /// All mounts work at once, and nothing goes wrong: others see at once what a mount has written.
     calm: bool,
+    /// The memory for maps is so small that write-back may wait for it.
+    maps_may_fill: bool,
     /// Reads change access times.
     notes_reads: bool,
     /// By their numbers.
@@ -57,7 +59,8 @@ impl Mounts {
         let together = (!plan.topology.concurrent).then(|| Mutex::new(Together::new(limits)));
         let calm = plan.topology.concurrent && plan.is_calm();
         let notes_reads = plan.knobs.data.atime_ms > 0;
-        Self { turn, together, calm, notes_reads, seats, watch }
+        let maps_may_fill = plan.knobs.extent_bytes_max < Knobs::default().extent_bytes_max;
+        Self { turn, together, calm, maps_may_fill, notes_reads, seats, watch }
     }
 
     /// Does another mount have this file open, which the metadata leader knows for certain? Then nobody may keep
@@ -126,6 +129,11 @@ impl Drop for UnderWay<'_> {
 /// Without an answer that says anything.
 fn is_silent(error: &FsError) -> bool {
     matches!(error, FsError::TimedOut { .. } | FsError::SessionLost)
+}
+
+/// Is it a truncation to a size above 0?
+fn keeps_data(op: &Op) -> bool {
+    matches!(op, Op::SetAttr { change, .. } if change.size.is_some_and(|size| size > 0))
 }
 
 impl Seat {
@@ -206,6 +214,10 @@ impl Seat {
             Err(FsError::Refused(reason)) => Err(*reason),
             Err(error) if is_silent(error) => {
                 self.say(|| format!("{op:?}: {error}"));
+                return Err(Stop::Absent);
+            }
+            // A truncation fails if it would keep data that wait for space.
+            Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && keeps_data(&op) => {
                 return Err(Stop::Absent);
             }
             Err(error) => return Err(self.surprise(&op, error)),
