@@ -194,6 +194,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("races", Bug { name: "append-at-the-known-end", oracles: MOUNT_ORACLES }),
     ("races", Bug { name: "open-does-not-wait-for-write-back", oracles: MOUNT_ORACLES }),
     ("races", Bug { name: "punch-overtakes-writes", oracles: MOUNT_ORACLES }),
+    ("races", Bug { name: "read-answered-before-flush", oracles: MOUNT_ORACLES }),
     ("races", Bug { name: "refused-change-keeps-its-place", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "copy-misses-unwritten-data", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "delegation-granted-to-rivals", oracles: MOUNT_ORACLES }),

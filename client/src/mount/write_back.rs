@@ -6,6 +6,7 @@ use crate::file::WeakFiles;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
+use mooseng_core::plant;
 
 pub(super) struct WriteBack<E: Env>(pub(super) WeakFiles<E, Service<E>>);
 
@@ -18,7 +19,8 @@ impl<E: Env> Beyond for WriteBack<E> {
         async move {
             match dropped {
                 Dropped::These(inodes) => {
-                    join_all(inodes.into_iter().map(|inode| files.flush(inode))).await;
+                    let flushes = join_all(inodes.into_iter().map(|inode| files.flush(inode)));
+                    plant!("read-answered-before-flush", drop(flushes.await), ());
                 }
                 Dropped::Everything => files.flush_all().await,
                 // Nothing is granted to others against claims.
