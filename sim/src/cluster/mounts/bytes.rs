@@ -160,6 +160,8 @@ impl Seat {
             FsError::BadHandle | FsError::TooManyHandles | FsError::Unsupported | FsError::TooLarge => {
                 self.surprise(&(verb, inode), error)
             }
+            // Without faults, no call times out and no data are dropped.
+            _ if self.mounts.calm => self.surprise(&(verb, inode), error),
             _ => Stop::Absent,
         }
     }
