@@ -16,6 +16,7 @@ mod inline;
 mod map;
 mod open;
 mod pack;
+mod pieces;
 mod reading;
 mod service;
 mod session;

@@ -3,11 +3,13 @@
 
 use super::error::FileError;
 use super::map::{KnownMap, by_chunk};
-use super::service::FileService;
+use super::pieces::Pieces;
+use super::service::{FileService, RangeMap};
 use super::shared::Shared;
 use super::spans::{Span, spans};
 use crate::data::{DataError, SliceRange};
 use bytes::Bytes;
+use futures::future::try_join_all;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::probe;
@@ -18,9 +20,8 @@ use std::time::Duration;
 const GAP_BYTES_MAX: u32 = 16 << 10;
 /// How long to wait before a map is looked at again that has not changed.
 const WAIT: Duration = Duration::from_millis(200);
-/// A long map comes in pieces. If the file changes between them they are asked for again, so that a write is seen whole or
-/// not at all; so often at most, because a file may change all the time.
-const CHANGES_MAX: u32 = 64;
+/// Max pieces of a map that are queried at once.
+const QUERIES_MAX: usize = 16;
 
 impl<E: Env, S: FileService> Shared<E, S> {
     /// The committed bytes of a range; zeros where there is nothing.
@@ -95,7 +96,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Asks what a range within one chunk is made of. The answer tells of more than that if there is room for it.
     pub(super) async fn fetch_map(&self, from: u64, to: u64) -> Result<Arc<KnownMap>, FileError> {
         let asked = self.mounted.env.clock().now();
-        let (generation, (mut start, border)) =
+        let (generation, (mut start, mut border)) =
             self.with(|state| (state.generation, state.maps.query_range(from, to)));
         if !self.is_delegated() {
             // The map of a shared file serves one read only.
@@ -108,22 +109,13 @@ impl<E: Env, S: FileService> Shared<E, S> {
             start = from;
             map = self.mounted.service.map(self.inode, start, border - start).await?;
         }
-        let mut changes = 0;
-        while map.end < to {
-            let next = self.mounted.service.map(self.inode, map.end, border - map.end).await?;
-            if next.end <= map.end {
-                return Err(FileError::Io { what: "the metadata service sent a map of nothing".to_owned() });
-            }
-            if next.size != map.size && changes < CHANGES_MAX {
-                // It changed between the pieces: begin anew.
-                changes += 1;
-                map = self.mounted.service.map(self.inode, start, border - start).await?;
-                continue;
-            }
-            map.extents.extend(next.extents);
-            map.slices.extend(next.slices);
-            (map.size, map.end) = (next.size, next.end);
+        let rest = self.query_pieces(map.end, to, border).await?;
+        let mut pieces = Pieces(std::iter::once(map).chain(rest).collect());
+        if !pieces.are_of_one_version() {
+            (start, border) = (from, to);
+            pieces = self.consistent_pieces(pieces, from, to).await?;
         }
+        let map = pieces.join();
         let size = map.size;
         let map = Arc::new(KnownMap::new(map, start, border));
         self.with(|state| {
@@ -135,6 +127,49 @@ impl<E: Env, S: FileService> Shared<E, S> {
             }
         });
         Ok(map)
+    }
+
+    /// Queries the map of `from..border` piece by piece, until it reaches `to`.
+    async fn query_pieces(&self, mut from: u64, to: u64, border: u64) -> Result<Vec<RangeMap>, FileError> {
+        let mut pieces = Vec::new();
+        while from < to {
+            let piece = self.mounted.service.map(self.inode, from, border - from).await?;
+            if piece.end <= from {
+                return Err(FileError::Io { what: "the metadata service sent a map of nothing".to_owned() });
+            }
+            from = piece.end;
+            pieces.push(piece);
+        }
+        Ok(pieces)
+    }
+
+    /// Queries the pieces again until they show one version of `from..to`.
+    ///
+    /// Their borders are known now, so the queries are sent together. That leaves a writer little time between them.
+    async fn consistent_pieces(&self, mut pieces: Pieces, from: u64, to: u64) -> Result<Pieces, FileError> {
+        let env = &self.mounted.env;
+        let begun = env.clock().now();
+        loop {
+            let (ranges, mut again) = (pieces.ranges(from, to), Vec::new());
+            for batch in ranges.chunks(QUERIES_MAX) {
+                let queries = batch.iter().map(|&(from, to)| self.query_pieces(from, to, to));
+                again.extend(try_join_all(queries).await?);
+            }
+            if pieces.are_confirmed_by(&ranges, &again) {
+                return Ok(pieces);
+            }
+            pieces = Pieces(again.into_iter().flatten().collect());
+            if pieces.are_of_one_version() {
+                return Ok(pieces);
+            }
+            let spent = env.clock().now().since(begun);
+            if spent >= self.mounted.config.operation_timeout {
+                return Err(FileError::TimedOut {
+                    what: "the range changes faster than it is read".to_owned(),
+                });
+            }
+            sleep(env, WAIT.min(spent / 8)).await;
+        }
     }
 }
 

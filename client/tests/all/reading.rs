@@ -1,6 +1,6 @@
 //! What reads cost: calls to chunk servers, and read-ahead memory.
 
-use crate::file::Cluster;
+use crate::file::{Cluster, inode};
 use mooseng_client::file::FileConfig;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{PartId, ServerId};
@@ -81,4 +81,31 @@ fn idle_readers_give_their_read_ahead_memory_back() {
         }
     });
     assert!(calls(&cluster) - before < 10, "{} calls for {PAGES} pages", calls(&cluster) - before);
+}
+
+/// The map takes 12 answers. Each commit of another client gives the first and the last page the same new contents,
+/// or changes nothing in the range.
+#[test]
+fn a_long_map_shows_one_version_of_a_busy_file() {
+    for overwrites in [true, false] {
+        let mut cluster = fragmented();
+        let (books, env) = (cluster.books.clone(), cluster.world.sim.env(cluster.world.client));
+        cluster.world.sim.spawn(cluster.world.client, "writer", async move {
+            for page in (1..PAGES - 1).cycle() {
+                books.lock().unwrap().files.entry(inode(1)).and_modify(|file| {
+                    let slice = file.extents[if overwrites { page } else { 0 }].slice;
+                    (file.extents[0].slice, file.extents[PAGES - 1].slice) = (slice, slice);
+                    file.version += 1;
+                });
+                sleep(&env, Duration::from_micros(100)).await;
+            }
+        });
+        cluster.world.sim.run_for(Duration::from_millis(1));
+        let read = cluster.run(&cluster.mount.clone(), |mount| async move {
+            mount.open(1, "copies=2").read(0, 1 << 20).await.unwrap()
+        });
+        assert!(read[..4_096] == read[(PAGES - 1) * 4_096..], "a commit is seen in part");
+        let queries = cluster.books.lock().unwrap().maps_asked;
+        assert!(queries <= 48, "{queries} queries");
+    }
 }
