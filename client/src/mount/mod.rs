@@ -170,10 +170,11 @@ impl<E: Env> Mount<E> {
     }
 
     async fn change_done(&self, caller: &Caller, op: &Op) -> Result<(), FsError> {
-        let named = op.names().into_iter().flatten();
-        let named = named.filter_map(|(parent, name)| self.cache()?.leads_to(parent, name));
-        let changed = named.chain(op.inodes().into_iter().flatten());
-        let written: Vec<_> = changed.filter(|inode| self.open_files.is_written_back(*inode)).collect();
+        let mut written: Vec<_> = op.inodes().into_iter().flatten().collect();
+        for (parent, name) in op.names().into_iter().flatten() {
+            written.extend(self.inode_to_flush(parent, name).await?);
+        }
+        written.retain(|inode| self.open_files.is_written_back(*inode));
         // After an outage this change could overtake a commit, which would then take it for another client's.
         for inode in &written {
             self.open_files.flush(*inode).await;
@@ -191,6 +192,18 @@ impl<E: Env> Mount<E> {
             }
         }
         Ok(())
+    }
+
+    /// Resolves a name that is about to change. Asks the leader only if this mount has unwritten data.
+    async fn inode_to_flush(&self, parent: InodeId, name: &Name) -> Result<Option<InodeId>, FsError> {
+        let cached = self.cache().and_then(|cache| cache.leads_to(parent, name));
+        if cached.is_some() || self.open_files.unwritten_bytes() == 0 {
+            return Ok(cached);
+        }
+        match self.sessions.ask(&Caller::ROOT, &Query::Lookup { parent, name: name.clone() }).await {
+            Err(FsError::Refused(_)) => Ok(None),
+            answer => Ok(Some(attr(answer?)?.inode)),
+        }
     }
 
     async fn ask_attr(&self, caller: &Caller, query: &Query) -> Result<Attr, FsError> {

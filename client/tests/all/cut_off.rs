@@ -1,12 +1,12 @@
 //! A hard mount that is cut off for longer than its session lasts.
 
-use crate::locks::{Seat, World, fcntl};
+use crate::locks::{READ_AND_WRITE, Seat, World, fcntl};
 use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{Beyond, Dropped};
-use mooseng_client::mount::{FsError, WriteMode};
+use mooseng_client::mount::{FsError, Handle, WriteMode};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Name};
+use mooseng_core::namespace::{Caller, Name, RenameMode};
 use mooseng_sim::machine::Fault;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -128,4 +128,32 @@ pub(crate) fn a_waiting_change_blocks_no_others() -> bool {
         };
         matches!(select(waiting.boxed(), others.boxed()).await, Either::Right(_))
     })
+}
+
+fn in_root(name: &'static str) -> (InodeId, Name) {
+    (InodeId::ROOT, Name::new(name).unwrap())
+}
+
+/// Opens a file, and creates it if it is missing.
+async fn open(seat: &Seat, name: &'static str) -> Handle {
+    seat.mount.create(&Caller::ROOT, in_root(name), 0o644, READ_AND_WRITE, false).await.unwrap().1
+}
+
+#[test]
+fn a_rename_flushes_a_file_whose_name_is_not_cached() {
+    let mut world = World::new(1, 2);
+    world.sim.run_for(Duration::from_secs(2));
+    let file = world.run(0, |seats| async move { open(&seats[0], "temp").await });
+    // This recalls the lease on the directory.
+    world.run(1, |seats| async move { open(&seats[1], "other").await });
+    world.run(0, |seats| async move {
+        let mount = &seats[0].mount;
+        assert!(mount.is_delegated(file));
+        mount.write(file, 0, b"saved", WriteMode::default()).await.unwrap();
+        mount.rename(&Caller::ROOT, in_root("temp"), in_root("final"), RenameMode::Replace).await.unwrap();
+    });
+    world.sim.apply(&Fault::Kill { node: "mount-0".into(), restart_ms: None }).unwrap();
+    let read =
+        world.run(1, |seats| async move { seats[1].mount.read(open(&seats[1], "final").await, 0, 9).await });
+    assert_eq!(read.unwrap(), "saved");
 }
