@@ -363,6 +363,8 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         if size > SIZE_MAX {
             return Err(FileError::TooLarge);
         }
+        // Behind data that wait for space it would wait, too.
+        self.file.flush().await?;
         self.file.lengthen(size).await
     }
 

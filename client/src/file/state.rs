@@ -83,7 +83,8 @@ type Report = oneshot::Sender<Result<Size, FileError>>;
 
 #[derive(Debug)]
 struct Append {
-    report: Report,
+    /// `None`: the append was refused before its turn, and its caller has the error.
+    report: Option<Report>,
     /// How many failures there were when it was queued.
     errors: u64,
 }
@@ -359,7 +360,7 @@ impl State {
         self.open_clears_set_id |= piece.clear_set_id;
         self.queue(vec![Run { offset: 0, bytes: Bytes::copy_from_slice(piece.bytes) }], None);
         if let Some(change) = self.changes.back_mut() {
-            change.append = Some(Append { report, errors: self.errors });
+            change.append = Some(Append { report: Some(report), errors: self.errors });
         }
     }
 
@@ -496,7 +497,7 @@ impl State {
         if let Some(Append { report, .. }) = append {
             let appended = outcome.clone().map(|size| size.unwrap_or(self.known.size()));
             // Only the call that appended gets the error, unless it was interrupted.
-            if report.send(appended).is_ok() && outcome.is_err() {
+            if report.is_none_or(|report| report.send(appended).is_ok()) && outcome.is_err() {
                 outcome = Ok(None);
             }
         }
@@ -540,11 +541,17 @@ impl State {
         }
     }
 
-    /// Write-back waits until there is free space. Writers are refused meanwhile; what was accepted stays.
-    pub(super) fn wait_for_space(&mut self, why: FileError) {
+    /// This set waits until there is free space. Writers are refused meanwhile; what was accepted stays.
+    pub(super) fn wait_for_space(&mut self, number: u64, why: FileError) {
         probe!("write-back waits for free space");
         for change in self.changes.iter_mut().filter(|change| change.is_write_through()) {
             change.refused = Some(why.clone());
+            // An append before this set does not wait for it, and its commit may be in flight.
+            if change.number > number
+                && let Some(report) = change.append.as_mut().and_then(|append| append.report.take())
+            {
+                let _ = report.send(Err(why.clone()));
+            }
         }
         self.no_space = Some(why);
         self.wake();

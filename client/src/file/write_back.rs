@@ -83,7 +83,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
             if !self.is_worth_retrying(number, &error, begun) {
                 return Err(error);
             }
-            self.pause(&error).await;
+            self.pause(number, &error).await;
             // A truncation behind it removes what there is no space for: it must not wait for that.
             if self.with(|state| state.discard_cut_off(number)) {
                 return Ok(None);
@@ -124,10 +124,10 @@ impl<E: Env, S: FileService> Shared<E, S> {
         !lasting && plant!("upload-gives-up-on-hard-mount", patient, false)
     }
 
-    async fn pause(&self, error: &FileError) {
+    async fn pause(&self, number: u64, error: &FileError) {
         let env = &self.mounted.env;
         if matches!(error, FileError::NoSpace { .. }) {
-            self.with(|state| state.wait_for_space(error.clone()));
+            self.with(|state| state.wait_for_space(number, error.clone()));
             // Writers that wait for memory get the error, too.
             self.mounted.unwritten.wake();
             return sleep(env, PAUSE_FOR_SPACE).await;

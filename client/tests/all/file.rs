@@ -277,6 +277,29 @@ fn a_refused_write_to_a_shared_file_is_never_committed() {
     });
 }
 
+#[test]
+fn growth_behind_data_that_wait_for_space_is_refused() {
+    for appends in [true, false] {
+        let mut cluster = Cluster::new(27, 3, small());
+        let (servers, env) = (cluster.world.servers.clone(), cluster.env());
+        servers.values().for_each(|server| server.kept().full = true);
+        cluster.run(&cluster.mount.clone(), |mount| async move {
+            let file = mount.open(1, "copies=2");
+            file.write(0, b"early").await.unwrap();
+            mount.books.lock().unwrap().shared = true;
+            let grown = match appends {
+                true => file.append(b"refused", false).await.map(drop),
+                false => file.lengthen(50).await,
+            };
+            assert!(matches!(grown, Err(FileError::NoSpace { .. })));
+            servers.values().for_each(|server| server.kept().full = false);
+            sleep(&env, Duration::from_secs(5)).await;
+            file.fsync().await.unwrap();
+            assert_eq!(file.read(0, 99).await.unwrap(), "early");
+        });
+    }
+}
+
 /// There is no space for what a truncation removes: it does not wait for that.
 #[test]
 fn a_truncation_frees_a_file_that_waits_for_space() {
