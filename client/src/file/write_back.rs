@@ -69,7 +69,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
                         self.give_back(set.0.iter().map(|slice| slice.slice).collect(), &error).await;
                         return Err(error);
                     }
-                    match self.commit(set).await {
+                    match self.commit(number, set).await {
                         Ok(size) => return Ok(Some(size)),
                         Err(FileError::StoreFirst) => {
                             stored = self.store(class, &packed).await;
@@ -166,21 +166,29 @@ impl<E: Env, S: FileService> Shared<E, S> {
 
     /// Commits what is stored. After a delegation that has ended, only if the file is still what the data were written
     /// over.
-    async fn commit(&self, (slices, extents): Stored) -> Result<Size, FileError> {
+    async fn commit(&self, number: u64, (slices, extents): Stored) -> Result<Size, FileError> {
         let service = &self.mounted.service;
         let (terms, mtime) = self.with(|state| (state.terms(service.delegation(self.inode)), state.written));
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Commit { slices, extents: extents.clone(), mtime, terms };
+        let before = self.with(|state| state.known().size());
         match service.commit(self.inode, commit).await {
             Err(FileError::SessionLost) => {
                 self.give_back(granted, &FileError::SessionLost).await;
                 // It may have taken effect before the session was lost, and the leader does not remember.
                 let found = match inline.is_empty() {
-                    true => self.find_committed(&extents, terms.append).await?,
-                    false => self.find_bytes(&inline).await?,
+                    true => self.find_committed(&extents, terms.append.then_some(before.bytes)).await,
+                    false => self.find_bytes(&inline).await,
                 };
-                found.map(|size| self.with(|state| state.found(size))).ok_or(FileError::SessionLost)
+                if let Ok(Some(size)) = found {
+                    return Ok(self.with(|state| state.found(size)));
+                }
+                // The retry of a delegated set names a version, so it fails if this commit was applied.
+                if self.with(|state| state.is_write_through(number)) {
+                    self.check_unchanged(before).await?;
+                }
+                found.and(Err(FileError::SessionLost))
             }
             // An older metadata server does not know what to do with the bytes.
             Err(FileError::StoreFirst | FileError::Refused(Refusal::Invalid)) if !inline.is_empty() => {
@@ -200,23 +208,42 @@ impl<E: Env, S: FileService> Shared<E, S> {
         }
     }
 
-    /// Does the file refer to any of these new extents? They are committed all or none.
+    /// Fails unless the file has the version that it had before a commit was sent.
+    ///
+    /// Missing data prove nothing: they may have been overwritten or compacted. A retry would then bring old data
+    /// back, or append twice.
+    async fn check_unchanged(&self, before: Size) -> Result<(), FileError> {
+        match self.mounted.service.map(self.inode, 0, 1).await {
+            Ok(map) if map.size == before => Ok(()),
+            _ => Err(FileError::Io {
+                what: "the session expired, and the outcome of a write is unknown".to_owned(),
+            }),
+        }
+    }
+
+    /// Does the file refer to any of these new extents? They are committed all or none. An append is looked for from
+    /// `append_from` on.
     async fn find_committed(
         &self,
         extents: &[FileExtent],
-        appended: bool,
+        append_from: Option<u64>,
     ) -> Result<Option<Size>, FileError> {
-        let end_known = self.with(|state| state.known().size().bytes);
         for extent in extents.iter().take(EXTENTS_SOUGHT_MAX) {
-            let (offset, length) = match appended {
-                true => (end_known, SIZE_MAX - end_known),
-                false => (extent.offset, u64::from(extent.length)),
+            let (offset, length) = match append_from {
+                Some(from) => (from, SIZE_MAX - from),
+                None => (extent.offset, u64::from(extent.length)),
             };
             let map = self.mounted.service.map(self.inode, offset, length).await?;
-            if map.extents.iter().any(|found| found.slice == extent.slice) {
-                probe!("a commit took effect though its session was lost");
+            let Some(found) = map.extents.iter().find(|found| found.slice == extent.slice) else { continue };
+            probe!("a commit took effect though its session was lost");
+            let written: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
+            let end = (found.offset + written).saturating_sub(u64::from(found.slice_offset));
+            if append_from.is_none() || end == map.size.bytes {
                 return Ok(Some(map.size));
             }
+            // The caller computes its offset from the size right after the append, which is of an earlier version.
+            self.with(|state| state.learn(map.size));
+            return Ok(Some(Size { bytes: end, version: map.size.version.saturating_sub(1) }));
         }
         Ok(None)
     }

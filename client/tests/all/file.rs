@@ -569,6 +569,24 @@ fn a_lost_session_loses_no_data() {
     });
 }
 
+#[test]
+fn a_commit_with_an_unknown_outcome_is_never_applied_twice() {
+    let mut cluster = Cluster::new(28, 3, FileConfig::default());
+    cluster.books.lock().unwrap().shared = true;
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        let (file, books) = (mount.open(1, "copies=2"), || mount.books.lock().unwrap());
+        books().commit_error = Some(FileError::SessionLost);
+        assert_eq!(file.append(b"one", false).await, Ok(0), "the file is unchanged, so it is repeated");
+        books().after_lost_answer = Some(|file| file.size += 9);
+        assert_eq!(file.append(b"two", false).await, Ok(3), "it is found before the data of others");
+        books().after_lost_answer = Some(|file| file.extents.clear());
+        assert!(matches!(file.append(b"three", false).await, Err(FileError::Io { .. })));
+        books().after_lost_answer = Some(|file| file.extents.clear());
+        assert!(matches!(file.write(0, b"four").await, Err(FileError::Io { .. })));
+        assert_eq!(books().commits, 4);
+    });
+}
+
 /// What other clients have open is written at once, read as it is now, and appended to where it ends now.
 #[test]
 fn a_shared_file_is_kept_nowhere_but_in_the_cluster() {

@@ -40,6 +40,8 @@ pub(crate) struct Books {
     pub(crate) shared: bool,
     /// The next commit is answered with this.
     pub(crate) commit_error: Option<FileError>,
+    /// The next commit is applied, this happens to the file, and the session is lost without an answer.
+    pub(crate) after_lost_answer: Option<fn(&mut File)>,
 }
 
 /// A handle for one mount.
@@ -141,6 +143,11 @@ impl FileService for Meta {
         }
         file.extents.sort_unstable();
         file.version += 1;
+        if let Some(change) = books.after_lost_answer.take() {
+            change(file);
+            file.version += 1;
+            return Err(FileError::SessionLost);
+        }
         Ok(file.size())
     }
 
