@@ -342,3 +342,25 @@ fn one_worker_now_and_then_tries_to_store_what_could_not_be_stored() {
     planner.finished(stored);
     assert_eq!(next(&mut planner, &files, 22).map(|(_, slice)| slice), Some(slices[1]));
 }
+
+/// So compaction of dead space always frees more than it writes.
+#[test]
+fn a_shared_slice_is_copied_only_if_all_copies_together_use_less_than_half() {
+    for (copies, jobs) in [(2, 2), (3, 0)] {
+        let mut files = Files::new(copies);
+        let slice = files.slice(file(1), 100, &[(0, 20, 0)]);
+        for copy in 2..=copies {
+            files.state.lay(file(copy), &extent(slice, 0, 20, 0));
+        }
+        let (mut planner, mut copied) = (Planner::new(SMALL), BTreeSet::new());
+        // Enough live data that dead space is not urgent.
+        files.slice(file(1), 1_000, &[(5_000, 1_000, 0)]);
+        for _ in 0..10 {
+            if let Some(job) = planner.next(&files.state, at(1), WRITTEN) {
+                copied.insert(job.inode);
+                planner.finished(job.number);
+            }
+        }
+        assert_eq!(copied.len(), jobs, "{copies} copies");
+    }
+}
