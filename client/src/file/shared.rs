@@ -294,32 +294,35 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Makes the file at least so long, in its turn as a truncation. It removes nothing, whatever other clients have
     /// written.
     pub(super) async fn lengthen(self: &Arc<Self>, size: u64) -> Result<(), FileError> {
-        let number = self.queue_growth()?;
-        let lengthen = async move |file: Arc<Self>| {
-            let size = file.mounted.service.lengthen(file.inode, size).await?;
-            // The answer may tell of another client's changes: what is unwritten here was not written over those.
-            file.changed_here(size);
-            Ok(None)
-        };
-        self.resize(number, lengthen).await
+        self.grow(async move |file: Arc<Self>| file.mounted.service.lengthen(file.inode, size).await).await
     }
 
     /// Shows bytes of another file, in its turn as a truncation.
     pub(super) async fn copy_range(self: &Arc<Self>, copy: RangeCopy) -> Result<(), FileError> {
-        let number = self.queue_growth()?;
-        let copy_range = async move |file: Arc<Self>| {
-            let size = file.mounted.service.copy_range(file.inode, copy).await?;
+        self.grow(async move |file: Arc<Self>| file.mounted.service.copy_range(file.inode, copy).await).await
+    }
+
+    /// Queues a change that never shortens the file, and waits for it.
+    async fn grow<F>(
+        self: &Arc<Self>,
+        change: impl FnOnce(Arc<Self>) -> F + Send + 'static,
+    ) -> Result<(), FileError>
+    where
+        F: Future<Output = Result<Size, FileError>> + Send + 'static,
+    {
+        let number = {
+            let mut inner = self.lock();
+            inner.state.has_space()?;
+            inner.seal();
+            inner.state.queue_lengthening()
+        };
+        let grow = move |file: Arc<Self>| async move {
+            let size = change(file.clone()).await?;
+            // The answer may include another client's changes: what is unwritten here was not written over those.
             file.changed_here(size);
             Ok(None)
         };
-        self.resize(number, copy_range).await
-    }
-
-    fn queue_growth(&self) -> Result<u64, FileError> {
-        let mut inner = self.lock();
-        inner.state.has_space()?;
-        inner.seal();
-        Ok(inner.state.queue_lengthening())
+        self.resize(number, grow).await
     }
 
     /// Changes the size in its turn. The outcome is that of [`State::finished`].
