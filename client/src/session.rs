@@ -547,12 +547,11 @@ impl<'a, E: Env> Asking<'a, E> {
             Attempt::Missed { miss, why, maybe } => {
                 self.last = format!("{server}: {why}");
                 self.maybe_carried_out |= maybe;
-                let is_busy = matches!(miss, Miss::Overloaded);
-                let wait = shared.pause(&server, miss);
-                // A busy leader serves other changes, so this one must not block the window beyond its deadline.
-                if is_busy { wait.min(self.end.since(shared.env.clock().now())) } else { wait }
+                shared.pause(&server, miss)
             }
         };
+        // A change must not block the window beyond its deadline.
+        let wait = wait.min(self.end.since(shared.env.clock().now()));
         if !wait.is_zero() {
             sleep(&shared.env, wait).await;
         }
