@@ -525,7 +525,7 @@ pub enum Refusal {
     IsDirectory,
     #[error("the directory is not empty")]
     NotEmpty,
-    #[error("a directory cannot be moved into itself, and what was asked makes no sense here")]
+    #[error("invalid argument")]
     Invalid,
     #[error("the name is longer than 255 bytes")]
     NameTooLong,

@@ -240,7 +240,7 @@ fn a_move_into_the_own_subtree_is_found_through_settled_directories() {
     script.change(0, moves.clone(), Err(Refusal::Invalid));
     sound(&script);
     script.change(0, moves, Ok(Answer::Done));
-    assert!(broken(&script).expected.unwrap().contains("cannot be moved into itself"));
+    assert!(broken(&script).expected.unwrap().contains("invalid argument"));
 }
 
 #[test]
