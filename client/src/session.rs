@@ -6,7 +6,6 @@ mod expired;
 mod holding;
 mod locking;
 
-pub(crate) use expired::Fate;
 pub use holding::Hold;
 
 use crate::cache::{Cache, CacheConfig, Granted, Tenant};

@@ -573,3 +573,11 @@ pub enum Refusal {
 
 /// The outcome of an [`Op`] or a [`Query`].
 pub type Outcome = Result<Answer, Refusal>;
+
+/// What became of a request of an expired session.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RequestFate {
+    Applied { outcome: Outcome, index: u64 },
+    NeverApplied,
+    Unknown,
+}

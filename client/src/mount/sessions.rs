@@ -8,12 +8,11 @@ use super::pages::Pages;
 use super::{FsError, surprise};
 use crate::cache::Cache;
 use crate::file::Delegation;
-use crate::session::Fate;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Caller, Op, Outcome, Query};
+use mooseng_core::namespace::{Access, Answer, Caller, Op, Outcome, Query, RequestFate};
 use mooseng_net::proto::cluster::ChunkServersReply;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -90,7 +89,7 @@ impl<E: Env> Sessions<E> {
         op: &Op,
         opens: bool,
     ) -> Result<(Outcome, Option<Hold<E>>), ClientError> {
-        let (answered, hold) = loop {
+        let (outcome, hold) = loop {
             let mut change = self.current().await?.begin().await?;
             self.locks.check(op)?;
             let result = match opens {
@@ -98,17 +97,17 @@ impl<E: Env> Sessions<E> {
                 false => change.carry_out_as(caller, op).await.map(|answered| (answered, None)),
             };
             if !matches!(result, Err(ClientError::SessionLost)) {
-                break result?;
+                break result.map(|(answered, hold)| (answered.outcome, hold))?;
             }
             let Some(request) = change.unanswered() else { continue };
             match self.repeat(|session| async move { session.find_answer(request).await }).await? {
-                Fate::Applied(answered) => break (answered, None),
-                Fate::NeverApplied => {}
-                Fate::Unknown => return Err(ClientError::SessionLost),
+                RequestFate::Applied { outcome, .. } => break (outcome, None),
+                RequestFate::NeverApplied => {}
+                RequestFate::Unknown => return Err(ClientError::SessionLost),
             }
         };
-        self.changed(op, &answered.outcome);
-        Ok((answered.outcome, hold))
+        self.changed(op, &outcome);
+        Ok((outcome, hold))
     }
 
     /// Makes a call that is safe to repeat; again under the next session if its session is lost.

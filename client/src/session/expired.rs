@@ -3,14 +3,8 @@
 use super::{Answered, Change, Session, answered};
 use crate::error::ClientError;
 use mooseng_core::env::Env;
+use mooseng_core::namespace::RequestFate;
 use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
-
-/// What the leader knows of such a change.
-pub(crate) enum Fate {
-    Applied(Answered),
-    NeverApplied,
-    Unknown,
-}
 
 impl<E: Env> Change<E> {
     /// Ends a change that failed with [`ClientError::SessionLost`]. `None`: it certainly was not applied.
@@ -21,14 +15,17 @@ impl<E: Env> Change<E> {
 
 impl<E: Env> Session<E> {
     /// Asks what became of a change of an earlier session.
-    pub(crate) async fn find_answer(&self, request: FindAnswerRequest) -> Result<Fate, ClientError> {
+    pub(crate) async fn find_answer(&self, request: FindAnswerRequest) -> Result<RequestFate, ClientError> {
         let ask =
             self.shared.ask(|client, deadline| async move { client.find_answer(&request, deadline).await });
         match ask.await.map(|asked| asked.reply) {
             // An older server refuses the call.
-            Ok(FindAnswerReply { known: false, .. }) | Err(ClientError::Refused { .. }) => Ok(Fate::Unknown),
-            Ok(FindAnswerReply { outcome: None, .. }) => Ok(Fate::NeverApplied),
-            Ok(FindAnswerReply { outcome, index, .. }) => answered(outcome, index).map(Fate::Applied),
+            Ok(FindAnswerReply { known: false, .. }) | Err(ClientError::Refused { .. }) => {
+                Ok(RequestFate::Unknown)
+            }
+            Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
+            Ok(FindAnswerReply { outcome, index, .. }) => answered(outcome, index)
+                .map(|Answered { outcome, .. }| RequestFate::Applied { outcome, index }),
             Err(error) => Err(error),
         }
     }

@@ -6,20 +6,12 @@
 
 use crate::state::{AnswerKey, Recorded, State};
 use mooseng_core::id::SessionId;
-use mooseng_core::namespace::Outcome;
+use mooseng_core::namespace::RequestFate;
 use mooseng_core::plant;
 use std::collections::VecDeque;
 
 /// Max remembered sessions and answers together: about 8 MiB.
 const RECORDS_MAX: usize = 65_536;
-
-/// What became of a request of an expired session.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RequestFate {
-    Applied { outcome: Outcome, index: u64 },
-    NeverApplied,
-    Unknown,
-}
 
 struct ExpiredSession {
     id: SessionId,

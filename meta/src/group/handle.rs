@@ -2,7 +2,6 @@
 //! the order in which they came.
 
 use super::ambiguity::Answer;
-use super::expired::RequestFate;
 use super::inbox::{Full, Inbox, Lane};
 use super::leases::{Lent, Recalls};
 use super::lock_waits::LockWait;
@@ -16,7 +15,7 @@ use futures::channel::oneshot;
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, InodeId, ReplicaId, SessionId};
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{Access, Caller, Outcome, Query};
+use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
 use mooseng_net::rpc::Load;
 use mooseng_storage::Manifest;
 use raft::eraftpb::Message;

@@ -2,14 +2,13 @@
 
 use super::Server;
 use crate::command::{CommandKind, Reply};
-use crate::group::expired::RequestFate;
 use crate::group::handle::{Asked, Denied, Done, Dropped, Handle, Seen};
 use crate::group::leases::Lent;
 use crate::group::lock_waits::LockWait;
 use crate::group::opens::{Meant, Saying};
 use mooseng_core::env::Env;
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{Op, Query};
+use mooseng_core::namespace::{Op, Query, RequestFate};
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
 use mooseng_net::proto::metadata::{

@@ -3,7 +3,6 @@
 use super::{Driver, DriverConfig, Passage, Proposal, Waiter};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Effect, Reply};
-use crate::group::expired::RequestFate;
 use crate::group::handle::{Answering, Denied, Done, Dropped};
 use crate::group::opens::Saying;
 use crate::group::replica::Committed;
@@ -12,7 +11,7 @@ use crate::state::Usage;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
-use mooseng_core::namespace::Answer;
+use mooseng_core::namespace::{Answer, RequestFate};
 use mooseng_core::{plant, probe};
 use std::time::Duration;
 
