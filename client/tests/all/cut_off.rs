@@ -157,3 +157,21 @@ fn a_rename_flushes_a_file_whose_name_is_not_cached() {
         world.run(1, |seats| async move { seats[1].mount.read(open(&seats[1], "final").await, 0, 9).await });
     assert_eq!(read.unwrap(), "saved");
 }
+
+#[test]
+fn a_rename_during_an_outage_keeps_the_dirty_data_of_its_mount() {
+    let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    let file = world.run(0, |seats| async move { open(&seats[0], "temp").await });
+    let save = move |seat: Arc<Seat>| async move {
+        seat.pause(1).await;
+        let mount = &seat.mount;
+        assert!(mount.is_delegated(file));
+        mount.write(file, 0, b"saved", WriteMode::default()).await?;
+        let root = Caller::ROOT;
+        let rename = mount.rename(&root, in_root("temp"), in_root("final"), RenameMode::Replace);
+        futures::future::try_join(rename, mount.fsync(file)).await?;
+        mount.read(file, 0, 9).await
+    };
+    assert_eq!(across_a_cut(&mut world, Duration::ZERO, save, |_| {}).unwrap(), "saved");
+}

@@ -622,6 +622,19 @@ fn numbers_that_lie_idle_are_given_back() {
     assert!(cluster.books.lock().unwrap().abandoned.len() > 20);
 }
 
+/// A commit names a slice of a lost session. The numbers in the pool may be of the new session.
+#[test]
+fn slice_numbers_do_not_leak_when_the_pool_is_emptied() {
+    let mut cluster = Cluster::new(29, 3, FileConfig { grant_batch: 16, ..small() });
+    cluster.books.lock().unwrap().commit_error = Some(FileError::Refused(Refusal::NotPending));
+    cluster.run(&cluster.mount.clone(), |mount| async move {
+        let file = mount.open(1, "copies=2");
+        file.write(0, b"kept").await.unwrap();
+        file.fsync().await.unwrap();
+    });
+    assert_eq!(cluster.books.lock().unwrap().abandoned.len(), 15);
+}
+
 /// One hand asks to open a file, another closes it, and only then is the first one answered: what that
 /// answer says is older than what the mount knows.
 #[test]

@@ -6,19 +6,22 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::data::{ChunkServer, Store, StoreConfig};
-use mooseng_client::file::{FileConfig, Files, OpenFile, Size};
+use mooseng_client::file::{FileConfig, FileService, Files, OpenFile, Size};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::chance::Dice;
 use mooseng_core::checksum::{leaves, sums_to_bytes};
 use mooseng_core::env::{Address, Body, Clock, Env, sleep};
+use mooseng_core::extent::{FileExtent, NewSlice};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, PartId, ReplicaId, ServerId, SliceId};
-use mooseng_core::namespace::{Answer, Attr, Name, Op, Query};
+use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Name, Op, Query};
 use mooseng_meta::server::{self, FormatConfig, ServerConfig};
 use mooseng_meta::state::StateConfig;
+use mooseng_net::convert::write_caller;
 use mooseng_net::proto::chunk::{
     ChunkClient, InventoryRequest, PartEntry, PartOutcome, PutPartRequest, ReadPartRequest,
 };
-use mooseng_net::rpc::{Channel, ChannelConfig};
+use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, Spot};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -291,4 +294,45 @@ fn the_last_good_copy_is_not_deleted_as_a_leftover() {
     assert_eq!(sim.run(node, Duration::from_secs(60), left), Some(1));
     let read = async move { reader.open(reader.look(name(1)).await).read(0, 1 << 20).await };
     assert!(sim.run(node, Duration::from_secs(60), read).unwrap().is_ok_and(|read| read == vec![7; 500_000]));
+}
+
+/// A majority of three metadata servers is two copies.
+#[test]
+fn a_retried_inline_commit_respects_its_storage_class() {
+    const CLASS: &str = "copies=3,strict";
+    let mut sim = Sim::new(8, MachineConfig::calm());
+    add_metadata_servers(&mut sim);
+    let (node, mount) = client(&mut sim, "client", &[]);
+    let env = sim.env(node);
+    let retry = async move {
+        let inode = mount.create(name(1), CLASS).await.inode();
+        let slice = mount.session.grant(inode, 1).await.unwrap()[0];
+        let stored = NewSlice::stored(slice, CLASS.parse().unwrap(), 5, Vec::new());
+        let slices = vec![NewSlice { inline: "bytes".into(), ..stored }];
+        let extents = vec![FileExtent { offset: 0, length: 5, slice, slice_offset: 0 }];
+        let op =
+            Op::Commit { inode, slices, extents, mtime: env.clock().wall(), terms: CommitTerms::default() };
+        let sequence = mount.session.begin().await.unwrap().keep_sequence();
+        let request = MutateRequest {
+            session: mount.session.id().0,
+            sequence,
+            low_water: sequence,
+            slot: u32::from(op.slot().get()),
+            op: Some((&op).into()),
+            caller: write_caller(&Caller::ROOT),
+            in_doubt: true,
+            ..MutateRequest::default()
+        };
+        let mut errors = Vec::new();
+        for number in 1..=METADATA_SERVERS {
+            let server = MetadataClient::new(Channel::new(&env, metadata(number), ChannelConfig::default()));
+            let deadline = env.clock().now() + Duration::from_secs(5);
+            errors.push(server.mutate(&request, deadline).await.unwrap_err());
+        }
+        errors
+    };
+    let errors = sim.run(node, Duration::from_secs(60), retry).unwrap();
+    let refuses =
+        |error: &CallError| matches!(error, CallError::Status(status) if status.code == Code::StoreFirst);
+    assert!(errors.iter().any(refuses), "{errors:?}");
 }
