@@ -14,6 +14,8 @@ struct Open {
     times: u32,
     /// Through one of them it may be written to.
     writes: bool,
+    /// A leader knows that.
+    is_writer: bool,
     /// A leader has said yes to one of them, so one may have to be told that it is over.
     granted: bool,
 }
@@ -73,6 +75,18 @@ impl Holds {
         Some(self.say())
     }
 
+    /// A leader has granted an open for writing.
+    pub(crate) fn granted_writes(&mut self, inode: InodeId) {
+        if let Some(open) = self.open.get_mut(&inode) {
+            open.is_writer = true;
+        }
+    }
+
+    /// Is it open, and may the leader count this client as a reader only?
+    pub(crate) fn is_read_only(&self, inode: InodeId) -> bool {
+        self.open.get(&inode).is_some_and(|open| !open.is_writer)
+    }
+
     /// A file is about to be made that is open from then on, under this number.
     pub(crate) fn make(&mut self) -> u64 {
         let number = self.say();
@@ -89,7 +103,7 @@ impl Holds {
         let open = !released && !full && self.attached < number;
         if open {
             let open = self.open.entry(inode).or_default();
-            (open.times, open.granted, open.writes) = (open.times + 1, true, true);
+            (open.times, open.granted, open.writes, open.is_writer) = (open.times + 1, true, true, true);
         } else {
             probe!("a file that was made is opened again");
             self.doubt(&[inode]);

@@ -194,12 +194,15 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("races", Bug { name: "append-at-the-known-end", oracles: MOUNT_ORACLES }),
     ("races", Bug { name: "open-does-not-wait-for-write-back", oracles: MOUNT_ORACLES }),
     ("races", Bug { name: "punch-overtakes-writes", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "read-answered-before-flush", oracles: MOUNT_ORACLES }),
+    ("races", Bug { name: "reader-does-not-recall", oracles: MOUNT_ORACLES }),
     ("races", Bug { name: "refused-change-keeps-its-place", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "copy-misses-unwritten-data", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "delegation-granted-to-rivals", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "read-skips-the-writer", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "shared-write-waits-in-memory", oracles: MOUNT_ORACLES }),
+    ("races", Bug { name: "read-answered-before-flush", oracles: MOUNT_ORACLES }),
+    ("races", Bug { name: "size-answered-before-flush", oracles: MOUNT_ORACLES }),
+    ("races", Bug { name: "read-lease-outlives-its-recall", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "answer-behind-a-commit", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "epoch-outlives-its-leases", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "gone-directory-tried-again", oracles: MOUNT_ORACLES }),
@@ -470,6 +473,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
 
 /// Every rare place that the run of mounts has to reach.
 pub const MOUNT_PROBES: &[&str] = &[
+    "a read lease is granted beside a writer",
     "a shared file is read again after a change of leader",
     "a shared file is read by its newest map",
     "a write to a shared file is committed at once",

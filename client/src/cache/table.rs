@@ -61,6 +61,8 @@ struct Claims {
     inodes: BTreeMap<InodeId, u64>,
     /// When they run out if they are not granted before.
     until: Instant,
+    /// The kernel has no pages under them, or has been notified of their end.
+    lapsed: bool,
 }
 
 #[derive(Debug)]
@@ -79,9 +81,11 @@ pub struct Table {
     now: Instant,
     leases: Leases,
     slots: BTreeMap<InodeId, Slot>,
-    /// Open files whose contents may be cached, and written back later: no other client has them open, or all
-    /// only read. As long as the lease on them lasts. See [`Self::delegated_at`].
+    /// Open files whose contents may be cached, and written back later: no other client has them open for
+    /// writing. As long as the lease on them lasts. See [`Self::delegated_at`].
     delegated: BTreeMap<InodeId, u64>,
+    /// Open files whose contents may be cached although other clients have them open for writing.
+    read_leases: BTreeSet<InodeId>,
     recalled: BTreeMap<InodeId, Recall>,
     /// The last recall that the leader named, and the inodes of those before it that are dealt with.
     told: u64,
@@ -115,6 +119,7 @@ impl Table {
             leases,
             slots,
             delegated,
+            read_leases: BTreeSet::new(),
             recalled: BTreeMap::new(),
             told: 0,
             returned: BTreeSet::new(),
@@ -245,6 +250,12 @@ impl Table {
         self.delegated.get(&inode).copied().filter(|_| lasts)
     }
 
+    /// May the contents of this open file be cached? Then no other client buffers or commits a write before a recall.
+    pub fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
+        let leased = self.read_leases.contains(&inode) && !self.leases.left(now).is_zero();
+        leased || self.delegated_at(inode, now).is_some()
+    }
+
     /// Changes when leases have run out or were given up, so that others may have changed what they were on;
     /// `None` if there are none.
     pub fn tenure(&self, now: Instant) -> Option<u64> {
@@ -265,6 +276,7 @@ impl Table {
             Some(true) | None => {}
             Some(false) => {
                 self.delegated.remove(&inode);
+                self.read_leases.extend(kept.get(&inode));
             }
         }
     }
@@ -272,6 +284,7 @@ impl Table {
     /// A file is open no more: its contents are stored.
     pub fn closed(&mut self, inode: InodeId) {
         self.delegated.remove(&inode);
+        self.read_leases.remove(&inode);
         self.recalled.remove(&inode);
     }
 
@@ -501,6 +514,7 @@ impl Table {
                 dropped.extend(self.refused_claims(told.claims_granted, now));
                 for inode in &dropped {
                     probe!("cache drops what is recalled");
+                    plant!("read-lease-outlives-its-recall", self.read_leases.remove(inode), false);
                     if let Some(delegated_at) = self.delegated.remove(inode) {
                         self.recalled.insert(*inode, Recall { at: now, delegated_at });
                     }
@@ -529,7 +543,7 @@ impl Table {
         }
         let kept = delegated.keys().copied().collect();
         (self.delegated, self.recalled) = (delegated, recalled);
-        self.claims = Some(Claims { inodes, until });
+        self.claims = Some(Claims { lapsed: inodes.is_empty(), inodes, until });
         Dropped::AllBut(kept)
     }
 
@@ -569,21 +583,18 @@ impl Table {
         }
     }
 
-    /// Was this file delegated until its lease was recalled, and is it not known yet that its data are stored?
-    pub fn was_delegated(&self, inode: InodeId) -> bool {
-        self.recalled.contains_key(&inode)
-    }
-
     /// Have the leases run out since this was asked last? Others may change from now on what the kernel has cached.
     pub fn take_lapse(&mut self, now: Instant) -> bool {
         let lapsed = self.leases.epoch() != 0 && self.leases.left(now).is_zero();
         let before = std::mem::replace(&mut self.lapsed, lapsed);
-        lapsed && !before
+        let claims = self.claims.as_mut().filter(|claims| now >= claims.until);
+        claims.is_some_and(|claims| !std::mem::replace(&mut claims.lapsed, true)) || lapsed && !before
     }
 
-    /// When they run out.
+    /// When the first of them run out: claimed ones keep their old time until they are granted.
     pub fn until(&self) -> Instant {
-        self.leases.until()
+        let claims = self.claims.iter().filter(|claims| !claims.lapsed);
+        claims.map(|claims| claims.until).fold(self.leases.until(), Instant::min)
     }
 
     /// The leader of this term does not know what is open here.
@@ -613,6 +624,7 @@ impl Table {
     fn clear(&mut self) {
         self.slots.clear();
         self.delegated.clear();
+        self.read_leases.clear();
         self.recalled.clear();
         self.returned.clear();
         self.told = 0;

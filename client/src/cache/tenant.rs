@@ -22,12 +22,6 @@ pub trait Beyond: Send + Sync + 'static {
     /// Nothing of this is kept any more when the future ends, which it does soon, whatever happens: others
     /// wait for it.
     fn forget(&self, dropped: Dropped) -> BoxFuture<'static, ()>;
-
-    /// The lease on a file that was not delegated is given up. Nobody waits for a write that is under way: it may wait for
-    /// the lease of another client, which in turn waits for this one.
-    fn leave(&self, file: InodeId) -> BoxFuture<'static, ()> {
-        self.forget(Dropped::These(vec![file]))
-    }
 }
 
 /// A handle; clones share the cache.
@@ -69,6 +63,10 @@ impl Cache {
 
     pub(crate) fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
         self.lock().table.delegated_at(inode, now)
+    }
+
+    pub(crate) fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
+        self.lock().table.may_cache(inode, now)
     }
 
     pub(crate) fn tenure(&self, now: Instant) -> Option<u64> {
@@ -274,10 +272,8 @@ impl Tenant {
             match dropped {
                 Dropped::These(inodes) => {
                     let each = inodes.into_iter().map(|inode| {
-                        let delegated = tenant.with(|table| table.was_delegated(inode)).unwrap_or(true);
                         let stored = match &files {
-                            Some(files) if delegated => files.forget(Dropped::These(vec![inode])),
-                            Some(files) => files.leave(inode),
+                            Some(files) => files.forget(Dropped::These(vec![inode])),
                             None => ready(()).boxed(),
                         };
                         let tenant = &tenant;

@@ -216,6 +216,13 @@ impl<E: Env, S: FileService> Files<E, S> {
         OpenFile::new(self.clone(), file)
     }
 
+    /// Takes in a newer answer about a file, if it is open.
+    pub fn learn(&self, attr: &Attr) {
+        if let Some(file) = self.find(attr.inode) {
+            file.learn(attr.class, attr.into());
+        }
+    }
+
     /// How long an open file is to this mount, if it is open.
     pub fn size(&self, inode: InodeId) -> Option<u64> {
         Some(self.find(inode)?.with(|state| state.size()))

@@ -140,7 +140,8 @@ impl<E: Env, S: FileService> Shared<E, S> {
         // Looked at under the lock: whoever ends the delegation then finds these bytes among the unwritten ones.
         let delegation = service.delegation(self.inode);
         if piece.append {
-            if !plant!("append-at-the-known-end", delegation.is_some(), true) {
+            let is_end_known = delegation.is_some() && !inner.state.has_queued_append();
+            if !plant!("append-at-the-known-end", is_end_known, true) {
                 return Err(Full::EndUnknown);
             }
             piece.offset = inner.state.size();
@@ -203,6 +204,16 @@ impl<E: Env, S: FileService> Shared<E, S> {
         self.start_uploads();
     }
 
+    /// The same for a caller that waits: small sets go inside their commits.
+    fn start_flush(self: &Arc<Self>) {
+        {
+            let mut inner = self.lock();
+            inner.seal();
+            inner.state.await_sealed();
+        }
+        self.start_uploads();
+    }
+
     pub(super) fn next_upload(&self) -> Option<(u64, StorageClass, Vec<Run>)> {
         let mut inner = self.lock();
         let (number, runs) = inner.state.next_upload(self.mounted.config.batches_max)?;
@@ -226,12 +237,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Waits until everything written to the file before now is committed, or has failed. Fails at once while
     /// there is no free space: the data stay here and are committed when there is.
     pub(super) async fn flush(self: &Arc<Self>) -> Result<(), FileError> {
-        {
-            let mut inner = self.lock();
-            inner.seal();
-            inner.state.await_sealed();
-        }
-        self.start_uploads();
+        self.start_flush();
         let number = self.with(|state| state.number_next());
         self.wait_for(
             |state| if state.is_over(number) { Some(Ok(())) } else { state.has_space().err().map(Err) },
@@ -242,7 +248,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Waits until everything that was written while the file was delegated is committed, has failed, or waits for free
     /// space. Other writes have not returned yet.
     pub(super) async fn flush_delegated(self: &Arc<Self>) {
-        self.start_write_back();
+        self.start_flush();
         if let Some(last) = self.with(|state| state.delegated_last()) {
             self.wait_for(|state| (state.is_over(last + 1) || state.has_space().is_err()).then_some(()))
                 .await;

@@ -364,6 +364,10 @@ impl State {
         }
     }
 
+    pub(super) fn has_queued_append(&self) -> bool {
+        self.changes.iter().any(|change| change.append.is_some())
+    }
+
     /// Is the first change an append?
     pub(super) fn first_appends(&self) -> bool {
         self.changes.front().is_some_and(|change| change.append.is_some())

@@ -8,6 +8,11 @@ use mooseng_core::plant;
 
 impl<E: Env> Mount<E> {
     pub async fn getattr(&self, caller: &Caller, inode: InodeId) -> Result<Attr, FsError> {
+        // The kernel ends a read at this size.
+        if plant!("size-answered-before-flush", self.may_miss_writes(inode), false) {
+            let (attr, _) = self.open_again(inode).await?;
+            return Ok(self.newest(attr).await);
+        }
         self.ask_attr(caller, &Query::GetAttr { inode }).await
     }
 

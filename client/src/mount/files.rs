@@ -2,6 +2,7 @@
 
 use super::locks::Lockers;
 use super::service::Service;
+use super::sharing::LeaseRequest;
 use super::{FsError, Handle, Mount, attr};
 use crate::Hold;
 use crate::file::{FileError, OpenFile};
@@ -11,19 +12,15 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Access, Attr, AttrChange, Caller, FileKind, Name, Op, Query, Refusal, without_set_id,
 };
-use mooseng_core::time::{Instant, WallTime};
+use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 /// How often making a file that others make and remove is tried.
 const CREATE_TRIES: usize = 16;
 
 /// How often a shared file is read again because another leader leads.
 pub(super) const READ_TRIES: u32 = 8;
-
-/// How often the leader is asked whether other clients have closed a file that is written to.
-const DELEGATION_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a file is opened for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -49,6 +46,8 @@ pub struct Opened {
     pub handle: Handle,
     /// What the caller has of its bytes is what is there.
     pub keeps_bytes: bool,
+    /// Another client may write to the file, so cached pages would not last.
+    pub has_other_writer: bool,
 }
 
 /// How bytes are written.
@@ -60,20 +59,12 @@ pub struct WriteMode {
     pub drops_privileges: bool,
 }
 
-/// When something was asked, and how the mount stood with its leader then.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Moment {
-    time: Instant,
-    standing: (u64, u64),
-}
-
 pub(super) struct File<E: Env> {
     pub(super) mode: OpenMode,
     pub(super) open: OpenFile<E, Service<E>>,
     /// What the leader said of it last when it was opened, or asked whether the contents may be kept.
-    told: Mutex<Attr>,
-    /// When the leader was asked last whether the mount may keep the contents to itself.
-    asked: Mutex<Moment>,
+    pub(super) told: Mutex<Attr>,
+    pub(super) asked: Mutex<LeaseRequest>,
     /// As long as it is here, so is the file, with a name or without. Taken out once.
     hold: Mutex<Option<Hold<E>>>,
     pub(super) lockers: Lockers,
@@ -86,24 +77,26 @@ impl<E: Env> Mount<E> {
         inode: InodeId,
         mode: OpenMode,
     ) -> Result<Opened, FsError> {
-        let (asked, at) = (self.now(), self.env.clock().wall());
+        let (asked, at) = (self.lease_request(), self.env.clock().wall());
         let (attr, hold) = self.hold(caller, inode, mode).await?;
+        let has_other_writer = hold.has_other_writer;
         let handle = self.add_file(&attr, mode, hold, asked)?;
         let keeps_bytes = self.sessions.pages().opened(inode, attr.version);
         // Who has the bytes reads them without asking for them.
         if keeps_bytes && (mode.read || mode.execute) && !mode.keeps_atime {
             self.was_read(attr, at);
         }
-        Ok(Opened { handle, keeps_bytes })
+        Ok(Opened { handle, keeps_bytes, has_other_writer })
     }
 
-    async fn hold(
+    pub(super) async fn hold(
         &self,
         caller: &Caller,
         inode: InodeId,
         mode: OpenMode,
     ) -> Result<(Attr, Hold<E>), FsError> {
-        let (answer, hold) = self.sessions.hold(caller, inode, (mode.access(), mode.write)).await?;
+        let learn = |attr: &Attr| self.open_files.learn(attr);
+        let (answer, hold) = self.sessions.hold(caller, inode, (mode.access(), mode.write), learn).await?;
         let told = attr(answer)?;
         // Open files take in what the service said, never what is shown here.
         let told = plant!("open-learns-what-is-shown-here", told, {
@@ -138,11 +131,18 @@ impl<E: Env> Mount<E> {
     }
 
     /// `asked`: from before the leader was told that the file is open.
-    fn add_file(&self, attr: &Attr, mode: OpenMode, hold: Hold<E>, asked: Moment) -> Result<Handle, FsError> {
+    fn add_file(
+        &self,
+        attr: &Attr,
+        mode: OpenMode,
+        hold: Hold<E>,
+        mut asked: LeaseRequest,
+    ) -> Result<Handle, FsError> {
         if attr.kind == FileKind::Directory {
             return Err(FsError::Refused(Refusal::IsDirectory));
         }
         let open = self.open_files.open(attr.inode, attr.class, attr.into());
+        asked.met_other_writer = hold.has_other_writer;
         let (told, asked, hold) = (Mutex::new(*attr), Mutex::new(asked), Mutex::new(Some(hold)));
         self.files.add(File { mode, open, told, asked, hold, lockers: Lockers::default() })
     }
@@ -159,7 +159,7 @@ impl<E: Env> Mount<E> {
     ) -> Result<(Attr, Handle), FsError> {
         let Caller { uid, gid, .. } = *caller;
         for _ in 0..CREATE_TRIES {
-            let asked = self.now();
+            let asked = self.lease_request();
             let op = Op::Create { parent, name: name.clone(), mode: permissions, uid, gid };
             match self.make_open(caller, &op, mode.write).await {
                 Ok(Some((attr, hold))) => {
@@ -216,7 +216,7 @@ impl<E: Env> Mount<E> {
             if file.open.is_delegated() {
                 return Ok(file.open.read(offset, length).await?);
             }
-            self.want_delegation(file).await?;
+            self.prepare_access(file).await?;
             let standing = self.sessions.standing();
             let read = file.open.read(offset, length).await;
             // A leader that did not know that the file is open here may have delegated it to another client, whose
@@ -241,43 +241,13 @@ impl<E: Env> Mount<E> {
         if !file.mode.write {
             return Err(FsError::BadHandle);
         }
-        if !file.open.is_delegated() {
-            self.want_delegation(&file).await?;
-        }
+        self.prepare_access(&file).await?;
         self.check_locks(file.open.inode(), &file.lockers)?;
         if mode.append {
             return Ok(file.open.append(bytes, mode.drops_privileges).await?);
         }
         file.open.write_as(offset, bytes, mode.drops_privileges).await?;
         Ok(offset)
-    }
-
-    /// May the contents of an open file be cached, and written back later? Other clients have it open otherwise.
-    pub fn is_delegated(&self, handle: Handle) -> bool {
-        self.files.get(handle).is_ok_and(|file| file.open.is_delegated())
-    }
-
-    fn now(&self) -> Moment {
-        Moment { time: self.env.clock().now(), standing: self.sessions.standing() }
-    }
-
-    /// Asks now and then whether other clients have closed the file, and whenever the leader may not know that it is open
-    /// here.
-    pub(super) async fn want_delegation(&self, file: &File<E>) -> Result<(), FsError> {
-        let now = self.now();
-        {
-            let mut asked = file.asked.lock().unwrap_or_else(PoisonError::into_inner);
-            if now.time < asked.time + DELEGATION_PAUSE && now.standing == asked.standing {
-                return Ok(());
-            }
-            *asked = now;
-        }
-        let mode = OpenMode { write: file.mode.write, ..OpenMode::default() };
-        let (attr, hold) = self.hold(&Caller::ROOT, file.open.inode(), mode).await?;
-        file.open.learn((&attr).into());
-        *file.told.lock().unwrap_or_else(PoisonError::into_inner) = attr;
-        self.sessions.let_go(hold).await;
-        Ok(())
     }
 
     /// Set-id bits fall when anybody but root has changed the contents.

@@ -18,6 +18,7 @@ mod pages;
 mod ranges;
 mod service;
 mod sessions;
+mod sharing;
 mod space;
 mod write_back;
 mod xattrs;
@@ -153,6 +154,9 @@ impl<E: Env> Mount<E> {
 
     /// For how long these attributes are true, as far as is known here.
     pub fn attributes_true_for(&self, attr: &Attr) -> Duration {
+        if self.may_miss_writes(attr.inode) {
+            return Duration::ZERO;
+        }
         let now = self.env.clock().now();
         self.cache().map_or(Duration::ZERO, |cache| cache.confirm_attr(attr, now))
     }

@@ -117,11 +117,8 @@ impl<E: Env> Mount<E> {
         let is_same = source.open.inode() == inode;
         let mut attempts = Attempts::default();
         for _ in 0..READ_TRIES {
-            for file in [&source, &target] {
-                if !file.open.is_delegated() {
-                    self.want_delegation(file).await?;
-                }
-            }
+            self.prepare_access(&source).await?;
+            self.prepare_access(&target).await?;
             if !attempts.is_due(source.open.version()) {
                 break;
             }
@@ -145,6 +142,7 @@ impl<E: Env> Mount<E> {
     /// The first offset at or after `from` with what is sought; `None` behind the end of the file.
     pub async fn seek(&self, handle: Handle, from: u64, what: Seek) -> Result<Option<u64>, FsError> {
         let file = self.files.get(handle)?;
+        self.prepare_access(&file).await?;
         plant!("seek-misses-what-is-unwritten", file.open.fsync().await?, ());
         let inode = file.open.inode();
         let mut at = from;

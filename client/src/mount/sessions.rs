@@ -8,13 +8,15 @@ use super::pages::Pages;
 use super::{FsError, surprise};
 use crate::cache::Cache;
 use crate::file::Delegation;
+use crate::holds::Holds;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Caller, Op, Outcome, Query, RequestFate};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
 use mooseng_net::proto::cluster::ChunkServersReply;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError};
 
 /// How many files it is remembered of which version of theirs is cached elsewhere.
 const PAGES_MAX: usize = 65_536;
@@ -27,6 +29,7 @@ pub(super) struct Sessions<E: Env> {
     /// How many sessions were lost so far.
     lost: AtomicU64,
     cache: Option<Cache>,
+    holds: Arc<std::sync::Mutex<Holds>>,
     pages: std::sync::Mutex<Pages>,
     pub(super) locks: LockTable<E>,
 }
@@ -37,6 +40,7 @@ impl<E: Env> Sessions<E> {
         let (cache, pages) = (session.cache().cloned(), std::sync::Mutex::new(Pages::new(PAGES_MAX)));
         Ok(Self {
             env: env.clone(),
+            holds: session.holds(),
             current: Mutex::new(session),
             lost: AtomicU64::new(0),
             cache,
@@ -51,7 +55,7 @@ impl<E: Env> Sessions<E> {
     }
 
     pub(super) fn pages(&self) -> std::sync::MutexGuard<'_, Pages> {
-        self.pages.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The session of now, a fresh one if the last was lost.
@@ -76,6 +80,10 @@ impl<E: Env> Sessions<E> {
     pub(super) fn delegation(&self, inode: InodeId) -> Option<Delegation> {
         let now = self.env.clock().now();
         self.cache.as_ref()?.delegated_at(inode, now).map(Delegation::Leased)
+    }
+
+    pub(super) fn is_read_only(&self, inode: InodeId) -> bool {
+        self.holds.lock().unwrap_or_else(PoisonError::into_inner).is_read_only(inode)
     }
 
     pub(super) async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
@@ -161,10 +169,11 @@ impl<E: Env> Sessions<E> {
         &self,
         caller: &Caller,
         inode: InodeId,
-        (access, writes): (Access, bool),
+        mode: (Access, bool),
+        learn: impl Fn(&Attr) + Copy,
     ) -> Result<(Answer, Hold<E>), FsError> {
         let open =
-            |session: Session<E>| async move { session.open_inode_as(caller, inode, access, writes).await };
+            |session: Session<E>| async move { session.open_inode_with(caller, inode, mode, learn).await };
         let (answer, hold) = self.repeat(open).await?;
         let answer = answer.outcome?;
         let hold = hold.ok_or_else(|| surprise(&answer))?;

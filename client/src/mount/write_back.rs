@@ -18,8 +18,9 @@ impl<E: Env> Beyond for WriteBack<E> {
         let Some(files) = self.0.upgrade() else { return async {}.boxed() };
         async move {
             match dropped {
+                // Not the writes that have not returned: they may wait for the client that waits for this one.
                 Dropped::These(inodes) => {
-                    let flushes = join_all(inodes.into_iter().map(|inode| files.flush(inode)));
+                    let flushes = join_all(inodes.into_iter().map(|inode| files.flush_delegated(inode)));
                     plant!("read-answered-before-flush", drop(flushes.await), ());
                 }
                 Dropped::Everything => files.flush_all().await,
@@ -28,10 +29,5 @@ impl<E: Env> Beyond for WriteBack<E> {
             }
         }
         .boxed()
-    }
-
-    fn leave(&self, file: InodeId) -> BoxFuture<'static, ()> {
-        let Some(files) = self.0.upgrade() else { return async {}.boxed() };
-        async move { files.flush_delegated(file).await }.boxed()
     }
 }

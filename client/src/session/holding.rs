@@ -8,14 +8,14 @@ use super::caching::granted;
 use super::{Answered, Session, Shared, answered};
 use crate::cache::{Granted, Tenant};
 use crate::error::ClientError;
-use crate::holds::Released;
+use crate::holds::{Holds, Released};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Caller, Query, Refusal};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Query, Refusal};
 use mooseng_net::convert::write_caller;
 use mooseng_net::proto::metadata::{self as wire, hold_request::What};
 use mooseng_net::proto::namespace as proto;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How often in a row a leader is told what is open.
@@ -39,6 +39,8 @@ pub struct Hold<E: Env> {
     inode: InodeId,
     /// Whether the leader may have heard of it without anybody knowing.
     doubtful: bool,
+    /// Another client may have had the file open for writing when the leader answered.
+    pub(crate) has_other_writer: bool,
 }
 
 impl<E: Env> Hold<E> {
@@ -104,7 +106,7 @@ impl<E: Env> Making<E> {
     pub(super) fn made(mut self, inode: InodeId) -> Option<Hold<E>> {
         self.pending = false;
         let open = self.shared.holds().made(inode, self.number);
-        open.then(|| Hold { shared: self.shared.clone(), inode, doubtful: false })
+        open.then(|| Hold { shared: self.shared.clone(), inode, doubtful: false, has_other_writer: false })
     }
 
     /// It was not made, and never will be.
@@ -132,15 +134,41 @@ impl<E: Env> Session<E> {
         access: Access,
         writes: bool,
     ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
+        self.open_inode_with(caller, inode, (access, writes), |_| {}).await
+    }
+
+    /// The same. `learn` gets the attributes before any other task can see a lease that comes with them.
+    pub(crate) async fn open_inode_with(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        (access, writes): (Access, bool),
+        learn: impl Fn(&Attr),
+    ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
         let number = self.shared.holds().open(inode, writes).ok_or(ClientError::TooManyOpen)?;
-        let mut hold = Hold { shared: self.shared.clone(), inode, doubtful: true };
+        let mut hold = Hold { shared: self.shared.clone(), inode, doubtful: true, has_other_writer: false };
+        // A delegation covers all handles of the file, and the leader may not know the others.
+        let writes = writes || !self.shared.holds().is_read_only(inode);
         let open = wire::HoldOpen { inode: inode.raw(), access: u32::from(access.bits()), writes };
         let asking = self.shared.tenant.as_ref().map(Tenant::ask);
-        let (answer, granted) = self.shared.tell(number, What::Open(open), write_caller(caller)).await?;
-        if let Some(asking) = asking {
-            asking.learn(caller, &Query::GetAttr { inode }, &answer, &granted);
+        let (answer, mut granted) = self.shared.tell(number, What::Open(open), write_caller(caller)).await?;
+        if let Ok(Answer::Attr(attr)) = &answer.outcome {
+            learn(attr);
         }
-        hold.doubtful = false;
+        {
+            let mut holds = self.shared.holds();
+            if writes && answer.outcome.is_ok() {
+                holds.granted_writes(inode);
+            }
+            if !writes && !holds.is_read_only(inode) {
+                // An open for writing has overtaken this answer, whose delegation is a reader's.
+                granted.delegation = None;
+            }
+            if let Some(asking) = asking {
+                asking.learn(caller, &Query::GetAttr { inode }, &answer, &granted);
+            }
+        }
+        (hold.doubtful, hold.has_other_writer) = (false, granted.delegation == Some(false));
         if answer.outcome.is_err() {
             return Ok((answer, None));
         }
@@ -153,6 +181,11 @@ impl<E: Env> Session<E> {
     pub fn let_go(&self, hold: Hold<E>) {
         drop(hold);
         Shared::catch_up(&self.shared, None);
+    }
+
+    /// The table of open inodes, which later sessions share.
+    pub(crate) fn holds(&self) -> Arc<Mutex<Holds>> {
+        self.shared.holds.clone()
     }
 
     /// The session after one that was lost. What was open under that one is open under this one, as

@@ -1,5 +1,6 @@
 //! How a request becomes a task and a result becomes an answer.
 
+use super::contents::cache_flags;
 use super::convert::{attributes, inode, number};
 use super::errno::errno;
 use super::kernel::{Kernel, Telling};
@@ -7,15 +8,14 @@ use super::process::Process;
 use crate::machine::RealEnv;
 use bytes::Bytes;
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, ReplyXattr, Request,
+    Errno, FileAttr, FileHandle, FileType, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyXattr, Request,
 };
 use futures::FutureExt;
 use futures::future::{Either, select};
-use mooseng_client::mount::{FsError, Handle, Line, Mount, Opened, WriteMode};
+use mooseng_client::mount::{FsError, Handle, Line, Mount};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, Name, Refusal};
-use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -59,7 +59,9 @@ pub(super) type Shared = Arc<Mount<RealEnv>>;
 pub(super) struct Edge {
     pub(super) mount: Shared,
     pub(super) kernel: Arc<Kernel>,
-    runtime: runtime::Handle,
+    /// The kernel can map handles that bypass its page cache.
+    pub(super) maps_direct_handles: bool,
+    pub(super) runtime: runtime::Handle,
 }
 
 impl Edge {
@@ -68,14 +70,7 @@ impl Edge {
         if let Some(cache) = mount.cache() {
             cache.tell(kernel.clone());
         }
-        Self { mount, kernel, runtime }
-    }
-
-    /// May the pages of an open file stay in the kernel's cache? It is written down first that there may be some: whoever
-    /// ends the delegation after that has them dropped.
-    pub(super) fn keeps_pages(&self, inode: INodeNo, handle: Handle) -> bool {
-        self.kernel.caches_pages(inode);
-        self.mount.is_delegated(handle)
+        Self { mount, kernel, maps_direct_handles: false, runtime }
     }
 
     /// Does `work` and answers with what came of it, or with EINTR when the process that waits has been told
@@ -162,26 +157,6 @@ impl Edge {
     {
         let (teller, at) = (self.teller(), place.clone());
         self.serve_with(request, place, work, move |done| teller.entry(reply, &at, done));
-    }
-
-    /// Writes through a handle that bypasses the page cache. Other handles may have cached these pages meanwhile, so
-    /// they are dropped before the answer.
-    pub(super) fn write_uncached(
-        &self,
-        request: &Request,
-        (inode, handle): (INodeNo, Handle),
-        (offset, data, mode): (u64, &[u8], WriteMode),
-        reply: ReplyWrite,
-    ) {
-        let (kernel, length) = (self.kernel.clone(), data.len() as u32);
-        let work = move |mount: Shared, _, data: Bytes| async move {
-            mount.write(handle, offset, &data, mode).await
-        };
-        self.serve_with(request, Ok(Bytes::copy_from_slice(data)), work, move |done| match done {
-            Ok(place) if place == offset && !kernel.may_have_pages(inode) => reply.written(length),
-            Ok(place) => kernel.drop_pages_from(inode, place.min(offset), move || reply.written(length)),
-            Err(error) => reply.error(error),
-        });
     }
 
     /// Looks up `.` or `..`. No path name leads here: the kernel asks when it opens a file handle and has cached
@@ -301,7 +276,7 @@ impl Teller {
                 let mut telling = self.kernel.tell();
                 let (attr_ttl, name_ttl) = self.lifetimes(&mut telling, place, &attr);
                 let (ttl, handle) = (attr_ttl.min(name_ttl), FileHandle(handle));
-                reply.created(&ttl, &attributes(&attr), GENERATION, handle, cache_flags(open_flags));
+                reply.created(&ttl, &attributes(&attr), GENERATION, handle, cache_flags(open_flags, false));
             }
             Err(error) => reply.error(error),
         }
@@ -370,20 +345,4 @@ pub(super) fn empty(reply: ReplyEmpty, done: Result<(), Errno>) {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(error),
     }
-}
-
-/// Does a handle with these open flags bypass the page cache? The kernel splits a cached write at page borders, and
-/// another mount's append could come between the pieces. O_DIRECT bypasses the cache by itself.
-fn cache_flags(open_flags: i32) -> FopenFlags {
-    let flags = OFlags::from_bits_retain(open_flags.cast_unsigned());
-    let appends = flags.contains(OFlags::APPEND) && flags.intersects(OFlags::WRONLY | OFlags::RDWR);
-    if appends && !flags.contains(OFlags::DIRECT) { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
-}
-
-/// Answers an `open`. Without FOPEN_NOFLUSH, also where nothing can have been written: a process that closes any
-/// descriptor of a file gives up its fcntl locks on it, and nothing else tells of that.
-pub(super) fn opened(reply: ReplyOpen, file: Opened, open_flags: i32) {
-    let mut flags = cache_flags(open_flags);
-    flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keeps_bytes);
-    reply.opened(FileHandle(file.handle.0), flags);
 }

@@ -1,21 +1,21 @@
 //! The kernel's requests, one by one: each asks the mount and answers.
 
+use super::contents::FileIo;
 use super::convert::{
     file_type, kind_of, new_time, number, open_mode, permissions, reserve, seek, xattr_mode,
 };
-use super::edge::{Edge, Shared, empty, known, opened, place, sized};
+use super::edge::{Edge, Shared, empty, known, place, sized};
 use super::errno::errno;
 use super::locks::LockRequest;
 use super::process::Process;
 use bytes::Bytes;
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow, WriteFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
+    InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use futures::FutureExt;
-use mooseng_client::mount::{FsError, Handle, NewInode, Opened, Space, WriteMode, xattr_there};
+use mooseng_client::mount::{FsError, Handle, NewInode, Space, WriteMode, xattr_there};
 use mooseng_core::namespace::{
     Access, AttrChange, Caller, NAME_BYTES_MAX, Refusal, RenameMode, SET_GID, Target, XattrName,
 };
@@ -30,9 +30,7 @@ use std::time::SystemTime;
 /// change), leave it to us to clear set-id bits when somebody writes, list with attributes where they are looked
 /// at, ask us for file locks, so that they hold on all mounts, and look up `.` and `..`, so that file handles
 /// outlive its cache.
-const WANTED: [InitFlags; 10] = [
-    // Handles that append bypass the page cache, and can be mapped all the same.
-    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+const WANTED: [InitFlags; 9] = [
     // Direct reads and writes of libaio and io_uring go out side by side.
     InitFlags::FUSE_ASYNC_DIO,
     InitFlags::FUSE_PARALLEL_DIROPS,
@@ -46,8 +44,9 @@ const WANTED: [InitFlags; 10] = [
 ];
 /// The longest write that the kernel sends at once.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
-/// Read-ahead and other requests that nobody waits for, at a time.
-const BACKGROUND_MAX: u16 = 64;
+/// Max read-ahead and write-back requests in flight. With a low limit, read-ahead that waits for another client would
+/// block the write-back that this client waits for.
+const BACKGROUND_MAX: u16 = u16::MAX;
 /// Lines of a directory taken at a time: more than fit the kernel's buffer.
 const LINES_MAX: usize = 1_000;
 const LINES_WITH_ATTRIBUTES_MAX: usize = 256;
@@ -64,6 +63,7 @@ impl Filesystem for Edge {
         for wanted in WANTED {
             let _ = config.add_capabilities(wanted);
         }
+        self.maps_direct_handles = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         let _ = config.set_max_write(WRITE_BYTES_MAX);
         let _ = config.set_max_background(BACKGROUND_MAX);
         Ok(())
@@ -286,13 +286,7 @@ impl Filesystem for Edge {
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let mode = open_mode(flags.0);
-        let work =
-            move |mount: Shared, caller| async move { mount.open_file(&caller, known(ino)?, mode).await };
-        self.serve(request, work, move |done| match done {
-            Ok(file) => opened(reply, file, flags.0),
-            Err(error) => reply.error(error),
-        });
+        self.open_file(request, ino, flags, reply);
     }
 
     fn create(
@@ -322,22 +316,12 @@ impl Filesystem for Edge {
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let handle = Handle(fh.0);
-        let delegated = self.keeps_pages(ino, handle);
-        let work = move |mount: Shared, _| async move { mount.read(handle, offset, size as usize).await };
-        let kernel = self.kernel.clone();
-        self.serve(request, work, move |done| match done {
-            Ok(bytes) => {
-                reply.data(&bytes);
-                if !delegated {
-                    kernel.drop_contents(ino, || {});
-                }
-            }
-            Err(error) => reply.error(error),
-        });
+        // The kernel names a lock owner only for reads and writes that bypass the page cache.
+        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, cached: lock_owner.is_none() };
+        self.read_file(request, io, size, reply);
     }
 
     fn write(
@@ -352,41 +336,17 @@ impl Filesystem for Edge {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (handle, length) = (Handle(fh.0), data.len() as u32);
+        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, cached: lock_owner.is_none() };
         // What the kernel writes back from a mapping has its place, however the file was opened.
         let cached = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let mode = WriteMode {
             append: flags.0 & O_APPEND != 0 && !cached,
             drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        // The kernel names a lock owner only for writes that bypass the page cache.
-        if lock_owner.is_some() && flags.0.cast_unsigned() & OFlags::DIRECT.bits() == 0 {
-            return self.write_uncached(request, (ino, handle), (offset, data, mode), reply);
+        match io.cached || flags.0.cast_unsigned() & OFlags::DIRECT.bits() != 0 {
+            true => self.write_file(request, io, data, mode, reply),
+            false => self.write_uncached(request, io, data, mode, reply),
         }
-        // Mostly there is room: then nothing is copied for a task, and nobody waits for one. What is asked
-        // again below was taken in once already, at the same place.
-        let delegated = self.keeps_pages(ino, handle);
-        if !mode.append && delegated {
-            match self.mount.write(handle, offset, data, mode).now_or_never() {
-                Some(Ok(_)) => return reply.written(length),
-                Some(Err(error)) => return reply.error(errno(&error)),
-                None => {}
-            }
-        }
-        let kernel = self.kernel.clone();
-        let work = move |mount: Shared, _, data: Bytes| async move {
-            mount.write(handle, offset, &data, mode).await
-        };
-        self.serve_with(request, Ok(Bytes::copy_from_slice(data)), work, move |done| match done {
-            Ok(place) => {
-                reply.written(length);
-                // After an append it has cached the bytes where it thought that the file ends.
-                if place != offset || !delegated {
-                    kernel.drop_contents(ino, || {});
-                }
-            }
-            Err(error) => reply.error(error),
-        });
     }
 
     fn flush(
@@ -529,7 +489,7 @@ impl Filesystem for Edge {
             mount.opendir(&caller, known(ino)?, keeps_atime).await
         };
         self.serve(request, work, move |done| match done {
-            Ok(handle) => opened(reply, Opened { handle, keeps_bytes: false }, flags.0),
+            Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
             Err(error) => reply.error(error),
         });
     }

@@ -33,17 +33,25 @@ const FORGET_MAX: Duration = Duration::from_millis(50);
 const ONCE_MORE_AFTER: Duration = Duration::from_millis(5);
 /// If dropping the pages of a file takes so long, the next files do not wait for it.
 const STUCK_AFTER: Duration = Duration::from_millis(10);
+/// Files share so many counters. A prime, because inode numbers are regular.
+const READ_COUNTERS: usize = 1_021;
 
 pub(super) struct Kernel {
     runtime: runtime::Handle,
     /// Nothing lasting is told before it is there.
     notices: OnceLock<Arc<Notices>>,
     told: Mutex<Told>,
+    page_reads: [AtomicUsize; READ_COUNTERS],
 }
 
 impl Kernel {
     pub(super) fn new(runtime: runtime::Handle) -> Self {
-        Self { runtime, notices: OnceLock::new(), told: Mutex::default() }
+        Self {
+            runtime,
+            notices: OnceLock::new(),
+            told: Mutex::default(),
+            page_reads: [const { AtomicUsize::new(0) }; _],
+        }
     }
 
     /// From now on the kernel can be told otherwise, so it may believe something.
@@ -76,6 +84,11 @@ impl Kernel {
         if let Ok(inode) = inode(number) {
             self.lock().contents(inode);
         }
+    }
+
+    /// Counts the reads that fill the page cache of this file, and of a few others.
+    pub(super) fn page_reads(&self, inode: INodeNo) -> &AtomicUsize {
+        &self.page_reads[inode.0 as usize % READ_COUNTERS]
     }
 
     pub(super) fn may_have_pages(&self, number: INodeNo) -> bool {

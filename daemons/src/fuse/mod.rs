@@ -8,6 +8,7 @@
     reason = "the edge of the real world: /dev/fuse, /proc, mount points"
 )]
 
+mod contents;
 mod convert;
 mod edge;
 mod errno;

@@ -149,6 +149,8 @@ pub struct Leases {
     /// Nobody is given a lease on these before a moment; in the order of the moments, too.
     contended: BTreeMap<InodeId, Instant>,
     calming: VecDeque<(Instant, InodeId)>,
+    /// The contended inodes for which a change has waited in vain. Their pause lets its next attempt through.
+    reserved: BTreeSet<InodeId>,
     /// What is applied before this may hold changes that nobody looked at.
     unwatched: u64,
     /// Have these been told of everything?
@@ -179,6 +181,7 @@ impl Leases {
             changes: Changes::default(),
             contended: BTreeMap::new(),
             calming: VecDeque::new(),
+            reserved: BTreeSet::new(),
             unwatched: 0,
             called: BTreeSet::new(),
             stirred: false,
@@ -361,6 +364,23 @@ impl Leases {
             lent.inodes.push(inode);
         }
         lent
+    }
+
+    /// Ends the pause in which a recalled inode is not leased. The next recall starts another one.
+    pub fn end_contention(&mut self, inode: InodeId) {
+        if !self.reserved.contains(&inode) {
+            self.contended.remove(&inode);
+        }
+    }
+
+    /// A change has waited too long for leases, and its client will send it again.
+    pub fn sent_back(&mut self, number: u64) {
+        let touched = self.over(number);
+        self.reserved.extend(touched.into_iter().filter(|inode| self.contended.contains_key(inode)));
+    }
+
+    pub fn is_contended(&self, inode: InodeId) -> bool {
+        self.contended.contains_key(&inode)
     }
 
     /// The epoch of a session, 0 if it has none.
@@ -570,6 +590,7 @@ impl Leases {
             self.calming.pop_front();
             if self.contended.get(&inode) == Some(&calm) {
                 self.contended.remove(&inode);
+                self.reserved.remove(&inode);
             }
         }
     }

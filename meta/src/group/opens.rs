@@ -129,16 +129,22 @@ impl Opens {
         Ok(())
     }
 
-    /// The other sessions that have a file open which this one has open, where either may write to it. Neither
-    /// may keep the contents to itself.
+    /// The other sessions that have a file open which this one has open, where either may write to it.
     pub fn rivals(&self, session: SessionId, inode: InodeId) -> Vec<SessionId> {
-        let writes = |session: &SessionId| {
-            let open = self.sessions.get(session).and_then(|held| held.open.get(&inode));
-            open.is_some_and(|open| open.writes)
-        };
-        let (own, holders) = (writes(&session), self.holders.get(&inode));
+        let (own, holders) = (self.writes(session, inode), self.holders.get(&inode));
         let others = holders.into_iter().flatten().copied().filter(|other| *other != session);
-        others.filter(|other| own || writes(other)).collect()
+        others.filter(|other| own || self.writes(*other, inode)).collect()
+    }
+
+    /// Does another session have this file open for writing?
+    pub fn has_other_writer(&self, session: SessionId, inode: InodeId) -> bool {
+        let mut holders = self.holders.get(&inode).into_iter().flatten();
+        holders.any(|other| *other != session && self.writes(*other, inode))
+    }
+
+    fn writes(&self, session: SessionId, inode: InodeId) -> bool {
+        let open = self.sessions.get(&session).and_then(|held| held.open.get(&inode));
+        open.is_some_and(|open| open.writes)
     }
 
     /// Has every session reported what it has open?

@@ -97,6 +97,10 @@ pub enum Action {
         offset: u64,
         length: u32,
     },
+    /// Through a mount: reads the whole file through a read-only handle that stays open, as a kernel would.
+    Follow {
+        file: Place,
+    },
     Fsync {
         file: Place,
     },
@@ -248,6 +252,7 @@ impl Action {
         matches!(
             self,
             Action::OpenFile { .. }
+                | Action::Follow { .. }
                 | Action::Put { .. }
                 | Action::Get { .. }
                 | Action::Fsync { .. }

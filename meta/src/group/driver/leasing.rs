@@ -424,7 +424,7 @@ impl<E: Env> Driver<E> {
         *parked = rest;
         let late: VecDeque<Proposal> = late;
         for proposal in late {
-            table.over(proposal.change.number);
+            table.sent_back(proposal.change.number);
             let _ = proposal.reply.send(Err(Denied::Overloaded));
         }
     }

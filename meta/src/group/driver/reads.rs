@@ -9,7 +9,7 @@ use crate::group::opens::Opens;
 use crate::query::query;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Outcome, Query};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -42,10 +42,19 @@ impl Reads {
         if asked.is_vital() { self.keep_alives } else { self.questions() }
     }
 
-    /// Something may have changed that opens wait for.
+    /// Something may have changed that opens wait for. They go before newer reads.
     pub(super) fn look_at_parked(&mut self) {
         self.parked.retain(|read| !read.reply.is_canceled());
-        self.waiting.append(&mut self.parked);
+        self.waiting.splice(..0, self.parked.drain(..));
+    }
+
+    /// Does another session wait to open this file?
+    fn has_other_open(&self, session: SessionId, file: InodeId) -> bool {
+        let under_way = self.asked.iter().chain(&self.confirmed).flat_map(|(_, reads)| reads);
+        let mut all = self.parked.iter().chain(&self.waiting).chain(under_way);
+        all.any(|read| {
+            read.session != session && matches!(read.asked, Asked::Open { inode, .. } if inode == file)
+        })
     }
 
     pub(super) fn push(&mut self, read: Read) {
@@ -148,8 +157,7 @@ impl<E: Env> Driver<E> {
         }
     }
 
-    /// An open waits until other sessions have written back, and dropped, what they may keep to themselves as
-    /// long as nobody else has the file open.
+    /// An open waits until other sessions have written back, and dropped, what they cache of the file.
     fn answer_read(&mut self, read: Read, seen: Seen, now: Instant) {
         if let (Asked::Open { saying, inode, writes, .. }, Seen::Outcome(Ok(_), ..)) = (&read.asked, &seen)
             && self.opens.open(*saying, *inode, *writes).is_ok()
@@ -236,11 +244,16 @@ impl<E: Env> Driver<E> {
                 _ => self.lend_seen(session, covering(query, outcome), outcome),
             },
             Asked::Open { inode, .. } if outcome.is_ok() => {
+                // A writer and its readers take turns at the lease. None of them may starve another one.
+                let contended = inode.kind() != IdKind::Directory && self.leasing.table.is_contended(*inode);
+                if contended && !self.reads.has_other_open(session, *inode) {
+                    self.leasing.table.end_contention(*inode);
+                }
                 let lent = self.lend_seen(session, [Some(*inode), None], outcome);
                 // Sessions that hold no leases are those of the dead, of programs without a mount, and of clients that
                 // were cut off: they report before they go on.
                 let unknown = self.opens.unattached().any(|session| self.leasing.table.may_hold(session));
-                let alone = !unknown && self.opens.rivals(session, *inode).is_empty();
+                let alone = !unknown && !self.opens.has_other_writer(session, *inode);
                 Lent { delegated: plant!("delegation-granted-to-rivals", alone, true), ..lent }
             }
             _ => Lent::default(),

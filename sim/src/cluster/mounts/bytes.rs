@@ -22,9 +22,6 @@ pub(super) struct Open {
     pub(super) handle: Handle,
     /// Tells it from whatever else was opened in the run.
     number: u64,
-    /// When the opening began.
-    opened: Moment,
-    turn: Turn,
     /// Under which leases it was opened: with others, the leader may have forgotten it.
     pub(super) tenure: Option<u64>,
 }
@@ -35,9 +32,10 @@ impl Seat {
         (moment, self.mounts.model(|model| model.turn()).unwrap_or_default())
     }
 
-    pub(super) fn keep_open(&self, inode: InodeId, handle: Handle, (opened, turn): (Moment, Turn)) -> Open {
+    pub(super) fn keep_open(&self, inode: InodeId, handle: Handle) -> Open {
         let (number, tenure) = (self.mounts.watch.record.handle(), self.mount.tenure());
-        let open = Open { handle, number, opened, turn, tenure };
+        let open = Open { handle, number, tenure };
+        self.followed.invalidate(|file| *file == inode);
         self.open.lock().unwrap_or_else(PoisonError::into_inner).insert(inode, open);
         open
     }
@@ -73,16 +71,16 @@ impl Seat {
         let opened = self.mount.open_file(&ROOT, inode, READ_AND_WRITE).await;
         self.opened(inode, Access::READ.and(Access::WRITE), &opened)?;
         let opened = opened.map_err(|_| Stop::Absent)?;
-        let open = self.keep_open(inode, opened.handle, moment);
+        let open = self.keep_open(inode, opened.handle);
         let runs = self.pages().opened(inode, opened.keeps_bytes);
         for (offset, bytes) in runs {
             self.say(|| format!("keeps {} cached bytes at {offset} of {inode:?}", bytes.len()));
-            self.judge_bytes(inode, open, (offset, bytes.len() as u64), &bytes, moment.0, false)?;
+            self.judge_read(inode, moment, (offset, bytes.len() as u64), &bytes)?;
         }
         Ok(open)
     }
 
-    fn pages(&self) -> MutexGuard<'_, Pages> {
+    pub(super) fn pages(&self) -> MutexGuard<'_, Pages> {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -113,6 +111,7 @@ impl Seat {
                 let open = self.opened_file(inode).await?;
                 self.get(inode, open, *offset, u64::from(*length), false).await
             }
+            Action::Follow { file } => self.follow(self.find(file).await?).await,
             Action::Fsync { file } | Action::Flush { file } => {
                 let inode = self.find(file).await?;
                 let open = self.open_of(inode).ok_or(Stop::Absent)?;
@@ -154,7 +153,7 @@ impl Seat {
     }
 
     /// A file that failed is closed; what is done with it next opens it again.
-    fn failed(&self, inode: InodeId, verb: &str, error: &FsError) -> Stop {
+    pub(super) fn failed(&self, inode: InodeId, verb: &str, error: &FsError) -> Stop {
         self.say(|| format!("{verb} of {inode:?}: {error}"));
         match error {
             FsError::BadHandle | FsError::TooManyHandles | FsError::Unsupported | FsError::TooLarge => {
@@ -367,6 +366,7 @@ impl Seat {
 
     pub(super) async fn close_all(&self) {
         self.end_listings();
+        self.stop_following().await;
         let open = std::mem::take(&mut *self.open.lock().unwrap_or_else(PoisonError::into_inner));
         for (inode, open) in open {
             // How that went is with the model.
@@ -383,8 +383,7 @@ impl Seat {
         last: bool,
     ) -> Result<(), Stop> {
         // It shows what was committed before it began, whenever the file was opened.
-        let (began, turn) = self.moment();
-        let open = Open { opened: began, turn, ..open };
+        let start = self.moment();
         self.reads(inode);
         let result = self.mount.read(open.handle, offset, wanted as usize).await;
         let bytes = match result {
@@ -400,29 +399,38 @@ impl Seat {
         };
         self.say(|| format!("reads {} bytes at {offset} of {inode:?}", bytes.len()));
         self.pages().read(inode, offset, &bytes);
-        self.judge_bytes(inode, open, (offset, wanted), &bytes, began, last)
+        self.judge_bytes(inode, start, (offset, wanted), &bytes, last)
     }
 
-    /// Bytes were shown of a file that was opened at some time.
+    pub(super) fn judge_read(
+        &self,
+        inode: InodeId,
+        start: (Moment, Turn),
+        range: (u64, u64),
+        bytes: &[u8],
+    ) -> Result<(), Stop> {
+        self.judge_bytes(inode, start, range, bytes, false)
+    }
+
+    /// The bytes must show everything that was committed before the read began.
     fn judge_bytes(
         &self,
         inode: InodeId,
-        open: Open,
+        (began, turn): (Moment, Turn),
         (offset, wanted): (u64, u64),
         bytes: &[u8],
-        began: Moment,
         last: bool,
     ) -> Result<(), Stop> {
         let (record, ended) = (&self.mounts.watch.record, self.moment().0);
-        let (at, client, opened) = (record.now(), self.number, open.opened);
+        let (at, client, opened) = (record.now(), self.number, began);
         let read = Read { file: inode, client, opened, began, ended, offset, wanted, bytes };
         record.judge(|judge| ((), judge.read(at, client, &read, last)));
         let verdict =
-            self.mounts.model(|model| model.read(self.number, inode, open.turn, (offset, wanted), bytes));
+            self.mounts.model(|model| model.read(self.number, inode, turn, (offset, wanted), bytes));
         self.hold(&("read", inode, offset, wanted), verdict)
     }
 
-    fn unreadable(&self, inode: InodeId, error: &FsError, last: bool) {
+    pub(super) fn unreadable(&self, inode: InodeId, error: &FsError, last: bool) {
         let (record, client, what) = (&self.mounts.watch.record, self.number, error.to_string());
         let promised = record.ledger(|ledger| ledger.is_promised(inode));
         let lost = matches!(error, FsError::Io { .. });

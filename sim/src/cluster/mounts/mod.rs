@@ -5,6 +5,7 @@
 
 mod bytes;
 mod directories;
+mod follow;
 mod names;
 mod pages;
 
@@ -18,6 +19,7 @@ use crate::oracle::Sight;
 use crate::plan::{Knobs, Plan, Step};
 use bytes::Open;
 use directories::Listed;
+use follow::Followed;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
@@ -63,15 +65,18 @@ impl Mounts {
         Self { turn, together, calm, maps_may_fill, notes_reads, seats, watch }
     }
 
-    /// Does another mount have this file open, which the metadata leader knows for certain? Then nobody may keep
-    /// its contents to himself.
+    /// Does the leader know for certain that another mount has this file open for writing? Then no write is buffered.
     fn is_shared(&self, file: InodeId, number: usize) -> bool {
-        let seats = self.seats.lock().unwrap_or_else(PoisonError::into_inner);
-        let others = seats.iter().filter(|(other, _)| **other != number);
-        others.filter_map(|(_, seat)| seat.upgrade()).any(|seat| {
+        self.any_other(number, |seat| {
             let tenure = seat.mount.tenure();
             tenure.is_some() && seat.open_of(file).is_some_and(|open| open.tenure == tenure)
         })
+    }
+
+    fn any_other(&self, number: usize, test: impl Fn(&Seat) -> bool) -> bool {
+        let seats = self.seats.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = seats.iter().filter(|(other, _)| **other != number);
+        others.filter_map(|(_, seat)| seat.upgrade()).any(|seat| test(&seat))
     }
 
     /// Asks the model of mounts that take turns, if they do.
@@ -100,6 +105,7 @@ pub(super) struct Seat {
     listed: Mutex<BTreeMap<InodeId, Listed>>,
     /// As a kernel caches what it has read.
     pages: Mutex<Pages>,
+    followed: Arc<Followed>,
 }
 
 /// Something is under way. If it ends in any other way than by an answer, it is in doubt.
@@ -165,7 +171,23 @@ impl Seat {
         let append_bytes_max = write_bytes_max.min(slice_bytes_max);
         let (mounts, env) = (mounts.clone(), env.clone());
         let turn = if mounts.together.is_some() { mounts.turn.clone() } else { Arc::default() };
-        Self { turn, mounts, env, number, write_bytes_max, append_bytes_max, mount, open, listed, pages }
+        let followed = Arc::<Followed>::default();
+        if let Some(cache) = mount.cache() {
+            cache.tell(followed.clone());
+        }
+        Self {
+            turn,
+            mounts,
+            env,
+            number,
+            write_bytes_max,
+            append_bytes_max,
+            mount,
+            open,
+            listed,
+            pages,
+            followed,
+        }
     }
 
     fn say(&self, what: impl FnOnce() -> String) {

@@ -164,10 +164,9 @@ impl Seat {
     async fn create(&self, parent: InodeId, name: Name, mode: u16) -> Result<(), Stop> {
         let (uid, gid) = (ROOT.uid, ROOT.gid);
         let op = Op::Create { parent, name: name.clone(), mode, uid, gid };
-        let moment = self.moment();
         let call = self.mount.create(&ROOT, (parent, name), mode, READ_AND_WRITE, true);
         let (attr, handle) = self.change(op, call, |(attr, _)| Answer::Attr(*attr)).await?;
-        self.keep_open(attr.inode, handle, moment);
+        self.keep_open(attr.inode, handle);
         Ok(())
     }
 

@@ -192,6 +192,7 @@ impl Walker<'_> {
             | Action::Close
             | Action::LookAtOpen
             | Action::OpenFile { .. }
+            | Action::Follow { .. }
             | Action::Put { .. }
             | Action::Get { .. }
             | Action::Fsync { .. }

@@ -37,6 +37,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let interrupted = *dice.pick(&[0, 0, 0, 20_000]);
     let files = dice.between(1, NAMES);
     let copies = *chance::stream(seed, "plan: copying", 0, 0).pick(&[0, 30_000, 100_000]);
+    let follows = *chance::stream(seed, "plan: following", 0, 0).pick(&[0, 0, 50_000]);
     let mut draw = Draw { mounts: vec![Vec::new(); mounts], due: 0, done: vec![0; mounts], files, labels: 0 };
     draw.begin(&mut dice);
     for number in 0..actions {
@@ -54,6 +55,10 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         let mut dice = chance::stream(seed, "plan: copy", 0, number);
         if dice.chance(copies) {
             draw.copy(mount, &mut dice);
+        }
+        let mut rng = chance::stream(seed, "plan: follow", 0, number);
+        if rng.chance(follows) {
+            draw.follow(&mut rng);
         }
     }
     draw.mounts
@@ -351,6 +356,24 @@ impl Draw {
         self.due += *dice.pick(&[0, 1_000, 50_000]);
         for _ in 0..dice.between(3, 8) {
             self.push(mount, Action::GetAttr { inode: file.clone() });
+        }
+    }
+
+    /// As `tail -f` does: the other mounts follow a log that mostly the first mount writes.
+    fn follow(&mut self, rng: &mut ChaCha8Rng) {
+        let file = place("", "log");
+        self.push(0, Action::create(file.clone()));
+        for _ in 0..rng.between(1, 4) {
+            let writer = if rng.chance(30_000) { self.other(0, rng) } else { 0 };
+            let (log, length) = (file.clone(), rng.between(1, 500) as u32);
+            let change = match rng.below(8) {
+                0 => Action::Cut { file: log, size: rng.below(500) },
+                1 => Action::CloseFile { file: log },
+                2 | 3 => Action::Put { file: log, offset: rng.below(500), length },
+                _ => Action::Append { file: log, length },
+            };
+            self.push_later(writer, change);
+            self.push_later(self.other(0, rng), Action::Follow { file: file.clone() });
         }
     }
 

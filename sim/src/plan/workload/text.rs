@@ -41,6 +41,7 @@ pub(in crate::plan) fn read_span(text: &str) -> Result<Duration, String> {
 impl Action {
     fn write_of_open_file(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Action::Follow { file } => write!(f, "follow {file}"),
             Action::OpenFile { file } => write!(f, "open-file {file}"),
             Action::Put { file, offset, length } => write!(f, "put {file} offset={offset} length={length}"),
             Action::Get { file, offset, length } => write!(f, "get {file} offset={offset} length={length}"),
@@ -332,6 +333,7 @@ fn read_of_open_file(words: &mut Words<'_>) -> Result<Action, String> {
     Ok(match verb {
         "put" => Action::Put { file, offset, length },
         "get" => Action::Get { file, offset, length },
+        "follow" => Action::Follow { file },
         "open-file" => Action::OpenFile { file },
         "fsync" => Action::Fsync { file },
         "close-file" => Action::CloseFile { file },
@@ -427,8 +429,8 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
             Ok(Action::Access { inode: words.place()?, access })
         }
         "write" | "punch" | "map" | "copy" | "compact" | "set-class" | "report-read" => read_data(words),
-        "open-file" | "put" | "get" | "fsync" | "close-file" | "cut" | "append" | "flush" | "reserve"
-        | "seek-data" | "seek-hole" | "list-on" => read_of_open_file(words),
+        "open-file" | "follow" | "put" | "get" | "fsync" | "close-file" | "cut" | "append" | "flush"
+        | "reserve" | "seek-data" | "seek-hole" | "list-on" => read_of_open_file(words),
         "lock" | "unlock" => read_lock(words),
         "wait-until" => Ok(Action::WaitUntil { ms: words.value("ms")?.unwrap_or(0) }),
         "leave" => Ok(Action::Leave),
@@ -441,7 +443,7 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
             "`{verb}` is no operation: mkdir, create, unlink, rmdir, rename, rename-keep, exchange, link, \
              setattr, write, punch, copy, compact, leave, set-class, symlink, mknod, set-xattr, create-xattr, \
              replace-xattr, remove-xattr, get-xattr, list-xattr, map, lookup, getattr, readdir, readlink, \
-             parent, access, open, close, look-at-open, open-file, put, get, fsync, close-file, cut, \
+             parent, access, open, close, look-at-open, open-file, put, get, follow, fsync, close-file, cut, \
              append, flush, reserve, seek-data, seek-hole, list-on, lock, unlock, report-read, add-server \
              and remove-server are"
         )),
@@ -514,6 +516,7 @@ mod tests {
             "add-server meta-4",
             "2ms: remove-server meta-1",
             "open-file @4",
+            "follow /f",
             "put @4 offset=100 length=5000",
             "1ms: get /a/f offset=0 length=4096",
             "fsync @4",

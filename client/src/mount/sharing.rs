@@ -1,0 +1,107 @@
+//! Files that other clients have open, too: when the mount asks the leader for a lease.
+//!
+//! | writers at other clients | a lease allows | without a lease |
+//! |---|---|---|
+//! | none | caching, and buffering writes (a delegation) | each read and write asks for one |
+//! | some; this mount only reads | caching (a read lease) | each read asks, because the writer may buffer |
+//! | some; this mount writes, too | caching | all writes are committed at once, so only a cache asks |
+//!
+//! The mount asks by opening the file once more. The leader first recalls the leases that conflict.
+
+use super::files::File;
+use super::{FsError, Handle, Mount, OpenMode};
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Attr, Caller};
+use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
+use std::sync::PoisonError;
+use std::time::Duration;
+
+/// How often a writer asks whether the other writers have closed the file.
+const DELEGATION_PAUSE: Duration = Duration::from_secs(1);
+
+/// Max requests for one read or write of a page cache. The leader refuses a lease while a commit is in flight.
+const LEASE_TRIES: u32 = 3;
+
+/// A handle's last request for a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LeaseRequest {
+    time: Instant,
+    /// See [`super::sessions::Sessions::standing`].
+    standing: (u64, u64),
+    pub(super) met_other_writer: bool,
+}
+
+impl<E: Env> Mount<E> {
+    /// May writes to an open file be buffered?
+    pub fn is_delegated(&self, handle: Handle) -> bool {
+        self.files.get(handle).is_ok_and(|file| file.open.is_delegated())
+    }
+
+    /// May a page cache keep what it reads or writes from now on? [`crate::cache::Beyond::forget`] ends that.
+    pub fn may_cache(&self, inode: InodeId) -> bool {
+        self.cache().is_some_and(|cache| cache.may_cache(inode, self.env.clock().now()))
+    }
+
+    /// Asks for a lease on behalf of a page cache, if there is none. The leader may refuse: see [`Self::may_cache`].
+    pub async fn lease_pages(&self, handle: Handle) -> Result<(), FsError> {
+        let file = self.files.get(handle)?;
+        for _ in 0..LEASE_TRIES {
+            if self.may_cache(file.open.inode()) {
+                break;
+            }
+            self.request_lease(&file).await?;
+        }
+        Ok(())
+    }
+
+    /// Could another client buffer writes that programs here must see, because they have the file open?
+    pub(super) fn may_miss_writes(&self, inode: InodeId) -> bool {
+        self.sessions.is_read_only(inode) && self.open_files.size(inode).is_some() && !self.may_cache(inode)
+    }
+
+    /// Asks for a lease if the next read or write needs one, or could get a delegation.
+    pub(super) async fn prepare_access(&self, file: &File<E>) -> Result<(), FsError> {
+        if file.open.is_delegated() {
+            return Ok(());
+        }
+        let (last, now) = (*file.asked.lock().unwrap_or_else(PoisonError::into_inner), self.lease_request());
+        // With another standing, the leader may not know that the file is open here.
+        let is_recent = now.time < last.time + DELEGATION_PAUSE && now.standing == last.standing;
+        let is_shared = is_recent && (last.met_other_writer || self.cache().is_none());
+        if is_shared && !plant!("reader-does-not-recall", self.may_miss_writes(file.open.inode()), false) {
+            return Ok(());
+        }
+        self.request_lease(file).await
+    }
+
+    /// A request that begins now.
+    pub(super) fn lease_request(&self) -> LeaseRequest {
+        LeaseRequest {
+            time: self.env.clock().now(),
+            standing: self.sessions.standing(),
+            met_other_writer: false,
+        }
+    }
+
+    async fn request_lease(&self, file: &File<E>) -> Result<(), FsError> {
+        let request = self.lease_request();
+        let (attr, met_other_writer) = self.open_again(file.open.inode()).await?;
+        *file.told.lock().unwrap_or_else(PoisonError::into_inner) = attr;
+        *file.asked.lock().unwrap_or_else(PoisonError::into_inner) =
+            LeaseRequest { met_other_writer, ..request };
+        Ok(())
+    }
+
+    /// Returns the attributes after other clients have flushed, and whether one of those may write.
+    pub(super) async fn open_again(&self, inode: InodeId) -> Result<(Attr, bool), FsError> {
+        let (attr, hold) = self.hold(&Caller::ROOT, inode, OpenMode::default()).await?;
+        let has_other_writer = hold.has_other_writer;
+        if has_other_writer && self.may_cache(inode) {
+            probe!("a read lease is granted beside a writer");
+        }
+        self.sessions.let_go(hold).await;
+        Ok((attr, has_other_writer))
+    }
+}

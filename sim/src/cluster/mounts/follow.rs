@@ -1,0 +1,138 @@
+//! A reader that keeps a file open while other mounts write to it, and the page cache of its kernel.
+//!
+//! As Linux does, it ends a read at the size that `getattr` reports, and keeps pages until the mount recalls them.
+
+use super::super::workload::Stop;
+use super::Seat;
+use crate::model::Expected;
+use futures::future::{BoxFuture, FutureExt, ready};
+use mooseng_client::cache::{Beyond, Dropped};
+use mooseng_client::mount::{FsError, Handle, OpenMode};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Access, Caller, FileKind};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The length of each read.
+const READ_BYTES: u64 = 300_000;
+
+struct FollowedFile {
+    handle: Handle,
+    /// The leases that cover the pages, or the read in flight.
+    tenure: Option<u64>,
+    pages: Option<Vec<u8>>,
+}
+
+/// The files that a mount follows.
+#[derive(Default)]
+pub(super) struct Followed(Mutex<BTreeMap<InodeId, FollowedFile>>);
+
+impl Followed {
+    fn files(&self) -> MutexGuard<'_, BTreeMap<InodeId, FollowedFile>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn with<T>(&self, inode: InodeId, work: impl FnOnce(&mut FollowedFile) -> T) -> Option<T> {
+        self.files().get_mut(&inode).map(work)
+    }
+
+    pub(super) fn invalidate(&self, is_dropped: impl Fn(&InodeId) -> bool) {
+        for (_, file) in self.files().iter_mut().filter(|(inode, _)| is_dropped(inode)) {
+            (file.tenure, file.pages) = (None, None);
+        }
+    }
+}
+
+impl Beyond for Followed {
+    /// A kernel applies its own changes to its pages. This one drops them.
+    fn doubt(&self, inodes: &[InodeId]) {
+        self.invalidate(|inode| inodes.contains(inode));
+    }
+
+    fn forget(&self, dropped: Dropped) -> BoxFuture<'static, ()> {
+        self.invalidate(|inode| match &dropped {
+            Dropped::These(inodes) => inodes.contains(inode),
+            Dropped::Everything => true,
+            Dropped::AllBut(kept) => !kept.contains(inode),
+        });
+        ready(()).boxed()
+    }
+}
+
+impl Seat {
+    /// Checks the cached pages, a direct read and a cached read. The direct one is often left out: it flushes the writer.
+    pub(super) async fn follow(&self, inode: InodeId) -> Result<(), Stop> {
+        let handle = self.followed_handle(inode).await?;
+        let start = self.moment();
+        // A frozen mount cannot drop pages in time.
+        let tenure = self.mount.tenure();
+        let pages = self.followed.with(inode, |file| file.pages.take().filter(|_| file.tenure == tenure));
+        if let Some(pages) = pages.flatten() {
+            self.judge_read(inode, start, (0, READ_BYTES), &pages)?;
+        }
+        if self.mounts.watch.record.handle().is_multiple_of(2) {
+            let bytes = self.read_followed(inode, handle).await?;
+            self.judge_read(inode, start, (0, READ_BYTES), &bytes)?;
+        }
+        let size = self.getattr(inode).await?;
+        self.judge_read(inode, start, (size, 1), &[])?;
+        self.mount.lease_pages(handle).await.map_err(|_| Stop::Absent)?;
+        let tenure =
+            self.mount.tenure().filter(|_| self.mount.may_cache(inode) && self.open_of(inode).is_none());
+        self.followed.with(inode, |file| file.tenure = tenure);
+        let bytes = self.read_followed(inode, handle).await?;
+        self.judge_read(inode, start, (0, READ_BYTES), &bytes)?;
+        self.followed.with(inode, |file| file.pages = file.tenure.map(|_| bytes));
+        Ok(())
+    }
+
+    async fn read_followed(&self, inode: InodeId, handle: Handle) -> Result<Vec<u8>, Stop> {
+        self.reads(inode);
+        let bytes = self.mount.read(handle, 0, READ_BYTES as usize).await;
+        if let Err(error @ FsError::Io { .. }) = &bytes {
+            self.unreadable(inode, error, false);
+        }
+        let bytes = bytes.map_err(|error| self.failed(inode, "read", &error))?;
+        self.say(|| format!("reads {} bytes of {inode:?}", bytes.len()));
+        self.check_no_writer_buffers(inode)?;
+        Ok(bytes.to_vec())
+    }
+
+    /// A read lease excludes a writer's delegation, under any fault. If mounts take turns, so does a read just made.
+    fn check_no_writer_buffers(&self, inode: InodeId) -> Result<(), Stop> {
+        let is_in_turn = self.mounts.together.is_some() && self.mount.tenure().is_some();
+        let buffers =
+            |seat: &Seat| seat.open_of(inode).is_some_and(|open| seat.mount.is_delegated(open.handle));
+        if (is_in_turn || self.mount.may_cache(inode)) && self.mounts.any_other(self.number, buffers) {
+            let expected = Expected::Shown("that no other mount may buffer writes".to_owned());
+            return self.hold(&("read", inode), Some(Err(expected)));
+        }
+        Ok(())
+    }
+
+    async fn followed_handle(&self, inode: InodeId) -> Result<Handle, Stop> {
+        if let Some(handle) = self.followed.with(inode, |file| file.handle) {
+            return Ok(handle);
+        }
+        if !self.mount.getattr(&Caller::ROOT, inode).await.is_ok_and(|attr| attr.kind == FileKind::Regular) {
+            return Err(Stop::Absent);
+        }
+        self.reads(inode);
+        let mode = OpenMode { read: true, ..OpenMode::default() };
+        let opened = self.mount.open_file(&Caller::ROOT, inode, mode).await;
+        if opened.as_ref().is_ok_and(|opened| !opened.keeps_bytes) {
+            self.pages().forget(inode);
+        }
+        self.opened(inode, Access::READ, &opened)?;
+        let handle = opened.map_err(|_| Stop::Absent)?.handle;
+        self.followed.files().insert(inode, FollowedFile { handle, tenure: None, pages: None });
+        Ok(handle)
+    }
+
+    pub(super) async fn stop_following(&self) {
+        let files = std::mem::take(&mut *self.followed.files());
+        for file in files.into_values() {
+            let _ = self.mount.release(file.handle).await;
+        }
+    }
+}
