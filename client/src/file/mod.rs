@@ -95,7 +95,7 @@ impl Default for FileConfig {
             flush_bytes: 8 << 20,
             dirty_age: Duration::from_secs(1),
             slice_bytes_max: 4 << 20,
-            batches_max: 4,
+            batches_max: 8,
             file_unwritten_max: 64 << 20,
             unwritten_max: 256 << 20,
             ahead_bytes_max: 8 << 20,
