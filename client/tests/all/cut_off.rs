@@ -135,7 +135,7 @@ fn in_root(name: &'static str) -> (InodeId, Name) {
 }
 
 /// Opens a file, and creates it if it is missing.
-async fn open(seat: &Seat, name: &'static str) -> Handle {
+pub(crate) async fn open(seat: &Seat, name: &'static str) -> Handle {
     seat.mount.create(&Caller::ROOT, in_root(name), 0o644, READ_AND_WRITE, false).await.unwrap().1
 }
 

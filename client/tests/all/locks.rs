@@ -42,7 +42,7 @@ impl Seat {
         self.mount.lock(self.files[file], FileLock { owner, held }, waits).await
     }
 
-    async fn unlock(&self, file: usize, owner: LockOwner) {
+    pub(crate) async fn unlock(&self, file: usize, owner: LockOwner) {
         self.mount.unlock(self.files[file], owner, LockRange::ALL).await.unwrap();
     }
 

@@ -14,4 +14,5 @@ mod numbers;
 mod plants;
 mod ranges;
 mod reading;
+mod sharing;
 mod whole;

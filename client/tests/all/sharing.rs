@@ -1,0 +1,116 @@
+//! Mounts that use one file at the same time. Limits are in simulated time.
+
+use crate::cut_off::open;
+use crate::locks::{Seat, World, fcntl};
+use mooseng_client::WITHOUT_LIMIT;
+use mooseng_client::mount::{Handle, OpenMode, WriteMode};
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Caller, Name};
+use mooseng_sim::machine::Fault;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn open_log_to_read(seat: &Seat) -> Handle {
+    let log = seat.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
+    let mode = OpenMode { read: true, ..OpenMode::default() };
+    seat.mount.open_file(&Caller::ROOT, log.inode, mode).await.unwrap().handle
+}
+
+async fn read_number(seat: &Seat, file: Handle, offset: u64) -> u64 {
+    seat.mount.read(file, offset, 8).await.unwrap().first_chunk().copied().map_or(0, u64::from_le_bytes)
+}
+
+async fn write_number(seat: &Seat, file: Handle, offset: u64, number: u64) {
+    seat.mount.write(file, offset, &number.to_le_bytes(), WriteMode::default()).await.unwrap();
+}
+
+/// Crashes each metadata server in turn. Returns by how much `count` grew at least after each.
+fn progress_across_failovers(world: &mut World, count: &AtomicU64) -> u64 {
+    let growth = (1..=3).map(|server| {
+        let before = count.load(Relaxed);
+        world.sim.apply(&Fault::Crash { node: format!("meta-{server}"), restart_ms: Some(200) }).unwrap();
+        world.sim.run_for(3 * SECOND);
+        count.load(Relaxed) - before
+    });
+    growth.min().unwrap()
+}
+
+#[test]
+fn an_idle_reader_does_not_slow_the_writer() {
+    let mut world = World::new(1, 2);
+    world.sim.run_for(SECOND);
+    let writer = world.run(0, |seats| async move { open(&seats[0], "log").await });
+    let reader = world.run(1, |seats| async move { open_log_to_read(&seats[1]).await });
+    for round in 1..4 {
+        let spent = world.run(0, |seats| async move {
+            write_number(&seats[0], writer, 0, 0).await;
+            let start = seats[0].env.clock().now();
+            for number in 1..=100 {
+                write_number(&seats[0], writer, 0, round * number).await;
+            }
+            seats[0].env.clock().now().since(start)
+        });
+        assert_eq!(spent, Duration::ZERO, "only the first write asks the leader");
+        assert_eq!(world.run(1, |seats| async move { read_number(&seats[1], reader, 0).await }), round * 100);
+    }
+}
+
+#[test]
+fn busy_readers_see_each_write_and_do_not_starve_the_writer() {
+    for seed in 0..4 {
+        let mut world = World::with_timeout(seed, 4, WITHOUT_LIMIT);
+        let writer = world.run(0, |seats| async move { open(&seats[0], "log").await });
+        let (written, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        for mount in 1..4 {
+            let (written, seen) = (written.clone(), seen.clone());
+            world.begin(mount, |seat| async move {
+                let reader = open_log_to_read(&seat).await;
+                loop {
+                    let least = written.load(Relaxed);
+                    let number = read_number(&seat, reader, 0).await;
+                    assert!(number >= least, "seed {seed}: read {number} after {least} was written");
+                    seen.fetch_max(number, Relaxed);
+                }
+            });
+        }
+        world.begin(0, |seat| async move {
+            for number in 1.. {
+                write_number(&seat, writer, 0, number).await;
+                written.store(number, Relaxed);
+                seat.pause(5).await;
+            }
+        });
+        let progress = progress_across_failovers(&mut world, &seen);
+        assert!(progress > 50, "seed {seed}: {progress} writes were read");
+    }
+}
+
+/// As SQLite does: lock, read two pages, write both, unlock.
+#[test]
+fn transactions_under_a_lock_lose_no_update() {
+    for seed in 0..4 {
+        let mut world = World::with_timeout(seed, 3, WITHOUT_LIMIT);
+        let done = Arc::new(AtomicU64::new(0));
+        for mount in 0..3 {
+            let done = done.clone();
+            world.begin(mount, |seat| async move {
+                loop {
+                    seat.lock(0, fcntl(7), true).await.unwrap();
+                    let count = done.load(Relaxed);
+                    for offset in [0, 4_096] {
+                        assert_eq!(read_number(&seat, seat.files[0], offset).await, count, "seed {seed}");
+                        write_number(&seat, seat.files[0], offset, count + 1).await;
+                    }
+                    done.store(count + 1, Relaxed);
+                    seat.unlock(0, fcntl(7)).await;
+                }
+            });
+        }
+        let progress = progress_across_failovers(&mut world, &done);
+        assert!(progress > 20, "seed {seed}: {progress} transactions");
+    }
+}
