@@ -16,6 +16,8 @@ struct Open {
     writes: bool,
     /// A leader knows that.
     is_writer: bool,
+    /// Its contents must not be changed from here before its last close.
+    is_fenced: bool,
     /// A leader has said yes to one of them, so one may have to be told that it is over.
     granted: bool,
 }
@@ -85,6 +87,16 @@ impl Holds {
     /// Is it open, and may the leader count this client as a reader only?
     pub(crate) fn is_read_only(&self, inode: InodeId) -> bool {
         self.open.get(&inode).is_some_and(|open| !open.is_writer)
+    }
+
+    /// Fences all files that are open for writing. Returns their number.
+    pub(crate) fn fence_writers(&mut self) -> usize {
+        self.open.values_mut().for_each(|open| open.is_fenced = open.is_writer);
+        self.open.values().filter(|open| open.is_fenced).count()
+    }
+
+    pub(crate) fn is_fenced(&self, inode: InodeId) -> bool {
+        self.open.get(&inode).is_some_and(|open| open.is_fenced)
     }
 
     /// A file is about to be made that is open from then on, under this number.

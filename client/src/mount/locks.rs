@@ -14,7 +14,7 @@ use crate::file::{FileError, Files};
 use crate::{ClientError, Session};
 use futures::channel::oneshot;
 use mooseng_core::env::{Env, timeout};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{
     Answer, Attr, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Op, Query, Refusal, held_in,
     set_range,
@@ -89,23 +89,28 @@ impl<E: Env> LockTable<E> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Refuses to change the contents of a file whose lock was lost: the lock's next owner may have written since.
-    /// A commit that names a version is safe, because it fails in that case.
-    pub(super) fn check(&self, op: &Op) -> Result<(), ClientError> {
-        let inode = match op {
-            Op::Commit { inode, terms, .. } if terms.version.is_none() => *inode,
-            Op::SetAttr { inode, change } if change.size.is_some() => *inode,
-            Op::Punch { inode, .. } | Op::CopyRange { inode, .. } => *inode,
-            _ => return Ok(()),
-        };
+    /// Was a lock on this file lost, and has its owner not released it yet?
+    pub(super) fn has_lost(&self, inode: InodeId) -> bool {
         let (table, first) = (self.lock(), LockOwner { kind: LockKind::Flock, number: 0 });
         let mut owners = table.range((inode, first)..).take_while(|((of, _), _)| *of == inode);
-        if plant!("write-outlives-its-lock", owners.any(|(_, held)| held.is_lost()), false) {
-            return Err(ClientError::Refused {
-                what: "a lock on the file was lost with the session".to_owned(),
-            });
+        owners.any(|(_, held)| held.is_lost())
+    }
+
+    /// For each exclusive lock of a session, the query for another owner's lock in its place.
+    pub(super) fn takeover_queries(&self, session: SessionId) -> Vec<Query> {
+        let mut queries = Vec::new();
+        for (&(inode, owner), held) in self.lock().iter() {
+            let known = held.known();
+            if known.session.as_ref().is_some_and(|holder| holder.id() == session) {
+                let exclusive = known.ranges.iter().filter(|held| held.exclusive);
+                queries.extend(exclusive.map(|&held| Query::GetLock {
+                    inode,
+                    session,
+                    lock: FileLock { owner, held },
+                }));
+            }
         }
-        Ok(())
+        queries
     }
 }
 
@@ -209,8 +214,7 @@ impl<E: Env> Locks<E> {
             if to.is_some() {
                 return Err(FsError::SessionLost);
             }
-            held.learn(range, None);
-            return Ok(None);
+            return self.forget_lost(held, range).await;
         }
         if to.is_none() && !held.known().ranges.iter().any(|held| held.range.overlaps(range)) {
             return Ok(None);
@@ -225,10 +229,7 @@ impl<E: Env> Locks<E> {
         };
         let answer = match outcome {
             Ok(answered) => answered.outcome,
-            Err(ClientError::SessionLost) if to.is_none() => {
-                held.learn(range, None);
-                return Ok(None);
-            }
+            Err(ClientError::SessionLost) if to.is_none() => return self.forget_lost(held, range).await,
             Err(error) => return Err(error.into()),
         };
         // The locks of a file that is gone are gone as well.
@@ -240,6 +241,13 @@ impl<E: Env> Locks<E> {
             Answer::Done => Ok(None),
             other => attr(other).map(Some),
         }
+    }
+
+    /// Unlocks what was lost with a session. The next session first checks whether another client has taken it over.
+    async fn forget_lost(&self, held: &Held<E>, range: LockRange) -> Result<Option<Attr>, FsError> {
+        let _ = self.sessions.current().await;
+        held.learn(range, None);
+        Ok(None)
     }
 
     /// Waits until the lock is free, or its session is lost.

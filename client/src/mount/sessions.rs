@@ -2,6 +2,9 @@
 //!
 //! A query that meets a lost session is repeated under the next one. A change is repeated only if it certainly was
 //! not applied, which the leader knows.
+//!
+//! Locks end with their session. One lock often guards many files, as a database's lock file does. So if another
+//! client holds a lock that was lost here, the mount fences every file that it has open for writing.
 
 use super::locks::LockTable;
 use super::pages::Pages;
@@ -12,8 +15,10 @@ use crate::holds::Holds;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Clock, Env};
+use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
+use mooseng_core::plant;
 use mooseng_net::proto::cluster::ChunkServersReply;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -23,9 +28,15 @@ const PAGES_MAX: usize = 65_536;
 /// Set in a standing that is no epoch of leases: there are none.
 const WITHOUT_LEASES: u64 = 1 << 63;
 
+struct Current<E: Env> {
+    session: Session<E>,
+    /// Queries for the locks of lost sessions. No change is sent before they are answered.
+    takeover_queries: Vec<Query>,
+}
+
 pub(super) struct Sessions<E: Env> {
     env: E,
-    current: Mutex<Session<E>>,
+    current: Mutex<Current<E>>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
     cache: Option<Cache>,
@@ -41,7 +52,7 @@ impl<E: Env> Sessions<E> {
         Ok(Self {
             env: env.clone(),
             holds: session.holds(),
-            current: Mutex::new(session),
+            current: Mutex::new(Current { session, takeover_queries: Vec::new() }),
             lost: AtomicU64::new(0),
             cache,
             pages,
@@ -60,12 +71,55 @@ impl<E: Env> Sessions<E> {
 
     /// The session of now, a fresh one if the last was lost.
     pub(super) async fn current(&self) -> Result<Session<E>, ClientError> {
-        let mut current = self.current.lock().await;
-        if current.is_lost() {
-            *current = current.succeed().await?;
-            self.lost.fetch_add(1, Ordering::Relaxed);
+        let Current { session, takeover_queries } = &mut *self.current.lock().await;
+        loop {
+            if session.is_lost() {
+                // First, because the next call may time out, and the owners may unlock before another attempt.
+                if takeover_queries.is_empty() {
+                    *takeover_queries = self.locks.takeover_queries(session.id());
+                }
+                *session = session.succeed().await?;
+                self.lost.fetch_add(1, Ordering::Relaxed);
+            }
+            let Some(query) = takeover_queries.last() else { return Ok(session.clone()) };
+            match session.query(query).await.map(|answered| answered.outcome) {
+                Ok(Ok(Answer::Lock(Some(_)))) => {
+                    plant!("takeover-not-fenced", self.fence(query.inode()), ());
+                    takeover_queries.clear();
+                }
+                Ok(_) => drop(takeover_queries.pop()),
+                Err(ClientError::SessionLost) => {}
+                Err(error) => return Err(error),
+            }
         }
-        Ok(current.clone())
+    }
+
+    fn fence(&self, locked: InodeId) {
+        let count = self.holds().fence_writers();
+        self.env.note(Event::Note(format!(
+            "another client has taken over the lock on {locked:?}; writes to {count} open files fail until they are closed"
+        )));
+    }
+
+    /// Refuses to change contents that the next owner of a lost lock may rely on.
+    fn check_fence(&self, op: &Op) -> Result<(), ClientError> {
+        // A commit that names a version fails by itself if another client has written.
+        let (inode, names_version) = match op {
+            Op::Commit { inode, terms, .. } => (*inode, terms.version.is_some()),
+            Op::SetAttr { inode, change } if change.size.is_some() => (*inode, false),
+            Op::Punch { inode, .. } | Op::CopyRange { inode, .. } => (*inode, false),
+            _ => return Ok(()),
+        };
+        let is_fenced = self.holds().is_fenced(inode);
+        if plant!("write-outlives-its-lock", is_fenced || !names_version && self.locks.has_lost(inode), false)
+        {
+            return Err(ClientError::Refused { what: "a file lock was lost with the session".to_owned() });
+        }
+        Ok(())
+    }
+
+    fn holds(&self) -> std::sync::MutexGuard<'_, Holds> {
+        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes whenever another client may have been granted a delegation on what is open here: leases have run out, or a
@@ -83,7 +137,7 @@ impl<E: Env> Sessions<E> {
     }
 
     pub(super) fn is_read_only(&self, inode: InodeId) -> bool {
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner).is_read_only(inode)
+        self.holds().is_read_only(inode)
     }
 
     pub(super) async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
@@ -99,7 +153,7 @@ impl<E: Env> Sessions<E> {
     ) -> Result<(Outcome, Option<Hold<E>>), ClientError> {
         let (outcome, hold) = loop {
             let mut change = self.current().await?.begin().await?;
-            self.locks.check(op)?;
+            self.check_fence(op)?;
             let result = match opens {
                 true => change.make_open_as(caller, op).await,
                 false => change.carry_out_as(caller, op).await.map(|answered| (answered, None)),
@@ -182,7 +236,7 @@ impl<E: Env> Sessions<E> {
 
     /// Gives it back; nobody waits for that.
     pub(super) async fn let_go(&self, hold: Hold<E>) {
-        self.current.lock().await.let_go(hold);
+        self.current.lock().await.session.let_go(hold);
     }
 }
 

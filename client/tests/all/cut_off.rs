@@ -71,6 +71,38 @@ pub(crate) fn a_write_under_a_lost_lock_is_refused() -> bool {
     late.is_err() && read.unwrap() == "new"
 }
 
+/// A database holds its lock file, and has dirty pages of another file. Returns whether they are committed.
+fn dirty_data_survive(is_taken_over: bool) -> bool {
+    let mut world = World::with_timeout(1, 2, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    let table = world.run(0, |seats| async move {
+        seats[0].lock(0, fcntl(7), false).await.unwrap();
+        open(&seats[0], "table").await
+    });
+    let checkpoint = move |seat: Arc<Seat>| async move {
+        seat.pause(1).await;
+        seat.mount.write(table, 0, b"old", WriteMode::default()).await.unwrap();
+        seat.mount.release(table).await
+    };
+    let closed = across_a_cut(&mut world, Duration::ZERO, checkpoint, |world| {
+        if is_taken_over {
+            world.run(1, |seats| async move { seats[1].lock(0, fcntl(7), true).await.unwrap() });
+        }
+    });
+    let read = world.run(0, |seats| async move {
+        let (mount, table) = (&seats[0].mount, open(&seats[0], "table").await);
+        mount.write(table, 3, b"!", WriteMode::default()).await.unwrap();
+        mount.fsync(table).await.expect("the fence ends with the last close");
+        mount.read(table, 0, 3).await.unwrap()
+    });
+    assert_eq!(closed.is_ok(), read == "old", "close reports the outcome");
+    closed.is_ok()
+}
+
+pub(crate) fn only_a_takeover_fences_other_files() -> bool {
+    dirty_data_survive(false) && !dirty_data_survive(true)
+}
+
 #[test]
 fn a_first_lock_and_statfs_wait_for_the_next_session() {
     let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
