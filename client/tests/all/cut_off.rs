@@ -207,3 +207,16 @@ fn a_rename_during_an_outage_keeps_the_dirty_data_of_its_mount() {
     };
     assert_eq!(across_a_cut(&mut world, Duration::ZERO, save, |_| {}).unwrap(), "saved");
 }
+
+#[test]
+fn changes_that_wait_for_the_window_outlast_their_session() {
+    let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
+    let calls = |seat: Arc<Seat>| async move {
+        seat.pause(1).await;
+        let root = Caller::ROOT;
+        let names = (0..300).map(|number| Name::new(format!("d{number}")).unwrap());
+        futures::future::try_join_all(names.map(|name| seat.mount.mkdir(&root, InodeId::ROOT, name, 0o755)))
+            .await
+    };
+    across_a_cut(&mut world, Duration::ZERO, calls, |_| {}).unwrap();
+}
