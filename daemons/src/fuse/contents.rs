@@ -9,7 +9,9 @@ use super::edge::{Edge, Shared, known};
 use super::errno::errno;
 use super::kernel::Kernel;
 use bytes::Bytes;
-use fuser::{FileHandle, FopenFlags, INodeNo, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request};
+use fuser::{
+    FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
+};
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, Handle, WriteMode};
 use rustix::fs::OFlags;
@@ -22,17 +24,33 @@ pub(super) struct FileIo {
     pub(super) inode: INodeNo,
     pub(super) handle: Handle,
     pub(super) offset: u64,
-    /// It goes through the page cache.
-    pub(super) cached: bool,
+    pub(super) route: Route,
+}
+
+/// What the page cache has to do with a read or write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    Direct,
+    Cached,
+    /// The kernel writes back a mapped page. A recall may wait for that, so it must not ask for a lease.
+    Mapped,
+}
+
+impl Route {
+    /// The kernel names a lock owner only for reads and writes that bypass the page cache.
+    pub(super) fn of(lock_owner: Option<LockOwner>) -> Self {
+        if lock_owner.is_some() { Self::Direct } else { Self::Cached }
+    }
 }
 
 impl FileIo {
     /// Asks for a lease if the page cache needs one. Returns whether the pages must be dropped after the answer.
     async fn lease(self, mount: &Shared, kernel: &Kernel) -> Result<bool, FsError> {
-        if !self.cached {
-            return Ok(false);
+        match self.route {
+            Route::Direct => return Ok(false),
+            Route::Cached => mount.lease_pages(self.handle).await?,
+            Route::Mapped => {}
         }
-        mount.lease_pages(self.handle).await?;
         // In this order: a recall that ends the lease after the check finds the pages.
         kernel.caches_pages(self.inode);
         Ok(!mount.may_cache(known(self.inode)?))
@@ -56,7 +74,7 @@ impl Edge {
     }
 
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
-        self.kernel.page_reads(io.inode).fetch_add(usize::from(io.cached), Relaxed);
+        self.kernel.page_reads(io.inode).fetch_add(usize::from(io.route == Route::Cached), Relaxed);
         let work = move |mount: Shared, _, kernel: Arc<Kernel>| async move {
             let drops_pages = io.lease(&mount, &kernel).await?;
             Ok((mount.read(io.handle, io.offset, size as usize).await?, drops_pages))
@@ -84,10 +102,9 @@ impl Edge {
     ) {
         let length = data.len() as u32;
         self.kernel.caches_pages(io.inode);
-        let (delegated, reads) =
-            (self.mount.is_delegated(io.handle), self.kernel.page_reads(io.inode).load(Relaxed));
+        let reads = self.kernel.page_reads(io.inode).load(Relaxed);
         // Most writes are buffered at once, without a copy for a task. Repeating a part of one below is harmless.
-        if !mode.append && delegated {
+        if !mode.append && self.mount.is_delegated(io.handle) {
             let _inside = self.runtime.enter();
             match self.mount.write(io.handle, io.offset, data, mode).now_or_never() {
                 Some(Ok(_)) => return reply.written(length),
@@ -99,22 +116,23 @@ impl Edge {
             let drops_pages = io.lease(&mount, &kernel).await?;
             // The kernel caches an append where it thinks that the file ends.
             let is_misplaced = mount.write(io.handle, io.offset, &data, mode).await? != io.offset;
-            // A recall may have dropped the written pages meanwhile, and a read may have loaded the old ones.
-            let is_reloaded = !delegated && kernel.page_reads(io.inode).load(Relaxed) != reads;
-            Ok(drops_pages || is_misplaced || is_reloaded)
+            Ok(drops_pages || is_misplaced)
         };
         let kernel = self.kernel.clone();
-        self.serve_with(request, Ok((kernel.clone(), Bytes::copy_from_slice(data))), work, move |done| {
-            match done {
-                Ok(drops_pages) => {
-                    reply.written(length);
-                    if drops_pages {
-                        kernel.drop_contents(io.inode, || {});
-                    }
+        let answer = move |done| match done {
+            Ok(drops_pages) => {
+                // A recall may have dropped the written pages meanwhile, and a read may have loaded the old ones.
+                let is_reloaded = kernel.page_reads(io.inode).load(Relaxed) != reads;
+                reply.written(length);
+                if drops_pages {
+                    kernel.drop_contents(io.inode, || {});
+                } else if is_reloaded && io.route == Route::Cached {
+                    kernel.drop_range(io.inode, io.offset, length.into(), || {});
                 }
-                Err(error) => reply.error(error),
             }
-        });
+            Err(error) => reply.error(error),
+        };
+        self.serve_with(request, Ok((self.kernel.clone(), Bytes::copy_from_slice(data))), work, answer);
     }
 
     /// Writes through a handle that bypasses the page cache. Other handles may have cached these pages meanwhile, so
@@ -134,7 +152,10 @@ impl Edge {
         let kernel = self.kernel.clone();
         self.serve_with(request, Ok(Bytes::copy_from_slice(data)), work, move |done| match done {
             Ok(place) if place == offset && !kernel.may_have_pages(inode) => reply.written(length),
-            Ok(place) => kernel.drop_pages_from(inode, place.min(offset), move || reply.written(length)),
+            Ok(place) => {
+                let span = place.abs_diff(offset) + u64::from(length);
+                kernel.drop_range(inode, place.min(offset), span, move || reply.written(length));
+            }
             Err(error) => reply.error(error),
         });
     }

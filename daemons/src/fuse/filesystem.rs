@@ -1,6 +1,6 @@
 //! The kernel's requests, one by one: each asks the mount and answers.
 
-use super::contents::FileIo;
+use super::contents::{FileIo, Route};
 use super::convert::{
     file_type, kind_of, new_time, number, open_mode, permissions, reserve, seek, xattr_mode,
 };
@@ -319,8 +319,7 @@ impl Filesystem for Edge {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        // The kernel names a lock owner only for reads and writes that bypass the page cache.
-        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, cached: lock_owner.is_none() };
+        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, route: Route::of(lock_owner) };
         self.read_file(request, io, size, reply);
     }
 
@@ -336,14 +335,15 @@ impl Filesystem for Edge {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, cached: lock_owner.is_none() };
         // What the kernel writes back from a mapping has its place, however the file was opened.
-        let cached = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let route = if mapped { Route::Mapped } else { Route::of(lock_owner) };
+        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, route };
         let mode = WriteMode {
-            append: flags.0 & O_APPEND != 0 && !cached,
+            append: flags.0 & O_APPEND != 0 && !mapped,
             drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        match io.cached || flags.0.cast_unsigned() & OFlags::DIRECT.bits() != 0 {
+        match route != Route::Direct || flags.0.cast_unsigned() & OFlags::DIRECT.bits() != 0 {
             true => self.write_file(request, io, data, mode, reply),
             false => self.write_uncached(request, io, data, mode, reply),
         }

@@ -98,15 +98,21 @@ impl Kernel {
     /// Drops what is cached of a file's data, and then does what was to come after that. It may wait for reads
     /// of the file that are under way, so it has a thread of its own.
     pub(super) fn drop_contents(&self, inode: INodeNo, after: impl FnOnce() + Send + 'static) {
-        self.drop_pages_from(inode, 0, after);
+        self.drop_range(inode, 0, 0, after);
     }
 
-    /// The same for the pages from an offset on.
-    pub(super) fn drop_pages_from(&self, inode: INodeNo, offset: u64, after: impl FnOnce() + Send + 'static) {
+    /// The same for the pages of a range. Length 0 means up to the end.
+    pub(super) fn drop_range(
+        &self,
+        inode: INodeNo,
+        offset: u64,
+        length: u64,
+        after: impl FnOnce() + Send + 'static,
+    ) {
         let notices = self.notices.get().cloned();
         self.runtime.spawn_blocking(move || {
             if let Some(notices) = notices {
-                notices.contents(inode, offset);
+                notices.contents(inode, offset, length);
             }
             after();
         });
@@ -162,7 +168,7 @@ async fn drop_pages(notices: Arc<Notices>, files: Arc<[InodeId]>) {
             let (notices, files, next) = (notices.clone(), files.clone(), next.clone());
             workers.spawn_blocking(move || {
                 while let Some(inode) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    notices.contents(number(*inode), 0);
+                    notices.contents(number(*inode), 0, 0);
                 }
             });
         }

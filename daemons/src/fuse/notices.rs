@@ -34,9 +34,9 @@ fn attributes(inode: INodeNo) -> Vec<u8> {
     notice(INODE, &body.concat())
 }
 
-/// The attributes, and the cached data from an offset on.
-fn contents(inode: INodeNo, offset: u64) -> Vec<u8> {
-    let body = [inode.0.to_ne_bytes(), offset.to_ne_bytes(), 0_i64.to_ne_bytes()];
+/// The attributes, and the cached data of a range. Length 0 means up to the end.
+fn contents(inode: INodeNo, offset: u64, length: u64) -> Vec<u8> {
+    let body = [inode.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()];
     notice(INODE, &body.concat())
 }
 
@@ -62,8 +62,8 @@ impl Notices {
     }
 
     /// Waits until reads and writes of cached pages that are under way have been answered.
-    pub(super) fn contents(&self, inode: INodeNo, offset: u64) {
-        self.send(&contents(inode, offset));
+    pub(super) fn contents(&self, inode: INodeNo, offset: u64, length: u64) {
+        self.send(&contents(inode, offset, length));
     }
 
     /// Waits for whatever is being done in the directory.
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!((told.len(), &told[..4]), (40, &40_u32.to_ne_bytes()[..]));
         assert_eq!((&told[4..8], &told[16..24]), (&2_i32.to_ne_bytes()[..], &5_u64.to_ne_bytes()[..]));
         assert_eq!(&told[24..], [&[255; 8][..], &[0; 8]].concat());
-        assert_eq!(&contents(INodeNo(5), 0)[24..], [0; 16]);
+        assert_eq!(&contents(INodeNo(5), 0, 0)[24..], [0; 16]);
         let told = name(INodeNo(1), b"ab");
         assert_eq!((told.len(), &told[4..8]), (35, &3_i32.to_ne_bytes()[..]));
         assert_eq!(&told[24..32], [2_u32.to_ne_bytes(), 1_u32.to_ne_bytes()].concat());
