@@ -179,7 +179,6 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", Bug { name: "parity-from-stale-part", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "part-elsewhere-by-first-part", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "part-elsewhere-kept-for-ever", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "part-moved-before-it-is-made", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "pending-parts-deleted", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "read-ahead-outlives-its-map", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "read-keeps-old-length", oracles: DATA_ORACLES }),
@@ -222,6 +221,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
 
 /// Bugs that runs are too seldom caught by, each with the plan in `scenarios/corpus/` that fails with it.
 pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
+    ("rebuilds-fail-under-readers.toml", Bug { name: "part-moved-before-it-is-made", oracles: DATA_ORACLES }),
     ("snapshots-fail-on-a-full-disk.toml", Bug { name: "snapshot-tried-again-at-once", oracles: &["spin"] }),
     (
         "creation-crosses-an-attachment.toml",
