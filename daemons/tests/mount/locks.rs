@@ -102,7 +102,13 @@ fn a_change_of_leader_releases_nothing(mounted: &Mounted, here: &Path, there: &P
 
 /// A program that takes the lock, and does something then.
 fn program(path: &Path, then: &[&str]) -> Child {
-    Command::new("flock").arg(path).args(then).spawn().expect("util-linux is there")
+    // A shell starts background jobs with SIGINT ignored, and their children inherit that.
+    Command::new("env")
+        .args(["--default-signal=INT", "flock"])
+        .arg(path)
+        .args(then)
+        .spawn()
+        .expect("util-linux is there")
 }
 
 fn ends_soon(mut child: Child) {
