@@ -317,7 +317,12 @@ impl Seat {
             return Err(self.failed(inode, "reserve", &error));
         }
         under_way.over();
-        if let Some(stamp) = stamp {
+        if let Some(stamp) = stamp.filter(|_| before >= end && !self.mounts.calm) {
+            // Buffered writes may have made the file this long. Then the size becomes durable with them.
+            let now = self.moment().0;
+            self.mounts.watch.record.ledger(|ledger| ledger.taken(inode, stamp, now));
+            self.pages().forget(inode);
+        } else if let Some(stamp) = stamp {
             self.cut_is_over(inode, stamp);
             self.mounts.model(|model| model.grown(self.number, inode, end));
         }
