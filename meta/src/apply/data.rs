@@ -100,8 +100,7 @@ pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
         Op::SetAttr { inode, change } if change.size.is_some() => *inode,
         _ => return false,
     };
-    let last = cuts_max.checked_sub(1).filter(|_| state.has_cuts());
-    last.is_some_and(|last| state.cuts_in(inode, 0, u64::MAX).nth(last as usize).is_some())
+    cuts_max > 0 && state.has_cuts_at_least(inode, cuts_max)
 }
 
 /// What lies behind a file's new end is gone: when it grows again it reads as zeros there.

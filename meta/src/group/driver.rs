@@ -393,6 +393,7 @@ impl<E: Env> Driver<E> {
             Notice::Elected { term } => {
                 self.env.note(Event::Elected { group, replica, term: *term });
                 self.clock.witness(self.state.stamp());
+                self.deletion = maps::Deletion::default();
                 let now = self.now();
                 self.contacts.lead(self.state.sessions(), now);
                 self.opens.lead(*term, self.state.sessions());

@@ -100,6 +100,11 @@ impl State {
         })
     }
 
+    /// Does this file have `count` cuts or more?
+    pub(crate) fn has_cuts_at_least(&self, inode: InodeId, count: u32) -> bool {
+        self.has_cuts() && self.cuts_in(inode, 0, u64::MAX).take(count as usize).count() == count as usize
+    }
+
     /// The slice and the length of each extent that is hidden and not deleted yet.
     pub fn hidden_extents(&self) -> impl Iterator<Item = (SliceId, u32)> + '_ {
         let cuts = self.cuts.iter();

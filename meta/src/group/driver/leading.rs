@@ -53,7 +53,7 @@ impl<E: Env> Driver<E> {
             // Also of one that cannot commit yet: a majority may be waiting for a snapshot.
             self.offer_again();
             // What was proposed may have been refused.
-            self.deletion.under_way = false;
+            self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
             if self.replica.knows_all() {
                 self.end_sessions();
                 self.rest_sessions();

@@ -12,11 +12,15 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
 use mooseng_core::probe;
 
+/// Max entries in flight that delete extents while a write waits for them. With one at a time, the round trip
+/// to the followers would limit the deletion. Many more would delay heartbeats.
+const URGENT_DELETIONS_MAX: u32 = 8;
+
 /// The deletion of extents that were cut out of files.
 #[derive(Default)]
 pub(super) struct Deletion {
-    /// A command that deletes some is proposed and not applied yet.
-    pub(super) under_way: bool,
+    /// The entries that are proposed and not applied yet.
+    pub(super) in_flight: u32,
     /// The file to which a write was refused last because too many of its ranges are still to be deleted. It
     /// comes first: before it may be millions of extents of files that were removed.
     awaited: Option<InodeId>,
@@ -70,15 +74,14 @@ impl<E: Env> Driver<E> {
         self.changes_under_way().map(|change| change.extents).sum()
     }
 
-    /// Deletes what was cut out of files: one entry at a time, the next as soon as that is applied, so that
-    /// other changes get their turn between two of them. True if something is to be proposed.
+    /// Deletes the extents that were cut out of files. Unless a write waits for it, one entry is in flight at a
+    /// time, so that other changes get their turn. True if something is to be proposed.
     pub(super) fn go_on_deleting(&mut self) -> bool {
         let leads = self.replica.leads().is_some() && self.replica.knows_all();
-        let due = leads && self.state.has_cuts() && !self.deletion.under_way && !self.is_full();
-        if due {
-            self.deletion.under_way = true;
-            let first = self.deletion.awaited.take();
-            self.propose_own(CommandKind::DeleteCut { first });
+        let window = if self.deletion.awaited.is_some() { URGENT_DELETIONS_MAX } else { 1 };
+        while leads && self.state.has_cuts() && self.deletion.in_flight < window && !self.is_full() {
+            self.deletion.in_flight += 1;
+            self.propose_own(CommandKind::DeleteCut { first: self.deletion.awaited });
         }
         !self.proposals.is_empty()
     }
@@ -86,7 +89,12 @@ impl<E: Env> Driver<E> {
     /// A command that deletes extents was applied, which may have left some.
     pub(super) fn deleted(&mut self, kind: CommandKind) {
         match kind {
-            CommandKind::DeleteCut { .. } => self.deletion.under_way = false,
+            CommandKind::DeleteCut { .. } => {
+                self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
+                self.deletion
+                    .awaited
+                    .take_if(|inode| !self.state.has_cuts_at_least(*inode, self.config.deleted_max));
+            }
             CommandKind::Collect { orphans } if self.replica.leads().is_some() => {
                 let left = orphans.into_iter().filter(|orphan| self.state.is_orphan(*orphan));
                 let orphans: Vec<InodeId> = left.collect();
