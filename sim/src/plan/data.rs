@@ -84,7 +84,7 @@ impl Default for DataKnobs {
             flush_bytes: 4 << 20,
             dirty_age_ms: 1_000,
             slice_bytes_max: 4 << 20,
-            batches_max: 4,
+            batches_max: 8,
             file_unwritten_max: 64 << 20,
             unwritten_max: 256 << 20,
             ahead_bytes_max: 8 << 20,
