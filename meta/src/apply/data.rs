@@ -142,9 +142,9 @@ pub(super) fn set_class(
 fn clear(state: &mut State, inode: InodeId, from: u64, to: u64) -> u64 {
     let mut cleared = 0;
     let mut at = from;
-    loop {
+    while at < to {
         let next = state.extents_in(inode, at, to).next();
-        let Some(extent) = next else { return cleared };
+        let Some(extent) = next else { break };
         if state.deletable == 0 && extent.offset >= from {
             if (from, to) != (0, u64::MAX) {
                 return cleared + state.cut_later(inode, at, to);
@@ -163,6 +163,7 @@ fn clear(state: &mut State, inode: InodeId, from: u64, to: u64) -> u64 {
         cleared += inside;
         at = extent.end().min(to);
     }
+    cleared
 }
 
 /// The inode has to be a regular file.

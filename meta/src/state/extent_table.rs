@@ -12,7 +12,7 @@ use super::{Extent, ExtentKey};
 use crate::tree::{Tree, Walk};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::plant;
-use pack::{Key, Pack, Row, key_of};
+use pack::{Key, Pack, Row, join, key_of};
 use std::sync::Arc;
 
 /// Max extents of a pack in a large table.
@@ -36,7 +36,7 @@ impl ExtentTable {
     }
 
     pub(crate) fn iter(&self) -> Extents<'_> {
-        self.walk([0; 2])
+        self.walk(0)
     }
 
     /// The extents whose keys are not smaller than `key`, in order.
@@ -52,7 +52,7 @@ impl ExtentTable {
 
     /// The total length of a file's extents that end in `first..=last`. Decodes two packs at most.
     pub(crate) fn length_between(&self, inode: InodeId, first: u64, last: u64) -> u64 {
-        let keys = [inode.raw(), first]..=[inode.raw(), last];
+        let keys = join(inode.raw(), first)..=join(inode.raw(), last);
         let mut length = 0;
         for (bound, pack) in self.packs.iter_from(keys.start()) {
             if keys.contains(&pack.key(0)) && keys.contains(bound) {
@@ -74,7 +74,7 @@ impl ExtentTable {
         self.sum = self.sum.wrapping_add(hash(&key, &extent));
         let row = encode(&key, &extent);
         let Some(bound) = self.bound_of(raw(&key)) else {
-            self.put([u64::MAX; 2], &[row]);
+            self.put(Key::MAX, &[row]);
             return None;
         };
         self.change(bound, |pack| pack.insert(row))
@@ -130,7 +130,7 @@ impl ExtentTable {
             let pack = Pack::new(rows);
             self.pack_bytes += pack.footprint();
             let before = self.packs.insert(bound, Arc::new(pack));
-            assert!(before.is_none(), "two packs have the bound {bound:?}");
+            assert!(before.is_none(), "two packs have the bound {bound:#x}");
         }
     }
 
@@ -154,7 +154,7 @@ impl ExtentTable {
             let rows = pack.rows();
             let keys = before.into_iter().chain(rows.iter().map(key_of));
             if !keys.is_sorted_by(|a, b| a < b) || rows.last().is_none_or(|last| key_of(last) > *bound) {
-                return Err(format!("extents: the pack up to {bound:?} is empty or out of order"));
+                return Err(format!("extents: the pack up to {bound:#x} is empty or out of order"));
             }
             (before, len, bytes) = (Some(*bound), len + rows.len(), bytes + pack.footprint());
         }
@@ -185,7 +185,7 @@ impl Iterator for Extents<'_> {
 }
 
 fn raw(key: &ExtentKey) -> Key {
-    [key.inode.raw(), key.end]
+    join(key.inode.raw(), key.end)
 }
 
 fn encode(key: &ExtentKey, extent: &Extent) -> Row {

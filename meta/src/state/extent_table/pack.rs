@@ -12,7 +12,8 @@
 
 /// Rows are sorted by their first two columns, and the last column is summed.
 pub(super) type Row = [u64; COLUMNS];
-pub(super) type Key = [u64; 2];
+/// The first two columns as one number, which compares without a branch.
+pub(super) type Key = u128;
 
 const COLUMNS: usize = 5;
 /// Bytes behind the last row, so that every value can be read as a `u64`.
@@ -31,8 +32,12 @@ pub(super) struct Pack {
     bytes: Vec<u8>,
 }
 
+pub(super) fn join(first: u64, second: u64) -> Key {
+    Key::from(first) << 64 | Key::from(second)
+}
+
 pub(super) fn key_of(row: &Row) -> Key {
-    [row[0], row[1]]
+    join(row[0], row[1])
 }
 
 impl Pack {
@@ -76,8 +81,9 @@ impl Pack {
         (0..self.len()).map(|index| self.row(index)).collect()
     }
 
+    #[inline]
     pub(super) fn key(&self, index: usize) -> Key {
-        [self.value(index, 0), self.value(index, 1)]
+        join(self.value(index, 0), self.value(index, 1))
     }
 
     /// The index of the first row whose key is not smaller than `key`.
@@ -152,6 +158,7 @@ impl Pack {
         u64::from_le_bytes(*self.bytes[offset..].first_chunk().expect("padding follows the last row"))
     }
 
+    #[inline]
     fn value(&self, index: usize, column: usize) -> u64 {
         let stored = self.word(self.offset(index, column)) & self.mask(column);
         self.bases[column] + (stored << self.shifts[column])
