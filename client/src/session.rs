@@ -342,11 +342,16 @@ impl<E: Env> Change<E> {
         if self.keeps_number {
             return Ok(());
         }
-        self.shared.give_number_back(self.sequence);
-        // Until there is another one, no number is to be given back.
-        self.sequence = 0;
+        self.release_number();
         self.sequence = self.shared.take_number(self.end).await?;
         Ok(())
+    }
+
+    /// Lets the session's window of sequence numbers move past this change.
+    fn release_number(&mut self) {
+        if self.sequence != 0 {
+            self.shared.give_number_back(std::mem::take(&mut self.sequence));
+        }
     }
 
     /// It is asked for until it is answered or the session is lost, however long that takes.
@@ -448,8 +453,9 @@ impl<E: Env> Change<E> {
         }
         let Asked { reply, attempts, .. } = asked?;
         if reply.pause_ms > 0 && !self.shared.is_recalled(op) {
-            // To everything in this process, the answer was on its way for longer.
+            // Only the writer waits: the other changes of the session go on.
             probe!("back pressure delays a commit");
+            self.release_number();
             sleep(&self.shared.env, Duration::from_millis(reply.pause_ms).min(PAUSE_MAX)).await;
         }
         let answered = answered(reply.outcome, reply.index)?;
@@ -466,9 +472,7 @@ impl<E: Env> Change<E> {
 
 impl<E: Env> Drop for Change<E> {
     fn drop(&mut self) {
-        if self.sequence != 0 {
-            self.shared.give_number_back(self.sequence);
-        }
+        self.release_number();
     }
 }
 
