@@ -4,7 +4,9 @@ mod compaction;
 mod door;
 
 use super::failure::Failure;
-use super::process::{follow_parent, listen, make_data, parent_argument, runtime, until_told_to_stop};
+use super::process::{
+    follow_parent, listen, make_data, parent_argument, raise_open_files_limit, runtime, until_told_to_stop,
+};
 use super::settings;
 use crate::http;
 use crate::machine::RealEnv;
@@ -65,6 +67,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     }
     follow_parent(matches, Signal::KILL)?;
     make_data(&data)?;
+    raise_open_files_limit();
     let runtime = runtime()?;
     let end = runtime.block_on(async {
         let env = RealEnv::start(&data)?;

@@ -4,7 +4,9 @@ mod door;
 
 use super::failure::Failure;
 use super::output::say;
-use super::process::{follow_parent, listen, make_data, parent_argument, runtime, until_told_to_stop};
+use super::process::{
+    follow_parent, listen, make_data, parent_argument, raise_open_files_limit, runtime, until_told_to_stop,
+};
 use super::settings;
 use crate::grpc;
 use crate::http;
@@ -99,6 +101,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings, None)?;
     follow_parent(matches, Signal::KILL)?;
+    raise_open_files_limit();
     let runtime = runtime()?;
     let end = runtime.block_on(async {
         let env = RealEnv::start(&data)?;

@@ -7,7 +7,7 @@ pub(super) mod fstab;
 use super::cluster;
 use super::failure::Failure;
 use super::output::mention;
-use super::process::{follow_parent, listen, parent_argument, runtime, told_to_stop};
+use super::process::{follow_parent, listen, parent_argument, raise_open_files_limit, runtime, told_to_stop};
 use super::settings;
 use crate::fuse::{KernelOptions, Mounted, Place};
 use crate::http;
@@ -102,6 +102,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     }
     // Asked rather than killed, so that nothing stays mounted.
     follow_parent(matches, Signal::TERM)?;
+    raise_open_files_limit();
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
         let env = RealEnv::without_disk()?;

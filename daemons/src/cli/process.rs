@@ -7,7 +7,9 @@ use crate::settings::Settings;
 use clap::{Arg, ArgMatches, value_parser};
 use futures::future::{Either, select};
 use mooseng_core::env::Address;
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+};
 use std::fmt::Display;
 use std::io;
 use std::num::NonZero;
@@ -27,6 +29,14 @@ pub(super) fn runtime() -> Result<Runtime, Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::Other(format!("no runtime: {error}")))
+}
+
+/// Raises the soft limit of open files to the hard limit. The usual 1,024 are too few for the connections of many
+/// clients, and a server stops when it cannot open a directory to sync it.
+pub(super) fn raise_open_files_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    // A small cluster also works with the old limit.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
 /// Resolves when the process is asked to end.
