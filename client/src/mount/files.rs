@@ -57,6 +57,8 @@ pub struct WriteMode {
     pub append: bool,
     /// The writer may not keep a set-id bit.
     pub drops_privileges: bool,
+    /// The write is committed before it returns (O_SYNC, O_DSYNC).
+    pub sync: bool,
 }
 
 pub(super) struct File<E: Env> {
@@ -243,10 +245,13 @@ impl<E: Env> Mount<E> {
         }
         self.prepare_access(&file).await?;
         self.check_locks(file.open.inode(), &file.lockers)?;
-        if mode.append {
-            return Ok(file.open.append(bytes, mode.drops_privileges).await?);
+        let offset = match mode.append {
+            true => file.open.append(bytes, mode.drops_privileges).await?,
+            false => file.open.write_as(offset, bytes, mode.drops_privileges).await.map(|()| offset)?,
+        };
+        if mode.sync {
+            self.kept(&file, file.open.fsync().await)?;
         }
-        file.open.write_as(offset, bytes, mode.drops_privileges).await?;
         Ok(offset)
     }
 

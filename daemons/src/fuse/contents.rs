@@ -104,7 +104,7 @@ impl Edge {
         self.kernel.caches_pages(io.inode);
         let reads = self.kernel.page_reads(io.inode).load(Relaxed);
         // Most writes are buffered at once, without a copy for a task. Repeating a part of one below is harmless.
-        if !mode.append && self.mount.is_delegated(io.handle) {
+        if !mode.append && !mode.sync && self.mount.is_delegated(io.handle) {
             let _inside = self.runtime.enter();
             match self.mount.write(io.handle, io.offset, data, mode).now_or_never() {
                 Some(Ok(_)) => return reply.written(length),

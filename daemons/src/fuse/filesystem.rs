@@ -339,11 +339,15 @@ impl Filesystem for Edge {
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let route = if mapped { Route::Mapped } else { Route::of(lock_owner) };
         let io = FileIo { inode: ino, handle: Handle(fh.0), offset, route };
+        let open_flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let mode = WriteMode {
             append: flags.0 & O_APPEND != 0 && !mapped,
             drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            // The kernel sends no FSYNC after an asynchronous direct write, nor for a handle with FOPEN_DIRECT_IO.
+            // O_SYNC includes the bit of O_DSYNC.
+            sync: route == Route::Direct && open_flags.intersects(OFlags::SYNC),
         };
-        match route != Route::Direct || flags.0.cast_unsigned() & OFlags::DIRECT.bits() != 0 {
+        match route != Route::Direct || open_flags.contains(OFlags::DIRECT) {
             true => self.write_file(request, io, data, mode, reply),
             false => self.write_uncached(request, io, data, mode, reply),
         }

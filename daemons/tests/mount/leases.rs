@@ -2,6 +2,7 @@
 
 use super::{Mounted, Second, go_on, hold_up, refused};
 use mooseng_core::chance::{self, Dice};
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{Read, Write};
@@ -28,6 +29,25 @@ fn mounts_answer_from_what_they_were_told_and_agree() {
         two_mounts_work_in_one_directory(&mounted, second.point.path(), false);
         two_mounts_work_in_one_directory(&mounted, second.point.path(), true);
     }
+    mounted.stop();
+}
+
+/// A handle that appends bypasses the page cache, so the kernel leaves the sync to the mount.
+#[test]
+fn a_synchronous_append_waits_for_its_commit() {
+    let Some(mounted) = Mounted::start("a_synchronous_append_waits_for_its_commit") else { return };
+    let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::APPEND | OFlags::SYNC | OFlags::CLOEXEC;
+    let mut log = fs::File::from(rustix::fs::open(mounted.path("log"), flags, Mode::RWXU).expect("it opens"));
+    log.write_all(b"first").expect("it is written");
+    let servers: Vec<Pid> = (1..=3).filter_map(|server| mounted.cluster.process(server)).collect();
+    hold_up(&servers);
+    // The thread returns the file, because a close would wait in any case.
+    let writer = std::thread::spawn(move || log.write_all(b"second").map(|()| log));
+    std::thread::sleep(Duration::from_millis(300));
+    let has_returned = writer.is_finished();
+    go_on(&servers);
+    writer.join().expect("no panic").expect("it is written");
+    assert!(!has_returned, "the write returned while all metadata servers were stopped");
     mounted.stop();
 }
 
