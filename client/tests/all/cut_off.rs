@@ -71,6 +71,28 @@ pub(crate) fn a_write_under_a_lost_lock_is_refused() -> bool {
     late.is_err() && read.unwrap() == "new"
 }
 
+pub(crate) fn late_data_do_not_overwrite_newer_data() -> bool {
+    let mut world = World::with_timeout(1, 2, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    let table = world.run(0, |seats| async move { open(&seats[0], "table").await });
+    let checkpoint = move |seat: Arc<Seat>| async move {
+        seat.pause(1).await;
+        assert!(seat.mount.is_delegated(table));
+        seat.mount.write(table, 0, b"old", WriteMode::default()).await.unwrap();
+        seat.mount.release(table).await
+    };
+    let closed = across_a_cut(&mut world, Duration::ZERO, checkpoint, |world| {
+        world.run(1, |seats| async move {
+            let table = open(&seats[1], "table").await;
+            seats[1].mount.write(table, 0, b"new", WriteMode::default()).await.unwrap();
+            seats[1].mount.release(table).await.unwrap();
+        });
+    });
+    let read =
+        world.run(1, |seats| async move { seats[1].mount.read(open(&seats[1], "table").await, 0, 9).await });
+    closed.is_err() && read.unwrap() == "new"
+}
+
 /// A database holds its lock file, and has dirty pages of another file. Returns whether they are committed.
 fn dirty_data_survive(is_taken_over: bool) -> bool {
     let mut world = World::with_timeout(1, 2, WITHOUT_LIMIT);

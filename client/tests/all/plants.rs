@@ -3,7 +3,8 @@
 use crate::chunk::World;
 use crate::cut_off::{
     a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
-    only_a_takeover_fences_other_files, the_kernel_drops_its_pages_within_a_lease,
+    late_data_do_not_overwrite_newer_data, only_a_takeover_fences_other_files,
+    the_kernel_drops_its_pages_within_a_lease,
 };
 use crate::data::{bytes, part, places, read, write};
 use crate::file::{Cluster, inode};
@@ -37,6 +38,8 @@ const PLANTED: &[(&str, Look)] = &[
     ("open-does-not-wait-for-write-back", an_open_shows_what_another_mount_has_buffered),
     ("applied-commit-repeated", changes_are_applied_once),
     ("write-outlives-its-lock", a_write_under_a_lost_lock_is_refused),
+    ("fence-not-checked", late_data_do_not_overwrite_newer_data),
+    ("fence-not-logged", late_data_do_not_overwrite_newer_data),
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 

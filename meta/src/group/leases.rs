@@ -530,7 +530,7 @@ impl Leases {
         let held = self.sessions.get(&session).filter(|held| held.epoch != 0 && now < held.until);
         let lease = held.and_then(|held| held.leases.get(&inode));
         let unbroken = lease.is_some_and(|lease| lease.since <= index);
-        plant!("delegation-believed-unchecked", unbroken, true)
+        plant!("fence-not-logged", unbroken, true)
     }
 
     /// The session has taken its epoch on, and has nothing of any before.

@@ -27,7 +27,7 @@ pub(in super::super) fn commit(
     let extents = &rules::placed(extents, attr.size, terms.append)?[..];
     if terms.version.is_some_and(|version| version != attr.version) {
         probe!("a file has changed since the data of a lost session were written");
-        plant!("late-commit-without-compare", return Err(Refusal::Conflict), ());
+        plant!("fence-not-checked", return Err(Refusal::Conflict), ());
     }
     let (cleared, laid) = lay(state, inode, slices, extents);
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);

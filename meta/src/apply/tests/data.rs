@@ -363,12 +363,12 @@ fn a_commit_may_ask_for_a_version_and_clear_set_id_bits() {
     assert_eq!(shard.ask(2, commit(known.version + 1)), Err(Refusal::Conflict));
     let planted = |bug, mut shard: Shard| {
         plant::activate(Some(bug));
-        let version = known.version + u64::from(bug == "late-commit-without-compare");
+        let version = known.version + u64::from(bug == "fence-not-checked");
         let answer = shard.ask(2, commit(version));
         plant::activate(None);
         attr(answer).mode
     };
-    assert_eq!(planted("late-commit-without-compare", shard.clone()), 0o775);
+    assert_eq!(planted("fence-not-checked", shard.clone()), 0o775);
     assert_eq!(planted("write-keeps-set-uid", shard.clone()), 0o6775);
     assert_eq!(attr(shard.ask(2, commit(known.version))).mode, 0o775);
 }

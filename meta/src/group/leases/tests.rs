@@ -299,7 +299,7 @@ fn a_lease_is_held_since_it_was_granted_first() {
     assert!(held(&leases, a, 100, 900) && held(&leases, a, 101, 900));
     assert!(!held(&leases, b, 200, 900), "it has none on this");
     assert!(!held(&leases, a, 99, 900), "others may have had it before");
-    mooseng_core::plant::activate(Some("delegation-believed-unchecked"));
+    mooseng_core::plant::activate(Some("fence-not-logged"));
     let believed = held(&leases, a, 99, 900);
     mooseng_core::plant::activate(None);
     assert!(believed, "the bug shows");
