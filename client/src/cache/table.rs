@@ -247,7 +247,7 @@ impl Table {
     pub fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
         let claimed = self.claims.as_ref().filter(|claims| claims.inodes.contains_key(&inode));
         let lasts = claimed.is_none_or(|claims| now < claims.until) && !self.leases.left(now).is_zero();
-        self.delegated.get(&inode).copied().filter(|_| lasts)
+        self.delegated.get(&inode).copied().filter(|_| plant!("write-lease-outlives-its-time", lasts, true))
     }
 
     /// May the contents of this open file be cached? Then no other client buffers or commits a write before a recall.

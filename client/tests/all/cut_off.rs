@@ -5,6 +5,7 @@ use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{Beyond, Dropped};
 use mooseng_client::mount::{FsError, Handle, WriteMode};
+use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, RenameMode};
 use mooseng_sim::machine::Fault;
@@ -91,6 +92,20 @@ pub(crate) fn late_data_do_not_overwrite_newer_data() -> bool {
     let read =
         world.run(1, |seats| async move { seats[1].mount.read(open(&seats[1], "table").await, 0, 9).await });
     closed.is_err() && read.unwrap() == "new"
+}
+
+/// After 5 s other mounts read without a recall. They would miss a write that returns from the buffer.
+pub(crate) fn writes_wait_when_the_lease_has_expired() -> bool {
+    let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    let file = world.run(0, |seats| async move { open(&seats[0], "log").await });
+    world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: None }).unwrap();
+    world.run(0, |seats| async move {
+        assert!(seats[0].mount.is_delegated(file));
+        seats[0].pause(5_000).await;
+        let write = seats[0].mount.write(file, 0, b"late", WriteMode::default());
+        timeout(&seats[0].env, Duration::from_secs(1), write).await.is_err()
+    })
 }
 
 /// A database holds its lock file, and has dirty pages of another file. Returns whether they are committed.

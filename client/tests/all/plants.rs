@@ -4,7 +4,7 @@ use crate::chunk::World;
 use crate::cut_off::{
     a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
     late_data_do_not_overwrite_newer_data, only_a_takeover_fences_other_files,
-    the_kernel_drops_its_pages_within_a_lease,
+    the_kernel_drops_its_pages_within_a_lease, writes_wait_when_the_lease_has_expired,
 };
 use crate::data::{bytes, part, places, read, write};
 use crate::file::{Cluster, inode};
@@ -40,6 +40,7 @@ const PLANTED: &[(&str, Look)] = &[
     ("write-outlives-its-lock", a_write_under_a_lost_lock_is_refused),
     ("fence-not-checked", late_data_do_not_overwrite_newer_data),
     ("fence-not-logged", late_data_do_not_overwrite_newer_data),
+    ("write-lease-outlives-its-time", writes_wait_when_the_lease_has_expired),
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 
