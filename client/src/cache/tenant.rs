@@ -267,7 +267,8 @@ impl Tenant {
         let (tenant, epoch) = (self.clone(), told.epoch);
         async move {
             if let Some(kernel) = kernel {
-                kernel.forget(dropped.clone()).await;
+                // The kernel goes first: it writes back dirty mapped pages when it drops them.
+                plant!("mapped-pages-not-written-back", kernel.forget(dropped.clone()).await, ());
             }
             match dropped {
                 Dropped::These(inodes) => {

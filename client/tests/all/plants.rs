@@ -10,6 +10,7 @@ use crate::data::{bytes, part, places, read, write};
 use crate::file::{Cluster, inode};
 use crate::locks::{self, READ_AND_WRITE};
 use crate::numbers::a_number_stays_with_who_lives;
+use crate::sharing::a_recall_writes_mapped_pages_back;
 use mooseng_client::file::{FileConfig, FileError};
 use mooseng_client::mount::WriteMode;
 use mooseng_core::id::InodeId;
@@ -41,6 +42,7 @@ const PLANTED: &[(&str, Look)] = &[
     ("fence-not-checked", late_data_do_not_overwrite_newer_data),
     ("fence-not-logged", late_data_do_not_overwrite_newer_data),
     ("write-lease-outlives-its-time", writes_wait_when_the_lease_has_expired),
+    ("mapped-pages-not-written-back", a_recall_writes_mapped_pages_back),
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 

@@ -2,14 +2,16 @@
 
 use crate::cut_off::open;
 use crate::locks::{Seat, World, fcntl};
+use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
+use mooseng_client::cache::{Beyond, Dropped};
 use mooseng_client::mount::{Handle, OpenMode, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name};
 use mooseng_sim::machine::Fault;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -113,4 +115,37 @@ fn transactions_under_a_lock_lose_no_update() {
         let progress = progress_across_failovers(&mut world, &done);
         assert!(progress > 20, "seed {seed}: {progress} transactions");
     }
+}
+
+/// A kernel with one dirty mapped page, which it writes back at the first recall.
+struct Mapping {
+    seat: Weak<Seat>,
+    dirty: Mutex<Option<Handle>>,
+}
+
+impl Beyond for Mapping {
+    fn doubt(&self, _: &[InodeId]) {}
+
+    fn forget(&self, _: Dropped) -> BoxFuture<'static, ()> {
+        let dirty = self.seat.upgrade().zip(self.dirty.lock().unwrap().take());
+        async move {
+            if let Some((seat, file)) = dirty {
+                write_number(&seat, file, 0, 7).await;
+            }
+        }
+        .boxed()
+    }
+}
+
+pub(crate) fn a_recall_writes_mapped_pages_back() -> bool {
+    let mut world = World::new(1, 2);
+    world.sim.run_for(2 * SECOND);
+    world.run(0, |seats| async move {
+        let file = open(&seats[0], "log").await;
+        assert!(seats[0].mount.is_delegated(file));
+        let kernel = Mapping { seat: Arc::downgrade(&seats[0]), dirty: Mutex::new(Some(file)) };
+        seats[0].mount.cache().unwrap().tell(Arc::new(kernel));
+    });
+    world.run(1, |seats| async move { read_number(&seats[1], open_log_to_read(&seats[1]).await, 0).await })
+        == 7
 }
