@@ -23,6 +23,8 @@ pub(crate) struct Kept {
     pub(crate) full: bool,
     /// So many puts more are answered.
     pub(crate) puts_left: Option<u32>,
+    /// If set, reads get no answer, and their offsets are collected here.
+    pub(crate) held_reads: Option<Vec<u32>>,
     pub(crate) reads: u32,
     pub(crate) read_bytes: u64,
     pub(crate) reported: Vec<PartId>,
@@ -131,6 +133,10 @@ impl Chunk<SimEnv> for Server {
         request: ReadPartRequest,
     ) -> Result<(ReadPartReply, BodyOf<SimEnv>), Status> {
         self.kept().reads += 1;
+        let is_held = self.kept().held_reads.as_mut().map(|held| held.push(request.offset)).is_some();
+        if is_held {
+            std::future::pending::<()>().await;
+        }
         let (reply, bytes) = self.read_range(&request);
         Ok((reply, if bytes.is_empty() { Body::Empty } else { Body::Bytes(bytes) }))
     }

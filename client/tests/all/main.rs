@@ -6,6 +6,7 @@ mod access_times;
 mod chunk;
 mod cut_off;
 mod data;
+mod depth;
 mod file;
 mod inline;
 mod locks;
