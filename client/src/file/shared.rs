@@ -12,12 +12,15 @@ use crate::data::Store;
 use futures::channel::oneshot;
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Clock, Env, sleep};
-use mooseng_core::extent::SIZE_MAX;
+use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// With so many sets of a file in flight, further small synchronous writes share one set.
+const GROUP_COMMIT_UPLOADS: usize = 2;
 
 /// What all files of a mount share.
 pub(super) struct Mounted<E: Env, S> {
@@ -238,7 +241,36 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// there is no free space: the data stay here and are committed when there is.
     pub(super) async fn flush(self: &Arc<Self>) -> Result<(), FileError> {
         self.start_flush();
-        let number = self.with(|state| state.number_next());
+        self.wait_for_commits(self.with(|state| state.number_next())).await
+    }
+
+    /// Flushes with group commit: a small set stays open for other writers while it would only wait for its turn.
+    pub(super) async fn flush_grouped(self: &Arc<Self>) -> Result<(), FileError> {
+        let stays_open = |state: &State| {
+            let is_small = (1..INLINE_BYTES_MAX as usize).contains(&state.dirty_bytes());
+            is_small && state.uploads() >= GROUP_COMMIT_UPLOADS && state.has_space().is_ok()
+        };
+        let Some(set) = self.with(|state| stays_open(state).then(|| state.number_next())) else {
+            return self.flush().await;
+        };
+        let is_sealed = self.wait_for(|state| {
+            let is_sealed = state.number_next() > set;
+            (is_sealed || !stays_open(state)).then_some(is_sealed)
+        });
+        if is_sealed.await { self.wait_for_commits(set + 1).await } else { self.flush().await }
+    }
+
+    /// See [`State::wait_for_space`]. Seals writes that have not returned, so that they are refused, too.
+    pub(super) fn wait_for_space(&self, number: u64, why: FileError) {
+        let mut inner = self.lock();
+        if !inner.state.differs(None) {
+            inner.seal();
+        }
+        inner.state.wait_for_space(number, why);
+    }
+
+    /// Waits until all changes before this one are over. Fails while there is no free space.
+    async fn wait_for_commits(&self, number: u64) -> Result<(), FileError> {
         self.wait_for(
             |state| if state.is_over(number) { Some(Ok(())) } else { state.has_space().err().map(Err) },
         )

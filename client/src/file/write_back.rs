@@ -127,7 +127,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
     async fn pause(&self, number: u64, error: &FileError) {
         let env = &self.mounted.env;
         if matches!(error, FileError::NoSpace { .. }) {
-            self.with(|state| state.wait_for_space(number, error.clone()));
+            self.wait_for_space(number, error.clone());
             // Writers that wait for memory get the error, too.
             self.mounted.unwritten.wake();
             return sleep(env, PAUSE_FOR_SPACE).await;

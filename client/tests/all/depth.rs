@@ -1,7 +1,7 @@
 //! Concurrent requests on one handle, as libaio and io_uring send them.
 
 use crate::file::Cluster;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use mooseng_client::file::FileConfig;
 use mooseng_core::env::timeout;
 use std::collections::BTreeSet;
@@ -30,5 +30,26 @@ fn all_reads_reach_the_chunk_servers_before_the_first_answer() {
         });
         let held = cluster.world.servers.values().flat_map(|server| server.kept().held_reads.take().unwrap());
         assert_eq!(held.map(u64::from).collect::<BTreeSet<_>>(), offsets().collect(), "shared: {shared}");
+    }
+}
+
+#[test]
+fn synchronous_writes_share_commits() {
+    for shared in [false, true] {
+        let mut cluster = Cluster::new(2, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() });
+        cluster.books.lock().unwrap().shared = shared;
+        cluster.run(&cluster.mount.clone(), |mount| async move {
+            let (file, books) = (&mount.open(1, "copies=2"), &mount.books);
+            let before = file.version();
+            let writes = offsets().map(|offset| async move {
+                file.write(offset, &[7; 4_096]).await.unwrap();
+                file.fsync().await.unwrap();
+                let books = books.lock().unwrap();
+                assert!(books.files[&file.inode()].extents.iter().any(|extent| extent.offset == offset));
+            });
+            join_all(writes).await;
+            let commits = file.version() - before;
+            assert!(commits <= 4, "{commits} commits for {DEPTH} writes, shared: {shared}");
+        });
     }
 }
