@@ -252,10 +252,14 @@ impl<E: Env, S: FileService> Files<E, S> {
 
     /// Waits until everything written to a file before now is committed, has failed, or waits for space.
     pub async fn flush(&self, inode: InodeId) {
-        if let Some(file) = self.find(inode) {
-            // A failure is reported to whoever has the file open.
-            let _ = file.flush().await;
-        }
+        // A failure is reported to whoever has the file open.
+        let _ = self.try_flush(inode).await;
+    }
+
+    /// Waits as [`Self::flush`] does. Fails only if data wait for space: they are committed later.
+    pub async fn try_flush(&self, inode: InodeId) -> Result<(), FileError> {
+        let Some(file) = self.find(inode) else { return Ok(()) };
+        file.flush().await
     }
 
     /// Waits in the same way for what was written while the file was delegated, and for nothing else.

@@ -32,7 +32,12 @@ impl<E: Env> Mount<E> {
         if change.mtime.is_some() || change.mode.is_some() || change.size.is_none() {
             // What was written before must neither change the time when it is committed, nor clear new bits, nor
             // find another version of the file after an outage.
-            plant!("time-set-before-what-was-written", self.open_files.flush(inode).await, ());
+            let flushed =
+                plant!("time-set-before-what-was-written", self.open_files.try_flush(inode).await, Ok(()));
+            // Data that wait for space would replace the time later. A truncation removes them, or fails itself.
+            if change.mtime.is_some() && change.size.is_none() {
+                flushed?;
+            }
         }
         let Some(size) = change.size else { return self.set(caller, inode, change).await };
         // In order with what is being written to the file here.

@@ -137,6 +137,11 @@ fn is_silent(error: &FsError) -> bool {
     matches!(error, FsError::TimedOut { .. } | FsError::SessionLost)
 }
 
+/// Does it set the mtime, and leave the size?
+fn sets_mtime(op: &Op) -> bool {
+    matches!(op, Op::SetAttr { change, .. } if change.mtime.is_some() && change.size.is_none())
+}
+
 /// Is it a truncation to a size above 0?
 fn keeps_data(op: &Op) -> bool {
     matches!(op, Op::SetAttr { change, .. } if change.size.is_some_and(|size| size > 0))
@@ -240,6 +245,11 @@ impl Seat {
             }
             // A truncation fails if it would keep data that wait for space.
             Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && keeps_data(&op) => {
+                return Err(Stop::Absent);
+            }
+            // So does setting the mtime, which then changes nothing.
+            Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && sets_mtime(&op) => {
+                under_way.over();
                 return Err(Stop::Absent);
             }
             Err(error) => return Err(self.surprise(&op, error)),
