@@ -133,6 +133,13 @@ pub enum Event {
         free_bytes: u64,
         kept_bytes: u64,
     },
+    /// The leader delays or refuses a request, because the memory for file maps has no space for its extents.
+    MapsFull {
+        session: SessionId,
+        sequence: u64,
+        /// The memory in use, in extents. Extents that pack badly count as several.
+        extents: u64,
+    },
     /// Something worth a line for an operator that no oracle counts.
     Note(String),
 }

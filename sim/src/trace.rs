@@ -203,6 +203,9 @@ pub fn in_words(event: &Event) -> String {
             format!("its disk is nearly full: {free_bytes} bytes are free, {kept_bytes} are kept")
         }
         Event::Room { free_bytes, .. } => format!("its disk has room again: {free_bytes} bytes are free"),
+        Event::MapsFull { session, sequence, extents } => {
+            format!("no map memory for {session}.{sequence}: {extents} extents are in use")
+        }
         Event::Note(text) => text.clone(),
     }
 }

@@ -53,6 +53,7 @@ fn line_of(event: &Event) -> Option<String> {
     Some(match event {
         Event::Applied { .. }
         | Event::LeaseRead { .. }
+        | Event::MapsFull { .. }
         | Event::Acknowledged { .. }
         | Event::Committed { .. }
         | Event::SessionEnded { .. } => return None,

@@ -308,6 +308,7 @@ fn milestone(event: &Event) -> Option<Milestone> {
         | Event::WriteBackFailed { .. }
         | Event::SessionEnded { .. }
         | Event::Room { .. }
+        | Event::MapsFull { .. }
         | Event::Note(_) => return None,
     })
 }

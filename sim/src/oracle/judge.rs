@@ -42,6 +42,8 @@ pub struct Settings {
     pub limits: Limits,
     /// How many extents the files of a group may have.
     pub extents_max: u64,
+    /// Max changes in flight in one session. Both the client and the leader limit them.
+    pub window: u64,
     pub servers: u32,
     pub clients: usize,
     /// How soon a new leader must serve; `None` where the run's settings promise nothing.
@@ -77,6 +79,7 @@ impl Settings {
                 numbers_max: (1 << 44) - plan.knobs.inode_start,
             },
             extents_max: plan.knobs.extent_bytes_max / EXTENT_BYTES,
+            window: u64::from(plan.knobs.client_window.min(plan.knobs.answers_max)),
             servers: plan.topology.servers,
             clients: plan.clients.len(),
             turns_saved_max: spin::saved_max(plan.operations()),
@@ -96,6 +99,7 @@ impl Default for Settings {
         Self {
             limits: LINKS_MAX.into(),
             extents_max: u64::MAX,
+            window: 128,
             servers: 1,
             clients: 1,
             failover_max: None,
@@ -285,7 +289,8 @@ fn oracles(settings: &Settings, failovers: &failover::Measured) -> Vec<Box<dyn O
         oracles.push(Box::new(linearizable::Linearizable::new(settings.limits, settings.search_max)));
     }
     let clients = if settings.mounts { 0 } else { settings.clients };
-    let progress = progress::Progress::new(clients, settings.progress_max);
+    let progress = progress::Progress::new(clients, settings.progress_max)
+        .with_map_limit(settings.extents_max, settings.window);
     let reported = |progress| reported::Reported::new(settings.servers, settings.call_max, progress);
     oracles.push(match settings.hardship {
         Hardship::Bearable => Box::new(progress),

@@ -30,6 +30,7 @@ pub mod spin;
 pub mod steady;
 pub mod tree;
 
+mod full_maps;
 mod judge;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -1,6 +1,8 @@
 //! G9: after the last fault is healed everything heals by itself: every call is answered again,
-//! every replica serves, and all of them have arrived at the same place.
+//! every replica serves, and all of them have arrived at the same place. A change may wait or fail
+//! while the memory for file maps is full.
 
+use super::full_maps::FullMaps;
 use super::{End, Observation, Oracle, Promise, Sight, Violation, seconds};
 use crate::history::{Ending, Operation};
 use mooseng_core::time::Instant;
@@ -12,24 +14,38 @@ pub struct Progress {
     /// How soon after the healing everything has to be as if nothing had happened.
     limit: Duration,
     healed: Option<Instant>,
+    maps: FullMaps,
+    /// Max changes in flight in one session.
+    window: u64,
 }
 
 impl Progress {
     pub fn new(clients: usize, limit: Duration) -> Self {
-        Self { clients, limit, healed: None }
+        Self { clients, limit, healed: None, maps: FullMaps::new(u64::MAX), window: 1 }
     }
 
-    fn stuck(&self, operation: &Operation, healed: Instant, end: Instant) -> Option<String> {
-        let waits_from = operation.called.max(healed);
+    /// The files of a group may have only so many extents.
+    pub fn with_map_limit(self, extents_max: u64, window: u64) -> Self {
+        Self { maps: FullMaps::new(extents_max), window, ..self }
+    }
+
+    fn stuck(&self, operation: &Operation, healed: Instant, end: &End<'_>) -> Option<String> {
+        let delayed = self.maps.delayed_last(operation, end.history, self.window);
+        let waits_from = operation.called.max(healed).max(delayed.unwrap_or(healed));
         match operation.ending {
             Ending::Answered { at, .. } if at.since(waits_from) > self.limit => {
                 Some(format!("was answered only after {}", seconds(at.since(waits_from))))
             }
             Ending::Answered { .. } | Ending::StoreFirst { .. } => None,
-            Ending::Never if end.since(waits_from) > self.limit => {
-                Some(format!("has no answer after {}", seconds(end.since(waits_from))))
+            Ending::Never if end.at.since(waits_from) > self.limit => {
+                Some(format!("has no answer after {}", seconds(end.at.since(waits_from))))
             }
             Ending::Never => None,
+            Ending::NotCarriedOut { at } | Ending::Unknown { at }
+                if delayed.is_some_and(|delayed| at.since(delayed) <= self.limit) =>
+            {
+                None
+            }
             // What was called while things still healed may have failed.
             Ending::NotCarriedOut { at } | Ending::Unknown { at } => (operation.called
                 >= healed + self.limit)
@@ -64,6 +80,7 @@ impl Oracle for Progress {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        self.maps.observe(seen);
         if matches!(seen.sight, Sight::Healed) {
             self.healed = Some(seen.at);
         }
@@ -77,7 +94,7 @@ impl Oracle for Progress {
         }
         let mut went_on = BTreeSet::new();
         for operation in end.history.operations() {
-            if let Some(how) = self.stuck(operation, healed, end.at) {
+            if let Some(how) = self.stuck(operation, healed, end) {
                 let what = format!("{operation} {how}");
                 return Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) });
             }
@@ -97,6 +114,11 @@ impl Oracle for Progress {
 mod tests {
     use super::super::testing::{Script, see, verdict};
     use super::*;
+    use crate::history::{Asked, Request};
+    use crate::plan::Member;
+    use mooseng_core::event::Event;
+    use mooseng_core::id::InodeId;
+    use mooseng_core::namespace::Op;
 
     const LIMIT: Duration = Duration::from_secs(5);
 
@@ -138,6 +160,32 @@ mod tests {
         script.wait(Duration::from_secs(1));
         script.history.end(number, Ending::Unknown { at: script.now });
         assert_eq!(verdict(oracle, &script, &[]).unwrap().operation, Some(number));
+    }
+
+    /// A punch is denied with so many of 64 extents in use. After `wait`, it and the next change fail. Returns the
+    /// operation that is reported.
+    fn reported_at_map_limit(extents: u64, window: u64, wait: Duration) -> Option<usize> {
+        let mut script = Script::new();
+        let mut oracle = healed(&script).with_map_limit(64, window);
+        script.wait(LIMIT * 2);
+        let punch = script.call(0, Asked::Change(Op::Punch { inode: InodeId::ROOT, offset: 1, length: 1 }));
+        let next = script.call_mkdir(0, "a");
+        let Request { session, sequence } = script.history.operations()[punch].request.unwrap();
+        let event = &Event::MapsFull { session, sequence, extents };
+        assert_eq!(see(&mut oracle, &script, Sight::Event { node: Member::Server(1), event }), Ok(()));
+        script.wait(wait);
+        for number in [punch, next] {
+            script.history.end(number, Ending::NotCarriedOut { at: script.now });
+        }
+        verdict(oracle, &script, &[])?.operation
+    }
+
+    #[test]
+    fn full_map_memory_excuses_only_the_changes_that_it_delays() {
+        assert_eq!(reported_at_map_limit(60, 1, Duration::ZERO), None);
+        assert_eq!(reported_at_map_limit(55, 1, Duration::ZERO), Some(0), "the memory is not full");
+        assert_eq!(reported_at_map_limit(60, 1, LIMIT * 2), Some(0), "it was full long before");
+        assert_eq!(reported_at_map_limit(60, 2, Duration::ZERO), Some(1), "the window is open");
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! G10: a full disk is told. What makes the tree grow is refused while the leader's disk has no room for
 //! it, and only then; what frees something is not refused for want of room. What adds extents to files is
-//! refused only where there may be as many as memory is kept for.
+//! refused only while the memory for file maps is full.
 
+use super::full_maps::{FullMaps, extents_added};
 use super::{Observation, Oracle, Promise, Sight, Violation};
 use crate::history::{Ending, Operation};
 use crate::plan::Member;
@@ -11,8 +12,7 @@ use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
 pub struct Room {
-    /// How many extents the files of a group may have.
-    extents_max: u64,
+    maps: FullMaps,
     /// Servers whose disk has no room, by their own word, and since when.
     short: BTreeMap<Member, Instant>,
     /// There has been one. Who was told of it may not have heard of the end.
@@ -38,20 +38,9 @@ fn grows(operation: &Op) -> bool {
     )
 }
 
-/// The most extents that a change can add to files: each new one may split another.
-fn extents_added(operation: &Operation) -> u64 {
-    match operation.change() {
-        Some(Op::Commit { extents, .. } | Op::Compact { extents, .. }) => 2 * extents.len() as u64,
-        Some(Op::Punch { .. }) => 1,
-        // So many are copied at most.
-        Some(Op::CopyRange { .. }) => 1_025,
-        _ => 0,
-    }
-}
-
 impl Room {
     pub fn new(extents_max: u64) -> Self {
-        Self { extents_max, short: BTreeMap::new(), ever: false, term: 0, leader: None }
+        Self { maps: FullMaps::new(extents_max), short: BTreeMap::new(), ever: false, term: 0, leader: None }
     }
 
     /// Somebody was refused for want of room.
@@ -62,12 +51,8 @@ impl Room {
             return Ok(());
         }
         if extents_added(operation) > 0 {
-            let most: u64 = operations.iter().map(extents_added).sum();
-            // A sixteenth or an eighth is kept for small changes.
-            let enough = most > self.extents_max / 8 * 7;
-            let few =
-                || format!("{operation} was refused for want of room, and files have {most} extents at most");
-            return if enough { Ok(()) } else { Err(few()) };
+            let what = || format!("{operation} was refused for want of room, and map memory is not full");
+            return self.maps.denied_last(operation).map(drop).ok_or_else(what);
         }
         if !grows {
             return Err(format!("{operation} was refused for want of room, and it needs none"));
@@ -114,6 +99,7 @@ impl Oracle for Room {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        self.maps.observe(seen);
         let (number, judged) = match seen.sight {
             Sight::Event { node, event } => {
                 self.event(seen.at, node, event);

@@ -7,6 +7,7 @@ use crate::command::CommandKind;
 use crate::group::handle::Denied;
 use crate::map_memory::{EXTENT_BYTES, added_max, has_room, used};
 use mooseng_core::env::Env;
+use mooseng_core::event::Event;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
@@ -41,8 +42,12 @@ impl<E: Env> Driver<E> {
             return None;
         }
         let held = used(&self.state);
+        let fits = has_room(&self.state, op, held, self.extents_limit());
+        if !fits {
+            self.env.note(Event::MapsFull { session: *session, sequence: *sequence, extents: held });
+        }
         let may_shrink = self.state.has_cuts() || self.back_pressure.is_compacting(self.now());
-        if may_shrink || !self.replica.knows_all() || has_room(&self.state, op, held, self.extents_limit()) {
+        if may_shrink || !self.replica.knows_all() || fits {
             probe!("a commit waits for memory of extents");
             return Some(Denied::Overloaded);
         }
