@@ -49,6 +49,9 @@ const SETTLING_STEP: Duration = Duration::from_millis(100);
 /// fsync may take to be written.
 const CLIENTS_MAX: Duration = Duration::from_secs(60);
 const WRITE_BACK_MAX: Duration = Duration::from_millis(1_500);
+/// How long write-back may go on at the limit of map memory, and the longest time between two of its attempts.
+const MAP_RETRIES_MAX: Duration = Duration::from_secs(600);
+const MAP_RETRY_GAP_MAX: Duration = Duration::from_secs(3);
 /// How long chunk servers may take to have every part where it belongs, and how often that is looked at.
 const PARTS_SETTLING_MAX: Duration = Duration::from_secs(30);
 const PARTS_SETTLING_STEP: Duration = Duration::from_millis(500);
@@ -330,6 +333,18 @@ impl<'a> Run<'a> {
         }
         self.until(self.sim.now() + WRITE_BACK_MAX);
         self.end_compactors();
+        self.wait_for_map_retries();
+    }
+
+    /// Waits until no commit meets the limit of map memory any more. Write sets time out one after another, and each
+    /// attempt leaves new parts to delete.
+    fn wait_for_map_retries(&mut self) {
+        let latest = self.sim.now() + MAP_RETRIES_MAX;
+        let mut denials = 0;
+        while !self.is_over() && self.sim.now() < latest && self.record.map_denials() > denials {
+            denials = self.record.map_denials();
+            self.until(self.sim.now() + MAP_RETRY_GAP_MAX);
+        }
     }
 
     /// What is looked at in the end has to stand still.

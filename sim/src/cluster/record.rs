@@ -25,6 +25,8 @@ pub(super) struct Record {
     /// Answers of mounts that were held against the model.
     judged: AtomicU64,
     lock_waits: AtomicU64,
+    /// Requests that met the limit of map memory.
+    map_denials: AtomicU64,
 }
 
 /// A wait for a lock, as long as it is there.
@@ -62,7 +64,8 @@ impl Record {
         let inner = Inner { judge, violation: None, made: BTreeMap::new(), handles: 0, unkept: Vec::new() };
         let attention = AtomicBool::new(false);
         let (acknowledged, judged, lock_waits) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        Self { control, inner: Mutex::new(inner), attention, acknowledged, judged, lock_waits }
+        let map_denials = AtomicU64::new(0);
+        Self { control, inner: Mutex::new(inner), attention, acknowledged, judged, lock_waits, map_denials }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -111,6 +114,14 @@ impl Record {
     pub(super) fn interrupted(&self, number: usize) {
         let at = self.now();
         self.judge(|judge| ((), judge.end(at, number, Ending::Unknown { at })));
+    }
+
+    pub(super) fn count_map_denial(&self) {
+        self.map_denials.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn map_denials(&self) -> u64 {
+        self.map_denials.load(Ordering::Relaxed)
     }
 
     pub(super) fn measured(&self, node: Member, loads: &[Load]) {

@@ -173,6 +173,9 @@ impl Watch {
             let entry = Committed { term: *term, request, outcome: None };
             self.record.judge(|judge| ((), judge.committed(at, *index, &entry)));
         }
+        if let Event::MapsFull { .. } = event {
+            self.record.count_map_denial();
+        }
         if let Event::WriteBackFailed { file, .. } = event {
             self.record.unkept(*file);
         }
