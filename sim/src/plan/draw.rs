@@ -79,13 +79,22 @@ impl Plan {
         }
         if weights.concurrent {
             races::add_scenes(&mut plan.clients, &mut dice("plan: races"));
-            // Writes may fail with ENOSPC then. Calm runs and the other scenarios expect them to succeed.
-            if !plan.is_calm() {
-                plan.knobs.draw_map_memory(&mut dice("plan: map memory"));
-            }
+        }
+        if may_limit_maps(&plan, &mut dice("plan: map memory share")) {
+            plan.knobs.draw_map_memory(&mut dice("plan: map memory"));
         }
         plan
     }
+}
+
+/// May the plan have little map memory, so that writes wait or fail with ENOSPC?
+fn may_limit_maps(plan: &Plan, rng: &mut impl Dice) -> bool {
+    if plan.topology.concurrent {
+        // Calm races expect every write to succeed.
+        return !plan.is_calm();
+    }
+    // An ordinary plan stays so, because its timings are judged.
+    plan.topology.chunk_servers > 0 && !plan.is_ordinary() && rng.chance(500_000)
 }
 
 fn chunk_servers(seed: u64, weights: &Weights) -> Topology {
