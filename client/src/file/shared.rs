@@ -250,7 +250,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
             let is_small = (1..INLINE_BYTES_MAX as usize).contains(&state.dirty_bytes());
             is_small && state.uploads() >= GROUP_COMMIT_UPLOADS && state.has_space().is_ok()
         };
-        let Some(set) = self.with(|state| stays_open(state).then(|| state.number_next())) else {
+        let Some(set) = self.with(|state| stays_open(state).then(|| state.await_open())) else {
             return self.flush().await;
         };
         let is_sealed = self.wait_for(|state| {

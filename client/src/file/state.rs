@@ -414,6 +414,12 @@ impl State {
         self.awaited = self.change_next;
     }
 
+    /// A caller waits for the open set, too. Returns the number that it will have.
+    pub(super) fn await_open(&mut self) -> u64 {
+        self.awaited = self.change_next + 1;
+        self.change_next
+    }
+
     /// Does somebody wait for this set, and has it at most so many bytes? Not an append: if the session is lost, its
     /// place in the file is not known, so it has to be found by its slice.
     pub(super) fn is_awaited(&self, number: u64, bytes_max: usize) -> bool {
