@@ -254,7 +254,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         }
         let step = self.step();
         let begun = offset;
-        let (refusals, mut write_through) = (self.file.with(|state| state.refusals), false);
+        let (first_set, mut write_through) = (self.file.with(|state| state.number_next()), false);
         let (mut offset, mut rest) = (offset, bytes);
         while !rest.is_empty() {
             // Each piece lies within one chunk, so that it is one run.
@@ -268,7 +268,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         if plant!("shared-write-waits-in-memory", write_through || !self.is_delegated(), false) {
             probe!("a write to a shared file is committed at once");
             self.fsync().await?;
-            if self.file.with(|state| state.refusals) > refusals {
+            if self.file.with(|state| state.refused_last) >= Some(first_set) {
                 return Err(FileError::NoSpace {
                     what: "the cluster has no space for this write".to_owned(),
                 });

@@ -133,8 +133,8 @@ pub(super) struct State {
     pub(super) maps: Maps,
     errors: u64,
     error_last: Option<FileError>,
-    /// How many write-through sets found no space. Only the writes that wait for them fail.
-    pub(super) refusals: u64,
+    /// The last write-through set that found no space. Only the writes that wait for it fail.
+    pub(super) refused_last: Option<u64>,
     /// The change that failed last.
     failed_last: Option<u64>,
     /// Where the data begin that were discarded because a truncation behind them removes them.
@@ -518,7 +518,7 @@ impl State {
             }
             Ok(None) => {}
             Err(error @ FileError::NoSpace { .. }) if is_write_through => {
-                self.refusals += 1;
+                self.refused_last = Some(number);
                 (self.failed_last, self.error_last) = (Some(number), Some(error));
             }
             Err(error) => {
