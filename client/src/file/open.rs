@@ -340,6 +340,12 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         self.check()
     }
 
+    /// Returns a loss that no fsync(2) has reported yet, even one from before this handle was opened. PostgreSQL
+    /// relies on that: one process writes, and another one opens the file later to sync it.
+    pub fn report_loss(&self) -> Result<(), FileError> {
+        self.file.with(|state| state.report_error())
+    }
+
     /// As [`OpenFile::fsync`]: a file that is closed is on its servers.
     pub async fn flush(&self) -> Result<(), FileError> {
         plant!("close-does-not-wait", self.fsync().await, {

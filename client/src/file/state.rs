@@ -132,6 +132,8 @@ pub(super) struct State {
     pub(super) cuts: u64,
     pub(super) maps: Maps,
     errors: u64,
+    /// How many of the errors an fsync has reported.
+    errors_reported: u64,
     error_last: Option<FileError>,
     /// The last write-through set that found no space. Only the writes that wait for it fail.
     pub(super) refused_last: Option<u64>,
@@ -549,6 +551,12 @@ impl State {
             Some(error) if self.errors > seen => Err(error.clone()),
             _ => Ok(()),
         }
+    }
+
+    /// Returns a failure that no fsync has reported yet, once.
+    pub(super) fn report_error(&mut self) -> Result<(), FileError> {
+        let reported = std::mem::replace(&mut self.errors_reported, self.errors);
+        self.error_since(reported)
     }
 
     /// This set waits until there is free space. Writers are refused meanwhile; what was accepted stays.

@@ -283,7 +283,8 @@ impl<E: Env> Mount<E> {
 
     pub async fn fsync(&self, handle: Handle) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
-        self.kept(&file, file.open.fsync().await)
+        let synced = file.open.fsync().await;
+        self.kept(&file, file.open.report_loss().and(synced))
     }
 
     /// Forgets the handle. What was written through a mapping after the last close goes on its way; nobody

@@ -94,6 +94,31 @@ pub(crate) fn late_data_do_not_overwrite_newer_data() -> bool {
     closed.is_err() && read.unwrap() == "new"
 }
 
+#[test]
+fn the_first_fsync_reports_a_loss_from_before_its_open() {
+    let mut world = World::with_timeout(1, 2, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    let table = world.run(0, |seats| async move { open(&seats[0], "table").await });
+    let backend = move |seat: Arc<Seat>| async move {
+        seat.pause(1).await;
+        seat.mount.write(table, 0, b"old", WriteMode::default()).await.unwrap();
+        seat.mount.flush(table).await
+    };
+    let flushed = across_a_cut(&mut world, Duration::ZERO, backend, |world| {
+        world.run(1, |seats| async move {
+            let table = open(&seats[1], "table").await;
+            seats[1].mount.write(table, 0, b"new", WriteMode::default()).await.unwrap();
+            seats[1].mount.release(table).await.unwrap();
+        });
+    });
+    assert!(flushed.is_err());
+    world.run(0, |seats| async move {
+        let checkpointer = open(&seats[0], "table").await;
+        assert!(seats[0].mount.fsync(checkpointer).await.is_err());
+        seats[0].mount.fsync(checkpointer).await.unwrap();
+    });
+}
+
 /// After 5 s other mounts read without a recall. They would miss a write that returns from the buffer.
 pub(crate) fn writes_wait_when_the_lease_has_expired() -> bool {
     let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
