@@ -131,7 +131,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         select(pin!(mounted.ended()), stop).await;
         mounted.end().await;
         // Programs that were killed, or still have files open, leave data behind.
-        for (inode, bytes) in mount.flush_all(FLUSH_MAX).await {
+        let lost = mount.flush_all(FLUSH_MAX).await;
+        for (inode, bytes) in &lost {
             let (inode, seconds) = (inode.raw(), FLUSH_MAX.as_secs());
             mention(format_args!(
                 "inode {inode}: {bytes} bytes could not be stored within {seconds} s and are lost"
@@ -139,7 +140,10 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         }
         // What it held is released at once; if nobody answers, it runs out.
         let _ = tokio::time::timeout(Duration::from_secs(1), mount.close()).await;
-        Ok(())
+        match lost.len() {
+            0 => Ok(()),
+            files => Err(Failure::Other(format!("files with lost data: {files}; write them again"))),
+        }
     });
     runtime.shutdown_background();
     ended
