@@ -152,13 +152,14 @@ impl<E: Env> Mount<E> {
         self.cache()?.tenure(self.env.clock().now())
     }
 
-    /// For how long these attributes are true, as far as is known here.
+    /// For how long the kernel may cache these attributes. They may include buffered writes: the kernel drops them at
+    /// its next write, and the commit invalidates them.
     pub fn attributes_true_for(&self, attr: &Attr) -> Duration {
-        if self.may_miss_writes(attr.inode) {
+        let Some(cache) = self.cache().filter(|_| !self.may_miss_writes(attr.inode)) else {
             return Duration::ZERO;
-        }
-        let now = self.env.clock().now();
-        self.cache().map_or(Duration::ZERO, |cache| cache.confirm_attr(attr, now))
+        };
+        let committed = cache.attr(attr.inode).filter(|committed| self.as_here(*committed) == *attr);
+        cache.confirm_attr(&committed.unwrap_or(*attr), self.env.clock().now())
     }
 
     /// For how long a name leads there, or nowhere, as far as is known here.

@@ -119,6 +119,28 @@ fn the_first_fsync_reports_a_loss_from_before_its_open() {
     });
 }
 
+#[test]
+fn the_size_of_buffered_data_is_cached_until_a_write_or_the_end_of_the_lease() {
+    let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    let (file, inode) = world.run(0, |seats| async move {
+        let (file, name) = (open(&seats[0], "log").await, Name::new("log").unwrap());
+        (file, seats[0].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().inode)
+    });
+    world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: None }).unwrap();
+    world.run(0, |seats| async move {
+        let mount = &seats[0].mount;
+        mount.write(file, 0, b"one", WriteMode::default()).await.unwrap();
+        let first = mount.getattr(&Caller::ROOT, inode).await.unwrap();
+        assert!(first.size == 3 && !mount.attributes_true_for(&first).is_zero());
+        mount.write(file, 3, b"two", WriteMode::default()).await.unwrap();
+        assert!(mount.attributes_true_for(&first).is_zero());
+        let second = mount.getattr(&Caller::ROOT, inode).await.unwrap();
+        seats[0].pause(5_000).await;
+        assert!(mount.attributes_true_for(&second).is_zero());
+    });
+}
+
 /// After 5 s other mounts read without a recall. They would miss a write that returns from the buffer.
 pub(crate) fn writes_wait_when_the_lease_has_expired() -> bool {
     let mut world = World::with_timeout(1, 1, WITHOUT_LIMIT);
