@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const PATIENCE_FIRST: Duration = Duration::from_millis(100);
 const SILENT_FEW: u32 = 4;
 /// How long a client stores data for others before it asks again: it then returns the leases on files that are stored,
-/// and renews the rest.
+/// and renews the rest. A short lease is renewed after half of its time.
 const WRITE_BACK_MAX: Duration = Duration::from_millis(100);
 /// How long to wait before the next poll when one was of no use.
 const WAIT: Duration = Duration::from_millis(10);
@@ -260,10 +260,11 @@ impl<E: Env> Shared<E> {
                     Self::catch_up(self, Some(Wanted::ByTerm(reply.attach_term)));
                 }
                 let forgotten = tenant.polled(asked, self.env.clock().now(), epoch, &told);
+                let renewal = (told.lease / 2).clamp(WAIT, WRITE_BACK_MAX);
                 if told.epoch != epoch {
                     // The leader waits no longer for leases of before.
                     let _ = timeout(&self.env, told.lease, forgotten).await;
-                } else if timeout(&self.env, WRITE_BACK_MAX, forgotten).await.is_err() {
+                } else if timeout(&self.env, renewal, forgotten).await.is_err() {
                     // The next poll renews the leases, and names the recalls again.
                     probe!("write-back for another client takes long");
                     return Told::Something;
