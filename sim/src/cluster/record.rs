@@ -55,13 +55,22 @@ struct Inner {
     made: BTreeMap<u32, InodeId>,
     /// How many files were opened.
     handles: u64,
-    /// Files of which a mount has said that it could not keep what was written, since that was last asked.
+    /// Files whose write-back has failed.
     unkept: Vec<InodeId>,
+    /// How many of them the model has taken.
+    unkept_taken: usize,
 }
 
 impl Record {
     pub(super) fn new(control: Control, judge: Judge) -> Self {
-        let inner = Inner { judge, violation: None, made: BTreeMap::new(), handles: 0, unkept: Vec::new() };
+        let inner = Inner {
+            judge,
+            violation: None,
+            made: BTreeMap::new(),
+            handles: 0,
+            unkept: Vec::new(),
+            unkept_taken: 0,
+        };
         let attention = AtomicBool::new(false);
         let (acknowledged, judged, lock_waits) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
         let map_denials = AtomicU64::new(0);
@@ -196,7 +205,14 @@ impl Record {
     }
 
     pub(super) fn take_unkept(&self) -> Vec<InodeId> {
-        std::mem::take(&mut self.lock().unkept)
+        let inner = &mut *self.lock();
+        let first = std::mem::replace(&mut inner.unkept_taken, inner.unkept.len());
+        inner.unkept[first..].to_vec()
+    }
+
+    /// Has any mount reported a failed write-back of this file?
+    pub(super) fn has_lost_data(&self, file: InodeId) -> bool {
+        self.lock().unkept.contains(&file)
     }
 
     /// A number for what was opened just now.

@@ -252,6 +252,10 @@ impl Seat {
                 under_way.over();
                 return Err(Stop::Absent);
             }
+            Err(FsError::Overtaken) if self.is_fenced_truncation(&op) => {
+                under_way.over();
+                return Err(Stop::Absent);
+            }
             Err(error) => return Err(self.surprise(&op, error)),
         };
         under_way.over();
@@ -260,6 +264,13 @@ impl Seat {
         self.hold(&(&op, &outcome), verdict)?;
         self.mounts.watch.answered();
         result.map_err(|_| Stop::Absent)
+    }
+
+    /// Does `op` truncate, through a handle, a file of which data were dropped? It may fail then, as a write does.
+    fn is_fenced_truncation(&self, op: &Op) -> bool {
+        let Op::SetAttr { inode, change } = op else { return false };
+        let is_truncation = change.by_handle && change.size.is_some();
+        is_truncation && !self.mounts.calm && self.mounts.watch.record.has_lost_data(*inode)
     }
 
     /// A question; `None` is a refusal.
