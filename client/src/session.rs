@@ -494,13 +494,16 @@ struct Asking<'a, E: Env> {
     attempts: u32,
     /// Of all attempts so far: what one of them may have done the later ones cannot undo.
     maybe_carried_out: bool,
+    /// The leader has refused an attempt because of overload or lack of space.
+    was_refused: bool,
     last: String,
 }
 
 impl<'a, E: Env> Asking<'a, E> {
     fn new(shared: &'a Shared<E>, end: Instant) -> Self {
         shared.lock().budget.tried();
-        Self { shared, end, attempts: 0, maybe_carried_out: false, last: "nothing was tried".to_owned() }
+        let last = "nothing was tried".to_owned();
+        Self { shared, end, attempts: 0, maybe_carried_out: false, was_refused: false, last }
     }
 
     /// Asks once. Without an answer it has waited, and is to be called again.
@@ -545,12 +548,12 @@ impl<'a, E: Env> Asking<'a, E> {
             Attempt::Full(why) => {
                 probe!("no room for what was asked before");
                 self.last = format!("{server}: {why}");
-                shared.pause(&server, Miss::Overloaded)
+                self.pause(&server, Miss::Overloaded)
             }
             Attempt::Missed { miss, why, maybe } => {
                 self.last = format!("{server}: {why}");
                 self.maybe_carried_out |= maybe;
-                shared.pause(&server, miss)
+                self.pause(&server, miss)
             }
         };
         // A change must not block the window beyond its deadline.
@@ -559,6 +562,20 @@ impl<'a, E: Env> Asking<'a, E> {
             sleep(&shared.env, wait).await;
         }
         Ok(None)
+    }
+
+    /// How long to wait before the next attempt.
+    ///
+    /// A call that is refused repeatedly leaves the last retry tokens to other calls. Otherwise one commit that waits
+    /// for space would delay every retry of the session.
+    fn pause(&mut self, server: &Address, miss: Miss) -> Duration {
+        let is_refused_again = miss == Miss::Overloaded && std::mem::replace(&mut self.was_refused, true);
+        self.shared.reroute(|inner| {
+            if is_refused_again && inner.budget.is_low() {
+                return inner.route.long_wait(&mut inner.dice);
+            }
+            inner.route.pause(server, miss, &mut inner.budget, &mut inner.dice)
+        })
     }
 }
 
@@ -675,11 +692,6 @@ impl<E: Env> Shared<E> {
         for wake in woken {
             let _ = wake.send(());
         }
-    }
-
-    /// How long to wait before the next attempt.
-    fn pause(&self, server: &Address, miss: Miss) -> Duration {
-        self.reroute(|inner| inner.route.pause(server, miss, &mut inner.budget, &mut inner.dice))
     }
 
     fn reroute(&self, missed: impl FnOnce(&mut Inner<E>) -> Duration) -> Duration {

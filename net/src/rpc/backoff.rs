@@ -64,6 +64,11 @@ impl RetryBudget {
         self.parts = (self.parts + 1).min(most);
     }
 
+    /// Is at most a quarter of the tokens left?
+    pub fn is_low(&self) -> bool {
+        self.parts * 4 <= u64::from(self.config.tokens_max) * u64::from(self.config.tries_per_token)
+    }
+
     /// Something failed and is to be tried again. Without a token that has to wait longer than it
     /// otherwise would.
     pub fn spend(&mut self) -> Spent {
