@@ -3,6 +3,7 @@
 //! never changes what happens next.
 
 use crate::id::{GroupId, InodeId, ReplicaId, SessionId};
+use std::time::Duration;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
@@ -119,9 +120,11 @@ pub enum Event {
         index: u64,
         session: SessionId,
     },
-    /// A mount could not keep what was written to a file: whoever has it open is told.
+    /// A mount dropped a write set. Each open handle of the file gets the error.
     WriteBackFailed {
         file: InodeId,
+        /// `None`: its writes have not returned yet, or it continues a set that was dropped.
+        loss: Option<LossCause>,
         why: String,
     },
     /// The disk is too full for this replica's tree to grow any more, or not so any more.
@@ -142,4 +145,17 @@ pub enum Event {
     },
     /// Something worth a line for an operator that no oracle counts.
     Note(String),
+}
+
+/// Why a mount dropped buffered data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LossCause {
+    /// The file changed after the mount lost its write lease.
+    Fenced,
+    /// The file no longer exists.
+    Removed,
+    /// The mount stopped retrying after this time.
+    GaveUp(Duration),
+    /// Any other error. This is a defect.
+    Unexpected,
 }

@@ -196,7 +196,7 @@ pub fn in_words(event: &Event) -> String {
         }
         Event::Fenced { replica, reason, .. } => format!("{replica} is fenced: {reason}"),
         Event::SessionEnded { index, session, .. } => format!("{session} ended at index {index}"),
-        Event::WriteBackFailed { file, why } => {
+        Event::WriteBackFailed { file, why, .. } => {
             format!("{file:?}: what was written could not be kept: {why}")
         }
         Event::Room { free_bytes, kept_bytes, short: true, .. } => {

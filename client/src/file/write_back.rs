@@ -10,7 +10,7 @@ use super::shared::{Mounted, Shared};
 use futures::future::try_join_all;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Clock, Env, sleep};
-use mooseng_core::event::Event;
+use mooseng_core::event::{Event, LossCause};
 use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
 use mooseng_core::id::SliceId;
 use mooseng_core::namespace::Refusal;
@@ -34,17 +34,21 @@ impl<E: Env, S: FileService> Shared<E, S> {
         while let Some((number, class, runs)) = self.next_upload() {
             let file = self.clone();
             self.mounted.env.spawn("write-back", async move {
-                let outcome = file.write_back(number, class, &runs).await;
+                let begun = file.mounted.env.clock().now();
+                let outcome = file.write_back(number, class, &runs, begun).await;
                 file.wait_for_turn(number).await;
-                file.finish(number, outcome);
+                file.finish(number, begun, outcome);
             });
         }
     }
 
-    fn finish(self: &Arc<Self>, number: u64, outcome: Result<Option<Size>, FileError>) {
+    fn finish(self: &Arc<Self>, number: u64, begun: Instant, outcome: Result<Option<Size>, FileError>) {
         if let Err(error) = &outcome {
-            let (file, why) = (self.inode, error.to_string());
-            self.mounted.env.note(Event::WriteBackFailed { file, why });
+            let env = &self.mounted.env;
+            let is_loss =
+                self.with(|state| !state.is_write_through(number) && state.reason_to_drop(number).is_none());
+            let loss = is_loss.then(|| loss_cause(error, env.clock().now().since(begun)));
+            env.note(Event::WriteBackFailed { file: self.inode, loss, why: error.to_string() });
         }
         self.finished(number, outcome);
     }
@@ -55,8 +59,8 @@ impl<E: Env, S: FileService> Shared<E, S> {
         number: u64,
         class: StorageClass,
         runs: &[Run],
+        begun: Instant,
     ) -> Result<Option<Size>, FileError> {
-        let begun = self.mounted.env.clock().now();
         let packed = pack(runs, self.mounted.config.slice_bytes_max);
         let mut stored = self.prepare(number, class, &packed).await;
         let mut in_turn = false;
@@ -257,5 +261,18 @@ impl<E: Env, S: FileService> Shared<E, S> {
             // If it does not arrive, the slices end with the session.
             let _ = service.abandon(slices).await;
         }
+    }
+}
+
+fn loss_cause(error: &FileError, retried_for: Duration) -> LossCause {
+    match error {
+        FileError::Overtaken => LossCause::Fenced,
+        FileError::Refused(Refusal::Stale) => LossCause::Removed,
+        FileError::TimedOut { .. }
+        | FileError::NoSpace { .. }
+        | FileError::SessionLost
+        | FileError::StoreFirst
+        | FileError::Refused(Refusal::NotPending | Refusal::TooManyPending) => LossCause::GaveUp(retried_for),
+        FileError::Refused(_) | FileError::TooLarge | FileError::Io { .. } => LossCause::Unexpected,
     }
 }

@@ -86,7 +86,7 @@ fn line_of(event: &Event) -> Option<String> {
             format!("{group}/{replica} knows voters {voters:?}, learners {learners:?}")
         }
         Event::Fenced { group, replica, reason } => format!("{group}/{replica} is fenced: {reason}"),
-        Event::WriteBackFailed { file, why } => {
+        Event::WriteBackFailed { file, why, .. } => {
             format!("{file:?}: what was written could not be kept: {why}")
         }
         Event::Room { group, replica, short: true, free_bytes, kept_bytes } => format!(

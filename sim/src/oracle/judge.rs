@@ -2,9 +2,9 @@
 
 use super::{
     Down, End, FinalChunkServer, FinalReplica, Observation, Oracle, Sight, Violation, bounded, close_to_open,
-    contents, data, durable, exactly_once, failover, fsynced, invented, leaders, linearizable, live_bytes,
-    locks, mounts, open_files, parts, progress, promises, replicas, reported, room, sessions, spin, steady,
-    tree,
+    contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
+    live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, room, sessions,
+    spin, steady, tree,
 };
 use crate::history::{Asked, CommitLog, Committed, Ending, History, Request};
 use crate::model::Limits;
@@ -276,6 +276,7 @@ fn oracles(settings: &Settings, failovers: &failover::Measured) -> Vec<Box<dyn O
     oracles.push(Box::new(live_bytes::LiveBytes));
     if settings.hardship == Hardship::Bearable {
         oracles.push(Box::new(parts::Parts));
+        oracles.push(Box::new(kept::Kept { timeout: settings.call_max }));
     }
     oracles.push(Box::new(tree::WellFormed));
     oracles.push(Box::new(mounts::Mounts));

@@ -13,6 +13,7 @@ pub mod exactly_once;
 pub mod failover;
 pub mod fsynced;
 pub mod invented;
+pub mod kept;
 pub mod leaders;
 pub mod linearizable;
 pub mod live_bytes;
