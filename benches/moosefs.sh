@@ -30,11 +30,19 @@ chmod 755 "$work"
 namespace=moosefs-$$
 cluster=
 
-finish() {
+# Idle servers disturb the other system: those of MooseFS use 5 % of two cores, and ours delete and compact.
+stop() {
     [ -z "$cluster" ] || { kill "$cluster" && wait "$cluster"; } 2>/dev/null || true
+    cluster=
     umount --lazy "$work/moosefs" "$work/cluster" 2>/dev/null || true
     for pid in $(ip netns pids $namespace 2>/dev/null); do kill -9 "$pid" 2>/dev/null || true; done
     ip netns del $namespace 2>/dev/null || true
+    rm -rf "$work/mfs" "$work/data"
+    sync
+}
+
+finish() {
+    stop
     rm -rf "$work"
 }
 trap finish EXIT
@@ -99,12 +107,12 @@ bank() {
     rm -r "$data"
 }
 
-start_moosefs
-start_cluster
 for round in $(seq "$rounds"); do
     for system in moosefs cluster; do
         echo "round $round: $system" >&2
+        "start_$system"
         { "$target/measure" "$work/$system" --bytes; bank "$work/$system"; } | sed "s/^/$system /" >>"$work/figures"
+        stop
     done
 done
 
