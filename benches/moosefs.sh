@@ -3,23 +3,23 @@
 #
 #     benches/moosefs.sh [ROUNDS]     3 by default; about four minutes each
 #
-# Both run on this machine, with three chunk servers and two copies of everything, and are measured by turns. The
-# table shows the medians. MooseFS acknowledges data before any disk has them; the cluster has them on two.
+# Both run on this machine with three chunk servers and two copies, and are measured alternately. The table
+# shows medians. MooseFS acknowledges data before it is on any disk; MooseNG waits for two disks.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rounds=${1:-3}
 
-complain() {
+die() {
     echo "moosefs.sh: $1" >&2
     exit 1
 }
 
-[[ $rounds =~ ^[1-9][0-9]*$ ]] || complain "$rounds: give the number of rounds"
-[ "$(id -u)" = 0 ] || complain 'only root can mount and empty the caches; run it as root'
-[ -e /dev/fuse ] || complain 'there is no /dev/fuse'
+[[ $rounds =~ ^[1-9][0-9]*$ ]] || die "$rounds: give the number of rounds"
+[ "$(id -u)" = 0 ] || die 'only root can mount and drop the caches; run it as root'
+[ -e /dev/fuse ] || die 'there is no /dev/fuse'
 pgbench=$(ls /usr/lib/postgresql/*/bin/pgbench 2>/dev/null | tail -1)
 [ -n "$pgbench" ] && command -v mfsmaster mfschunkserver mfsmount >/dev/null ||
-    complain 'run: apt-get install moosefs-master moosefs-chunkserver moosefs-client postgresql'
+    die 'run: apt-get install moosefs-master moosefs-chunkserver moosefs-client postgresql'
 postgres=$(dirname "$pgbench")
 
 cargo build --quiet --release --package mooseng --package mooseng-benches --bins
@@ -47,7 +47,7 @@ finish() {
 }
 trap finish EXIT
 
-# MooseFS refuses the addresses of loopback, so each of its servers has another one, in a namespace.
+# MooseFS rejects loopback addresses, so each of its servers gets an address in a network namespace.
 start_moosefs() {
     local server
     ip netns add $namespace
@@ -68,7 +68,7 @@ start_moosefs() {
             "BIND_HOST = 10.98.0.$server" "CSSERV_LISTEN_HOST = 10.98.0.$server" >"$work/mfs/$server.cfg"
         ip netns exec $namespace mfschunkserver -c "$work/mfs/$server.cfg" start >>"$work/mfs/log" 2>&1
     done
-    # `ip netns exec` would mount where nobody else sees it.
+    # `ip netns exec` would hide the mount in a private mount namespace.
     nsenter --net=/run/netns/$namespace mfsmount "$work/moosefs" -H 10.98.0.1 -o mfsnice=0,suid,dev \
         >>"$work/mfs/log" 2>&1
     for _ in $(seq 200); do
@@ -76,7 +76,7 @@ start_moosefs() {
         sleep 0.1
     done
     cat "$work/mfs/log" >&2
-    complain 'MooseFS does not start'
+    die 'MooseFS does not start'
 }
 
 start_cluster() {
@@ -89,11 +89,11 @@ start_cluster() {
         sleep 0.1
     done
     cat "$work/log" >&2
-    complain 'the cluster does not start'
+    die 'the cluster does not start'
 }
 
-# Transactions a second of a small bank, each synced.
-bank() {
+# Prints pgbench's synced transactions per second.
+run_pgbench() {
     local data=$1/pgdata
     mkdir "$data" && chown postgres "$data"
     as_postgres() { (cd / && setpriv --reuid postgres --regid postgres --clear-groups "$@"); }
@@ -111,7 +111,7 @@ for round in $(seq "$rounds"); do
     for system in moosefs cluster; do
         echo "round $round: $system" >&2
         "start_$system"
-        { "$target/measure" "$work/$system" --bytes; bank "$work/$system"; } | sed "s/^/$system /" >>"$work/figures"
+        { "$target/measure" "$work/$system" --bytes; run_pgbench "$work/$system"; } | sed "s/^/$system /" >>"$work/figures"
         stop
     done
 done

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# What programs feel of a mounted cluster. Needs root (it empties caches) and, to mount, /dev/fuse.
+# Benchmarks a mounted cluster. Needs root to drop caches, and /dev/fuse to mount.
 #
-#     benches/mount.sh MOUNTPOINT [--quick]     `name value unit` lines of what is mounted there
-#     benches/mount.sh [--quick]                a cluster on this machine, the least that a FUSE file system
-#                                               can be, and the local disk, one after the other, and a table
+#     benches/mount.sh MOUNTPOINT [--quick]     measures an existing mount; prints `name value unit` lines
+#     benches/mount.sh [--quick]                measures a local cluster, a minimal FUSE file system
+#                                               and the local disk in turn; prints a table
 #
-# What counts is the comparison; the numbers are this machine's.
+# Absolute numbers depend on the machine, so compare the ratios.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-complain() {
+die() {
     echo "mount.sh: $1" >&2
     exit 1
 }
@@ -19,12 +19,12 @@ quick=()
 for argument in "$@"; do
     case $argument in
     --quick) quick=(--quick) ;;
-    -*) complain "$argument: only --quick is known" ;;
+    -*) die "$argument: unknown option; the only option is --quick" ;;
     *) mountpoint=$argument ;;
     esac
 done
-[ -z "$mountpoint" ] || [ -d "$mountpoint" ] || complain "$mountpoint: there is no such directory"
-[ "$(id -u)" = 0 ] || complain 'only root can empty the caches; run it as root'
+[ -z "$mountpoint" ] || [ -d "$mountpoint" ] || die "$mountpoint: there is no such directory"
+[ "$(id -u)" = 0 ] || die 'only root can drop the caches; run it as root'
 
 cargo build --quiet --release --package mooseng --package mooseng-benches --bins
 target=$(cargo metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/release
@@ -33,7 +33,7 @@ if [ -n "$mountpoint" ]; then
     exec "$target/measure" "$mountpoint" "${quick[@]}"
 fi
 
-[ -e /dev/fuse ] || complain 'there is no /dev/fuse'
+[ -e /dev/fuse ] || die 'there is no /dev/fuse'
 work=$(mktemp -d)
 running=
 
@@ -57,7 +57,7 @@ measure() {
             mountpoint --quiet "$work/mount-$name" && break
             sleep 0.1
         done
-        mountpoint --quiet "$work/mount-$name" || { cat "$work/$name.log" >&2; complain "$name: never mounted"; }
+        mountpoint --quiet "$work/mount-$name" || { cat "$work/$name.log" >&2; die "$name: never mounted"; }
     fi
     "$target/measure" "$work/mount-$name" "${quick[@]}" >"$work/$name.figures"
     if [ -n "$running" ]; then
@@ -74,7 +74,7 @@ measure cluster "$target/mooseng" up --port 9741 --data "$work/data" --mount "$w
 
 echo '| what | unit | cluster | memory FUSE | ratio | local disk | ratio |'
 echo '|---|---|---|---|---|---|---|'
-# Times are better when small, rates when large: a ratio says how much of the other it reaches.
+# Lower times and higher rates are better. Each ratio is the cluster's speed relative to the baseline.
 paste -d ' ' "$work/cluster.figures" "$work/memory.figures" "$work/disk.figures" | awk '{
     time = ($3 == "s" || $3 == "us")
     memory = time ? $5 / $2 : $2 / $5

@@ -1,5 +1,4 @@
-//! Describes the services that are offered as gRPC, from the .proto files that everything else is made of: for
-//! whoever asks by reflection what there is.
+//! Builds the file descriptor set for gRPC reflection from the .proto files.
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,6 +1,5 @@
-//! Compiles `proto/` with protox, so that nobody needs protoc, and writes three things: prost's
-//! types of package `mooseng.v1`, our own service traits, handlers and clients beside them, and a
-//! module for each .proto file that names what it declares.
+//! Compiles `proto/` with protox, so protoc is not needed. Generates prost's types for package `mooseng.v1`,
+//! our service traits, handlers and clients, and one module of re-exports per .proto file.
 
 #[path = "build/modules.rs"]
 mod modules;

@@ -1,12 +1,12 @@
-//! What a shard's state machine costs: operations per second, bytes of memory per empty file, and
-//! how long `apply` is held up while an image of a million files is taken beside it.
+//! Benchmarks the metadata state machine: operations per second, memory per empty file, and `apply` latency
+//! while an image of a million files is written.
 
-#![allow(clippy::disallowed_methods, reason = "a bench measures the world, with its clock and its files")]
+#![allow(clippy::disallowed_methods, reason = "benchmarks use the real clock and files")]
 
 use criterion::{BatchSize, Criterion, Throughput};
-use mooseng_core::chance::mix;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, Name, Op, Query, RenameMode};
+use mooseng_core::random::mix;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_meta::apply::apply;
 use mooseng_meta::command::{Command, CommandKind, Reply};
@@ -20,14 +20,14 @@ use std::time::{Duration, Instant};
 const FILES: u64 = 1_000_000;
 const FILES_PER_DIRECTORY: u64 = 1_000;
 
-/// A state and the one client that asks of it, one request after the other.
+/// A state with one client that sends requests sequentially.
 #[derive(Clone)]
 struct Shard {
     state: State,
     session: SessionId,
     sequence: u64,
     directories: Vec<InodeId>,
-    /// Which of the files bear their other name.
+    /// Whether each file currently has its alternate name.
     renamed: Vec<bool>,
 }
 
@@ -39,13 +39,14 @@ impl Shard {
         let Reply::Session { session } =
             shard.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false })
         else {
-            panic!("a session opens");
+            panic!("OpenSession failed");
         };
         shard.session = session;
         for number in 0..directories {
             let name = name(&format!("directory-{number}"));
-            let made = shard.ask(Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, uid: 1, gid: 1 });
-            shard.directories.push(made.expect("a directory is made"));
+            let created =
+                shard.mutate(Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, uid: 1, gid: 1 });
+            shard.directories.push(created.expect("mkdir returns an inode"));
         }
         shard
     }
@@ -62,8 +63,8 @@ impl Shard {
         apply(&mut self.state, index, &command).reply
     }
 
-    /// The inode that the answer is about.
-    fn ask(&mut self, op: Op) -> Option<InodeId> {
+    /// Applies `op` and returns the inode in the reply, if any.
+    fn mutate(&mut self, op: Op) -> Option<InodeId> {
         self.sequence += 1;
         let (session, sequence) = (self.session, self.sequence);
         let slot = op.slot();
@@ -77,7 +78,7 @@ impl Shard {
         }) {
             Reply::Outcome { outcome: Ok(Answer::Attr(attr)), .. } => Some(attr.inode),
             Reply::Outcome { outcome: Ok(Answer::Done), .. } => None,
-            other => panic!("carried out, not {other:?}"),
+            other => panic!("unexpected reply: {other:?}"),
         }
     }
 
@@ -87,10 +88,10 @@ impl Shard {
 
     fn create(&mut self, number: u64) {
         let parent = self.directory(number);
-        self.ask(Op::Create { parent, name: file_name(number), mode: 0o644, uid: 1, gid: 1 });
+        self.mutate(Op::Create { parent, name: file_name(number), mode: 0o644, uid: 1, gid: 1 });
     }
 
-    /// To its other name, or back.
+    /// Toggles the file between its two names.
     fn rename(&mut self, number: u64) {
         let mut names = [file_name(number), name(&format!("renamed-{number:07}"))];
         let renamed = &mut self.renamed[number as usize];
@@ -101,12 +102,12 @@ impl Shard {
         let [source_name, target_name] = names;
         let (source_parent, target_parent) = (self.directory(number), self.directory(number));
         let mode = RenameMode::Replace;
-        self.ask(Op::Rename { source_parent, source_name, target_parent, target_name, mode });
+        self.mutate(Op::Rename { source_parent, source_name, target_parent, target_name, mode });
     }
 }
 
 fn name(text: &str) -> Name {
-    Name::new(text.as_bytes().to_vec()).expect("a name that may stand")
+    Name::new(text.as_bytes().to_vec()).expect("valid name")
 }
 
 fn file_name(number: u64) -> Name {
@@ -128,46 +129,46 @@ fn report_memory() -> Shard {
     (0..FILES).for_each(|number| shard.create(number));
     let rate = FILES as f64 / start.elapsed().as_secs_f64();
     let resident = (resident_bytes() - before) as f64 / FILES as f64;
-    let own = shard.state.footprint() as f64 / FILES as f64;
-    println!("a million empty files in a thousand directories, made at {rate:.0} a second");
-    println!("  bytes per file: {resident:.1} resident, {own:.1} by the trees' own account");
+    let counted = shard.state.footprint() as f64 / FILES as f64;
+    println!("a million empty files in a thousand directories, created at {rate:.0} a second");
+    println!("  bytes per file: {resident:.1} resident, {counted:.1} counted by the trees");
     shard
 }
 
-/// The processor time this thread has had: other tenants of the machine do not show in it.
-fn processor_time() -> Duration {
+/// CPU time of this thread, which excludes other load on the machine.
+fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.cast_unsigned(), time.tv_nsec as u32)
 }
 
-/// Applies renames and creations for a while and says how long single ones took.
-fn apply_while(shard: &mut Shard, first: u64, go_on: impl Fn() -> bool) -> String {
-    let (mut wall, mut own) = (Vec::with_capacity(4 << 20), Vec::with_capacity(4 << 20));
+/// Applies renames and creates while `running` returns true. Returns a latency summary.
+fn apply_while(shard: &mut Shard, first: u64, running: impl Fn() -> bool) -> String {
+    let (mut wall, mut cpu) = (Vec::with_capacity(4 << 20), Vec::with_capacity(4 << 20));
     let mut number = first;
-    while go_on() {
-        let (start, start_own) = (Instant::now(), processor_time());
+    while running() {
+        let (start, start_cpu) = (Instant::now(), cpu_time());
         if number.is_multiple_of(2) {
             shard.rename(mix(number) % FILES);
         } else {
             shard.create(number);
         }
-        own.push(processor_time() - start_own);
+        cpu.push(cpu_time() - start_cpu);
         wall.push(start.elapsed());
         number += 1;
     }
-    let say = |times: &mut Vec<Duration>| {
+    let summarize = |times: &mut Vec<Duration>| {
         times.sort_unstable();
         let at = |share: usize| times[(times.len() - 1) * share / 100_000];
-        format!("median {:?}, 99.9 % below {:?}, the longest {:?}", at(50_000), at(99_900), at(100_000))
+        format!("median {:?}, p99.9 {:?}, max {:?}", at(50_000), at(99_900), at(100_000))
     };
-    let (own, wall, count) = (say(&mut own), say(&mut wall), number - first);
-    format!("{count} applied\n    processor time: {own}\n    wall time:      {wall}")
+    let (cpu, wall, count) = (summarize(&mut cpu), summarize(&mut wall), number - first);
+    format!("{count} applied\n    CPU time:  {cpu}\n    wall time: {wall}")
 }
 
 fn report_pause(shard: &mut Shard) {
     let alone = Instant::now();
-    let said = apply_while(shard, 2 * FILES, || alone.elapsed() < Duration::from_secs(1));
-    println!("apply alone, for a second: {said}");
+    let summary = apply_while(shard, 2 * FILES, || alone.elapsed() < Duration::from_secs(1));
+    println!("apply alone, for a second: {summary}");
 
     let start = Instant::now();
     let frozen = shard.state.clone();
@@ -175,7 +176,7 @@ fn report_pause(shard: &mut Shard) {
     let hash = frozen.hash();
     let done = AtomicBool::new(false);
     let mut chunks = Vec::new();
-    let said = std::thread::scope(|scope| {
+    let summary = std::thread::scope(|scope| {
         scope.spawn(|| {
             chunks.extend(image(&frozen));
             done.store(true, Ordering::Release);
@@ -185,13 +186,13 @@ fn report_pause(shard: &mut Shard) {
     let took = start.elapsed();
     let bytes: usize = chunks.iter().map(|chunk| chunk.len()).sum();
     println!("image: clone {cloned:?}, {} MB written in {took:?}", bytes >> 20);
-    println!("  meanwhile: {said}");
+    println!("  meanwhile: {summary}");
     let start = Instant::now();
-    let restored = restore(chunks).expect("the image is sound");
+    let restored = restore(chunks).expect("valid image");
     println!("  restored in {:?}", start.elapsed());
-    assert_eq!(restored.hash(), hash, "what is restored is what was frozen");
-    let own = restored.footprint() as f64 / restored.inodes_count() as f64;
-    println!("  bytes per file when restored: {own:.1} by the trees' own account");
+    assert_eq!(restored.hash(), hash, "the restored state matches the original");
+    let counted = restored.footprint() as f64 / restored.inodes_count() as f64;
+    println!("  bytes per file when restored: {counted:.1} counted by the trees");
 }
 
 fn measure(criterion: &mut Criterion) {
@@ -200,11 +201,11 @@ fn measure(criterion: &mut Criterion) {
     let mut base = Shard::new(100, 100_000);
     (0..100_000).for_each(|number| base.create(number));
     group.bench_function("create", |bencher| {
-        let make = |mut shard: Shard| {
+        let create = |mut shard: Shard| {
             (0..1_000).for_each(|number| shard.create(200_000 + mix(number) % 100_000_000));
             shard
         };
-        bencher.iter_batched(|| base.clone(), make, BatchSize::PerIteration);
+        bencher.iter_batched(|| base.clone(), create, BatchSize::PerIteration);
     });
     group.bench_function("rename", |bencher| {
         let rename = |mut shard: Shard| {
@@ -214,12 +215,12 @@ fn measure(criterion: &mut Criterion) {
         bencher.iter_batched(|| base.clone(), rename, BatchSize::PerIteration);
     });
     group.bench_function("lookup", |bencher| {
-        let ask = |number: u64| {
+        let look_up = |number: u64| {
             let number = mix(number) % 100_000;
             let lookup = Query::Lookup { parent: base.directory(number), name: file_name(number) };
             assert!(query(&base.state, &Caller::ROOT, &lookup).is_ok());
         };
-        bencher.iter(|| (0..1_000).for_each(ask));
+        bencher.iter(|| (0..1_000).for_each(look_up));
     });
     group.bench_function("list", |bencher| {
         let listing = Query::ReadDir { directory: base.directories[0], cookie: 0, limit: 1_000 };
@@ -229,7 +230,7 @@ fn measure(criterion: &mut Criterion) {
 }
 
 fn main() {
-    // `cargo test` runs a bench for a moment, to see that it runs.
+    // Skip the slow reports when `cargo test` runs this as a smoke test.
     if std::env::args().any(|argument| argument == "--bench") {
         let mut shard = report_memory();
         report_pause(&mut shard);

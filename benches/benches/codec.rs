@@ -1,33 +1,33 @@
-//! What erasure coding costs: encoding a stripe and bringing two lost parts back, per byte of data,
-//! on one core, beside `reed-solomon-erasure` and a copy of the same bytes in the same run.
+//! Benchmarks erasure coding on one core: encoding a stripe and rebuilding two lost parts. Baselines are
+//! `reed-solomon-erasure` and a plain copy.
 
 use criterion::{Criterion, Throughput};
-use mooseng_core::chance::{Dice, stream};
 use mooseng_core::checksum;
 use mooseng_core::erasure::{Codec, codec};
 use mooseng_core::id::{PartId, SliceId, Slot};
+use mooseng_core::random::{Rng, stream};
 use reed_solomon_erasure::galois_8::ReedSolomon;
 use std::hint::black_box;
 
 const PART_BYTES: usize = 1 << 20;
 
 fn parts(count: u8) -> Vec<Vec<u8>> {
-    let mut dice = stream(1, "codec bench", 0, 0);
-    let part = |_| (0..PART_BYTES / 8).flat_map(|_| dice.word().to_le_bytes()).collect();
+    let mut rng = stream(1, "codec bench", 0, 0);
+    let part = |_| (0..PART_BYTES / 8).flat_map(|_| rng.word().to_le_bytes()).collect();
     (0..count).map(part).collect()
 }
 
 fn encode(criterion: &mut Criterion, data: u8, parity: u8) {
     let sources = parts(data);
-    let shown: Vec<&[u8]> = sources.iter().map(Vec::as_slice).collect();
-    let mut made = vec![vec![0; PART_BYTES]; usize::from(parity)];
+    let inputs: Vec<&[u8]> = sources.iter().map(Vec::as_slice).collect();
+    let mut outputs = vec![vec![0; PART_BYTES]; usize::from(parity)];
     let mut group = criterion.benchmark_group(format!("encode {data}+{parity}"));
     group.throughput(Throughput::Bytes(u64::from(data) * PART_BYTES as u64));
     let ours = codec(data, parity);
-    group.bench_function("ours", |bench| bench.iter(|| ours.encode(black_box(&shown), &mut made)));
+    group.bench_function("ours", |bench| bench.iter(|| ours.encode(black_box(&inputs), &mut outputs)));
     let theirs = ReedSolomon::new(data.into(), parity.into()).expect("a codec");
     group.bench_function("reed-solomon-erasure", |bench| {
-        bench.iter(|| theirs.encode_sep(black_box(&sources), &mut made).expect("parts of one length"));
+        bench.iter(|| theirs.encode_sep(black_box(&sources), &mut outputs).expect("parts of one length"));
     });
     group.bench_function("copy", |bench| bench.iter(|| black_box(&sources).clone()));
     group.finish();
@@ -35,10 +35,10 @@ fn encode(criterion: &mut Criterion, data: u8, parity: u8) {
 
 fn rebuild(criterion: &mut Criterion, data: u8, parity: u8) {
     let mut all = parts(data);
-    let shown: Vec<&[u8]> = all.iter().map(Vec::as_slice).collect();
-    let mut made = vec![vec![0; PART_BYTES]; usize::from(parity)];
-    codec(data, parity).encode(&shown, &mut made);
-    all.extend(made);
+    let inputs: Vec<&[u8]> = all.iter().map(Vec::as_slice).collect();
+    let mut outputs = vec![vec![0; PART_BYTES]; usize::from(parity)];
+    codec(data, parity).encode(&inputs, &mut outputs);
+    all.extend(outputs);
     let mut left: Vec<Option<Vec<u8>>> = all.into_iter().map(Some).collect();
     let mut group = criterion.benchmark_group(format!("rebuild two of {data}+{parity}"));
     group.throughput(Throughput::Bytes(u64::from(data) * PART_BYTES as u64));
@@ -59,11 +59,11 @@ fn rebuild(criterion: &mut Criterion, data: u8, parity: u8) {
     group.finish();
 }
 
-/// The sums of a part's leaves, which every byte that is written or read passes.
-fn sums(criterion: &mut Criterion) {
+/// Benchmarks leaf checksums, which cover every byte read or written.
+fn checksums(criterion: &mut Criterion) {
     let part = PartId { slice: SliceId::new(0, Slot::default(), 1).expect("a slice"), index: 0 };
     let bytes = parts(1).remove(0);
-    let mut group = criterion.benchmark_group("sums of leaves");
+    let mut group = criterion.benchmark_group("leaf checksums");
     group.throughput(Throughput::Bytes(PART_BYTES as u64));
     group.bench_function("ours", |bench| bench.iter(|| checksum::leaves(part, 0, black_box(&bytes))));
     group.finish();
@@ -75,6 +75,6 @@ fn main() {
         encode(&mut criterion, data, parity);
         rebuild(&mut criterion, data, parity);
     }
-    sums(&mut criterion);
+    checksums(&mut criterion);
     criterion.final_summary();
 }

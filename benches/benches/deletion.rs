@@ -1,7 +1,7 @@
-//! How long single commands stop a replica that removes, cuts or overwrites a file of a million extents: when
-//! each deletes all at once, as older builds did, and when it deletes a few thousand extents at most.
+//! Measures how long one command blocks a replica that removes, truncates or overwrites a file of a million
+//! extents. Compares unbounded deletion, as in older builds, with a few thousand extents per command.
 
-#![allow(clippy::disallowed_methods, reason = "a bench measures the world, with its clock")]
+#![allow(clippy::disallowed_methods, reason = "benchmarks use the real clock")]
 
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const PAGE: u32 = 4_096;
 /// Every sixteenth page is written.
 const STRIDE: u64 = 16 * PAGE as u64;
-const AT_ONCE: u64 = 1_024;
+const EXTENTS_PER_COMMIT: u64 = 1_024;
 
 #[derive(Clone)]
 struct Shard {
@@ -38,18 +38,18 @@ impl Shard {
         applied.reply
     }
 
-    fn ask(&mut self, op: Op) -> Answer {
+    fn mutate(&mut self, op: Op) -> Answer {
         self.sequence += 1;
         let (sequence, slot, session, caller) = (self.sequence, op.slot(), SessionId(1), Caller::ROOT);
         match self.apply(CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller }) {
             Reply::Outcome { outcome: Ok(answer), .. } => answer,
-            other => panic!("carried out, not {other:?}"),
+            other => panic!("unexpected reply: {other:?}"),
         }
     }
 
     fn grant(&mut self, inode: InodeId, count: u32) -> SliceId {
-        let Answer::Slices { first, .. } = self.ask(Op::GrantSlices { inode, count }) else {
-            panic!("slices")
+        let Answer::Slices { first, .. } = self.mutate(Op::GrantSlices { inode, count }) else {
+            panic!("expected slices")
         };
         first
     }
@@ -61,12 +61,12 @@ impl Shard {
             NewSlice::stored(slice, class, length, parts)
         };
         let slices = slices.into_iter().map(stored).collect();
-        self.ask(Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() });
+        self.mutate(Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() });
     }
 }
 
 fn name() -> Name {
-    Name::new(&b"scattered"[..]).expect("a plain name")
+    Name::new(&b"scattered"[..]).expect("valid name")
 }
 
 fn scattered(extents: u64) -> (Shard, InodeId) {
@@ -74,8 +74,8 @@ fn scattered(extents: u64) -> (Shard, InodeId) {
     let mut shard = Shard { state, sequence: 0, deleted_max: u32::MAX, longest: Duration::ZERO, commands: 0 };
     shard.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false });
     let create = Op::Create { parent: InodeId::ROOT, name: name(), mode: 0o644, uid: 1, gid: 1 };
-    let Answer::Attr(attr) = shard.ask(create) else { panic!("a file") };
-    for first in (0..extents).step_by(AT_ONCE as usize) {
+    let Answer::Attr(attr) = shard.mutate(create) else { panic!("expected attributes") };
+    for first in (0..extents).step_by(EXTENTS_PER_COMMIT as usize) {
         let slice = shard.grant(attr.inode, 1);
         let extent = |number| FileExtent {
             offset: (first + number) * STRIDE,
@@ -83,23 +83,23 @@ fn scattered(extents: u64) -> (Shard, InodeId) {
             slice,
             slice_offset: number as u32 * PAGE,
         };
-        let all = (0..AT_ONCE).map(extent).collect();
-        shard.commit(attr.inode, vec![(slice, AT_ONCE as u32 * PAGE)], all);
+        let all = (0..EXTENTS_PER_COMMIT).map(extent).collect();
+        shard.commit(attr.inode, vec![(slice, EXTENTS_PER_COMMIT as u32 * PAGE)], all);
     }
     (shard, attr.inode)
 }
 
 fn remove(shard: &mut Shard, inode: InodeId) {
-    shard.ask(Op::Unlink { parent: InodeId::ROOT, name: name() });
+    shard.mutate(Op::Unlink { parent: InodeId::ROOT, name: name() });
     shard.apply(CommandKind::Collect { orphans: vec![inode] });
 }
 
 fn truncate(shard: &mut Shard, inode: InodeId, size: u64) {
     let change = AttrChange { size: Some(size), ..Default::default() };
-    shard.ask(Op::SetAttr { inode, change });
+    shard.mutate(Op::SetAttr { inode, change });
 }
 
-/// As many full slices in one commit as there may be: 16 GiB.
+/// Commits the max number of full slices at once: 16 GiB.
 fn overwrite(shard: &mut Shard, inode: InodeId) {
     let first = shard.grant(inode, 256);
     let slices: Vec<SliceId> = (0..256).filter_map(|ahead| first.plus(ahead)).collect();
@@ -120,19 +120,19 @@ fn report(what: &str, base: &Shard, deleted_max: u32, change: impl Fn(&mut Shard
     (shard.deleted_max, shard.longest, shard.commands) = (deleted_max, Duration::ZERO, 0);
     let start = Instant::now();
     change(&mut shard);
-    let shown = start.elapsed();
+    let visible = start.elapsed();
     while shard.state.has_cuts() {
         shard.apply(CommandKind::DeleteCut { first: None });
     }
     let (longest, commands, all) = (shard.longest, shard.commands, start.elapsed());
     let left = shard.state.extents_count();
     println!(
-        "  {what:<24} longest {longest:>10.2?}, shown after {shown:>10.2?}, {commands:>4} commands in {all:.2?}, {left} left"
+        "  {what:<24} longest {longest:>10.2?}, visible in {visible:>10.2?}, {commands:>4} commands in {all:.2?}, {left} left"
     );
 }
 
 fn main() {
-    // `cargo test` runs a bench for a moment, to see that it runs.
+    // Use a small file when `cargo test` runs this as a smoke test.
     let measured = std::env::args().any(|argument| argument == "--bench");
     let extents = if measured { 1 << 20 } else { 1 << 14 };
     let (shard, inode) = scattered(extents);
@@ -140,7 +140,7 @@ fn main() {
     for deleted_max in [u32::MAX, 4_096] {
         println!("at most {deleted_max} deleted by one command");
         report("removed", &shard, deleted_max, |shard| remove(shard, inode));
-        report("truncated to nothing", &shard, deleted_max, |shard| truncate(shard, inode, 0));
+        report("truncated to zero", &shard, deleted_max, |shard| truncate(shard, inode, 0));
         report("truncated to a tenth", &shard, deleted_max, |shard| {
             truncate(shard, inode, extents / 10 * STRIDE);
         });

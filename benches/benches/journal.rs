@@ -1,9 +1,8 @@
-//! What a commit costs: appends of 256 bytes by 1, 16 and 256 writers who each wait for their
-//! append, over the real machine, against a bare loop of write and fdatasync into preallocated
-//! space on the same disk in the same run. Ends with the ratios; the aim is 0.8 of the bare rate
-//! for one writer and 20 times it for 256.
+//! Benchmarks journal commits on the real disk: 1, 16 and 256 writers each wait for appends of 256 bytes. The
+//! baseline is a bare loop of write and fdatasync into preallocated space on the same disk. The target is 0.8
+//! times the baseline for one writer and 20 times for 256.
 
-#![allow(clippy::disallowed_methods, reason = "a bench measures the world")]
+#![allow(clippy::disallowed_methods, reason = "benchmarks use the real clock and disk")]
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput};
@@ -21,7 +20,7 @@ const RECORD_BYTES: usize = 256;
 const SECTOR_BYTES: usize = 4096;
 const SEGMENT_BYTES: usize = 16 << 20;
 const WRITERS: [u64; 3] = [1, 16, 256];
-/// How often each number of writers is compared with the bare loop, and for how long at least.
+/// Number of comparisons with the bare loop per writer count, and the min duration of each.
 const ROUNDS: usize = 9;
 const ROUND: Duration = Duration::from_millis(150);
 
@@ -29,32 +28,32 @@ const ROUND: Duration = Duration::from_millis(150);
 fn scratch() -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("journal-bench");
     let _ = std::fs::remove_dir_all(&path);
-    std::fs::create_dir_all(path.join("data")).expect("the build directory takes a directory");
+    std::fs::create_dir_all(path.join("data")).expect("create the data directory");
     path
 }
 
-/// A file as long as a segment, full of zeros and synced, as the journal prepares them.
-fn prepared(directory: &Path) -> File {
+/// Creates a zero-filled, synced file of segment size, as the journal does.
+fn preallocate(directory: &Path) -> File {
     let file = OpenOptions::new().create_new(true).read(true).write(true).open(directory.join("bare"));
-    let file = file.expect("a file opens");
-    file.write_all_at(&vec![0; SEGMENT_BYTES], 0).expect("there is space");
-    file.sync_all().expect("it syncs");
+    let file = file.expect("open");
+    file.write_all_at(&vec![0; SEGMENT_BYTES], 0).expect("preallocate");
+    file.sync_all().expect("sync");
     file
 }
 
-/// One write of a sector and one fdatasync after the other, round and round a prepared file.
+/// The baseline: writes and syncs one sector per commit, wrapping around at the end of the file.
 fn bare(file: &File, commits: u64) -> Duration {
     let sector = vec![7; SECTOR_BYTES];
     let start = Instant::now();
     for commit in 0..commits {
         let offset = commit % (SEGMENT_BYTES / SECTOR_BYTES) as u64 * SECTOR_BYTES as u64;
-        file.write_all_at(&sector, offset).expect("it writes");
-        rustix::fs::fdatasync(file).expect("it syncs");
+        file.write_all_at(&sector, offset).expect("write");
+        rustix::fs::fdatasync(file).expect("sync");
     }
     start.elapsed()
 }
 
-/// `commits` appends shared among `writers`, each of whom waits for one before the next.
+/// Times `commits` appends spread over `writers`, each with one append in flight.
 async fn commit(journal: &Journal<RealEnv>, writers: u64, commits: u64) -> Duration {
     let left = Arc::new(AtomicU64::new(commits));
     let bytes = Bytes::from(vec![7; RECORD_BYTES]);
@@ -69,7 +68,7 @@ async fn commit(journal: &Journal<RealEnv>, writers: u64, commits: u64) -> Durat
                 };
                 while more() {
                     let stream = StreamId(id);
-                    let position = journal.append(stream, vec![bytes.clone()]).await.expect("it appends");
+                    let position = journal.append(stream, vec![bytes.clone()]).await.expect("append");
                     journal.release(stream, position);
                 }
             })
@@ -85,7 +84,7 @@ async fn commit(journal: &Journal<RealEnv>, writers: u64, commits: u64) -> Durat
     took
 }
 
-/// How many commits a second `run` does, over enough of them to last a while.
+/// Commits per second of `run`, measured over at least [`ROUND`].
 fn rate(run: impl Fn(u64) -> Duration) -> f64 {
     let mut commits = 64;
     loop {
@@ -102,8 +101,8 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// The disk of a shared machine is fast now and slow then, so bare loop and journal take turns and
-/// each round's rates are compared with one another.
+/// Alternates the bare loop and the journal and compares them per round, because disk speed varies on a
+/// shared machine.
 fn compare(file: &File, runtime: &Runtime, journal: &Journal<RealEnv>) {
     let mut bare_rates = Vec::new();
     let mut ratios: [Vec<f64>; WRITERS.len()] = Default::default();
@@ -130,12 +129,12 @@ fn main() {
         .configure_from_args();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime starts");
     let directory = scratch();
-    let file = prepared(&directory);
+    let file = preallocate(&directory);
     let journal = runtime.block_on(async {
         let env = RealEnv::start(&directory.join("data")).expect("the machine starts");
         let config = JournalConfig { segment_bytes: SEGMENT_BYTES as u64, ..JournalConfig::default() };
-        Journal::format(&env, "journal", &config).await.expect("it formats");
-        Journal::open(&env, "journal", config).await.expect("it opens").0
+        Journal::format(&env, "journal", &config).await.expect("format");
+        Journal::open(&env, "journal", config).await.expect("open").0
     });
     let mut group = criterion.benchmark_group("journal");
     group.throughput(Throughput::Elements(1));
@@ -147,7 +146,7 @@ fn main() {
     }
     group.finish();
     criterion.final_summary();
-    // Not where `cargo test` only asks whether the bench runs.
+    // Skip the comparison when `cargo test` runs this as a smoke test.
     if std::env::args().any(|argument| argument == "--bench") {
         compare(&file, &runtime, &journal);
     }

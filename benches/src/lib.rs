@@ -1,2 +1,1 @@
-//! What the benches share: nothing. The measured programs are in `benches/`, those that `mount.sh` runs in
-//! `src/bin/`.
+//! Empty library. The benchmarks are in `benches/`, and the programs that `mount.sh` runs are in `src/bin/`.

@@ -1,11 +1,9 @@
-//! The chunk server: keeps the parts of slices on its disk, hands them out as they lie there, gives
-//! them up when it is told to, and makes lost ones from others. It knows no file and no slice's
-//! meaning: what is unknown to it is never garbage, and what nobody needs any more is decided
-//! elsewhere.
+//! The chunk server: stores and serves the parts of slices, deletes them on request, and rebuilds lost parts
+//! from others. It knows nothing about files and never decides by itself that a part is garbage.
 //!
-//! [`incoming`] holds what is said of parts on their way in, [`rebuild`] the plan of a repair,
-//! [`rebuilt`] what repairs were answered with, [`presence`] what the metadata servers are to be told; all are plain state. [`server`] carries
-//! things out.
+//! [`server`] does all I/O. The other modules are pure state: [`incoming`] tracks uploads, [`rebuild`] plans
+//! a repair, [`rebuilt`] records recent repairs, and [`presence`] decides what to report to the metadata
+//! leader.
 
 mod incoming;
 mod presence;

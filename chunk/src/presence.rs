@@ -1,52 +1,55 @@
-//! What this server has to say to the leader of the metadata servers next: that it is there, that
-//! it still is, and which of its parts it found damaged. A leader of another term has heard nothing
-//! and is told everything again. Pure.
+//! Decides what to send to the metadata leader next: a registration, or a heartbeat that lists damaged parts.
+//! When the term changes, all damaged parts are reported again. No I/O.
 
 use mooseng_core::plant;
 
-/// What is to be said next.
+/// The next message to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wish {
-    /// Who this is, and where it listens.
+pub(crate) enum Announcement {
+    /// Send this server's ID and address.
     Register,
-    /// That it lives, and which damaged parts were found behind this number.
-    Heartbeat { told: u64 },
+    /// Send a heartbeat with the damaged parts whose sequence number is above `reported`.
+    Heartbeat { reported: u64 },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Presence {
     registered: bool,
-    /// Of the leader that answered last.
+    /// Term of the last leader that replied.
     term: u64,
-    /// The number of the last damaged part that it was told of.
-    told: u64,
+    /// Sequence number of the last damaged part reported to that leader.
+    reported: u64,
 }
 
 impl Presence {
-    pub(crate) fn next(&self) -> Wish {
-        if self.registered { Wish::Heartbeat { told: self.told } } else { Wish::Register }
+    pub(crate) fn next(&self) -> Announcement {
+        if self.registered {
+            Announcement::Heartbeat { reported: self.reported }
+        } else {
+            Announcement::Register
+        }
     }
 
-    /// A leader has written down who this is.
+    /// Records that the leader accepted the registration.
     pub(crate) fn registered(&mut self, term: u64) {
         self.registered = true;
-        self.heard(term);
+        self.observe_term(term);
     }
 
-    /// A leader has answered a heartbeat that named damaged parts up to the number `told`; one that
-    /// does not know this server has listened to nothing else.
-    pub(crate) fn answered(&mut self, term: u64, known: bool, told: u64) {
+    /// Handles the reply to a heartbeat that listed damaged parts up to `reported`. If this server is not
+    /// `known`, the leader ignored the list.
+    pub(crate) fn on_heartbeat_reply(&mut self, term: u64, known: bool, reported: u64) {
         self.registered = plant!("chunk-server-registers-once", known, true);
         if known && term == self.term {
-            self.told = told;
+            self.reported = reported;
         }
-        self.heard(term);
+        self.observe_term(term);
     }
 
-    fn heard(&mut self, term: u64) {
+    fn observe_term(&mut self, term: u64) {
         if term != self.term {
             self.term = term;
-            self.told = plant!("chunk-damage-told-to-one-leader", 0, self.told);
+            self.reported = plant!("chunk-damage-reported-to-one-leader", 0, self.reported);
         }
     }
 }
@@ -56,26 +59,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_leader_is_told_of_every_damaged_part() {
+    fn every_damaged_part_is_reported_to_every_leader() {
         let mut presence = Presence::default();
-        assert_eq!(presence.next(), Wish::Register);
+        assert_eq!(presence.next(), Announcement::Register);
         presence.registered(4);
-        assert_eq!(presence.next(), Wish::Heartbeat { told: 0 });
-        presence.answered(4, true, 9);
-        assert_eq!(presence.next(), Wish::Heartbeat { told: 9 });
-        presence.answered(5, true, 12);
-        assert_eq!(presence.next(), Wish::Heartbeat { told: 0 }, "of 12 at most, and not of the first");
-        presence.answered(5, true, 12);
-        assert_eq!(presence.next(), Wish::Heartbeat { told: 12 });
+        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 0 });
+        presence.on_heartbeat_reply(4, true, 9);
+        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 9 });
+        presence.on_heartbeat_reply(5, true, 12);
+        assert_eq!(
+            presence.next(),
+            Announcement::Heartbeat { reported: 0 },
+            "the new leader missed parts 1 to 9"
+        );
+        presence.on_heartbeat_reply(5, true, 12);
+        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 12 });
     }
 
     #[test]
-    fn a_leader_that_does_not_know_it_is_told_who_it_is_and_then_the_same() {
+    fn an_unknown_server_registers_again_and_repeats_its_report() {
         let mut presence = Presence::default();
         presence.registered(4);
-        presence.answered(4, false, 7);
-        assert_eq!(presence.next(), Wish::Register);
+        presence.on_heartbeat_reply(4, false, 7);
+        assert_eq!(presence.next(), Announcement::Register);
         presence.registered(4);
-        assert_eq!(presence.next(), Wish::Heartbeat { told: 0 });
+        assert_eq!(presence.next(), Announcement::Heartbeat { reported: 0 });
     }
 }

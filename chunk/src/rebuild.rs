@@ -1,29 +1,29 @@
-//! The plan of a repair: which parts to read to make a lost one, window by window, and what to do
-//! when one of them fails. Pure: parts come in, the lost one comes out.
+//! Plans the rebuild of a lost part: picks the source parts for each window, replaces sources that fail, and
+//! reconstructs the data. No I/O.
 
 use mooseng_core::class::StorageClass;
 use mooseng_core::erasure::{Codec, Layout, PartsMissing, codec};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which parts are there to make another from, and which of them have failed.
+/// The source parts of one rebuild, and which of them have failed.
 #[derive(Debug)]
 pub(crate) struct Rebuild {
     layout: Layout,
     wanted: u8,
-    /// Indexes of parts that can be asked for, in the order in which they are to be. The wanted part may be
-    /// among them, where it was before.
+    /// Indexes of the available parts, in order of preference. May include the wanted part itself, on its
+    /// previous server.
     sources: Vec<u8>,
     failed: BTreeSet<u8>,
-    /// Those that are not asked again for the window that is read now.
+    /// Sources to skip for the current window.
     excluded: BTreeMap<u8, Fault>,
 }
 
-/// What is wrong with a source.
+/// How a source failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
     /// It cannot be read at all.
     Unreadable,
-    /// It is damaged in this window, and may be whole in others.
+    /// It is damaged in this window, but may be intact in others.
     Damaged,
 }
 
@@ -33,8 +33,8 @@ impl Rebuild {
         if wanted >= class.parts() {
             return None;
         }
-        let mut known = BTreeSet::new();
-        let usable = |index: &u8| *index < class.parts() && known.insert(*index);
+        let mut seen = BTreeSet::new();
+        let usable = |index: &u8| *index < class.parts() && seen.insert(*index);
         let sources = sources.iter().copied().filter(usable).collect();
         let (layout, failed, excluded) = (Layout::new(class, length), BTreeSet::new(), BTreeMap::new());
         Some(Self { layout, wanted, sources, failed, excluded })
@@ -45,17 +45,16 @@ impl Rebuild {
         self.layout.part_bytes(self.wanted)
     }
 
-    /// The length of another part.
     pub(crate) fn source_length(&self, index: u8) -> u32 {
         self.layout.part_bytes(index)
     }
 
-    /// Another window is read from now on.
+    /// Starts a new window, in which damaged sources may be tried again.
     pub(crate) fn begin_window(&mut self) {
         self.excluded.retain(|_, fault| *fault == Fault::Unreadable);
     }
 
-    /// The parts to read next: as few as are enough; `None` if there are too few left.
+    /// Returns a minimal set of sources to read next, or `None` if too few remain.
     pub(crate) fn picks(&self) -> Option<Vec<u8>> {
         let needed = usize::from(self.layout.class().data());
         let mut left = self.sources.clone();
@@ -63,7 +62,7 @@ impl Rebuild {
         if left.contains(&self.wanted) {
             return Some(vec![self.wanted]);
         }
-        // Those that were whole so far come first.
+        // Prefer sources that have not failed yet.
         left.sort_by_key(|index| self.failed.contains(index));
         left.truncate(needed);
         (left.len() == needed).then_some(left)
@@ -78,8 +77,9 @@ impl Rebuild {
         self.failed.iter().copied()
     }
 
-    /// Makes `length` bytes of the lost part from as many bytes of others (fewer where they end).
-    pub(crate) fn make(
+    /// Reconstructs `length` bytes of the lost part from the same range of the sources. A source is shorter
+    /// if its part ends within the range.
+    pub(crate) fn reconstruct(
         class: StorageClass,
         wanted: u8,
         read: Vec<(u8, Vec<u8>)>,
@@ -93,12 +93,12 @@ impl Rebuild {
         for (index, bytes) in read {
             parts[usize::from(index)] = Some(bytes);
         }
-        // What is made may be longer than the part: zeros are understood behind a data part's end.
+        // The output may be longer than the part, because data parts are implicitly padded with zeros.
         let longest = parts.iter().flatten().map(Vec::len).max().unwrap_or(0).max(length);
         codec(class.data(), class.parity()).reconstruct(&mut parts, &[wanted], longest)?;
-        let mut made = parts.swap_remove(usize::from(wanted)).unwrap_or_default();
-        made.truncate(length);
-        Ok(made)
+        let mut rebuilt = parts.swap_remove(usize::from(wanted)).unwrap_or_default();
+        rebuilt.truncate(length);
+        Ok(rebuilt)
     }
 }
 
@@ -119,21 +119,21 @@ mod tests {
         rebuild.fail(3, Fault::Unreadable);
         assert_eq!((rebuild.picks(), rebuild.failed().collect::<Vec<_>>()), (None, vec![0, 3]));
         rebuild.begin_window();
-        assert_eq!(rebuild.picks(), Some(vec![2, 0]), "it may be whole in other places");
+        assert_eq!(rebuild.picks(), Some(vec![2, 0]), "part 0 may be intact in this window");
         assert!(Rebuild::new(class("copies=2"), 10, 2, &[0]).is_none());
     }
 
     #[test]
-    fn a_part_is_copied_from_where_it_was_while_that_is_whole() {
+    fn an_intact_old_copy_is_the_preferred_source() {
         let mut rebuild = Rebuild::new(class("ec=2+2"), 10_000, 1, &[0, 1, 2]).unwrap();
         assert_eq!(rebuild.picks(), Some(vec![1]));
-        assert_eq!(Rebuild::make(class("ec=2+2"), 1, vec![(1, vec![7])], 1), Ok(vec![7]));
+        assert_eq!(Rebuild::reconstruct(class("ec=2+2"), 1, vec![(1, vec![7])], 1), Ok(vec![7]));
         rebuild.fail(1, Fault::Damaged);
         assert_eq!(rebuild.picks(), Some(vec![0, 2]));
     }
 
     #[test]
-    fn every_part_can_be_made_from_others() {
+    fn every_part_can_be_rebuilt_from_others() {
         let class = class("ec=3+2");
         let length = 30_000;
         let layout = Layout::new(class, length);
@@ -151,8 +151,8 @@ mod tests {
             let rebuild = Rebuild::new(class, length, wanted, &others).unwrap();
             let read =
                 rebuild.picks().unwrap().into_iter().map(|index| (index, parts[usize::from(index)].clone()));
-            let made = Rebuild::make(class, wanted, read.collect(), rebuild.length() as usize);
-            assert_eq!(made.as_ref(), Ok(&parts[usize::from(wanted)]), "part {wanted}");
+            let rebuilt = Rebuild::reconstruct(class, wanted, read.collect(), rebuild.length() as usize);
+            assert_eq!(rebuilt.as_ref(), Ok(&parts[usize::from(wanted)]), "part {wanted}");
         }
     }
 }

@@ -1,33 +1,33 @@
-//! Which parts this server has answered a rebuild with, and when, so that a part that somebody was
-//! just told of is not taken away by somebody who looked before. Pure.
+//! Records which parts this server reported as rebuilt, in order, so that a delete based on an older
+//! inventory cannot remove them. No I/O.
 //!
-//! A rebuild may answer with a part that was here all the while: its incarnation says nothing about
-//! how long it has been needed. The moment does.
+//! A rebuild may succeed with a part that was already stored here. The part's incarnation then stays the
+//! same, so only the mark (the count of rebuilds) shows that the inventory is stale.
 
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use std::collections::BTreeMap;
 
-/// How many parts are remembered; for those forgotten, only later moments are good enough.
+/// Max parts remembered. A mark older than an evicted entry cannot delete any part.
 const REMEMBERED_MAX: usize = 65_536;
 
 #[derive(Default, Debug)]
-pub(crate) struct Rebuilt {
-    /// Answers so far.
+pub(crate) struct RecentRebuilds {
+    /// Number of successful rebuilds so far.
     count: u64,
-    /// Everything answered up to this one is forgotten.
-    forgotten: u64,
+    /// Rebuilds up to this number have been evicted.
+    evicted: u64,
     last: BTreeMap<PartId, u64>,
     order: BTreeMap<u64, PartId>,
 }
 
-impl Rebuilt {
-    pub(crate) fn moment(&self) -> u64 {
+impl RecentRebuilds {
+    pub(crate) fn mark(&self) -> u64 {
         self.count
     }
 
-    /// A rebuild is about to be answered with this part.
-    pub(crate) fn answered(&mut self, part: PartId) {
+    /// Records a successful rebuild. Call it before sending the reply.
+    pub(crate) fn record(&mut self, part: PartId) {
         self.count += 1;
         if let Some(before) = self.last.insert(part, self.count) {
             self.order.remove(&before);
@@ -37,15 +37,14 @@ impl Rebuilt {
             && let Some((oldest, part)) = self.order.pop_first()
         {
             self.last.remove(&part);
-            self.forgotten = oldest;
+            self.evicted = oldest;
         }
     }
 
-    /// May whoever looked at this moment say that the part is not needed here?
-    pub(crate) fn may_go(&self, part: PartId, moment: u64) -> bool {
-        let since =
-            moment < self.forgotten || self.last.get(&part).is_some_and(|answered| *answered > moment);
-        plant!("chunk-delete-forgets-rebuilds", !since, true)
+    /// Whether a request based on the inventory at `mark` may delete `part`.
+    pub(crate) fn may_delete(&self, part: PartId, mark: u64) -> bool {
+        let stale = mark < self.evicted || self.last.get(&part).is_some_and(|rebuilt_at| *rebuilt_at > mark);
+        plant!("chunk-delete-forgets-rebuilds", !stale, true)
     }
 }
 
@@ -59,22 +58,22 @@ mod tests {
     }
 
     #[test]
-    fn what_a_rebuild_was_answered_with_since_stays() {
-        let mut rebuilt = Rebuilt::default();
-        rebuilt.answered(part(1));
-        let before = rebuilt.moment();
-        rebuilt.answered(part(2));
-        assert!(rebuilt.may_go(part(1), before) && !rebuilt.may_go(part(2), before));
-        rebuilt.answered(part(1));
-        assert!(!rebuilt.may_go(part(1), before) && rebuilt.may_go(part(1), rebuilt.moment()));
-        assert!(rebuilt.may_go(part(3), before));
+    fn a_part_rebuilt_after_the_mark_is_not_deletable() {
+        let mut rebuilt = RecentRebuilds::default();
+        rebuilt.record(part(1));
+        let before = rebuilt.mark();
+        rebuilt.record(part(2));
+        assert!(rebuilt.may_delete(part(1), before) && !rebuilt.may_delete(part(2), before));
+        rebuilt.record(part(1));
+        assert!(!rebuilt.may_delete(part(1), before) && rebuilt.may_delete(part(1), rebuilt.mark()));
+        assert!(rebuilt.may_delete(part(3), before));
     }
 
     #[test]
-    fn what_is_forgotten_counts_against_whoever_looked_before() {
-        let mut rebuilt = Rebuilt::default();
-        (0..REMEMBERED_MAX as u64 + 10).for_each(|number| rebuilt.answered(part(number + 1)));
-        assert!(!rebuilt.may_go(part(1), 9) && rebuilt.may_go(part(1), 10));
+    fn a_mark_older_than_an_evicted_entry_cannot_delete() {
+        let mut rebuilt = RecentRebuilds::default();
+        (0..REMEMBERED_MAX as u64 + 10).for_each(|number| rebuilt.record(part(number + 1)));
+        assert!(!rebuilt.may_delete(part(1), 9) && rebuilt.may_delete(part(1), 10));
         assert_eq!((rebuilt.last.len(), rebuilt.order.len()), (REMEMBERED_MAX, REMEMBERED_MAX));
     }
 }

@@ -1,30 +1,30 @@
-//! Why an operation has no outcome. What the namespace itself refuses is an outcome, not an error.
+//! Errors that leave an operation without an outcome. A refusal by the namespace is an outcome, not an error.
 
-/// What the caller can do about it.
+/// A failed call to the metadata service, classified by how the caller can react.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// Nobody answered in time. A change may still take effect, once, or never.
+    /// No server replied in time. A change may still take effect, at most once.
     #[error("the metadata service did not answer in time; the last failure was: {last}")]
     TimedOut { last: String },
-    /// Nobody could be asked in time: nothing was carried out, and nothing will be.
+    /// No server accepted the request in time. It was not applied and never will be.
     #[error(
         "the metadata service could not be reached in time, and nothing was done; the last failure was: {last}"
     )]
     NotReached { last: String },
-    /// The metadata servers have no room for what makes the tree grow. Nothing was carried out, and
-    /// nothing will be.
-    #[error("no room on the metadata servers' disks: {what}")]
+    /// The metadata servers lack the space to grow the namespace. The change was not applied and never will
+    /// be.
+    #[error("no space on the metadata servers: {what}")]
     NoSpace { what: String },
-    /// The bytes of a commit have to be stored on chunk servers first. Nothing was carried out, and nothing will be.
-    #[error("the metadata service does not take these data: they belong on chunk servers")]
+    /// The commit's data must be stored on chunk servers first. It was not applied and never will be.
+    #[error("the metadata service refused inline data; store them on chunk servers first")]
     StoreFirst,
-    /// The service knows this session no more: what it held is gone, open another.
+    /// The service has ended this session and released its resources. Open a new one.
     #[error("the session was evicted; open another one")]
     SessionLost,
-    /// As many files are open as may be.
+    /// The session has reached its limit of open files.
     #[error("too many files are open under this session")]
     TooManyOpen,
-    /// The service understood the request and will never carry it out.
+    /// The service rejected the request permanently.
     #[error("the metadata service refused the request: {what}")]
     Refused { what: String },
 }

@@ -1,8 +1,8 @@
-//! What is open, as the client counts it, and the numbers under which it tells the leader. One table
-//! serves a session and its successors. Knows nothing of files, and of servers only that they forget.
+//! Reference counts of the client's open files, and the numbered updates that report them to the leader. A
+//! session and its successors share one table.
 //!
-//! What changes the count and the number it is told under are one step, so that what is opened again
-//! while it is being released is told under a greater number.
+//! Changing a count and numbering its update are one step, so a reopen that races with a release gets the
+//! higher number.
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::OPENS_MAX;
@@ -11,70 +11,70 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 struct Open {
-    times: u32,
-    /// Through one of them it may be written to.
+    count: u32,
+    /// At least one open was for writing.
     writes: bool,
-    /// A leader knows that.
+    /// A leader has granted an open for writing.
     is_writer: bool,
-    /// Its contents must not be changed from here before its last close.
+    /// This client must not change the contents until the last close.
     is_fenced: bool,
-    /// A leader has said yes to one of them, so one may have to be told that it is over.
+    /// A leader has granted an open, so the last close must be reported.
     granted: bool,
 }
 
-/// What is open no more, as the leader is told under a number.
+/// An update that reports closed files to the leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Released {
     pub(crate) number: u64,
     pub(crate) inodes: Vec<InodeId>,
-    /// The numbers of what was made, and never heard of.
-    pub(crate) made: Vec<u64>,
+    /// Update numbers of creates whose replies never arrived.
+    pub(crate) created: Vec<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
-    /// It counts from before the leader is asked.
+    /// An open counts from before its request is sent.
     open: BTreeMap<InodeId, Open>,
-    /// Open no more, but the leader may think so.
-    doubtful: BTreeSet<InodeId>,
+    /// Closed files that the leader may still consider open.
+    to_release: BTreeSet<InodeId>,
     last: u64,
-    /// Numbers whose answers are waited for.
-    waiting: BTreeSet<u64>,
-    /// Those of files that are being made, and will be open from then on.
-    making: BTreeSet<u64>,
-    /// What was released since the first of them was said, by number.
+    /// Numbers of the updates in flight.
+    in_flight: BTreeSet<u64>,
+    /// Numbers of the create-and-open requests in flight.
+    creating: BTreeSet<u64>,
+    /// Releases since the oldest create in flight, by number.
     released: BTreeMap<u64, BTreeSet<InodeId>>,
-    /// When everything that is open was told last.
+    /// Number of the last attach, which reports all open files.
     attached: u64,
-    /// Made, perhaps, and open as far as the leader knows; which inodes they are was never heard.
-    unheard: BTreeSet<u64>,
+    /// Creates without a reply. The leader may hold their files open, but the inode numbers are unknown here.
+    uncertain_creates: BTreeSet<u64>,
 }
 
 impl Holds {
-    fn say(&mut self) -> u64 {
+    fn begin_update(&mut self) -> u64 {
         self.last += 1;
-        self.waiting.insert(self.last);
+        self.in_flight.insert(self.last);
         self.last
     }
 
-    /// The lowest number whose answer is waited for.
+    /// The lowest update number in flight.
     pub(crate) fn low_water(&self) -> u64 {
-        self.waiting.first().copied().unwrap_or(self.last + 1)
+        self.in_flight.first().copied().unwrap_or(self.last + 1)
     }
 
-    /// Nobody waits for the answer any more.
-    pub(crate) fn heard(&mut self, number: u64) {
-        self.waiting.remove(&number);
+    /// Ends an update that completed or was cancelled.
+    pub(crate) fn end_update(&mut self, number: u64) {
+        self.in_flight.remove(&number);
     }
 
-    /// Open once more, and to be told under this number; `None` if too much is open.
+    /// Counts an open and returns its update number. `None` if too many files are open.
     pub(crate) fn open(&mut self, inode: InodeId, writes: bool) -> Option<u64> {
         if self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode) {
             return None;
         }
         let open = self.open.entry(inode).or_default();
-        (open.times, open.writes) = (open.times + 1, open.writes || writes);
-        Some(self.say())
+        (open.count, open.writes) = (open.count + 1, open.writes || writes);
+        Some(self.begin_update())
     }
 
     /// A leader has granted an open for writing.
@@ -99,43 +99,43 @@ impl Holds {
         self.open.get(&inode).is_some_and(|open| open.is_fenced)
     }
 
-    /// A file is about to be made that is open from then on, under this number.
-    pub(crate) fn make(&mut self) -> u64 {
-        let number = self.say();
-        self.making.insert(number);
+    /// Returns the update number for a create that also opens the file.
+    pub(crate) fn begin_create(&mut self) -> u64 {
+        let number = self.begin_update();
+        self.creating.insert(number);
         number
     }
 
-    /// It was made, and the leader knows that it is open. Is it? What was said meanwhile may have told the
-    /// leader otherwise, who then has to be asked again.
-    pub(crate) fn made(&mut self, inode: InodeId, number: u64) -> bool {
+    /// Handles a successful create-and-open. Returns false if the file must be opened again, for example
+    /// because a later update reported it as closed.
+    pub(crate) fn created(&mut self, inode: InodeId, number: u64) -> bool {
         let released = self.released.range(number..).any(|(_, released)| released.contains(&inode));
-        let released = plant!("release-crosses-creation", released, false);
+        let released = plant!("release-races-with-create", released, false);
         let full = self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode);
         let open = !released && !full && self.attached < number;
         if open {
             let open = self.open.entry(inode).or_default();
-            (open.times, open.granted, open.writes, open.is_writer) = (open.times + 1, true, true, true);
+            (open.count, open.granted, open.writes, open.is_writer) = (open.count + 1, true, true, true);
         } else {
-            probe!("a file that was made is opened again");
-            self.doubt(&[inode]);
+            probe!("a created file needs a separate open");
+            self.queue_release(&[inode]);
         }
-        self.made_no_more(number);
+        self.end_create(number);
         open
     }
 
-    /// Its answer is not waited for any more; `maybe`: it may have been made, or may be yet.
-    pub(crate) fn not_made(&mut self, number: u64, maybe: bool) {
-        if plant!("lost-creation-held-for-ever", maybe, false) {
-            self.unheard.insert(number);
+    /// Ends a create without a file. `uncertain`: it may have taken effect, or still may.
+    pub(crate) fn create_failed(&mut self, number: u64, uncertain: bool) {
+        if plant!("lost-creation-held-for-ever", uncertain, false) {
+            self.uncertain_creates.insert(number);
         }
-        self.made_no_more(number);
+        self.end_create(number);
     }
 
-    fn made_no_more(&mut self, number: u64) {
-        self.heard(number);
-        self.making.remove(&number);
-        let oldest = self.making.first().copied().unwrap_or(u64::MAX);
+    fn end_create(&mut self, number: u64) {
+        self.end_update(number);
+        self.creating.remove(&number);
+        let oldest = self.creating.first().copied().unwrap_or(u64::MAX);
         self.released = self.released.split_off(&oldest);
     }
 
@@ -145,63 +145,64 @@ impl Holds {
         }
     }
 
-    /// Open once less; `maybe`: the leader may have heard of it, and nobody knows. Returns whether it is open no more.
-    pub(crate) fn close(&mut self, inode: InodeId, maybe: bool) -> bool {
+    /// Counts a close and returns whether it was the last. `uncertain`: the leader may have granted the open
+    /// without a reply arriving.
+    pub(crate) fn close(&mut self, inode: InodeId, uncertain: bool) -> bool {
         let Some(open) = self.open.get_mut(&inode) else { return false };
-        open.times -= 1;
-        open.granted |= maybe;
-        let (over, granted) = (open.times == 0, open.granted);
-        if over {
+        open.count -= 1;
+        open.granted |= uncertain;
+        let (is_last, granted) = (open.count == 0, open.granted);
+        if is_last {
             self.open.remove(&inode);
         }
-        if over && granted {
-            self.doubtful.insert(inode);
+        if is_last && granted {
+            self.to_release.insert(inode);
         }
-        over
+        is_last
     }
 
-    fn doubt(&mut self, inodes: &[InodeId]) {
-        self.doubtful.extend(inodes);
+    fn queue_release(&mut self, inodes: &[InodeId]) {
+        self.to_release.extend(inodes);
     }
 
-    /// This was not told to the end.
-    pub(crate) fn untold(&mut self, released: &Released) {
-        self.doubt(&released.inodes);
-        self.unheard.extend(&released.made);
+    /// Queues a release again that the leader did not confirm.
+    pub(crate) fn requeue(&mut self, released: &Released) {
+        self.queue_release(&released.inodes);
+        self.uncertain_creates.extend(&released.created);
     }
 
-    pub(crate) fn is_doubtful(&self) -> bool {
-        !self.doubtful.is_empty() || !self.unheard.is_empty()
+    pub(crate) fn has_pending_release(&self) -> bool {
+        !self.to_release.is_empty() || !self.uncertain_creates.is_empty()
     }
 
-    /// Everything doubtful that is not open, to be released under a number.
+    /// Takes all pending releases as one numbered update.
     pub(crate) fn release(&mut self) -> Option<Released> {
-        let mut doubtful = std::mem::take(&mut self.doubtful);
-        // One that is open again is released when that is over.
-        doubtful.retain(|inode| self.open.get_mut(inode).map(|open| open.granted = true).is_none());
-        let made: Vec<u64> = std::mem::take(&mut self.unheard).into_iter().collect();
-        if doubtful.is_empty() && made.is_empty() {
+        let mut to_release = std::mem::take(&mut self.to_release);
+        // A reopened file is released at its next last close.
+        to_release.retain(|inode| self.open.get_mut(inode).map(|open| open.granted = true).is_none());
+        let created: Vec<u64> = std::mem::take(&mut self.uncertain_creates).into_iter().collect();
+        if to_release.is_empty() && created.is_empty() {
             return None;
         }
-        let number = self.say();
-        if !self.making.is_empty() {
-            self.released.insert(number, doubtful.clone());
+        let number = self.begin_update();
+        if !self.creating.is_empty() {
+            self.released.insert(number, to_release.clone());
         }
-        Some(Released { number, inodes: doubtful.into_iter().collect(), made })
+        Some(Released { number, inodes: to_release.into_iter().collect(), created })
     }
 
-    /// Everything that is open, to be reported under a number; and what of it may be written to.
+    /// Returns an update number, all open files, and those open for writing.
     pub(crate) fn attach(&mut self) -> (u64, Vec<InodeId>, Vec<InodeId>) {
         self.open.values_mut().for_each(|open| open.granted = true);
         let all = self.open.keys().copied().collect();
         let writes = self.open.iter().filter(|(_, open)| open.writes).map(|(inode, _)| *inode).collect();
-        self.attached = self.say();
+        self.attached = self.begin_update();
         (self.attached, all, writes)
     }
 
-    /// Nothing is open, nor will be when it has been made.
+    /// True if no file is open or being created.
     pub(crate) fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.making.is_empty()
+        self.open.is_empty() && self.creating.is_empty()
     }
 }
 
@@ -214,24 +215,24 @@ mod tests {
     }
 
     fn released(number: u64, raw: u64) -> Option<Released> {
-        Some(Released { number, inodes: vec![inode(raw)], made: Vec::new() })
+        Some(Released { number, inodes: vec![inode(raw)], created: Vec::new() })
     }
 
     #[test]
-    fn the_leader_is_told_of_the_last_close() {
+    fn only_the_last_close_is_reported() {
         let mut holds = Holds::default();
         assert_eq!((holds.open(inode(7), false), holds.open(inode(7), false)), (Some(1), Some(2)));
         holds.granted(inode(7));
         holds.close(inode(7), false);
         assert_eq!((holds.release(), holds.is_empty()), (None, false));
         holds.close(inode(7), false);
-        assert!(holds.is_empty() && holds.is_doubtful());
+        assert!(holds.is_empty() && holds.has_pending_release());
         assert_eq!(holds.release(), released(3, 7));
         assert_eq!(holds.release(), None);
     }
 
     #[test]
-    fn a_refusal_leaves_nothing_to_be_told_and_a_doubt_does() {
+    fn an_uncertain_open_needs_a_release_but_a_refused_one_does_not() {
         let mut holds = Holds::default();
         holds.open(inode(7), false);
         holds.close(inode(7), false);
@@ -242,22 +243,22 @@ mod tests {
         assert_eq!(holds.release(), None, "it is open again");
         holds.attach();
         holds.close(inode(7), false);
-        assert_eq!(holds.release(), released(5, 7), "a leader was told");
+        assert_eq!(holds.release(), released(5, 7), "the attach reported it as open");
     }
 
     #[test]
-    fn the_oldest_number_that_is_waited_for_is_told() {
+    fn low_water_is_the_oldest_update_in_flight() {
         let mut holds = Holds::default();
         assert_eq!([1, 2].map(|raw| holds.open(inode(raw), false)), [Some(1), Some(2)]);
         assert_eq!(holds.low_water(), 1);
-        holds.heard(1);
+        holds.end_update(1);
         assert_eq!(holds.low_water(), 2);
-        holds.heard(2);
+        holds.end_update(2);
         assert_eq!((holds.low_water(), holds.attach().0), (3, 3));
     }
 
     #[test]
-    fn so_much_may_be_open_and_no_more() {
+    fn the_number_of_open_files_is_limited() {
         let mut holds = Holds::default();
         for raw in 2..OPENS_MAX as u64 + 2 {
             assert!(holds.open(inode(raw), false).is_some());
@@ -267,68 +268,68 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_is_open_unless_the_leader_was_told_otherwise() {
+    fn a_created_file_is_open_unless_an_attach_omitted_it() {
         let mut holds = Holds::default();
-        let first = holds.make();
+        let first = holds.begin_create();
         assert_eq!(holds.low_water(), first);
-        assert!(holds.made(inode(7), first));
+        assert!(holds.created(inode(7), first));
         holds.close(inode(7), false);
-        let second = holds.make();
+        let second = holds.begin_create();
         assert_eq!(holds.release(), released(3, 7), "the close of another file");
-        assert!(holds.made(inode(8), second));
-        let third = holds.make();
+        assert!(holds.created(inode(8), second));
+        let third = holds.begin_create();
         holds.attach();
-        assert!(!holds.made(inode(9), third), "a leader that knows nothing of it was told everything");
+        assert!(!holds.created(inode(9), third), "a later attach did not list it");
         assert_eq!(holds.release(), released(6, 9));
         assert_eq!(holds.release(), None);
     }
 
     #[test]
-    fn releases_are_remembered_no_longer_than_they_may_cross_something() {
+    fn releases_are_remembered_only_while_they_can_race_with_a_create() {
         let mut holds = Holds::default();
-        let mut oldest = holds.make();
+        let mut oldest = holds.begin_create();
         for raw in 1..=20 {
             holds.open(inode(raw), false);
             holds.close(inode(raw), true);
-            let newer = holds.make();
+            let newer = holds.begin_create();
             holds.release();
-            holds.not_made(std::mem::replace(&mut oldest, newer), false);
-            assert_eq!(holds.released.len(), 1, "something is always being made");
+            holds.create_failed(std::mem::replace(&mut oldest, newer), false);
+            assert_eq!(holds.released.len(), 1, "one create is always in flight");
         }
-        holds.not_made(oldest, false);
+        holds.create_failed(oldest, false);
         assert!(holds.released.is_empty());
     }
 
-    /// Somebody else on this mount finds it, opens it and closes it before the answer is here.
-    fn closed_before_it_is_heard_of(holds: &mut Holds) -> bool {
-        let number = holds.make();
+    /// Another process on this mount opens and closes the new file before the create's reply arrives.
+    fn close_before_create_reply(holds: &mut Holds) -> bool {
+        let number = holds.begin_create();
         holds.open(inode(7), false);
         holds.granted(inode(7));
         holds.close(inode(7), false);
         holds.release();
-        holds.made(inode(7), number)
+        holds.created(inode(7), number)
     }
 
     #[test]
-    fn a_release_that_crosses_a_creation_is_found() {
-        assert!(!closed_before_it_is_heard_of(&mut Holds::default()));
-        mooseng_core::plant::activate(Some("release-crosses-creation"));
-        let open = closed_before_it_is_heard_of(&mut Holds::default());
+    fn a_release_racing_with_a_create_is_detected() {
+        assert!(!close_before_create_reply(&mut Holds::default()));
+        mooseng_core::plant::activate(Some("release-races-with-create"));
+        let open = close_before_create_reply(&mut Holds::default());
         mooseng_core::plant::activate(None);
-        assert!(open, "the planted bug goes unseen");
+        assert!(open, "planted bug not detected");
     }
 
     #[test]
-    fn what_was_never_heard_of_is_released_by_its_number() {
+    fn a_create_without_a_reply_is_released_by_its_number() {
         let mut holds = Holds::default();
-        let (lost, refused) = (holds.make(), holds.make());
-        holds.not_made(refused, false);
-        assert!(!holds.is_doubtful());
-        holds.not_made(lost, true);
-        let told = holds.release().expect("there is something to tell");
-        assert_eq!(told, Released { number: 3, inodes: Vec::new(), made: vec![lost] });
-        assert!(!holds.is_doubtful());
-        holds.untold(&told);
-        assert_eq!(holds.release().map(|told| told.made), Some(vec![lost]));
+        let (lost, refused) = (holds.begin_create(), holds.begin_create());
+        holds.create_failed(refused, false);
+        assert!(!holds.has_pending_release());
+        holds.create_failed(lost, true);
+        let update = holds.release().expect("a release is pending");
+        assert_eq!(update, Released { number: 3, inodes: Vec::new(), created: vec![lost] });
+        assert!(!holds.has_pending_release());
+        holds.requeue(&update);
+        assert_eq!(holds.release().map(|update| update.created), Some(vec![lost]));
     }
 }

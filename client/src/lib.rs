@@ -1,8 +1,8 @@
-//! What a mount does, without FUSE: sessions with the metadata service that survive the loss of
-//! its leader, retries that take effect once, errors that say what to do.
+//! The file system client, independent of FUSE. Its sessions with the metadata service survive leader
+//! changes, and retried changes take effect once.
 //!
-//! It knows the messages of [`mooseng_net`] and the vocabulary of [`mooseng_core`], and nothing of
-//! how a metadata server or a disk works.
+//! It uses the messages of [`mooseng_net`] and the types of [`mooseng_core`], and no server or disk
+//! internals.
 
 pub mod cache;
 pub mod data;
@@ -14,4 +14,4 @@ mod session;
 mod window;
 
 pub use error::ClientError;
-pub use session::{Answered, Change, Hold, Loss, Session, SessionConfig, WITHOUT_LIMIT};
+pub use session::{Answered, Change, Hold, Session, SessionConfig, SessionLoss, WITHOUT_LIMIT};

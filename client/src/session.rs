@@ -1,5 +1,5 @@
-//! A session with the metadata service: finds the leader, survives its loss, and asks again under
-//! the same number until there is an answer, so that each change takes effect once.
+//! A session with the metadata service. It finds the leader, survives failover, and retries under the same
+//! sequence number, so that each change takes effect once.
 
 mod caching;
 mod expired;
@@ -8,18 +8,18 @@ mod locking;
 
 pub use holding::Hold;
 
-use crate::cache::{Cache, CacheConfig, Granted, Tenant};
+use crate::cache::{Cache, CacheConfig, CacheOwner, Granted};
 use crate::error::ClientError;
 use crate::file::compactor::NextJob;
 use crate::holds::Holds;
 use crate::window::Window;
-use caching::Keeping;
+use caching::CacheMode;
 use futures::channel::oneshot;
-use holding::{Making, Wanted};
-use mooseng_core::chance::Dice;
+use holding::{AttachReason, PendingCreate};
 use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Query};
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, Malformed, write_caller};
@@ -36,16 +36,16 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-/// No attempt is given less than this because others may be needed.
-const SHARE_MIN: Duration = Duration::from_millis(50);
+/// Min time per attempt when the remaining time is split among the servers.
+const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
-/// Back pressure delays no answer for longer than this, whatever a server asks for.
+/// Max back pressure delay, whatever a server requests.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A timeout that never passes.
+/// A timeout that never expires.
 pub const WITHOUT_LIMIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// How patient a session is.
+/// Servers, timeouts and limits of a session.
 #[derive(Clone, Debug)]
 pub struct SessionConfig {
     /// Where the metadata servers listen.
@@ -53,14 +53,14 @@ pub struct SessionConfig {
     /// How long an operation may take in all before it ends in
     /// [`ClientError::TimedOut`] or [`ClientError::NotReached`].
     pub operation_timeout: Duration,
-    /// How long one server may take before another is asked.
+    /// Timeout for one server before the next is tried.
     pub attempt_timeout: Duration,
-    /// How many changes may be in flight; the server remembers at least as many answers.
+    /// Max changes in flight. The server caches at least as many replies.
     pub window: u64,
-    /// How many retries the session may add to the load of servers that fail.
+    /// Limits the load that retries add to failing servers.
     pub retries: RetryConfig,
     pub channel: ChannelConfig,
-    /// Keep what is told under leases, this much of it, and answer from it.
+    /// Limits of the metadata cache; `None` disables it.
     pub cache: Option<CacheConfig>,
 }
 
@@ -78,28 +78,28 @@ impl SessionConfig {
     }
 }
 
-/// An outcome, and the place in the log of its group at which it took effect or was seen.
+/// An outcome, and the log index at which it took effect or was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered {
     pub outcome: Outcome,
     pub index: u64,
-    /// Nobody was asked: it was true at `index`, and has been since.
+    /// Served from the cache: valid at `index` and unchanged since.
     pub cached: bool,
 }
 
-/// How a session was lost, by this machine's clock. A service that keeps its word ends no session
-/// before what it granted has run out.
+/// The timing of a session loss, by the local clock. A correct service never ends a session before its
+/// granted lifetime expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Loss {
-    /// When the service said so.
+pub struct SessionLoss {
+    /// When the service reported the loss.
     pub at: Instant,
-    /// Until when the last grant was good, counted from before it was asked for.
+    /// End of the last granted lifetime, measured from when the request was sent.
     pub granted_until: Instant,
 }
 
 /// A handle; clones share the session.
 pub struct Session<E: Env> {
-    shared: Arc<Shared<E>>,
+    shared: Arc<SessionShared<E>>,
 }
 
 impl<E: Env> Clone for Session<E> {
@@ -108,59 +108,57 @@ impl<E: Env> Clone for Session<E> {
     }
 }
 
-struct Shared<E: Env> {
+struct SessionShared<E: Env> {
     env: E,
     config: SessionConfig,
     id: SessionId,
     inner: Mutex<Inner<E>>,
-    /// What is open. Locked after `inner`, never before it.
+    /// The open files. Locked after `inner`, never before it.
     holds: Arc<Mutex<Holds>>,
     /// Locked after all others.
-    tenant: Option<Tenant>,
+    cache_owner: Option<CacheOwner>,
 }
 
 struct Inner<E: Env> {
     route: Route,
-    /// Who wants to know when another server is asked than before.
+    /// Waiters to wake when the route switches to another server.
     rerouted: Vec<oneshot::Sender<()>>,
     window: Window,
-    /// Who waits for the window to open, in order.
+    /// Changes waiting for a sequence number, in order.
     waiting: VecDeque<oneshot::Sender<()>>,
     channels: BTreeMap<Address, Channel<E>>,
-    dice: ChaCha8Rng,
+    rng: ChaCha8Rng,
     budget: RetryBudget,
     granted_until: Instant,
-    /// The leader does not know what is open.
-    attach_wanted: Option<Wanted>,
-    /// A task tells the leader what is open, and what is not any more.
-    catching_up: bool,
-    lost: Option<Loss>,
+    /// The leader needs the list of open files.
+    attach_wanted: Option<AttachReason>,
+    /// A task is reporting opens and closes to the leader.
+    syncing_holds: bool,
+    lost: Option<SessionLoss>,
 }
 
 impl<E: Env> Inner<E> {
-    fn granted(&mut self, asked: Instant, lifetime: Duration) {
-        self.granted_until = self.granted_until.max(asked + lifetime);
+    fn granted(&mut self, sent_at: Instant, lifetime: Duration) {
+        self.granted_until = self.granted_until.max(sent_at + lifetime);
     }
 
-    fn lose(&mut self, at: Instant) {
+    fn mark_lost(&mut self, at: Instant) {
         let granted_until = self.granted_until;
-        self.lost.get_or_insert(Loss { at, granted_until });
-        // Whoever waits for something else than an answer.
+        self.lost.get_or_insert(SessionLoss { at, granted_until });
+        // Wake long polls and lock waits.
         self.rerouted.clear();
     }
 }
 
-/// A reply, and when the attempt that it answers was made.
-struct Asked<T> {
+/// A reply, and the start time of the successful attempt.
+struct TimedReply<T> {
     reply: T,
     at: Instant,
-    /// How many attempts there were in all.
     attempts: u32,
 }
 
 impl<E: Env> Session<E> {
-    /// Opens a session. Asked twice for the same reason it is still one session: the request
-    /// carries a number drawn once.
+    /// Opens a session. The request carries a nonce, so retries open only one.
     pub async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
         let cache = config.cache.map(Cache::new);
         Self::open_with(env, config, Arc::default(), cache).await
@@ -172,27 +170,27 @@ impl<E: Env> Session<E> {
         holds: Arc<Mutex<Holds>>,
         cache: Option<Cache>,
     ) -> Result<Self, ClientError> {
-        // Another session needs other dice: the moment tells them apart, through every life.
-        let mut dice = env.rng("session", env.clock().now().as_nanos());
-        let nonce: Vec<u8> = [dice.word().to_le_bytes(), dice.word().to_le_bytes()].concat();
+        // The time gives each session its own random stream, across incarnations too.
+        let mut rng = env.rng("session", env.clock().now().as_nanos());
+        let nonce: Vec<u8> = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
         let inner = Inner {
-            route: Route::new(config.servers.clone(), dice.word()),
+            route: Route::new(config.servers.clone(), rng.word()),
             window: Window::new(config.window),
             rerouted: Vec::new(),
             waiting: VecDeque::new(),
             channels: BTreeMap::new(),
-            dice,
+            rng,
             budget: RetryBudget::new(config.retries),
             granted_until: Instant::ZERO,
             attach_wanted: None,
-            catching_up: false,
+            syncing_holds: false,
             lost: None,
         };
         let (env, inner) = (env.clone(), Mutex::new(inner));
-        let mut shared = Shared { env, config, id: SessionId(0), inner, holds, tenant: None };
+        let mut shared = SessionShared { env, config, id: SessionId(0), inner, holds, cache_owner: None };
         let request = wire::OpenSessionRequest { nonce: nonce.into(), caches: cache.is_some() };
-        let Asked { reply, at, .. } = shared
-            .ask(|client, deadline| {
+        let TimedReply { reply, at, .. } = shared
+            .call(|client, deadline| {
                 let request = request.clone();
                 async move { client.open_session(&request, deadline).await }
             })
@@ -201,143 +199,141 @@ impl<E: Env> Session<E> {
         let lifetime = Duration::from_millis(reply.lifetime_ms);
         shared.lock().granted(at, lifetime);
         if let Some(cache) = cache {
-            let (tenant, forgotten) = cache.let_to();
-            forgotten.await;
-            shared.tenant = Some(tenant);
+            let (cache_owner, invalidated) = cache.new_owner();
+            invalidated.await;
+            shared.cache_owner = Some(cache_owner);
         }
         let session = Self { shared: Arc::new(shared) };
         let (env, weak) = (&session.shared.env, Arc::downgrade(&session.shared));
-        if session.shared.tenant.is_some() {
+        if session.shared.cache_owner.is_some() {
             env.spawn("session recalls", caching::wait_for_recalls(weak.clone()));
         }
         env.spawn("session keep-alive", keep_alive(weak, lifetime));
         Ok(session)
     }
 
-    /// What it keeps of what it was told, if it does. Its successor goes on with the same cache.
+    /// The metadata cache, if enabled. The next session inherits it.
     pub fn cache(&self) -> Option<&Cache> {
-        self.shared.tenant.as_ref().map(Tenant::cache)
+        self.shared.cache_owner.as_ref().map(CacheOwner::cache)
     }
 
     pub fn id(&self) -> SessionId {
         self.shared.id
     }
 
-    /// Has the service said that it knows this session no more? Keeping alive finds out within a
-    /// third of a lifetime.
+    /// True if the service has reported this session as unknown. Keep-alives detect that within a third of
+    /// the lifetime.
     pub fn is_lost(&self) -> bool {
         self.loss().is_some()
     }
 
-    pub fn loss(&self) -> Option<Loss> {
+    pub fn loss(&self) -> Option<SessionLoss> {
         self.shared.lock().lost
     }
 
-    /// Carries out a change as root, once.
+    /// Applies a change once, as root.
     pub async fn mutate(&self, op: &Op) -> Result<Answered, ClientError> {
         self.mutate_as(&Caller::ROOT, op).await
     }
 
-    /// Carries out a change in somebody's name, once.
+    /// Applies a change once, as `caller`.
     pub async fn mutate_as(&self, caller: &Caller, op: &Op) -> Result<Answered, ClientError> {
-        self.begin().await?.carry_out_as(caller, op).await
+        self.begin().await?.execute_as(caller, op).await
     }
 
-    /// Takes the number of the next change, waiting while the window is full. The time that the change
-    /// may take begins with the wait.
+    /// Allocates the next change's sequence number, waiting while the window is full. The wait counts toward
+    /// the change's timeout.
     pub async fn begin(&self) -> Result<Change<E>, ClientError> {
         let end = self.shared.end();
         let sequence = self.shared.take_number(end).await?;
-        Ok(Change { shared: self.shared.clone(), sequence, keeps_number: false, in_doubt: false, end })
+        Ok(Change { shared: self.shared.clone(), sequence, keeps_number: false, uncertain: false, end })
     }
 
-    /// Asks, as root, a question whose answer is true at some moment between the call and the answer.
+    /// Runs a linearizable query as root.
     pub async fn query(&self, query: &Query) -> Result<Answered, ClientError> {
         self.query_as(&Caller::ROOT, query).await
     }
 
-    /// Asks a question in somebody's name, or answers it from what is known.
+    /// Runs a query as `caller`, from the cache if possible.
     pub async fn query_as(&self, caller: &Caller, query: &Query) -> Result<Answered, ClientError> {
-        self.ask_as(caller, query, Keeping::Answer).await
+        self.run_query(caller, query, CacheMode::Answer).await
     }
 
-    /// The same of a listing, after which it is mostly known what its entries are like, too.
+    /// Like [`Self::query_as`] for a listing. Usually caches the entries' attributes, too.
     pub async fn list_as(&self, caller: &Caller, query: &Query) -> Result<Answered, ClientError> {
-        self.ask_as(caller, query, Keeping::Attributes).await
+        self.run_query(caller, query, CacheMode::Attributes).await
     }
 
-    async fn ask_as(
+    async fn run_query(
         &self,
         caller: &Caller,
         query: &Query,
-        keeping: Keeping,
+        cache_mode: CacheMode,
     ) -> Result<Answered, ClientError> {
-        match &self.shared.tenant {
-            Some(tenant) if caching::is_kept(query) => {
-                self.shared.query_through(tenant, caller, query, keeping).await
+        match &self.shared.cache_owner {
+            Some(cache_owner) if caching::is_cacheable(query) => {
+                self.shared.query_cached(cache_owner, caller, query, cache_mode).await
             }
-            _ => Ok(Shared::query(&self.shared, caller, query, Keeping::Nothing).await?.0),
+            _ => Ok(SessionShared::query(&self.shared, caller, query, CacheMode::Nothing).await?.0),
         }
     }
 
     /// The chunk servers, as the leader sees them.
     pub async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
-        let ask = self.shared.ask(|client, deadline| async move {
+        let call = self.shared.call(|client, deadline| async move {
             let cluster = ClusterClient::new(client.channel().clone());
             cluster.chunk_servers(&ChunkServersRequest {}, deadline).await
         });
-        Ok(ask.await?.reply)
+        Ok(call.await?.reply)
     }
 
-    /// What is to be compacted next; `finished` is the number of the job before, or 0.
+    /// Fetches the next compaction job. `finished` is the number of the previous job, or 0.
     pub async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         let request = NextJobRequest { finished, session: self.shared.id.0 };
-        let ask = self.shared.ask(|client, deadline| async move {
+        let call = self.shared.call(|client, deadline| async move {
             let cluster = ClusterClient::new(client.channel().clone());
             cluster.next_job(&request, deadline).await
         });
-        let (NextJobReply { job, bytes, bytes_dead, looking }, inline) = ask.await?.reply;
-        let malformed =
-            |why: Malformed| ClientError::Refused { what: format!("the answer makes no sense: {why}") };
+        let (NextJobReply { job, bytes, bytes_dead, scanning }, inline) = call.await?.reply;
+        let malformed = |why: Malformed| ClientError::Refused { what: format!("malformed reply: {why}") };
         let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
-        Ok(NextJob { job, bytes, bytes_dead, looking })
+        Ok(NextJob { job, bytes, bytes_dead, scanning })
     }
 
-    /// Ends the session. What it held is released at once instead of when it runs out.
+    /// Ends the session, which releases its resources now instead of at expiry.
     pub async fn close(self) -> Result<(), ClientError> {
         let request = wire::CloseSessionRequest { session: self.shared.id.0 };
         self.shared
-            .ask(|client, deadline| async move { client.close_session(&request, deadline).await })
+            .call(|client, deadline| async move { client.close_session(&request, deadline).await })
             .await?;
         let now = self.shared.env.clock().now();
         self.shared.lock().granted_until = now;
-        self.shared.lose(now).await;
+        self.shared.mark_lost(now).await;
         Ok(())
     }
 }
 
-/// A change that has its number and is not asked for yet. The number goes back when it is dropped;
-/// the change it may have asked for then takes effect at most once, or never.
+/// A change with an allocated sequence number. Dropping it releases the number; a request already sent then
+/// takes effect at most once.
 pub struct Change<E: Env> {
-    shared: Arc<Shared<E>>,
+    shared: Arc<SessionShared<E>>,
     sequence: u64,
     keeps_number: bool,
-    /// An attempt without an answer may have been applied.
-    in_doubt: bool,
-    /// When its time is up.
+    /// An attempt without a reply may have been applied.
+    uncertain: bool,
+    /// The deadline.
     end: Instant,
 }
 
 impl<E: Env> Change<E> {
-    /// The number of the change, which it keeps from now on however often it is refused.
+    /// Returns the sequence number and pins it, even if the change is refused and retried.
     pub fn keep_sequence(&mut self) -> u64 {
         self.keeps_number = true;
         self.sequence
     }
 
-    /// Gives the number back and takes another one, after those who wait for one. Other changes may have to be made
-    /// before this one can be: data are stored for which another client waits, and that client in turn has what this
-    /// change waits for.
+    /// Releases the sequence number and queues for a new one. Avoids a deadlock: this change may wait for
+    /// another client, which in turn waits for a write-back that needs a number here.
     async fn queue_again(&mut self) -> Result<(), ClientError> {
         if self.keeps_number {
             return Ok(());
@@ -350,90 +346,91 @@ impl<E: Env> Change<E> {
     /// Lets the session's window of sequence numbers move past this change.
     fn release_number(&mut self) {
         if self.sequence != 0 {
-            self.shared.give_number_back(std::mem::take(&mut self.sequence));
+            self.shared.release_number(std::mem::take(&mut self.sequence));
         }
     }
 
-    /// It is asked for until it is answered or the session is lost, however long that takes.
+    /// Removes the timeout: retries until a reply arrives or the session is lost.
     pub fn without_limit(mut self) -> Self {
         self.end = self.shared.env.clock().now() + WITHOUT_LIMIT;
         self
     }
 
-    /// As root.
-    pub async fn carry_out(mut self, op: &Op) -> Result<Answered, ClientError> {
-        self.carry_out_as(&Caller::ROOT, op).await
+    /// Executes the change as root.
+    pub async fn execute(mut self, op: &Op) -> Result<Answered, ClientError> {
+        self.execute_as(&Caller::ROOT, op).await
     }
 
-    pub async fn carry_out_as(&mut self, caller: &Caller, op: &Op) -> Result<Answered, ClientError> {
-        Ok(self.ask(caller, op, None).await?.0)
+    pub async fn execute_as(&mut self, caller: &Caller, op: &Op) -> Result<Answered, ClientError> {
+        Ok(self.send(caller, op, None).await?.0)
     }
 
-    /// A change that makes a file which is open from then on. Without a hold it has to be opened, or was
-    /// not made.
-    pub async fn make_open_as(
+    /// Creates and opens a file. If no hold is returned, the create failed or the file must be opened
+    /// separately.
+    pub async fn create_open_as(
         &mut self,
         caller: &Caller,
         op: &Op,
     ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
         let shared = self.shared.clone();
-        let making = Making::begin(&shared);
-        let asked = self.ask(caller, op, Some(&making)).await;
-        let hold = match &asked {
-            Ok((Answered { outcome: Ok(Answer::Attr(attr)), .. }, true)) => making.made(attr.inode),
+        let creating = PendingCreate::begin(&shared);
+        let result = self.send(caller, op, Some(&creating)).await;
+        let hold = match &result {
+            Ok((Answered { outcome: Ok(Answer::Attr(attr)), .. }, true)) => creating.created(attr.inode),
             Ok((Answered { outcome: Err(_), .. }, _))
             | Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. }) => {
-                making.not_made();
+                creating.create_failed();
                 None
             }
-            // An earlier attempt may have been heard.
+            // An earlier attempt may have reached the leader.
             Ok(_) | Err(_) => {
-                drop(making);
+                drop(creating);
                 None
             }
         };
-        if plant!("creation-in-doubt-told-late", hold.is_none(), false) {
+        if plant!("uncertain-create-released-late", hold.is_none(), false) {
             // The leader may think that it is open.
-            Shared::catch_up(&shared, None);
+            SessionShared::sync_holds(&shared, None);
         }
-        Ok((asked?.0, hold))
+        Ok((result?.0, hold))
     }
 
-    /// Asks until there is an answer. What was refused for certain queues again.
-    async fn ask_in_turn(
+    /// Retries until a reply arrives. A change that certainly was not applied queues for a new sequence
+    /// number.
+    async fn send_with_retries(
         &mut self,
         mut request: wire::MutateRequest,
-    ) -> Result<Asked<wire::MutateReply>, ClientError> {
+    ) -> Result<TimedReply<wire::MutateReply>, ClientError> {
         let shared = self.shared.clone();
-        let mut asking = Asking::new(&shared, self.end);
+        let mut retry = RetryState::new(&shared, self.end);
         loop {
             request.sequence = self.sequence;
-            self.in_doubt = asking.maybe_carried_out;
-            request.in_doubt = self.in_doubt;
-            let attempt = asking.attempt(|client, deadline| {
+            self.uncertain = retry.maybe_executed;
+            request.uncertain = self.uncertain;
+            let attempt = retry.attempt(|client, deadline| {
                 request.low_water = shared.lock().window.low_water();
                 let request = request.clone();
                 async move { client.mutate(&request, deadline).await }
             });
-            if let Some(asked) = attempt.await? {
-                return Ok(asked);
+            if let Some(result) = attempt.await? {
+                return Ok(result);
             }
-            if plant!("refused-change-keeps-its-place", !asking.maybe_carried_out, false) {
+            if plant!("refused-change-keeps-its-place", !retry.maybe_executed, false) {
                 self.queue_again().await?;
-                asking.attempts = 0;
+                retry.attempts = 0;
             }
         }
     }
 
-    /// Answered, and whether the leader knows that what is being made is open.
-    async fn ask(
+    /// Returns the reply, and whether the leader registered the created file as open.
+    async fn send(
         &mut self,
         caller: &Caller,
         op: &Op,
-        making: Option<&Making<E>>,
+        creating: Option<&PendingCreate<E>>,
     ) -> Result<(Answered, bool), ClientError> {
-        let (hold_number, hold_low_water) = making.map_or((0, 0), Making::numbers);
-        let mut touching = caching::Touching::begin(&self.shared, op);
+        let (hold_number, hold_low_water) = creating.map_or((0, 0), PendingCreate::numbers);
+        let mut guard = caching::ChangeGuard::begin(&self.shared, op);
         let mut request = wire::MutateRequest {
             session: self.shared.id.0,
             slot: u32::from(op.slot().get()),
@@ -444,28 +441,28 @@ impl<E: Env> Change<E> {
             hold_low_water,
             ..wire::MutateRequest::default()
         };
-        touching.describe(&mut request);
-        let asked = self.ask_in_turn(request).await;
+        guard.describe(&mut request);
+        let result = self.send_with_retries(request).await;
         if let Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) =
-            &asked
+            &result
         {
-            touching.not_sent();
+            guard.not_sent();
         }
-        let Asked { reply, attempts, .. } = asked?;
+        let TimedReply { reply, attempts, .. } = result?;
         if reply.pause_ms > 0 && !self.shared.is_recalled(op) {
-            // Only the writer waits: the other changes of the session go on.
+            // Only the writer waits: the session's other changes continue.
             probe!("back pressure delays a commit");
             self.release_number();
             sleep(&self.shared.env, Duration::from_millis(reply.pause_ms).min(PAUSE_MAX)).await;
         }
         let answered = answered(reply.outcome, reply.index)?;
-        // Asked again it may have been answered as of long ago.
+        // A retry may get an old cached reply, so ignore its leases.
         let mut granted = Granted::default();
         if attempts == 1 {
             granted = caching::granted(reply.lease_epoch, reply.leased, reply.attrs);
             granted.delegation = reply.delegated.then_some(true);
         }
-        touching.changed(op, &answered, &granted);
+        guard.finish_change(op, &answered, &granted);
         Ok((answered, reply.held))
     }
 }
@@ -480,37 +477,36 @@ fn answered(
     outcome: Option<mooseng_net::proto::namespace::Outcome>,
     index: u64,
 ) -> Result<Answered, ClientError> {
-    let malformed =
-        |what: String| ClientError::Refused { what: format!("the answer makes no sense: {what}") };
+    let malformed = |what: String| ClientError::Refused { what: format!("malformed reply: {what}") };
     let outcome = outcome.ok_or_else(|| malformed("it has no outcome".to_owned()))?;
     let outcome = Outcome::try_from(outcome).map_err(|why| malformed(why.to_string()))?;
     Ok(Answered { outcome, index, cached: false })
 }
 
-/// Something that is asked of one server after another.
-struct Asking<'a, E: Env> {
-    shared: &'a Shared<E>,
+/// The retry state of one call, which tries one server after another.
+struct RetryState<'a, E: Env> {
+    shared: &'a SessionShared<E>,
     end: Instant,
     attempts: u32,
-    /// Of all attempts so far: what one of them may have done the later ones cannot undo.
-    maybe_carried_out: bool,
+    /// Some attempt may have been executed. Later attempts never clear this.
+    maybe_executed: bool,
     /// The leader has refused an attempt because of overload or lack of space.
     was_refused: bool,
     last: String,
 }
 
-impl<'a, E: Env> Asking<'a, E> {
-    fn new(shared: &'a Shared<E>, end: Instant) -> Self {
+impl<'a, E: Env> RetryState<'a, E> {
+    fn new(shared: &'a SessionShared<E>, end: Instant) -> Self {
         shared.lock().budget.tried();
-        let last = "nothing was tried".to_owned();
-        Self { shared, end, attempts: 0, maybe_carried_out: false, was_refused: false, last }
+        let last = "no attempt was made".to_owned();
+        Self { shared, end, attempts: 0, maybe_executed: false, was_refused: false, last }
     }
 
-    /// Asks once. Without an answer it has waited, and is to be called again.
+    /// Makes one attempt. On a retryable failure, backs off and returns `None`.
     async fn attempt<T, F>(
         &mut self,
         call: impl FnOnce(MetadataClient<E>, Instant) -> F,
-    ) -> Result<Option<Asked<T>>, ClientError>
+    ) -> Result<Option<TimedReply<T>>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
@@ -519,40 +515,40 @@ impl<'a, E: Env> Asking<'a, E> {
         let now = shared.env.clock().now();
         if now >= self.end {
             let last = std::mem::take(&mut self.last);
-            let in_doubt = self.maybe_carried_out;
-            return Err(if in_doubt {
+            let uncertain = self.maybe_executed;
+            return Err(if uncertain {
                 ClientError::TimedOut { last }
             } else {
                 ClientError::NotReached { last }
             });
         }
         let (server, client) = shared.client()?;
-        // Each of the servers may have to be asked before the time is up.
+        // Leave enough time to try every server.
         let share = self.end.since(now) / shared.lock().route.servers() as u32;
-        let most = shared.config.attempt_timeout;
-        let patience = plant!("attempt-leaves-others-no-time", most.min(share.max(SHARE_MIN)), most);
-        let deadline = self.end.min(now + patience);
-        let wait = match judge(call(client, deadline).await) {
+        let max = shared.config.attempt_timeout;
+        let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
+        let deadline = self.end.min(now + limit);
+        let wait = match classify(call(client, deadline).await) {
             Attempt::Answered(reply) => {
                 shared.lock().route.hit();
-                return Ok(Some(Asked { reply, at: now, attempts: self.attempts }));
+                return Ok(Some(TimedReply { reply, at: now, attempts: self.attempts }));
             }
-            Attempt::Over(error) => {
+            Attempt::Fatal(error) => {
                 if error == ClientError::SessionLost {
-                    shared.lose(shared.env.clock().now()).await;
+                    shared.mark_lost(shared.env.clock().now()).await;
                 }
                 return Err(error);
             }
-            Attempt::Full(what) if !self.maybe_carried_out => return Err(ClientError::NoSpace { what }),
-            // An earlier attempt may yet be carried out: only the log can tell.
-            Attempt::Full(why) => {
-                probe!("no room for what was asked before");
+            Attempt::NoSpace(what) if !self.maybe_executed => return Err(ClientError::NoSpace { what }),
+            // An earlier attempt may still be applied; only the log decides.
+            Attempt::NoSpace(why) => {
+                probe!("no space for the retry of an uncertain change");
                 self.last = format!("{server}: {why}");
                 self.pause(&server, Miss::Overloaded)
             }
-            Attempt::Missed { miss, why, maybe } => {
+            Attempt::Missed { miss, why, maybe_executed } => {
                 self.last = format!("{server}: {why}");
-                self.maybe_carried_out |= maybe;
+                self.maybe_executed |= maybe_executed;
                 self.pause(&server, miss)
             }
         };
@@ -572,51 +568,51 @@ impl<'a, E: Env> Asking<'a, E> {
         let is_refused_again = miss == Miss::Overloaded && std::mem::replace(&mut self.was_refused, true);
         self.shared.reroute(|inner| {
             if is_refused_again && inner.budget.is_low() {
-                return inner.route.long_wait(&mut inner.dice);
+                return inner.route.long_wait(&mut inner.rng);
             }
-            inner.route.pause(server, miss, &mut inner.budget, &mut inner.dice)
+            inner.route.pause(server, miss, &mut inner.budget, &mut inner.rng)
         })
     }
 }
 
-/// What became of one attempt at one server.
+/// The result of one attempt at one server.
 enum Attempt<T> {
     Answered(T),
-    /// `maybe`: it may have been carried out all the same.
+    /// A retryable failure.
     Missed {
         miss: Miss,
         why: String,
-        maybe: bool,
+        maybe_executed: bool,
     },
-    /// There is no room for it: not carried out.
-    Full(String),
-    Over(ClientError),
+    /// Not executed, for lack of space.
+    NoSpace(String),
+    Fatal(ClientError),
 }
 
-fn judge<T>(result: Result<T, CallError>) -> Attempt<T> {
+fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
     let error = match result {
         Ok(reply) => return Attempt::Answered(reply),
         Err(error) => error,
     };
     let why = error.to_string();
     if matches!(&error, CallError::Status(status) if status.code == Code::UnknownSession) {
-        return Attempt::Over(ClientError::SessionLost);
+        return Attempt::Fatal(ClientError::SessionLost);
     }
-    // No leader says so while an earlier attempt may be carried out.
+    // A leader never returns this while an earlier attempt may still be applied.
     if matches!(&error, CallError::Status(status) if status.code == Code::StoreFirst) {
-        return Attempt::Over(ClientError::StoreFirst);
+        return Attempt::Fatal(ClientError::StoreFirst);
     }
     if matches!(&error, CallError::Status(status) if status.code == Code::NoSpace) {
-        return Attempt::Full(why);
+        return Attempt::NoSpace(why);
     }
-    let maybe = error.maybe_carried_out();
-    let Some(miss) = Miss::of(&error) else { return Attempt::Over(ClientError::Refused { what: why }) };
-    Attempt::Missed { miss, why, maybe }
+    let maybe_executed = error.maybe_executed();
+    let Some(miss) = Miss::of(&error) else { return Attempt::Fatal(ClientError::Refused { what: why }) };
+    Attempt::Missed { miss, why, maybe_executed }
 }
 
-impl<E: Env> Shared<E> {
+impl<E: Env> SessionShared<E> {
     fn lock(&self) -> MutexGuard<'_, Inner<E>> {
-        // Nothing panics while it holds the lock; if something did, the maps are whole all the same.
+        // No code panics under this lock, and the maps would remain consistent if it did.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -627,64 +623,66 @@ impl<E: Env> Shared<E> {
     /// Does this commit write back a file whose delegation has ended? Another client waits for that, but only for
     /// seconds, so back pressure must not delay it.
     fn is_recalled(&self, op: &Op) -> bool {
-        let (Op::Commit { inode, terms, .. }, Some(tenant)) = (op, &self.tenant) else { return false };
-        terms.delegated_since != 0 && tenant.cache().delegated_at(*inode, self.env.clock().now()).is_none()
+        let (Op::Commit { inode, terms, .. }, Some(cache_owner)) = (op, &self.cache_owner) else {
+            return false;
+        };
+        terms.delegated_since != 0
+            && cache_owner.cache().delegated_at(*inode, self.env.clock().now()).is_none()
     }
 
-    /// When the time of something is up that begins now.
+    /// The deadline of an operation that starts now.
     fn end(&self) -> Instant {
         self.env.clock().now() + self.config.operation_timeout
     }
 
-    async fn ask<T, F>(
+    async fn call<T, F>(
         &self,
         call: impl FnMut(MetadataClient<E>, Instant) -> F,
-    ) -> Result<Asked<T>, ClientError>
+    ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
-        self.ask_until(self.end(), call).await
+        self.call_until(self.end(), call).await
     }
 
-    /// Asks one server after another until there is an answer or the time is up. What is asked
-    /// must be safe to ask again.
-    async fn ask_until<T, F>(
+    /// Tries one server after another until one replies or the deadline passes. The call must be idempotent.
+    async fn call_until<T, F>(
         &self,
         end: Instant,
         mut call: impl FnMut(MetadataClient<E>, Instant) -> F,
-    ) -> Result<Asked<T>, ClientError>
+    ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
-        let mut asking = Asking::new(self, end);
+        let mut retry = RetryState::new(self, end);
         loop {
-            if let Some(asked) = asking.attempt(&mut call).await? {
-                return Ok(asked);
+            if let Some(result) = retry.attempt(&mut call).await? {
+                return Ok(result);
             }
         }
     }
 
-    /// The number of a change, when the window has room for one.
+    /// Allocates a sequence number, waiting while the window is full.
     async fn take_number(&self, end: Instant) -> Result<u64, ClientError> {
         loop {
-            let turn = {
+            let woken = {
                 let mut inner = self.lock();
                 if let Some(sequence) = inner.window.take() {
                     return Ok(sequence);
                 }
-                let (wake, turn) = oneshot::channel();
+                let (wake, woken) = oneshot::channel();
                 inner.waiting.push_back(wake);
-                turn
+                woken
             };
-            // An error means that the waker was dropped with its place: look again either way.
+            // Check again whether the sender fired or was dropped.
             let left = end.since(self.env.clock().now());
-            if timeout(&self.env, left, turn).await.is_err() {
-                return Err(ClientError::NotReached { last: "other changes were in front of it".to_owned() });
+            if timeout(&self.env, left, woken).await.is_err() {
+                return Err(ClientError::NotReached { last: "too many changes in flight".to_owned() });
             }
         }
     }
 
-    fn give_number_back(&self, sequence: u64) {
+    fn release_number(&self, sequence: u64) {
         let mut inner = self.lock();
         inner.window.done(sequence);
         let woken: Vec<_> = inner.waiting.drain(..).collect();
@@ -704,15 +702,15 @@ impl<E: Env> Shared<E> {
         wait
     }
 
-    /// The session is gone, and with it what it knew.
-    async fn lose(&self, at: Instant) {
-        self.lock().lose(at);
-        if let Some(tenant) = &self.tenant {
-            tenant.lost().await;
+    /// Marks the session as lost and clears its cache.
+    async fn mark_lost(&self, at: Instant) {
+        self.lock().mark_lost(at);
+        if let Some(cache_owner) = &self.cache_owner {
+            cache_owner.lost().await;
         }
     }
 
-    /// The server to ask next, and a client for it.
+    /// The server to try next, and a client for it.
     fn client(&self) -> Result<(Address, MetadataClient<E>), ClientError> {
         let mut inner = self.lock();
         if inner.lost.is_some() {
@@ -728,9 +726,9 @@ impl<E: Env> Shared<E> {
     }
 }
 
-/// Keeps the session alive until its last handle is gone or the service has forgotten it. Asks
-/// three times in a lifetime, so that two answers in a row may be lost.
-async fn keep_alive<E: Env>(session: Weak<Shared<E>>, mut lifetime: Duration) {
+/// Keeps the session alive until its last handle is dropped or it is lost. Renews three times per lifetime,
+/// to tolerate two lost replies in a row.
+async fn keep_alive<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: Duration) {
     loop {
         let Some(shared) = session.upgrade() else { return };
         let env = shared.env.clone();
@@ -739,12 +737,15 @@ async fn keep_alive<E: Env>(session: Weak<Shared<E>>, mut lifetime: Duration) {
         let Some(shared) = session.upgrade() else { return };
         let request = wire::KeepAliveRequest { session: shared.id.0 };
         let reply =
-            shared.ask(|client, deadline| async move { client.keep_alive(&request, deadline).await }).await;
+            shared.call(|client, deadline| async move { client.keep_alive(&request, deadline).await }).await;
         match reply {
-            Ok(Asked { reply, at, .. }) => {
+            Ok(TimedReply { reply, at, .. }) => {
                 lifetime = Duration::from_millis(reply.lifetime_ms);
                 shared.lock().granted(at, lifetime);
-                Shared::catch_up(&shared, reply.attach_wanted.then_some(Wanted::ByTerm(reply.attach_term)));
+                SessionShared::sync_holds(
+                    &shared,
+                    reply.attach_wanted.then_some(AttachReason::Requested(reply.attach_term)),
+                );
             }
             Err(ClientError::SessionLost) => return,
             Err(_) => {}

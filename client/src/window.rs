@@ -1,21 +1,21 @@
-//! The sequence numbers of one session: each change has its own, and the server may forget its
-//! answer to every number below the lowest one still in flight. Pure; knows no requests.
+//! A session's window of sequence numbers. Each change has its own number, and the server may discard cached
+//! replies below the lowest one in flight. Pure.
 
 use std::collections::BTreeSet;
 
-/// Numbers given out and not yet done with. At most `width` at once, all within `width` of the
-/// lowest, which is what the server's table promises to remember.
+/// The sequence numbers in flight. All are within `width` of the lowest, which is the range that the server's
+/// reply cache covers.
 #[derive(Debug)]
 pub(crate) struct Window {
     next: u64,
     width: u64,
-    open: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
 impl Window {
     pub(crate) fn new(width: u64) -> Self {
-        assert!(width > 0, "a session that may ask nothing is no session");
-        Self { next: 1, width, open: BTreeSet::new() }
+        assert!(width > 0, "the session window must be at least 1");
+        Self { next: 1, width, in_flight: BTreeSet::new() }
     }
 
     /// The next number, or `None` while the window is full.
@@ -25,19 +25,19 @@ impl Window {
         }
         let sequence = self.next;
         self.next += 1;
-        self.open.insert(sequence);
+        self.in_flight.insert(sequence);
         Some(sequence)
     }
 
-    /// Nobody wants the answer to this one any more.
+    /// Releases a number whose reply is no longer needed.
     pub(crate) fn done(&mut self, sequence: u64) {
-        let known = self.open.remove(&sequence);
-        assert!(known, "sequence {sequence} is done with twice");
+        let known = self.in_flight.remove(&sequence);
+        assert!(known, "sequence {sequence} was released twice");
     }
 
-    /// The lowest number whose answer may still be asked for.
+    /// The lowest number that may still be retried.
     pub(crate) fn low_water(&self) -> u64 {
-        self.open.first().copied().unwrap_or(self.next)
+        self.in_flight.first().copied().unwrap_or(self.next)
     }
 }
 

@@ -1,8 +1,8 @@
-//! The two checksums. CRC-32C guards blocks and frames: it costs a third of copying the bytes.
-//! Blake3 (used directly where it is needed) guards identities, tables and metadata.
+//! Checksums. CRC-32C protects blocks and frames at a third of the cost of a copy. Blake3, which callers use
+//! directly, protects identities, tables and metadata.
 //!
-//! A stored part is checked leaf by leaf, [`LEAF_BYTES`] each, so that a small read verifies
-//! little. A leaf's sum covers more than its bytes:
+//! A stored part has one checksum per leaf of [`LEAF_BYTES`], so small reads are cheap to verify. The
+//! checksum also covers the leaf's location:
 //!
 //! ```text
 //!  0         8       9                17
@@ -11,7 +11,7 @@
 //! +---------+-------+----------------+----------------------- - -
 //! ```
 //!
-//! all little-endian, so that a block that was misdirected, or is another part's, never verifies.
+//! Numbers are little-endian. A misdirected block, or one from another part, fails verification.
 
 use crate::class::LEAF_BYTES;
 use crate::id::PartId;
@@ -21,7 +21,7 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// CRC-32C of several pieces as if they stood together.
+/// CRC-32C of the concatenated pieces.
 pub fn crc32c_of(pieces: &[&[u8]]) -> u32 {
     let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
     for piece in pieces {
@@ -30,64 +30,66 @@ pub fn crc32c_of(pieces: &[&[u8]]) -> u32 {
     digest.finalize() as u32
 }
 
-/// The sum of leaf `number` of a part. The last leaf of a part may be short.
+/// Checksum of leaf `number` of a part. The last leaf may be short.
 pub fn leaf(part: PartId, number: u64, data: &[u8]) -> u32 {
     assert!(data.len() <= LEAF_BYTES as usize, "a leaf of {} bytes", data.len());
-    let mut place = [0u8; 17];
-    place[..8].copy_from_slice(&part.slice.raw().to_le_bytes());
-    place[8] = part.index;
-    place[9..].copy_from_slice(&number.to_le_bytes());
-    crc32c_of(&[&place, data])
+    let mut location = [0u8; 17];
+    location[..8].copy_from_slice(&part.slice.raw().to_le_bytes());
+    location[8] = part.index;
+    location[9..].copy_from_slice(&number.to_le_bytes());
+    crc32c_of(&[&location, data])
 }
 
-/// The sums of the leaves of `data`, which begins at leaf `first` of its part.
+/// Leaf checksums of `data`, which starts at leaf `first` of its part.
 pub fn leaves(part: PartId, first: u64, data: &[u8]) -> Vec<u32> {
     data.chunks(LEAF_BYTES as usize).zip(first..).map(|(bytes, number)| leaf(part, number, bytes)).collect()
 }
 
-/// The sums of the leaves of a copy, from those of another part of its slice with the same bytes. CRC-32C is linear:
-/// another index changes the same bits in the sums of all leaves of one length, so one whole leaf tells which.
+/// Derives a copy's leaf checksums from those of another copy of the slice.
+///
+/// CRC-32C is linear: a different part index flips the same bits in the checksums of all leaves of equal
+/// length, so one full leaf gives the difference.
 pub fn leaves_of_copy(copy: PartId, data: &[u8], other: &[u32]) -> Vec<u32> {
-    assert_eq!(other.len(), data.len().div_ceil(LEAF_BYTES as usize), "a sum for each leaf");
+    assert_eq!(other.len(), data.len().div_ceil(LEAF_BYTES as usize), "one checksum per leaf");
     let mut changed: Option<u32> = None;
-    let sum = |((bytes, other), number): ((&[u8], &u32), u64)| match changed {
+    let checksum = |((bytes, other), number): ((&[u8], &u32), u64)| match changed {
         Some(changed) if bytes.len() == LEAF_BYTES as usize => other ^ changed,
         _ => {
-            let sum = leaf(copy, number, bytes);
-            changed = Some(sum ^ other);
-            sum
+            let checksum = leaf(copy, number, bytes);
+            changed = Some(checksum ^ other);
+            checksum
         }
     };
-    data.chunks(LEAF_BYTES as usize).zip(other).zip(0..).map(sum).collect()
+    data.chunks(LEAF_BYTES as usize).zip(other).zip(0..).map(checksum).collect()
 }
 
-/// The first leaf of `data` (counted in its part) that does not have the sum it should have, or
-/// has none. `data` begins at leaf `first`.
-pub fn leaf_bad_first(part: PartId, first: u64, data: &[u8], sums: &[u32]) -> Option<u64> {
-    let mut sums = sums.iter();
+/// Number, within the part, of the first leaf whose checksum is wrong or missing. `data` starts at leaf
+/// `first`.
+pub fn first_bad_leaf(part: PartId, first: u64, data: &[u8], checksums: &[u32]) -> Option<u64> {
+    let mut checksums = checksums.iter();
     data.chunks(LEAF_BYTES as usize)
         .zip(first..)
-        .find(|(bytes, number)| sums.next() != Some(&leaf(part, *number, bytes)))
+        .find(|(bytes, number)| checksums.next() != Some(&leaf(part, *number, bytes)))
         .map(|(_, number)| number)
 }
 
-/// Sums as they lie on a disk and travel in messages.
-pub fn sums_to_bytes(sums: &[u32]) -> Vec<u8> {
-    sums.iter().flat_map(|sum| sum.to_le_bytes()).collect()
+/// Encodes checksums in the disk and wire format.
+pub fn encode_checksums(checksums: &[u32]) -> Vec<u8> {
+    checksums.iter().flat_map(|checksum| checksum.to_le_bytes()).collect()
 }
 
-/// The sums in these bytes; what is left over at the end is no sum.
-pub fn sums_from_bytes(bytes: &[u8]) -> Vec<u32> {
-    bytes.as_chunks().0.iter().map(|sum| u32::from_le_bytes(*sum)).collect()
+/// Decodes checksums, ignoring an incomplete last one.
+pub fn decode_checksums(bytes: &[u8]) -> Vec<u32> {
+    bytes.as_chunks().0.iter().map(|checksum| u32::from_le_bytes(*checksum)).collect()
 }
 
-/// What a whole part is known by: Blake3 over its identity, its length and the sums of its leaves.
-pub fn root(part: PartId, length: u64, sums: &[u32]) -> [u8; 32] {
+/// Root hash of a part: Blake3 over its id, length and leaf checksums.
+pub fn root(part: PartId, length: u64, checksums: &[u32]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"mooseng part root 1");
     hasher.update(&part.slice.raw().to_le_bytes()).update(&[part.index]).update(&length.to_le_bytes());
-    for sum in sums {
-        hasher.update(&sum.to_le_bytes());
+    for checksum in checksums {
+        hasher.update(&checksum.to_le_bytes());
     }
     *hasher.finalize().as_bytes()
 }
@@ -102,9 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn a_leaf_in_another_place_has_another_sum() {
+    fn leaf_checksum_depends_on_location() {
         let data = [7u8; LEAF_BYTES as usize];
-        let sum = leaf(part(1, 0), 0, &data);
+        let checksum = leaf(part(1, 0), 0, &data);
         let others = [
             leaf(part(2, 0), 0, &data),
             leaf(part(1, 1), 0, &data),
@@ -112,32 +114,32 @@ mod tests {
             leaf(part(1, 0), 0, &data[1..]),
             leaf(part(1, 0), 0, &[]),
         ];
-        assert!(others.iter().all(|other| *other != sum));
+        assert!(others.iter().all(|other| *other != checksum));
     }
 
     #[test]
-    fn every_length_around_a_leaf_has_its_sums_and_any_flipped_bit_is_found() {
+    fn bit_flips_are_detected_at_boundary_lengths() {
         let leaf_bytes = LEAF_BYTES as usize;
         for length in [0, 1, leaf_bytes - 1, leaf_bytes, leaf_bytes + 1, 3 * leaf_bytes, 3 * leaf_bytes + 5] {
             let mut data: Vec<u8> = (0..length).map(|at| (at * 31 % 251) as u8).collect();
-            let sums = leaves(part(9, 2), 4, &data);
-            assert_eq!(sums.len(), length.div_ceil(leaf_bytes));
-            assert_eq!(leaf_bad_first(part(9, 2), 4, &data, &sums), None);
+            let checksums = leaves(part(9, 2), 4, &data);
+            assert_eq!(checksums.len(), length.div_ceil(leaf_bytes));
+            assert_eq!(first_bad_leaf(part(9, 2), 4, &data, &checksums), None);
             for at in [0, length / 2, length.saturating_sub(1)].into_iter().filter(|at| *at < length) {
                 data[at] ^= 4;
                 let bad = 4 + (at / leaf_bytes) as u64;
-                assert_eq!(leaf_bad_first(part(9, 2), 4, &data, &sums), Some(bad));
+                assert_eq!(first_bad_leaf(part(9, 2), 4, &data, &checksums), Some(bad));
                 data[at] ^= 4;
             }
-            if let Some((_, short)) = sums.split_last() {
+            if let Some((_, short)) = checksums.split_last() {
                 let last = 4 + short.len() as u64;
-                assert_eq!(leaf_bad_first(part(9, 2), 4, &data, short), Some(last));
+                assert_eq!(first_bad_leaf(part(9, 2), 4, &data, short), Some(last));
             }
         }
     }
 
     #[test]
-    fn a_copy_has_the_sums_that_its_leaves_have() {
+    fn derived_checksums_match_computed_ones() {
         for length in [0, 1, 4_095, 4_096, 4_097, 12_288, 20_000] {
             let data: Vec<u8> = (0..length).map(|at| (at * 37 % 253) as u8).collect();
             let first = leaves(part(7, 0), 0, &data);
@@ -148,9 +150,9 @@ mod tests {
         }
     }
 
-    /// Fixed for good: these are on disks.
+    /// These values are part of the disk format and must never change.
     #[test]
-    fn sums_and_roots_are_pinned() {
+    fn checksums_and_roots_are_pinned() {
         assert_eq!(leaf(part(0x123, 5), 7, b"moose"), PINNED_LEAF);
         let root = root(part(0x123, 5), 5, &[PINNED_LEAF]);
         assert_eq!(root[..4], PINNED_ROOT);
@@ -160,7 +162,7 @@ mod tests {
     const PINNED_ROOT: [u8; 4] = [82, 24, 154, 220];
 
     #[test]
-    fn a_root_covers_identity_length_and_every_sum() {
+    fn root_covers_id_length_and_every_checksum() {
         let whole = root(part(1, 0), 9, &[1, 2]);
         let others = [
             root(part(2, 0), 9, &[1, 2]),
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_check_value_of_the_standard() {
+    fn crc32c_matches_the_standard_check_value() {
         assert_eq!(crc32c(b"123456789"), 0xe306_9283);
         assert_eq!(crc32c_of(&[b"1234", b"", b"56789"]), 0xe306_9283);
     }

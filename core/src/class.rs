@@ -1,23 +1,22 @@
-//! Storage classes: as how many parts a slice is kept, and how many of them may be lost. Knows no
-//! server and no byte of the parts themselves.
+//! Storage classes: how many parts a slice is stored as, and how many of them may be lost.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A file is cut into chunks of this many bytes; no slice crosses their borders.
+/// Size of a file's chunks. No slice crosses a chunk boundary.
 pub const CHUNK_BYTES: u64 = 64 << 20;
-/// The longest slice.
+/// Max slice length.
 pub const SLICE_BYTES_MAX: u32 = 64 << 20;
-/// What a checksum of a stored part covers.
+/// Bytes of a stored part covered by one checksum.
 pub const LEAF_BYTES: u32 = 4096;
-/// Below this many bytes for each data part, a slice of an erasure class is kept as copies.
+/// Min bytes per data part. Smaller slices of an erasure-coded class are stored as copies.
 const PART_BYTES_MIN: u32 = 64 << 10;
 
 const DATA_MAX: u8 = 32;
 const PARITY_MAX: u8 = 32;
 
-/// `data` parts hold the bytes and any `parity` parts of all may be lost. `copies=N` is one data
-/// part and `N - 1` more that are equal to it.
+/// A redundancy scheme with `data` data parts that survives the loss of any `parity` parts. `copies=N` is one
+/// data part and `N - 1` identical parity parts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StorageClass {
     data: u8,
@@ -48,7 +47,7 @@ impl StorageClass {
         self.parity
     }
 
-    /// Does it refuse to be written with fewer parts than it has?
+    /// Whether a write fails unless all parts are stored.
     pub fn strict(self) -> bool {
         self.strict
     }
@@ -57,42 +56,42 @@ impl StorageClass {
         self.data == 1
     }
 
-    /// How many parts there are, each on a server of its own.
+    /// Total number of parts, each on a different server.
     pub fn parts(self) -> u8 {
         self.data + self.parity
     }
 
-    /// The fewest durable parts with which a slice may be committed: all of a strict class; of a
-    /// loose one, enough to lose one more where the class can lose any at all.
+    /// Min durable parts to commit a slice. A strict class needs all. Others need the data parts plus one, if
+    /// they have parity.
     pub fn parts_to_commit(self) -> u8 {
         if self.strict { self.parts() } else { self.data + self.parity.min(1) }
     }
 
-    /// How many losses data survive from the moment of their commit on.
+    /// Number of lost parts that a freshly committed slice survives.
     pub fn losses_at_commit(self) -> u8 {
         self.parts_to_commit() - self.data
     }
 
-    /// As what a slice of `length` bytes is kept: small ones of an erasure class as copies that
-    /// survive as many losses.
+    /// The class in which a slice of `length` bytes is stored. Small slices use copies with the same fault
+    /// tolerance instead of erasure coding.
     pub fn for_length(self, length: u32) -> Self {
         let small = u64::from(length) < u64::from(self.data) * u64::from(PART_BYTES_MIN);
         if small { Self { data: 1, ..self } } else { self }
     }
 
-    /// Is a slice of `length` bytes that is kept as `stored` as this class asks for? How strictly it was written
-    /// does not matter any more.
+    /// Whether a slice of `length` bytes, stored as `stored`, satisfies this class. Strictness only matters
+    /// while writing.
     pub fn is_met_by(self, stored: Self, length: u32) -> bool {
-        let asked = self.for_length(length);
-        (asked.data, asked.parity) == (stored.data, stored.parity)
+        let required = self.for_length(length);
+        (required.data, required.parity) == (stored.data, stored.parity)
     }
 
-    /// `strict << 16 | data << 8 | parity`: the class in messages and on disks.
+    /// The disk and wire encoding: `strict << 16 | data << 8 | parity`.
     pub fn to_raw(self) -> u32 {
         u32::from(self.strict) << 16 | u32::from(self.data) << 8 | u32::from(self.parity)
     }
 
-    /// Takes a class that came from outside; `None` if no such class can exist.
+    /// Decodes an untrusted value. Returns `None` if it is invalid.
     pub fn from_raw(raw: u32) -> Option<Self> {
         let [parity, data, strict, rest] = raw.to_le_bytes();
         if strict > 1 || rest != 0 {
@@ -125,27 +124,27 @@ impl fmt::Debug for StorageClass {
     }
 }
 
-/// The text names no class.
+/// The text is not a valid storage class.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "`{text}` is no storage class: write copies=N (1 to 33) or ec=K+M (K from 2 to 32, M from 1 to 32), \
-     with `,strict` behind it to refuse writing with fewer parts"
+    "`{text}` is not a storage class: write copies=N (1 to 33) or ec=K+M (K from 2 to 32, M from 1 to 32), \
+     and append `,strict` to refuse writes with fewer parts"
 )]
-pub struct ClassUnknown {
+pub struct ParseClassError {
     pub text: String,
 }
 
 impl FromStr for StorageClass {
-    type Err = ClassUnknown;
+    type Err = ParseClassError;
 
-    fn from_str(text: &str) -> Result<Self, ClassUnknown> {
+    fn from_str(text: &str) -> Result<Self, ParseClassError> {
         let (kind, strict) = match text.strip_suffix(",strict") {
             Some(kind) => (kind, true),
             None => (text, false),
         };
         parse(kind)
             .map(|class| Self { strict, ..class })
-            .ok_or_else(|| ClassUnknown { text: text.to_owned() })
+            .ok_or_else(|| ParseClassError { text: text.to_owned() })
     }
 }
 
@@ -161,7 +160,7 @@ fn parse(kind: &str) -> Option<StorageClass> {
     StorageClass::new(data, parity, false)
 }
 
-/// Digits alone: the standard's parser would also take a sign.
+/// Parses digits only; `str::parse` alone would accept a sign.
 fn number(text: &str) -> Option<u8> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }
@@ -171,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn class_names_round_trip() {
         for name in
             ["copies=1", "copies=2", "copies=33", "ec=4+2", "ec=32+32", "copies=3,strict", "ec=8+3,strict"]
         {
@@ -183,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_class_is_refused_with_the_remedy() {
+    fn parse_errors_explain_the_syntax() {
         for name in [
             "",
             "copies=0",
@@ -199,14 +198,14 @@ mod tests {
         ] {
             let error = name.parse::<StorageClass>().unwrap_err();
             assert!(
-                error.to_string().starts_with(&format!("`{name}` is no storage class: write ")),
+                error.to_string().starts_with(&format!("`{name}` is not a storage class: write ")),
                 "{error}"
             );
         }
     }
 
     #[test]
-    fn every_class_survives_its_raw_form_and_nothing_else_does() {
+    fn only_valid_raw_values_decode_and_they_round_trip() {
         let known = |raw: u32| StorageClass::from_raw(raw).inspect(|class| assert_eq!(class.to_raw(), raw));
         let classes = (0..1 << 18).filter(|raw| known(*raw).is_some()).count();
         assert_eq!(classes, 2 * 32 * 33);
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loose_class_is_committed_with_one_part_to_spare() {
+    fn non_strict_classes_commit_with_one_spare_part() {
         let needed = |name: &str| name.parse::<StorageClass>().unwrap().parts_to_commit();
         assert_eq!(["copies=1", "copies=2", "copies=3", "ec=4+2", "ec=8+1"].map(needed), [1, 2, 2, 5, 9]);
         assert_eq!(["copies=3,strict", "ec=4+2,strict"].map(needed), [3, 6]);
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_slice_of_a_stripe_is_kept_as_copies_that_survive_as_much() {
+    fn small_slices_use_copies_with_equal_fault_tolerance() {
         let class: StorageClass = "ec=4+2,strict".parse().unwrap();
         assert_eq!(class.for_length(4 * 65_536), class);
         assert_eq!(class.for_length(4 * 65_536 - 1).to_string(), "copies=3,strict");
@@ -232,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_is_met_by_what_would_be_stored_for_it() {
+    fn is_met_by_accounts_for_slice_length() {
         let class = |name: &str| name.parse::<StorageClass>().unwrap();
         assert!(class("ec=4+2,strict").is_met_by(class("copies=3"), 1_000));
         assert!(!class("ec=4+2").is_met_by(class("copies=3"), 1 << 20));

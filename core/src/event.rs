@@ -1,26 +1,25 @@
-//! What logic tells the machine it runs on: one value per change of state. The daemons turn events
-//! into a log and metrics, the simulator into its trace and its oracles. Telling never blocks and
-//! never changes what happens next.
+//! State changes that the logic reports to its environment. The daemons turn them into logs and metrics; the
+//! simulator feeds them to its trace and oracles. Reporting never blocks and never affects behaviour.
 
 use crate::id::{GroupId, InodeId, ReplicaId, SessionId};
 use std::time::Duration;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A replica took part in nothing yet; it recovered this much and, if `waits`, stays mute
-    /// until its group has shown that nothing it acknowledged is missing.
+    /// A replica recovered this state at startup. If `waits`, it stays non-voting until its group confirms
+    /// that it lost no acknowledged entry.
     Recovered {
         group: GroupId,
         replica: ReplicaId,
         term: u64,
-        /// Whom it gave its vote in this term.
+        /// The candidate it voted for in this term.
         vote: Option<ReplicaId>,
         last: u64,
         applied: u64,
         waits: bool,
     },
-    /// A mute replica was shown that nothing is missing and takes part again; or, if it is not vouched for,
-    /// too many were in doubt for anybody to know.
+    /// A recovering replica may vote again. If `vouched`, the group confirmed that it lost nothing. Otherwise
+    /// too many replicas had uncertain log tails to confirm that.
     Cleared {
         group: GroupId,
         replica: ReplicaId,
@@ -37,16 +36,14 @@ pub enum Event {
         replica: ReplicaId,
         term: u64,
     },
-    /// The replica gives its vote for a term, its own candidature included: this leaves it now, and
-    /// a crash must not make it forget.
+    /// The replica is sending its vote for a term, possibly for itself. The vote must survive a crash.
     Voted {
         group: GroupId,
         replica: ReplicaId,
         term: u64,
         candidate: ReplicaId,
     },
-    /// The replica tells the leader of a term that it holds the log up to this index: this leaves it
-    /// now, and a crash must not make it forget.
+    /// The replica is acknowledging the log up to `index` to the leader. These entries must survive a crash.
     Acknowledged {
         group: GroupId,
         replica: ReplicaId,
@@ -54,8 +51,7 @@ pub enum Event {
         leader: ReplicaId,
         index: u64,
     },
-    /// The leader of a term counted a majority for the log up to this index, where an entry of the
-    /// term `counted` stands.
+    /// The leader counted a quorum for the log up to `index`. `counted` is the term of that entry.
     Committed {
         group: GroupId,
         replica: ReplicaId,
@@ -63,16 +59,15 @@ pub enum Event {
         index: u64,
         counted: u64,
     },
-    /// The leader has begun to hand its office over, and with that given up its lease.
+    /// The leader started a leadership transfer and gave up its lease.
     HandingOver {
         group: GroupId,
         replica: ReplicaId,
         term: u64,
         target: ReplicaId,
     },
-    /// The replica applied the entry and its state then had this hash. `request` is the session and
-    /// sequence of the change in it, if it was one and took effect here (it was not a retry that the
-    /// table answered).
+    /// The replica applied an entry, which resulted in this state hash. `request` is the session and sequence
+    /// number of the mutation that took effect, if any; it is `None` for a deduplicated retry.
     Applied {
         group: GroupId,
         replica: ReplicaId,
@@ -81,7 +76,7 @@ pub enum Event {
         hash: u128,
         request: Option<(SessionId, u64)>,
     },
-    /// The replica serves reads under a lease of its own at this moment, or would if it were asked.
+    /// The replica holds the leader lease now, and would serve reads under it.
     LeaseRead {
         group: GroupId,
         replica: ReplicaId,
@@ -100,20 +95,20 @@ pub enum Event {
         index: u64,
         hash: u128,
     },
-    /// The voters of the group as this replica now knows them.
+    /// This replica's current view of the group's membership.
     Members {
         group: GroupId,
         replica: ReplicaId,
         voters: Vec<ReplicaId>,
         learners: Vec<ReplicaId>,
     },
-    /// Synced state is missing, older or damaged: the replica takes part no more.
+    /// The replica stopped participating because its synced state is missing, stale or corrupt.
     Fenced {
         group: GroupId,
         replica: ReplicaId,
         reason: String,
     },
-    /// A session ended at this index of the log, and everything that it held.
+    /// A session ended at this log index, and its resources were released.
     SessionEnded {
         group: GroupId,
         replica: ReplicaId,
@@ -127,14 +122,14 @@ pub enum Event {
         loss: Option<LossCause>,
         why: String,
     },
-    /// The disk is too full for this replica's tree to grow any more, or not so any more.
-    Room {
+    /// The replica's disk became too full for the namespace to grow (`short`), or recovered from that.
+    DiskSpace {
         group: GroupId,
         replica: ReplicaId,
         short: bool,
-        /// How much is free, and how much of that is kept for snapshots and the journal.
+        /// Free space, and how much of it is reserved for snapshots and the journal.
         free_bytes: u64,
-        kept_bytes: u64,
+        reserved_bytes: u64,
     },
     /// The leader delays or refuses a request, because the memory for file maps has no space for its extents.
     MapsFull {
@@ -143,7 +138,7 @@ pub enum Event {
         /// The memory in use, in extents. Extents that pack badly count as several.
         extents: u64,
     },
-    /// Something worth a line for an operator that no oracle counts.
+    /// A free-form log line for the operator.
     Note(String),
 }
 

@@ -1,10 +1,9 @@
-//! What a file's bytes are made of: extents of immutable slices. Says what fits together, not what
-//! is there.
+//! File contents as extents of immutable slices: types, limits and validity rules.
 //!
 //! ```text
 //!   file    |---------- chunk 0 ----------|---------- chunk 1 ---- ...
 //!   extents   [  s3  ][ s7 ]    [ s3   ]  |[   s9   ]
-//!                                 a slice may be seen in several places, a gap reads as zeros
+//!                                 a slice may appear in several places, a gap reads as zeros
 //! ```
 
 use crate::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
@@ -12,20 +11,20 @@ use crate::id::{InodeId, ServerId, SliceId};
 use bytes::Bytes;
 use std::fmt;
 
-/// The most slices one request may ask for.
+/// Max slices per grant request.
 pub const GRANT_MAX: u32 = 256;
-/// The most slices, and the most extents, of one commit: it has to fit an entry of the log.
+/// Max slices and max extents per commit, which must fit in one log entry.
 pub const COMMIT_SLICES_MAX: usize = 256;
 pub const COMMIT_EXTENTS_MAX: usize = 1_024;
-/// The most bytes of inline slices in one commit.
+/// Max inline bytes per commit.
 pub const INLINE_BYTES_MAX: u32 = 64 << 10;
 /// Max ranges of one `ReadMany` call to a chunk server, and max bytes of each range.
 pub const READ_MANY_RANGES_MAX: usize = 64;
 pub const READ_MANY_RANGE_BYTES_MAX: u32 = 64 << 10;
-/// The largest size a file may have: an offset in it is a signed number to applications.
+/// Max file size. Applications use signed offsets.
 pub const SIZE_MAX: u64 = i64::MAX as u64;
 
-/// A run of a file's bytes, and where in a slice they are. It lies in one chunk.
+/// Maps a byte range of a file to a range of a slice. Never crosses a chunk boundary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileExtent {
     pub offset: u64,
@@ -39,9 +38,8 @@ impl FileExtent {
         self.offset.saturating_add(u64::from(self.length))
     }
 
-    /// Can there be such an extent? Not an empty one, none across chunks, none behind the largest
-    /// size, none behind the end of the largest slice.
-    pub fn is_possible(&self) -> bool {
+    /// Whether the extent is non-empty, lies in one chunk, and is within the file and slice size limits.
+    pub fn is_valid(&self) -> bool {
         let last = self.end().saturating_sub(1);
         self.length > 0
             && self.end() <= SIZE_MAX
@@ -49,19 +47,19 @@ impl FileExtent {
             && self.slice_end() <= u64::from(SLICE_BYTES_MAX)
     }
 
-    /// Where in the slice it ends.
+    /// End offset within the slice.
     pub fn slice_end(&self) -> u64 {
         u64::from(self.slice_offset) + u64::from(self.length)
     }
 
-    /// Do both show the same bytes wherever both lie? A slice never changes, so the same slice at the
-    /// same place is enough.
+    /// Whether both extents map file offsets to the same slice offsets. Slices are immutable, so they then
+    /// have the same data where they overlap.
     pub fn agrees_with(&self, other: &Self) -> bool {
         let begin = |extent: &Self| extent.offset.wrapping_sub(u64::from(extent.slice_offset));
         self.slice == other.slice && begin(self) == begin(other)
     }
 
-    /// The part of it that lies in a range, if any does.
+    /// The intersection with `from..to`, if any.
     pub fn clipped(&self, from: u64, to: u64) -> Option<Self> {
         let (start, end) = (self.offset.max(from), self.end().min(to));
         if start >= end {
@@ -71,26 +69,26 @@ impl FileExtent {
         Some(Self { offset: start, length: (end - start) as u32, slice_offset, ..*self })
     }
 
-    /// The same bytes at another offset: two extents if the border of a chunk lies between them.
+    /// Moves the extent to `offset`, splitting it if it would cross a chunk boundary.
     pub fn moved(self, offset: u64) -> impl Iterator<Item = Self> {
         let moved = Self { offset, ..self };
-        let border = (chunk_of(offset) + 1).saturating_mul(CHUNK_BYTES);
-        [moved.clipped(0, border), moved.clipped(border, u64::MAX)].into_iter().flatten()
+        let boundary = (chunk_of(offset) + 1).saturating_mul(CHUNK_BYTES);
+        [moved.clipped(0, boundary), moved.clipped(boundary, u64::MAX)].into_iter().flatten()
     }
 }
 
-/// The number of the chunk in which an offset lies.
+/// Index of the chunk that contains `offset`.
 pub fn chunk_of(offset: u64) -> u64 {
     offset / CHUNK_BYTES
 }
 
-/// The ranges that extents cover, those that touch joined; `None` unless the extents are possible and in
-/// order, none over another.
+/// The ranges covered by `extents`, with adjacent ones merged. Returns `None` unless the extents are valid,
+/// sorted and disjoint.
 pub fn ranges(extents: &[FileExtent]) -> Option<Vec<(u64, u64)>> {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for extent in extents {
         match ranges.last_mut() {
-            _ if !extent.is_possible() => return None,
+            _ if !extent.is_valid() => return None,
             Some((_, end)) if *end > extent.offset => return None,
             Some((_, end)) if *end == extent.offset => *end = extent.end(),
             _ => ranges.push((extent.offset, extent.end())),
@@ -99,45 +97,44 @@ pub fn ranges(extents: &[FileExtent]) -> Option<Vec<(u64, u64)>> {
     Some(ranges)
 }
 
-/// Bytes of a file that are to be copied to new slices: most of what their slices hold is dead. Without extents:
-/// inline slices of whatever files, which are to be stored in one slice.
+/// A job that copies a file's extents out of mostly dead slices. A job without extents instead stores inline
+/// slices, of any files, in one new slice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CompactionJob {
-    /// Given by the leader; tells it from other jobs.
+    /// Job id, assigned by the leader.
     pub number: u64,
-    /// Without extents, a file of the slot that the slices belong to.
+    /// The file to compact. For an inline job, any file in the slices' slot.
     pub inode: InodeId,
-    /// How the bytes are to be stored.
+    /// Storage class of the new slices.
     pub class: StorageClass,
-    /// In order.
+    /// Sorted by offset.
     pub extents: Vec<FileExtent>,
-    /// Those that appear in the extents, each once.
+    /// The source slices, without duplicates.
     pub slices: Vec<SliceInfo>,
 }
 
 impl CompactionJob {
-    /// Are inline slices to be stored?
-    pub fn is_of_inline(&self) -> bool {
+    /// Whether the job moves inline slices to chunk servers.
+    pub fn stores_inline(&self) -> bool {
         self.extents.is_empty()
     }
 }
 
-/// A slice: how it is kept and where. Of an extent's slices it says where to read; committed, it
-/// says what was written.
+/// A slice's class, length and location. Used in file maps and commits.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SliceInfo {
     pub slice: SliceId,
-    /// As it is stored, which a short slice's file need not be.
+    /// The stored class. For a small slice it may differ from the file's class.
     pub class: StorageClass,
     pub length: u32,
-    /// The server of each part; `None` is a deficit, to be repaired first. An inline slice has no parts.
+    /// The server of each part. `None` is a missing part that needs repair. An inline slice has no parts.
     pub parts: Vec<Option<ServerId>>,
     /// The bytes of an inline slice: they are in the metadata state, and not on chunk servers yet.
     pub inline: Bytes,
 }
 
 impl fmt::Debug for SliceInfo {
-    /// Of the bytes of an inline slice it says how many they are.
+    /// Omits inline data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { slice, class, length, parts, inline } = self;
         write!(f, "{slice:?} ({class}, {length} bytes, ")?;
@@ -154,16 +151,16 @@ impl SliceInfo {
         Self { slice, class, length, parts, inline: Bytes::new() }
     }
 
-    /// Every slice has parts, except one whose bytes are in the metadata state.
+    /// Whether the data is in the metadata state instead of in parts.
     pub fn is_inline(&self) -> bool {
         self.parts.is_empty()
     }
 }
 
-/// A slice whose parts are durable and which nobody sees yet.
+/// A slice whose parts are durable, but which is not committed yet.
 pub type NewSlice = SliceInfo;
 
-/// An inline slice, and where its bytes begin in the slice that takes its place.
+/// An inline slice and its offset in the stored slice that replaces it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InlinePlace {
     pub inline: SliceId,
@@ -183,17 +180,17 @@ mod tests {
     #[test]
     fn an_extent_lies_in_one_chunk_and_in_one_slice() {
         let chunk = CHUNK_BYTES;
-        assert!(extent(chunk - 5, 5).is_possible() && extent(chunk, 5).is_possible());
-        assert!(!extent(chunk - 5, 6).is_possible());
-        assert!(!extent(7, 0).is_possible());
-        assert!(!extent(SIZE_MAX - 4, 5).is_possible() && extent(SIZE_MAX - 5, 5).is_possible());
-        assert!(!extent(u64::MAX, 5).is_possible());
-        assert!(!extent(0, SLICE_BYTES_MAX - 9).is_possible());
-        assert!(extent(0, SLICE_BYTES_MAX - 10).is_possible());
+        assert!(extent(chunk - 5, 5).is_valid() && extent(chunk, 5).is_valid());
+        assert!(!extent(chunk - 5, 6).is_valid());
+        assert!(!extent(7, 0).is_valid());
+        assert!(!extent(SIZE_MAX - 4, 5).is_valid() && extent(SIZE_MAX - 5, 5).is_valid());
+        assert!(!extent(u64::MAX, 5).is_valid());
+        assert!(!extent(0, SLICE_BYTES_MAX - 9).is_valid());
+        assert!(extent(0, SLICE_BYTES_MAX - 10).is_valid());
     }
 
     #[test]
-    fn extents_that_touch_cover_one_range() {
+    fn adjacent_extents_merge_into_one_range() {
         let extents = [extent(0, 10), extent(10, 5), extent(20, 5)];
         assert_eq!(ranges(&extents), Some(vec![(0, 15), (20, 25)]));
         assert_eq!(ranges(&[extent(0, 10), extent(9, 5)]), None);
@@ -202,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_slice_at_the_same_place_shows_the_same() {
+    fn extents_agree_only_with_equal_slice_and_alignment() {
         let whole = extent(100, 50);
         assert!(whole.clipped(120, 130).unwrap().agrees_with(&whole));
         assert!(!whole.agrees_with(&extent(101, 50)));
@@ -212,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clipped_extent_shows_the_same_bytes() {
+    fn clipping_adjusts_the_slice_offset() {
         let whole = extent(100, 50);
         assert_eq!(whole.clipped(0, 1_000), Some(whole));
         assert_eq!(
@@ -228,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_extent_is_divided_at_the_border_of_a_chunk() {
+    fn a_moved_extent_is_split_at_a_chunk_boundary() {
         let moved = |offset| extent(100, 50).moved(offset).collect::<Vec<_>>();
         assert_eq!(moved(CHUNK_BYTES - 50), [extent(CHUNK_BYTES - 50, 50)]);
         let behind = FileExtent { slice_offset: 40, ..extent(CHUNK_BYTES, 20) };

@@ -1,5 +1,5 @@
-//! Names of things. The layout of an inode id is fixed for good: it is in every directory entry,
-//! on every client and in every archive.
+//! Identifiers. The layout of an inode id can never change: ids are in every directory entry, client and
+//! archive.
 //!
 //! ```text
 //!  63      58 57  56 55         44 43                                              0
@@ -8,20 +8,19 @@
 //! +----------+------+-------------+-------------------------------------------------+
 //! ```
 //!
-//! `slot` is the slot that allotted the id. A file lives there for good. A directory lives in the
-//! slot that its id hashes to, so that the children of one directory spread no further than one
-//! slot and the directories of a tree spread over all of them. The kind says which of the two
-//! holds, so an id alone is enough to find its inode.
+//! `slot` is the slot that allocated the id. A file stays there permanently. A directory lives in the slot
+//! that its id hashes to, so the files of one directory share a slot while directories spread over all slots.
+//! `kind` selects the rule, so the id alone locates an inode.
 
 use std::fmt;
 
-/// How many slots the namespace is cut into, for good.
+/// Number of namespace partitions. It can never change.
 pub const SLOTS: u16 = 4096;
 
 const COUNTER_BITS: u32 = 44;
 const COUNTER_MASK: u64 = (1 << COUNTER_BITS) - 1;
 
-/// One of the [`SLOTS`] parts of the namespace; slots belong to groups.
+/// One of the [`SLOTS`] partitions of the namespace. Each belongs to a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Slot(u16);
 
@@ -35,7 +34,7 @@ impl Slot {
     }
 }
 
-/// What an inode number says about its inode.
+/// The kind field of an inode id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum IdKind {
     /// Anything but a directory: lives in the slot in its id.
@@ -52,7 +51,7 @@ impl InodeId {
     /// The root directory of region 0: directory number 1 of slot 0.
     pub const ROOT: InodeId = InodeId(1 << (COUNTER_BITS + 12) | 1);
 
-    /// Puts an id together; `None` if a part does not fit its place.
+    /// Returns `None` if a field is out of range.
     pub fn new(region: u8, kind: IdKind, slot: Slot, counter: u64) -> Option<Self> {
         if region >= 64 || counter > COUNTER_MASK || counter == 0 {
             return None;
@@ -60,7 +59,7 @@ impl InodeId {
         Some(Self(u64::from(region) << 58 | (kind as u64) << 56 | u64::from(slot.0) << 44 | counter))
     }
 
-    /// Takes an id that came from outside; `None` if no such id can exist.
+    /// Validates an untrusted id.
     pub fn from_raw(raw: u64) -> Option<Self> {
         let known_kind = (raw >> 56) & 3 <= 1;
         (known_kind && raw & COUNTER_MASK != 0).then_some(Self(raw))
@@ -82,7 +81,7 @@ impl InodeId {
         self.0 & COUNTER_MASK
     }
 
-    /// The slot that allotted the id.
+    /// The slot that allocated the id.
     pub fn birth_slot(self) -> Slot {
         Slot(((self.0 >> COUNTER_BITS) & 0xfff) as u16)
     }
@@ -110,18 +109,18 @@ impl fmt::Debug for InodeId {
     }
 }
 
-/// A slice's number: a run of bytes that is written once and never changes. Laid out as an inode's
-/// number is, with a kind of 0; the slot is that of the file it was granted for.
+/// Id of a slice, an immutable run of bytes. It has the layout of an inode id, with kind 0 and the slot of
+/// the file it was granted for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SliceId(u64);
 
 impl SliceId {
-    /// Puts an id together; `None` if a part does not fit its place.
+    /// Returns `None` if a field is out of range.
     pub fn new(region: u8, slot: Slot, counter: u64) -> Option<Self> {
         InodeId::new(region, IdKind::File, slot, counter).map(|id| Self(id.0))
     }
 
-    /// Takes an id that came from outside; `None` if no such id can exist.
+    /// Validates an untrusted id.
     pub fn from_raw(raw: u64) -> Option<Self> {
         ((raw >> 56) & 3 == 0 && raw & COUNTER_MASK != 0).then_some(Self(raw))
     }
@@ -142,8 +141,7 @@ impl SliceId {
         self.0 & COUNTER_MASK
     }
 
-    /// The id `count` further on, as ids granted together follow one another; `None` where the
-    /// numbers of its slot end.
+    /// Advances the id by `count`; ids of one grant are consecutive. Returns `None` if the counter overflows.
     pub fn plus(self, count: u64) -> Option<Self> {
         let counter = self.counter().checked_add(count)?;
         (counter <= COUNTER_MASK).then_some(Self(self.0 & !COUNTER_MASK | counter))
@@ -166,7 +164,7 @@ impl fmt::Display for SliceId {
     }
 }
 
-/// One of the parts that a slice is kept as: a copy of it, or a data or parity part of its stripe.
+/// One stored part of a slice: a copy, or a data or parity part of its stripe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartId {
     pub slice: SliceId,
@@ -206,16 +204,16 @@ macro_rules! plain_id {
 }
 
 plain_id! {
-    /// A cluster, named by a draw when it is formatted: a disk of another one is refused by name.
+    /// A cluster. Chosen randomly at format time, so that disks of other clusters can be rejected.
     ClusterId("cluster-");
-    /// A server (a process with its disks), named once by its operator or by `mooseng up`.
+    /// A server (a process with its disks). Assigned once by the operator or by `mooseng up`.
     ServerId("s");
     /// A Raft group.
     GroupId("g");
-    /// One life of a member of a group. A server that lost synced state comes back as another
-    /// replica, never under the old number. Raft's node id; never 0.
+    /// One incarnation of a group member: Raft's node id, never 0. A server that lost synced state must
+    /// rejoin under a new id.
     ReplicaId("r");
-    /// A mount's session, allotted by the group and never reused.
+    /// A mount's session, allocated by the group and never reused.
     SessionId("n");
 }
 
@@ -224,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_come_back_out() {
+    fn inode_id_fields_round_trip() {
         let slot = Slot::new(4095).unwrap();
         let id = InodeId::new(63, IdKind::File, slot, COUNTER_MASK).unwrap();
         assert_eq!((id.region(), id.kind(), id.slot(), id.counter()), (63, IdKind::File, slot, COUNTER_MASK));
@@ -234,12 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_an_id_is_refused() {
+    fn invalid_raw_ids_are_rejected() {
         assert_eq!(InodeId::from_raw(0), None);
         assert_eq!(InodeId::from_raw(3 << 56 | 9), None);
     }
 
-    /// Fixed for good: these numbers are on disks.
+    /// These values are part of the disk format and must never change.
     #[test]
     fn the_layout_is_pinned() {
         assert_eq!(InodeId::ROOT.raw(), 0x0100_0000_0000_0001);
@@ -250,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_is_numbered_like_a_file_and_never_like_a_directory() {
+    fn slice_ids_use_the_file_id_layout() {
         let slot = Slot::new(0xabc).unwrap();
         let id = SliceId::new(2, slot, 0x123).unwrap();
         assert_eq!(id.raw(), 0x08ab_c000_0000_0123);

@@ -1,24 +1,24 @@
-//! What a client and the leader of its metadata group say to each other about leases.
+//! Lease messages between a client and the leader of its metadata group.
 
 use crate::id::InodeId;
 use std::collections::BTreeMap;
 
-/// The most leases that a client may claim from the leader that follows the one who granted them.
+/// Max leases that a client may reclaim after a leader change.
 pub const CLAIMS_MAX: usize = 4_096;
 
-/// A client's request for the recalls of its leases. The leader answers it when there is one.
+/// A client's long poll for lease recalls. The leader replies when it has a recall.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Poll {
     pub epoch: u64,
-    /// The last recall that the client has dealt with.
+    /// The last recall that the client has processed.
     pub acknowledged: u64,
-    /// How many changes the client has given up. It caches nothing that a later one may change.
+    /// Number of mutations that the client has abandoned. It caches nothing that a later one may change.
     pub given_up: u64,
-    /// The client was told of the recalls up to `told`. Of those that it has not acknowledged, it has dealt with the
-    /// ones on these inodes.
-    pub told: u64,
+    /// The last recall that the client received. Of the unacknowledged recalls, it has processed those on the
+    /// inodes in `returned`.
+    pub received: u64,
     pub returned: Vec<InodeId>,
-    /// Leases that an earlier leader granted, and that have not run out. Each with the log index since which the client
-    /// has held it without a break; `u64::MAX` if that is not known.
+    /// Unexpired leases from an earlier leader. Each has the log index since which the client has held it
+    /// continuously, or `u64::MAX` if unknown.
     pub claims: Option<BTreeMap<InodeId, u64>>,
 }

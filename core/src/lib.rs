@@ -1,11 +1,9 @@
-//! What everything else in MooseNG stands on: the door to the world ([`env`]), time, ids, chance,
-//! checksums, the vocabulary of the namespace, and the pure rules of data: storage classes, erasure
-//! coding, placement.
+//! MooseNG's foundation: the environment interface ([`env`]), time, ids, randomness, checksums, namespace
+//! types, storage classes, erasure coding and placement.
 //!
-//! Nothing here knows a socket, a file system or a clock. A machine (the simulator, the daemons)
-//! implements [`env::Env`]; logic is written against it and cannot tell which one it runs on.
+//! This crate does no I/O and reads no clock. The simulator and the daemons implement [`env::Env`], and the
+//! same logic runs on both.
 
-pub mod chance;
 pub mod checksum;
 pub mod class;
 pub mod env;
@@ -17,4 +15,5 @@ pub mod lease;
 pub mod namespace;
 pub mod placement;
 pub mod plant;
+pub mod random;
 pub mod time;

@@ -1,5 +1,5 @@
-//! The vocabulary of the namespace: what can be asked of it and what it answers. Shared by the
-//! shard that applies it, the client that asks, and the model that judges both.
+//! Namespace operations, queries and their results. Shared by the metadata server, the client and the
+//! simulator's model.
 
 mod access_time;
 mod caller;
@@ -15,9 +15,9 @@ pub use lock::{
     set_range,
 };
 pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target};
-pub use permission::Rights;
+pub use permission::Permissions;
 pub use xattr::{
-    XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName, XattrSpace,
+    XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName, XattrNamespace,
 };
 
 use crate::class::StorageClass;
@@ -27,10 +27,10 @@ use bytes::Bytes;
 
 pub use crate::extent::{FileExtent, InlinePlace, NewSlice, SliceInfo};
 
-/// The most names one inode may have. ext4 allows 65,000; tools cope with that.
+/// Max hard links per inode. Same as ext4, so tools cope with it.
 pub const LINKS_MAX: u32 = 65_000;
 
-/// What kind of thing an inode is.
+/// An inode's file type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum FileKind {
     Regular,
@@ -56,17 +56,17 @@ pub struct Attr {
     pub atime: WallTime,
     pub mtime: WallTime,
     pub ctime: WallTime,
-    /// Grows with every change of the inode: what caches compare.
+    /// Increases with every change of the inode. Used to validate caches.
     pub version: u64,
-    /// How its bytes are to be stored: of a directory, those of files made in it.
+    /// Storage class of the data. For a directory, the class that new files inherit.
     pub class: StorageClass,
-    /// Blocks of 512 bytes that its data fills, holes not counted.
+    /// Allocated 512-byte blocks, excluding holes.
     pub blocks: u64,
-    /// Of a device its number, else 0.
+    /// Device number, or 0 for other file types.
     pub rdev: u32,
 }
 
-/// The attributes a caller wants changed; `None` leaves one as it is.
+/// Attributes to set. `None` leaves one unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AttrChange {
     pub mode: Option<u16>,
@@ -75,27 +75,27 @@ pub struct AttrChange {
     pub size: Option<u64>,
     pub atime: Option<NewTime>,
     pub mtime: Option<NewTime>,
-    /// Asked through a file that is open for writing: what the caller could do when it was opened
-    /// goes on, so a size and the time of now need no permission again.
+    /// The request came through a handle open for writing. Permissions were checked at open, so setting the
+    /// size or the current time needs no further check.
     pub by_handle: bool,
 }
 
-/// What a time is set to.
+/// The new value of a timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum NewTime {
-    /// When the change takes effect, by the clock of the server.
+    /// The server's time when the change takes effect.
     Now,
     At(WallTime),
 }
 
-/// What a rename may do to its target.
+/// How a rename treats an existing target.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RenameMode {
-    /// Take its place, as rename(2).
+    /// Replace it, like rename(2).
     Replace,
     /// Refuse if it exists (RENAME_NOREPLACE).
     Keep,
-    /// Change places with it (RENAME_EXCHANGE).
+    /// Swap source and target (RENAME_EXCHANGE).
     Exchange,
 }
 
@@ -104,9 +104,9 @@ pub enum RenameMode {
 pub struct CommitTerms {
     /// The commit is refused with [`Refusal::Conflict`] unless the file has this version.
     pub version: Option<u64>,
-    /// The log index at which the file was delegated to the client before it wrote the data; 0: it was not. If the
-    /// leader confirms that the client has held its lease since then, nobody else has changed the file, and it removes
-    /// the version.
+    /// The log index at which the file was delegated to the client before it wrote the data, or 0 if it was
+    /// not. If the client has held its lease since then, no other client has changed the file, and the leader
+    /// drops the `version` condition.
     pub delegated_since: u64,
     /// The extents are appended: the first one is moved to the end of the file, as it is when the
     /// commit takes effect, and the others by the same distance.
@@ -115,8 +115,8 @@ pub struct CommitTerms {
     pub clear_set_id: bool,
 }
 
-/// A change of the namespace. What is made belongs to `uid` and `gid`, in a directory with the set-gid
-/// bit to the directory's group; only root makes something in another's name.
+/// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the
+/// set-gid bit. Only root may create inodes for another user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
     Mkdir {
@@ -157,18 +157,17 @@ pub enum Op {
         inode: InodeId,
         change: AttrChange,
     },
-    /// Asks for numbers of slices to write this file with: pending, and the session's own.
+    /// Allocates slice ids for writing this file. They are pending and owned by the session.
     GrantSlices {
         inode: InodeId,
         count: u32,
     },
-    /// Gives pending slices back that will never be committed. All of one slot.
+    /// Releases pending slices that will never be committed. All must be in one slot.
     AbandonSlices {
         slices: Vec<SliceId>,
     },
-    /// Makes slices part of a file, over what is there: later extents over earlier ones. Every
-    /// slice is pending, the session's own and of the file's slot, and appears in an extent. The
-    /// file ends at its size or at the last extent's end, whichever is farther.
+    /// Writes extents into a file, extending it if needed. Later extents overwrite earlier ones. Every slice
+    /// must be pending for this session, be in the file's slot, and appear in an extent.
     Commit {
         inode: InodeId,
         slices: Vec<NewSlice>,
@@ -176,38 +175,38 @@ pub enum Op {
         mtime: WallTime,
         terms: CommitTerms,
     },
-    /// Puts the same bytes into other slices. `replaced` are the extents that were copied, and
-    /// `extents` cover exactly the same ranges; both are in order. Writers always win: what was
-    /// written, cut or punched since the copy was made stays as it is. Neither size, times nor
-    /// version change.
+    /// Moves data to new slices. `replaced` lists the copied extents, and `extents` covers exactly the same
+    /// ranges; both are sorted. Writers always win: ranges written, truncated or punched since the copy are
+    /// skipped. Size, times and version do not change.
     Compact {
         inode: InodeId,
         replaced: Vec<FileExtent>,
         slices: Vec<NewSlice>,
         extents: Vec<FileExtent>,
     },
-    /// Replaces inline slices by one on chunk servers that contains their bytes. Whatever still refers to them refers
-    /// to that one afterwards, so no file changes. All of one slot; those that are gone are skipped.
+    /// Replaces inline slices with one stored slice that contains their bytes. Their extents are redirected,
+    /// so no file changes. All must be in one slot; deleted ones are skipped.
     StoreInline {
         slice: NewSlice,
         places: Vec<InlinePlace>,
     },
-    /// Makes a hole: a range reads as zeros from now on. The size stays.
+    /// Punches a hole, which reads as zeros. The size does not change.
     Punch {
         inode: InodeId,
         offset: u64,
         length: u64,
     },
-    /// Makes a file at least `size` bytes long, as fallocate(2) does. Nothing changes if it is that long already.
+    /// Extends a file to at least `size` bytes, like fallocate(2).
     Lengthen {
         inode: InodeId,
         size: u64,
     },
-    /// Copies a range by reference: both files refer to the same slices. What was there is gone, and holes stay
-    /// holes. The file ends at its size or at the end of the range, whichever is farther.
+    /// Copies a range by reference, so that both files share slices. Overwrites the target range, preserves
+    /// holes and extends the file if needed.
     ///
-    /// [`Refusal::Unsupported`]: the source has no name, is not stored as the class of the target asks for, or has
-    /// inline slices that cannot be shared. [`Refusal::Conflict`]: it is shorter than that, or made of too many extents.
+    /// Fails with [`Refusal::Unsupported`] if the source is unlinked, does not satisfy the target's class, or
+    /// has inline slices that cannot be shared. Fails with [`Refusal::Conflict`] if the source is too short
+    /// or has too many extents.
     CopyRange {
         source: InodeId,
         source_offset: u64,
@@ -215,8 +214,7 @@ pub enum Op {
         offset: u64,
         length: u64,
     },
-    /// Chooses how bytes written from now on are stored, or, of a directory, those of files made
-    /// in it from now on.
+    /// Sets the storage class of future writes or, for a directory, of new files.
     SetClass {
         inode: InodeId,
         class: StorageClass,
@@ -228,14 +226,13 @@ pub enum Op {
         uid: u32,
         gid: u32,
     },
-    /// Makes what is neither a directory nor a symbolic link: a regular file, a fifo, a socket or a
-    /// device.
+    /// Creates a regular file, FIFO, socket or device.
     Mknod {
         parent: InodeId,
         name: Name,
         kind: FileKind,
         mode: u16,
-        /// Of a device its number, else 0.
+        /// Device number, or 0 for other file types.
         rdev: u32,
         uid: u32,
         gid: u32,
@@ -250,27 +247,28 @@ pub enum Op {
         inode: InodeId,
         name: XattrName,
     },
-    /// Locks bytes of a regular file, or refuses with [`Refusal::Locked`] at once. What the same owner
-    /// holds there already is replaced.
+    /// Locks a range of a regular file, replacing the owner's existing locks in it. Fails immediately with
+    /// [`Refusal::Locked`] on a conflict.
     Lock {
         inode: InodeId,
         lock: FileLock,
     },
-    /// Unlocks bytes that the owner may have locked.
+    /// Releases the owner's locks in a range, if any.
     Unlock {
         inode: InodeId,
         owner: LockOwner,
         range: LockRange,
     },
-    /// Reports when the client has read these inodes, [`ACCESS_TIMES_MAX`] at most. Skips those that are gone, and those
-    /// whose access time somebody has set since. Changes neither ctime nor version.
+    /// Reports up to [`ACCESS_TIMES_MAX`] access times. Skips inodes that were deleted or whose atime was set
+    /// since the read. Changes neither ctime nor version.
     SetAccessTimes {
         times: Vec<AccessTime>,
     },
 }
 
 impl Op {
-    /// The slot that carries it out: that of the directory whose entry changes, or of the inode.
+    /// The slot that executes the operation: the parent directory's if an entry changes, otherwise the
+    /// inode's.
     pub fn slot(&self) -> Slot {
         match (self, self.inodes()) {
             (_, [Some(inode), _]) => inode.slot(),
@@ -283,7 +281,8 @@ impl Op {
         }
     }
 
-    /// Does the tree grow by it? What was granted is committed all the same: its bytes are written.
+    /// Whether the operation grows the namespace. Commits do not count: their slices are already granted and
+    /// written.
     pub fn grows(&self) -> bool {
         match self {
             Op::Mkdir { .. }
@@ -312,7 +311,7 @@ impl Op {
         }
     }
 
-    /// The inodes that it names by their numbers, the one whose slot carries it out first.
+    /// The inodes referenced by id. The first one determines the slot.
     pub fn inodes(&self) -> [Option<InodeId>; 2] {
         match self {
             Op::Mkdir { parent, .. }
@@ -339,7 +338,7 @@ impl Op {
         }
     }
 
-    /// Those of them that it may change: a copy only reads its source.
+    /// The subset of [`Op::inodes`] that may change. A copy only reads its source.
     pub fn changed_inodes(&self) -> [Option<InodeId>; 2] {
         match self {
             Op::CopyRange { inode, .. } => [Some(*inode), None],
@@ -347,7 +346,7 @@ impl Op {
         }
     }
 
-    /// The names that it gives or takes, each with the directory it is in: of a rename the source first.
+    /// The directory entries that the operation adds or removes. A rename's source comes first.
     pub fn names(&self) -> [Option<(InodeId, &Name)>; 2] {
         match self {
             Op::Mkdir { parent, name, .. }
@@ -378,8 +377,8 @@ impl Op {
         }
     }
 
-    /// Does it leave everything as it is that clients may cache? Pending slices and locks are never cached, and a
-    /// compaction moves bytes without changing them. Clients may cache an access time that is outdated.
+    /// Whether client caches stay valid. Pending slices and locks are never cached, compaction does not
+    /// change contents, and cached access times may be stale.
     pub fn changes_nothing_cached(&self) -> bool {
         matches!(
             self,
@@ -394,10 +393,10 @@ impl Op {
     }
 }
 
-/// The most inodes one session may have open.
+/// Max open inodes per session.
 pub const OPENS_MAX: usize = 65_536;
 
-/// A question that changes nothing.
+/// A read-only request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
     Lookup {
@@ -407,21 +406,20 @@ pub enum Query {
     GetAttr {
         inode: InodeId,
     },
-    /// Entries after `cookie` (0: from the start), at most `limit` of them. What exists throughout
-    /// a whole listing is listed exactly once, whatever else changes meanwhile. `.` and `..` are
-    /// the client's business.
+    /// Lists up to `limit` entries after `cookie` (0 starts a listing). An entry that exists throughout the
+    /// listing appears exactly once, despite concurrent changes. The client adds `.` and `..`.
     ReadDir {
         directory: InodeId,
         cookie: u64,
         limit: u32,
     },
-    /// What a range of a file is made of.
+    /// The extents and slices of a file range.
     Map {
         inode: InodeId,
         offset: u64,
         length: u64,
     },
-    /// What a symbolic link says.
+    /// The target of a symbolic link.
     ReadLink {
         inode: InodeId,
     },
@@ -429,7 +427,7 @@ pub enum Query {
     Parent {
         directory: InodeId,
     },
-    /// May the caller do all this? Answered with the attributes.
+    /// Checks the caller's permissions, like access(2). Returns the attributes.
     Access {
         inode: InodeId,
         access: Access,
@@ -439,11 +437,11 @@ pub enum Query {
         inode: InodeId,
         name: XattrName,
     },
-    /// The extended attributes that the caller may know of.
+    /// The names of the extended attributes visible to the caller.
     ListXattr {
         inode: InodeId,
     },
-    /// The first lock that stands in the way of this one, if `session` asked for it (F_GETLK).
+    /// The first lock that would conflict if `session` requested `lock` (F_GETLK).
     GetLock {
         inode: InodeId,
         session: SessionId,
@@ -452,12 +450,12 @@ pub enum Query {
 }
 
 impl Query {
-    /// The slot that answers it.
+    /// The slot that serves the query.
     pub fn slot(&self) -> Slot {
         self.inode().slot()
     }
 
-    /// The inode that it is asked of.
+    /// The queried inode.
     pub fn inode(&self) -> InodeId {
         match self {
             Query::Lookup { parent: inode, .. }
@@ -474,7 +472,7 @@ impl Query {
     }
 }
 
-/// One line of a directory listing. `cookie` continues after it.
+/// A directory entry. `cookie` resumes the listing after it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirEntry {
     pub cookie: u64,
@@ -483,41 +481,39 @@ pub struct DirEntry {
     pub kind: FileKind,
 }
 
-/// What an [`Op`] or a [`Query`] that was carried out gives.
+/// The result of a successful [`Op`] or [`Query`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Of Mkdir, Create, Link, SetAttr, Symlink, Mknod, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
+    /// For Mkdir, Create, Link, SetAttr, Symlink, Mknod, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
     /// SetClass, Lock, Lookup, GetAttr and Access.
     Attr(Attr),
-    /// Of Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock and SetAccessTimes.
+    /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock and SetAccessTimes.
     Done,
-    /// Of ReadDir. `end`: nothing follows the last of them.
+    /// For ReadDir. `end` marks the end of the listing.
     Entries { entries: Vec<DirEntry>, end: bool },
-    /// Of GrantSlices: `count` slices with ascending numbers from `first` on.
+    /// For GrantSlices: `count` consecutive ids starting at `first`.
     Slices { first: SliceId, count: u32 },
-    /// Of Map: the extents of the range in order, cut to it, none over another; what none covers
-    /// reads as zeros. `slices` are those that appear, each once. All of it speaks for the range up
-    /// to `end`: where that is less than was asked for, the rest is to be asked for again.
+    /// For Map: sorted, disjoint extents clipped to the range, and their slices without duplicates. Gaps read
+    /// as zeros. The reply covers the range up to `end`; the client must query any remainder again.
     Map { attr: Attr, extents: Vec<FileExtent>, slices: Vec<SliceInfo>, end: u64 },
-    /// Of ReadLink.
+    /// For ReadLink.
     Target(Target),
-    /// Of Parent: only its number, which the directory's own slot knows. The parent's attributes are kept in the
-    /// parent's slot, which may be in another group.
+    /// For Parent: only the id. The parent's attributes are in its own slot, which may be in another group.
     Parent(InodeId),
-    /// Of GetXattr.
+    /// For GetXattr.
     Value(Bytes),
-    /// Of ListXattr, in their order.
+    /// For ListXattr, sorted.
     XattrNames(Vec<XattrName>),
-    /// Of GetLock: `None` if nothing stands in its way.
+    /// For GetLock: `None` if no lock conflicts.
     Lock(Option<FileLock>),
 }
 
-/// Why something was not carried out; nothing has changed. Each has one errno at the FUSE edge.
+/// Why a request failed. A refused request changes nothing. The FUSE layer maps each variant to an errno.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, thiserror::Error)]
 pub enum Refusal {
     #[error("no such entry")]
     NotFound,
-    #[error("the name is taken")]
+    #[error("already exists")]
     Exists,
     #[error("not a directory")]
     NotDirectory,
@@ -529,27 +525,27 @@ pub enum Refusal {
     Invalid,
     #[error("the name is longer than 255 bytes")]
     NameTooLong,
-    #[error("the inode has all the names it may have")]
+    #[error("too many hard links")]
     TooManyLinks,
-    /// Only the owner, or root, may do that, or nobody (EPERM).
+    /// The operation is forbidden, or reserved for the owner or root (EPERM).
     #[error("not permitted")]
     NotPermitted,
-    /// No such inode any more: the handle outlived it.
-    #[error("the inode is gone")]
+    /// The handle outlived its inode.
+    #[error("the inode no longer exists")]
     Stale,
-    #[error("no space, or no inode number, is left")]
+    #[error("out of space or inode numbers")]
     NoSpace,
-    /// Committed already, given back, or granted to another session or one that has ended.
+    /// The slice was already committed or abandoned, or belongs to another or an ended session.
     #[error("a slice is not pending for this session")]
     NotPending,
-    /// The session commits or gives back some first.
-    #[error("the session has as many pending slices as it may have")]
+    /// The session must commit or abandon some first.
+    #[error("the session has too many pending slices")]
     TooManyPending,
-    /// Only answers that older versions kept say so: a file may have any number of extents.
-    #[error("the chunk has as many extents as it may have")]
+    /// Only occurs in replies cached by older versions. Files may now have any number of extents.
+    #[error("the chunk has too many extents")]
     TooFragmented,
-    /// The client looks again at what is there.
-    #[error("what was to be replaced is not what is there")]
+    /// A precondition failed. The client must read the current state again.
+    #[error("the file is not in the expected state")]
     Conflict,
     /// The permission bits forbid it (EACCES).
     #[error("access denied")]
@@ -558,23 +554,23 @@ pub enum Refusal {
     NoAttribute,
     #[error("the value is longer than 64 KiB")]
     TooBig,
-    #[error("no such thing is supported here")]
+    #[error("operation not supported")]
     Unsupported,
     /// EAGAIN.
     #[error("another owner holds a conflicting lock")]
     Locked,
     /// ENOLCK.
-    #[error("the file, or the session, has as many locks as it may have")]
+    #[error("the file or the session has too many locks")]
     TooManyLocks,
     /// EDEADLK.
-    #[error("the owner of the lock waits for the one who asks")]
+    #[error("waiting for the lock would deadlock")]
     Deadlock,
 }
 
 /// The outcome of an [`Op`] or a [`Query`].
 pub type Outcome = Result<Answer, Refusal>;
 
-/// What became of a request of an expired session.
+/// Whether a request of an expired session was applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestFate {
     Applied { outcome: Outcome, index: u64 },

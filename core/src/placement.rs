@@ -1,61 +1,61 @@
-//! Which servers keep a slice's parts: weighted rendezvous hashing. Every server draws a lot for
-//! every slice, from their two numbers alone; the best lots win. When a server leaves, only its
-//! parts move; when one joins, it takes parts from everybody, in proportion to its weight.
+//! Places a slice's parts by weighted rendezvous hashing. Each server gets a score from its id and the
+//! slice's, and the best scores win. When a server leaves, only its parts move. A new server takes parts from
+//! all others, in proportion to its weight.
 //!
-//! Racks come before lots: a part goes to a rack that holds the fewest parts of its slice. Pure:
-//! who is alive and how heavy is an argument, and what could not be done is in the answer.
+//! Racks take priority over scores: a part goes to a rack with the fewest parts of its slice. The caller
+//! supplies liveness and weights.
 
-use crate::chance::mix;
 use crate::class::StorageClass;
 use crate::id::{ServerId, SliceId};
+use crate::random::mix;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A server that may be given parts.
+/// A server considered for placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
     pub server: ServerId,
-    /// What fails together. Servers whose rack nobody named are all in the rack "".
+    /// The failure domain. Servers without a configured rack share the rack "".
     pub rack: Arc<str>,
-    /// Its share of everything, such as its bytes; 0 is as good as not usable.
+    /// Relative share of the data, e.g. capacity in bytes. 0 makes the server unusable.
     pub weight: u64,
     pub usable: bool,
 }
 
-/// Where parts go.
+/// The result of [`place`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Placed {
-    /// A server for each part that had none yet; `None` where there is no server left for it.
+pub struct Placement {
+    /// A server for each unplaced part, or `None` if no server is left.
     pub servers: Vec<Option<ServerId>>,
-    /// Is every part of the slice, those that were placed before included, in a rack of its own?
+    /// Whether all parts, including those placed earlier, are in different racks.
     pub racks_distinct: bool,
 }
 
-impl Placed {
+impl Placement {
     pub fn is_complete(&self) -> bool {
         self.servers.iter().all(Option::is_some)
     }
 }
 
-/// Places the parts of `slice` that `taken` does not hold yet: as many as the class has, less the
-/// servers in `taken`. No server is given two parts of a slice, ever.
-pub fn place(slice: SliceId, class: StorageClass, candidates: &[Candidate], taken: &[ServerId]) -> Placed {
+/// Places the remaining parts of `slice`. `taken` lists the servers that already hold one. A server never
+/// gets two parts of a slice.
+pub fn place(slice: SliceId, class: StorageClass, candidates: &[Candidate], taken: &[ServerId]) -> Placement {
     let wanted = usize::from(class.parts()).saturating_sub(taken.len());
     let mut racks = Racks::new(slice, candidates, taken);
     let servers = (0..wanted).map(|_| racks.take()).collect();
-    Placed { servers, racks_distinct: racks.distinct }
+    Placement { servers, racks_distinct: racks.distinct }
 }
 
-/// All servers that may hold a part of `slice`, the best first, as if there were no racks.
+/// All usable servers, best score first, ignoring racks.
 pub fn ranked(slice: SliceId, candidates: &[Candidate]) -> Vec<ServerId> {
-    let mut lots: Vec<(Lot, ServerId)> = candidates
+    let mut scores: Vec<(Score, ServerId)> = candidates
         .iter()
         .filter(|candidate| may_hold(candidate))
-        .map(|one| (Lot::draw(slice, one), one.server))
+        .map(|one| (Score::new(slice, one), one.server))
         .collect();
-    lots.sort_by(|left, right| left.0.order(&right.0).then(left.1.cmp(&right.1)));
-    lots.dedup_by_key(|(_, server)| *server);
-    lots.into_iter().map(|(_, server)| server).collect()
+    scores.sort_by(|left, right| left.0.order(&right.0).then(left.1.cmp(&right.1)));
+    scores.dedup_by_key(|(_, server)| *server);
+    scores.into_iter().map(|(_, server)| server).collect()
 }
 
 fn may_hold(candidate: &Candidate) -> bool {
@@ -63,8 +63,8 @@ fn may_hold(candidate: &Candidate) -> bool {
 }
 
 struct Racks<'a> {
-    /// Servers still to be had, the best last, by rack.
-    free: BTreeMap<&'a str, Vec<(Lot, ServerId)>>,
+    /// Available servers by rack, best last.
+    free: BTreeMap<&'a str, Vec<(Score, ServerId)>>,
     /// How many parts each rack holds.
     held: BTreeMap<&'a str, usize>,
     distinct: bool,
@@ -73,15 +73,15 @@ struct Racks<'a> {
 impl<'a> Racks<'a> {
     fn new(slice: SliceId, candidates: &'a [Candidate], taken: &[ServerId]) -> Self {
         let mut racks = Self { free: BTreeMap::new(), held: BTreeMap::new(), distinct: true };
-        let mut known: Vec<&Candidate> = candidates.iter().collect();
-        known.sort_by_key(|candidate| candidate.server);
-        known.dedup_by_key(|candidate| candidate.server);
-        for candidate in known {
+        let mut unique: Vec<&Candidate> = candidates.iter().collect();
+        unique.sort_by_key(|candidate| candidate.server);
+        unique.dedup_by_key(|candidate| candidate.server);
+        for candidate in unique {
             if taken.contains(&candidate.server) {
                 racks.hold(&candidate.rack);
             } else if may_hold(candidate) {
-                let lot = Lot::draw(slice, candidate);
-                racks.free.entry(&candidate.rack).or_default().push((lot, candidate.server));
+                let score = Score::new(slice, candidate);
+                racks.free.entry(&candidate.rack).or_default().push((score, candidate.server));
             }
         }
         for servers in racks.free.values_mut() {
@@ -112,32 +112,32 @@ impl<'a> Racks<'a> {
     }
 }
 
-/// A server's lot for a slice: the waiting time of a process as fast as the server is heavy, so
-/// that the shortest wait is that of a server with the probability of its share of the weight.
-struct Lot {
+/// A server's score for a slice: an exponentially distributed wait whose rate is the server's weight. The
+/// probability of having the shortest wait equals the server's share of the total weight.
+struct Score {
     wait: u64,
     weight: u64,
 }
 
-impl Lot {
-    fn draw(slice: SliceId, candidate: &Candidate) -> Self {
+impl Score {
+    fn new(slice: SliceId, candidate: &Candidate) -> Self {
         let word = mix(mix(slice.raw()).wrapping_add(candidate.server.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
-        Self { wait: log_negative(mix(word)), weight: candidate.weight }
+        Self { wait: negative_log2(mix(word)), weight: candidate.weight }
     }
 
-    /// Compares `wait / weight` without a division; the better lot is the lesser.
-    fn order(&self, other: &Lot) -> std::cmp::Ordering {
+    /// Compares `wait / weight` without dividing. Lower is better.
+    fn order(&self, other: &Score) -> std::cmp::Ordering {
         let left = u128::from(self.wait) * u128::from(other.weight);
         left.cmp(&(u128::from(other.wait) * u128::from(self.weight)))
     }
 }
 
-/// `-log2((word + 1) / 2^64)` with 32 binary digits behind the point, in whole numbers: the
-/// floating-point logarithm differs between machines, and a seed must not.
-fn log_negative(word: u64) -> u64 {
+/// `-log2((word + 1) / 2^64)` in fixed point with 32 fractional bits. Floating-point logarithms differ
+/// between machines, which would break determinism.
+fn negative_log2(word: u64) -> u64 {
     let value = u128::from(word) + 1;
     let whole = value.ilog2();
-    // The mantissa in 1..2, with 63 digits behind the point.
+    // The mantissa in 1..2, with 63 fractional bits.
     let mut mantissa = (value << 63) >> whole;
     let mut fraction = 0u64;
     for _ in 0..32 {

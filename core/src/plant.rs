@@ -1,12 +1,11 @@
-//! Planted bugs and probes: how the simulator proves that it can see.
+//! Planted bugs and probes, which show that the simulator detects bugs and reaches rare paths.
 //!
-//! `plant!("name", right, wrong)` is `right`, except in a simulation that has switched the bug
-//! `name` on. `probe!("name")` counts that a rare place was reached. Both exist only with the
-//! feature `planted`, which `sim` alone asks for; without it they are the right expression and
-//! nothing, and not even their names are in the binary.
+//! `plant!("name", right, wrong)` evaluates `right`, unless the simulation has activated the bug `name`.
+//! `probe!("name")` counts hits of a rare path. Both need the feature `planted`, which only `sim` enables.
+//! Without it they compile to `right` and to nothing, and their names are not in the binary.
 
 #[cfg(feature = "planted")]
-mod switched {
+mod enabled {
     use std::cell::{Cell, RefCell};
     use std::collections::BTreeMap;
 
@@ -16,19 +15,18 @@ mod switched {
         static PROBES: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
     }
 
-    /// Switches one planted bug on for this thread, or all off; the count of times it was reached
-    /// starts at zero.
+    /// Activates one planted bug, or none, on this thread and resets the hit count.
     pub fn activate(name: Option<&'static str>) {
         ACTIVE.set(name);
         REACHED.set(0);
     }
 
-    /// How often the active bug took its wrong turn since it was switched on.
+    /// How often the active bug was hit since its activation.
     pub fn reached() -> u64 {
         REACHED.get()
     }
 
-    /// Is this bug on? Asking counts as reaching it.
+    /// Whether this bug is active. If so, counts a hit.
     pub fn active(name: &'static str) -> bool {
         let active = ACTIVE.get() == Some(name);
         if active {
@@ -37,19 +35,19 @@ mod switched {
         active
     }
 
-    /// Counts that a place was reached.
+    /// Counts a probe hit.
     pub fn probe(name: &'static str) {
         PROBES.with_borrow_mut(|probes| *probes.entry(name).or_default() += 1);
     }
 
-    /// Takes this thread's counts of probes, leaving none.
+    /// Returns and resets this thread's probe counts.
     pub fn take_probes() -> BTreeMap<&'static str, u64> {
         PROBES.take()
     }
 }
 
 #[cfg(feature = "planted")]
-pub use switched::{activate, active, probe, reached, take_probes};
+pub use enabled::{activate, active, probe, reached, take_probes};
 
 /// `plant!("vote-not-persisted", right, wrong)`: see the module.
 #[cfg(feature = "planted")]

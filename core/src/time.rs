@@ -1,11 +1,11 @@
-//! Moments and stamps. Nothing here can find out what time it is: the clock is in [`crate::env`].
+//! Time types. The clock itself is in [`crate::env`].
 
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A moment of a machine's monotonic clock, in nanoseconds since that machine started counting.
-/// It goes on counting while the machine is suspended. Moments of two machines do not compare.
+/// A reading of a machine's monotonic clock, in nanoseconds, including time spent suspended. Instants of
+/// different machines are not comparable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 
@@ -21,13 +21,13 @@ impl Instant {
         self.0
     }
 
-    /// How long after `earlier` this is; zero if it is not after it.
+    /// Time elapsed since `earlier`, saturating at zero.
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Saturates at the end of time, so that a deadline "never" may be added to.
+/// Saturates at [`Instant::MAX`], which serves as an infinite deadline.
 impl Add<Duration> for Instant {
     type Output = Instant;
     fn add(self, wait: Duration) -> Instant {
@@ -36,7 +36,7 @@ impl Add<Duration> for Instant {
     }
 }
 
-/// Saturates at the beginning of time.
+/// Saturates at [`Instant::ZERO`].
 impl Sub<Duration> for Instant {
     type Output = Instant;
     fn sub(self, wait: Duration) -> Instant {
@@ -63,7 +63,7 @@ impl fmt::Display for Instant {
 pub struct WallTime(pub i64);
 
 /// A hybrid logical clock stamp: wall milliseconds in the upper 48 bits, a counter in the lower 16.
-/// Stamps of one history only grow, and stay close to wall time when wall time behaves.
+/// Stamps of one history increase monotonically, and stay close to wall time while that is accurate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Stamp(pub u64);
 
@@ -82,14 +82,14 @@ impl Stamp {
     }
 }
 
-/// Hands out [`Stamp`]s that never go back, whatever wall time does.
+/// Issues monotonic [`Stamp`]s, even if wall time steps back.
 #[derive(Clone, Debug, Default)]
 pub struct HybridClock {
     last: Stamp,
 }
 
 impl HybridClock {
-    /// The stamp of an event that happens here now.
+    /// Returns the stamp for a new local event.
     pub fn tick(&mut self, wall: WallTime) -> Stamp {
         let millis = u64::try_from(wall.0 / 1_000_000).unwrap_or(0).min((1 << 48) - 1);
         let fresh = Stamp::new(millis, 0);
@@ -98,7 +98,7 @@ impl HybridClock {
         self.last
     }
 
-    /// Learns of a stamp from elsewhere: every later one here is greater.
+    /// Records a remote stamp, so that all later local stamps are greater.
     pub fn witness(&mut self, seen: Stamp) {
         self.last = self.last.max(seen);
     }

@@ -1,8 +1,8 @@
-//! Moments as people read them.
+//! Human-readable timestamps.
 
 use mooseng_core::time::WallTime;
 
-/// As `2026-01-31T23:59:59.123Z` (Howard Hinnant's `civil_from_days`).
+/// Formats as `2026-01-31T23:59:59.123Z`, using Howard Hinnant's `civil_from_days`.
 pub fn utc(time: WallTime) -> String {
     let (seconds, millis) = (time.0.div_euclid(1_000_000_000), time.0.rem_euclid(1_000_000_000) / 1_000_000);
     let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_written_as_people_read_them() {
+    fn formats_timestamps_as_rfc_3339() {
         let seconds = |seconds: i64, millis: i64| utc(WallTime(seconds * 1_000_000_000 + millis * 1_000_000));
         assert_eq!(seconds(0, 0), "1970-01-01T00:00:00.000Z");
         assert_eq!(seconds(-1, 1), "1969-12-31T23:59:59.001Z");

@@ -1,8 +1,8 @@
-//! The real world: the machine that runs every role of a cluster on an operating system.
+//! Runs the cluster's roles on a real operating system.
 //!
-//! What runs on it lives in the other crates and cannot tell it from the simulator.
+//! The roles live in the other crates, and run unchanged here and in the simulator.
 
-#![warn(clippy::print_stderr, reason = "a reader may go away: tell with `stderr::tell`")]
+#![warn(clippy::print_stderr, reason = "panics if stderr is closed: use `stderr::log`")]
 
 pub mod calendar;
 pub mod cli;

@@ -1,4 +1,4 @@
-//! `mooseng`: every role of a cluster and every verb of its operator.
+//! The `mooseng` binary: all cluster roles and operator commands.
 
 fn main() -> std::process::ExitCode {
     mooseng::cli::run(std::env::args_os())

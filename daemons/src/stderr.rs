@@ -1,9 +1,9 @@
-//! Lines for whoever started the process, on standard error. Whoever reads them may have gone, as in
-//! `mooseng up 2>&1 | head`: then they are lost, and nothing else is.
+//! Messages on standard error. Write errors are ignored, because the reader may have exited, as in
+//! `mooseng up 2>&1 | head`.
 
 use std::fmt::Display;
 use std::io::Write;
 
-pub(crate) fn tell(line: impl Display) {
+pub(crate) fn log(line: impl Display) {
     let _ = writeln!(std::io::stderr().lock(), "mooseng: {line}");
 }

@@ -1,4 +1,4 @@
-//! The real machine keeps the contract of every machine.
+//! Runs the `Env` contract tests against `RealEnv`.
 
 #[path = "support/real.rs"]
 mod real;

@@ -1,6 +1,5 @@
-//! The frame code that production runs, over turmoil's simulated TCP: hosts with latency between
-//! them, virtual time and segments instead of a byte-exact loopback. A second opinion on the
-//! connection half of the contract.
+//! Runs the network cases of the `Env` contract with the production framing code over turmoil's simulated
+//! TCP. Unlike loopback, it has latency, virtual time and segmentation.
 
 #[path = "support/simulated.rs"]
 mod simulated;
@@ -13,8 +12,8 @@ macro_rules! alone {
 }
 
 macro_rules! pair {
-    // Turmoil loses the end of a stream that finds the far end's queue full.
-    (a_send_dropped_midway_closes_the_connection, $listen:path, $dial:path) => {};
+    // Turmoil drops the end-of-stream marker if the receiver's queue is full.
+    (dropping_a_send_closes_the_connection, $listen:path, $dial:path) => {};
     ($name:ident, $listen:path, $dial:path) => {
         #[test]
         fn $name() {

@@ -6,8 +6,8 @@
 //!   commits are answered     at once        later and later   after the longest pause
 //! ```
 //!
-//! A commit waits in proportion to what it overwrites, so a new file and a small synchronous write hardly do. The
-//! client waits, not the server: a late answer would look like a server that hangs.
+//! A commit waits in proportion to the bytes it overwrites, so new files and small synchronous writes hardly
+//! wait. The client waits, not the server: a late reply would look like a hung server.
 
 use crate::state::Usage;
 use mooseng_core::namespace::Op;
@@ -15,22 +15,22 @@ use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
-/// So many clients that wait are counted.
+/// Max waiting clients that are tracked.
 const WAITING_MAX: usize = 1_024;
-/// Clients are slowed down only while workers compact: without them it would be of no use.
+/// Clients are throttled only if a worker compacted this recently: without workers, waiting does not help.
 const COMPACTED_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BackPressureConfig {
-    /// Up to so many dead bytes slow down no client.
+    /// Dead bytes up to this amount are ignored.
     pub dead_bytes_free: u64,
-    /// From this share of dead data on, in thousandths, clients are slowed down. At the second one they have almost
-    /// stopped.
+    /// Throttling starts at this share of dead data, in thousandths. At `dead_permille_max` clients almost
+    /// stop.
     pub dead_permille_min: u64,
     pub dead_permille_max: u64,
-    /// For each chunk server: how much all clients may overwrite in a second halfway between the two.
+    /// Overwrite rate of all clients together, per chunk server, halfway between the two thresholds.
     pub bytes_per_second: u64,
-    /// No commit waits for longer.
+    /// Max pause per commit.
     pub pause_max: Duration,
 }
 
@@ -46,12 +46,12 @@ impl Default for BackPressureConfig {
     }
 }
 
-/// What a leader remembers of those that it slows down.
+/// The leader's throttling state.
 pub struct BackPressure {
     config: BackPressureConfig,
-    /// When a worker compacted something last.
+    /// When a worker last committed a compaction.
     compacted: Option<Instant>,
-    /// Until when clients wait that share what may be overwritten.
+    /// When each current pause ends. The waiting clients share the allowed overwrite rate.
     waiting: Vec<Instant>,
 }
 
@@ -60,7 +60,7 @@ impl BackPressure {
         Self { config, compacted: None, waiting: Vec::new() }
     }
 
-    /// A change took effect, before and after which so much was stored. How long is its client to wait?
+    /// Returns how long the client of an applied op must wait, given the usage before and after the op.
     pub fn pause(
         &mut self,
         op: &Op,
@@ -75,7 +75,7 @@ impl BackPressure {
             }
             Op::Commit { slices, .. } => {
                 let written: u64 = slices.iter().map(|info| u64::from(info.length)).sum();
-                // What did not make files longer lies over older data.
+                // Written bytes that did not add to the live data replaced older data.
                 let overwritten = written.saturating_sub(after.live().saturating_sub(before.live()));
                 let pause = self.pause_for(overwritten, after, chunk_servers, now);
                 plant!("overwriting-outruns-compaction", pause, Duration::ZERO)
@@ -84,7 +84,7 @@ impl BackPressure {
         }
     }
 
-    /// Has a worker finished a job lately? Only then is it of use to wait for workers.
+    /// Has a worker finished a job recently? Only then does waiting for workers help.
     pub fn is_compacting(&self, now: Instant) -> bool {
         self.compacted.is_some_and(|compacted| now < compacted + COMPACTED_WITHIN)
     }

@@ -1,5 +1,5 @@
-//! What a group's log holds: the commands that change a shard, and what applying one gives. Time
-//! and the region come with the command; nothing is asked of the world when it is applied.
+//! The commands in a group's log, and the results of applying them. Each command carries its time and region,
+//! so applying it needs no outside input.
 
 mod codec;
 
@@ -13,16 +13,16 @@ use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Caller, Op, Outcome, Refusal};
 use mooseng_core::time::{Stamp, WallTime};
 
-/// One line of the log.
+/// One log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Command {
-    /// The leader's wall time: the times of files come from it.
+    /// The leader's wall time, used for file timestamps.
     pub time: WallTime,
     pub stamp: Stamp,
-    /// The region that makes the change, below 64: ids of new inodes name it.
+    /// The originating region, below 64. It becomes part of new inode ids.
     pub region: u8,
-    /// The most extents that applying it deletes: more are left for later commands. 0: an older build wrote it. It
-    /// deletes all, and some changes follow the rules of that build (`apply/data/format_1.rs`).
+    /// Max extents this command deletes; later commands delete the rest. 0 marks an entry from an older
+    /// build: there is no limit, and the legacy rules in `apply/data/format_1.rs` apply.
     pub deleted_max: u32,
     pub kind: CommandKind,
 }
@@ -32,17 +32,17 @@ pub enum CommandKind {
     Noop,
     OpenSession {
         nonce: Nonce,
-        /// It keeps answers, and may be given leases.
+        /// The client caches replies and may be granted leases.
         caches: bool,
     },
     CloseSession {
         session: SessionId,
     },
-    /// The leader saw these run out.
+    /// Ends sessions that timed out at the leader.
     ExpireSessions {
         sessions: Vec<SessionId>,
     },
-    /// Whether these may hold leases from now on.
+    /// Sets whether these sessions may hold leases.
     SetCaching {
         sessions: Vec<SessionId>,
         caches: bool,
@@ -51,43 +51,43 @@ pub enum CommandKind {
         session: SessionId,
         /// The request's number in its session, from 1.
         sequence: u64,
-        /// The lowest sequence whose answer the client still wants.
+        /// The lowest sequence whose reply the client still needs.
         low_water: u64,
         /// The slot the request was sent to.
         slot: Slot,
         op: Op,
-        /// In whose name.
+        /// The credentials for permission checks.
         caller: Caller,
     },
-    /// These have no name, and the leader knows of nobody who has them open.
+    /// Deletes orphans that no client has open according to the leader.
     Collect {
         orphans: Vec<InodeId>,
     },
-    /// Deletes extents that were cut out of files, as many as one command may. Those of `first` come first: writes
-    /// to it wait for that.
+    /// Deletes hidden extents, up to `deleted_max`. Starts with the file `first`, whose writes are waiting
+    /// for this.
     DeleteCut {
         first: Option<InodeId>,
     },
-    /// A server asks for a number for a new life as a member of the group.
+    /// Allocates a replica id for a server's new incarnation as a group member.
     AllotReplica {
         server: ServerId,
         nonce: Nonce,
     },
-    /// A chunk server listens there, and stands in that rack.
+    /// Records a chunk server's address and rack.
     RegisterServer {
         server: ServerId,
         address: Box<str>,
         rack: Box<str>,
     },
-    /// A chunk server will not come back.
+    /// Removes a chunk server permanently.
     RetireServer {
         server: ServerId,
     },
-    /// The parts of condemned slices were deleted wherever they could be.
+    /// Drops garbage slices whose parts were deleted wherever possible.
     ForgetSlices {
         slices: Vec<SliceId>,
     },
-    /// A part of a live slice is at `target` now and not at `source` any more; `None` is nowhere.
+    /// Records that a part of a live slice moved from `source` to `target`. `None` means no server.
     MovePart {
         slice: SliceId,
         index: u8,
@@ -96,10 +96,10 @@ pub enum CommandKind {
     },
 }
 
-/// What applying a command gives.
+/// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {
-    /// For whoever asked, if they still wait.
+    /// For the proposer, if it is still waiting.
     pub reply: Reply,
     /// For the replica itself.
     pub effects: Vec<Effect>,
@@ -111,7 +111,7 @@ pub enum Reply {
     Session {
         session: SessionId,
     },
-    /// The op's outcome and the index at which it took effect, which of a retry is an earlier one.
+    /// The op's outcome and the log index at which it took effect. A retry gets the original index.
     Outcome {
         outcome: Outcome,
         index: u64,
@@ -119,26 +119,26 @@ pub enum Reply {
     Replica {
         replica: ReplicaId,
     },
-    /// Never opened, closed or run out; what it asked for was not carried out now.
+    /// The session was never opened, is closed, or has expired. This attempt was not executed.
     UnknownSession,
-    /// The client had said that it wants this answer no more. Not carried out now.
+    /// The sequence is below the client's low-water mark, so no reply is cached. This attempt was not
+    /// executed.
     AnswerGone,
-    /// Too far ahead of the client's oldest open request. Not carried out: the client waits for
-    /// older answers, and asks again under the same sequence.
+    /// Too far ahead of the client's oldest request in flight. Not executed: the client waits for older
+    /// replies and retries with the same sequence.
     TooManyInFlight,
     TooManySessions,
-    /// Too many ranges that were cut out of the file are still to be deleted. Not carried out: the client asks
-    /// again under the same sequence.
+    /// The file has too many cuts awaiting deletion. Not executed: the client retries with the same sequence.
     HasToWait,
-    /// What a server's own task asked for cannot be; nothing has changed.
+    /// A maintenance command was refused and changed nothing.
     Refused(Refusal),
 }
 
-/// What a replica should know beyond the reply.
+/// A session change that the replica must react to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
     SessionOpened(SessionId),
     SessionEnded(SessionId),
-    SessionCaches(SessionId),
-    SessionRests(SessionId),
+    CachingEnabled(SessionId),
+    CachingDisabled(SessionId),
 }

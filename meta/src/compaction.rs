@@ -1,17 +1,17 @@
-//! Plans what workers move to new slices: inline slices ([`inline`]), whose bytes are in the state, and in turn with them
-//! extents, for three reasons:
+//! Plans compaction jobs, in which workers move data to new slices. Jobs for inline slices ([`inline`])
+//! alternate with jobs for extents. Extents move for three reasons:
 //!
 //! - most bytes of a slice are dead: it can be deleted when the live ones are elsewhere;
-//! - a slice is not stored as the file's storage class asks for;
-//! - a file is in very many pieces, and it is idle or the memory for extents runs short.
+//! - a slice is not stored in the file's storage class;
+//! - a file is heavily fragmented, and it is idle or the memory for extents runs short.
 //!
-//! It walks through the extents of one file after the other, on a copy of the state, and knows neither
-//! clock nor network. What it remembers is lost with the leader; the next one begins anew. A job that is
-//! out of date does no harm: the commit leaves everything that has changed.
+//! The planner scans the extents file by file, on a copy of the state, without clock or network. Its own
+//! state is not replicated: a new leader starts over. A stale job is harmless, because its commit skips
+//! everything that has changed.
 //!
-//! Of a file that is overwritten at random, every slice has live extents everywhere. One walk remembers all
-//! extents of the emptiest slices, as many as fit, and leaves the fuller ones for the next walk. So few bytes are
-//! copied for each slice that is freed, and each job frees some.
+//! In a randomly overwritten file, every slice has live extents all over the file. One scan collects all
+//! extents of as many of the emptiest slices as fit, and leaves fuller slices to the next scan. This copies
+//! few bytes per freed slice, and every job frees slices.
 
 mod inline;
 
@@ -26,39 +26,40 @@ use mooseng_core::time::{Instant, WallTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// How much of a file is looked at together to see whether it is in many pieces.
+/// Size of the file regions for which fragmentation is measured.
 const REGION_BYTES: u64 = 1 << 20;
-/// No more extents of one region are remembered.
+/// Max extents per region.
 const REGION_EXTENTS_MAX: usize = 4_096;
-/// The next walk begins at once when so large a share of all data has died since the last one.
-const DIED_SHARE: u64 = 64;
-/// If a walk finds nothing while more than a third of all data is dead, the next one also takes slices of which less
-/// than this share is live, in thousandths. There are some, or less would be dead.
-const LIVE_PERMILLE_MOST: u32 = 667;
+/// The next scan starts at once when `1 / RESCAN_DIVISOR` of all data has become dead since the last one.
+const RESCAN_DIVISOR: u64 = 64;
+/// If a scan finds nothing while more than a third of all data is dead, the next one also takes slices whose
+/// live share is below this, in thousandths. Such slices must exist, or less would be dead.
+const LIVE_PERMILLE_THOROUGH: u32 = 667;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionConfig {
     /// A slice is copied when less than this share of it is live, in thousandths; a fuller one only while more than a
     /// third of all data is dead.
     pub live_permille: u32,
-    /// A MiB of a file is copied when that makes so many extents fewer...
+    /// A region is defragmented if that saves at least this many extents...
     pub joins_min: usize,
     /// ...and the file has not changed for this long.
     pub quiet_min: Duration,
-    /// Beyond so many extents in all, files that are being written are defragmented, too.
+    /// Above this total number of extents, files that are being written are defragmented, too.
     pub extents_urgent: u64,
-    /// The most extents and bytes of one job.
+    /// Max extents and bytes per job.
     pub extents_max: usize,
     pub bytes_max: u32,
-    /// How long to rest when a walk through all files has found nothing.
+    /// Pause after a full scan that found nothing.
     pub pause: Duration,
-    /// How many extents are looked at for one question.
-    pub looks_max: usize,
-    /// How many extents of a file are remembered, of mostly dead slices and of regions in many pieces each.
+    /// Max extents scanned per job request.
+    pub scan_max: usize,
+    /// Max extents collected per file, for mostly dead slices and for fragmented regions each.
     pub found_max: usize,
-    /// After this time a job may be given to another worker.
+    /// After this time a job may be assigned to another worker.
     pub job_max: Duration,
-    /// Inline slices are stored when they are so old, or at once while they take more memory than this.
+    /// Inline slices are stored at this age, or at once while they use more memory than
+    /// `inline_bytes_urgent`.
     pub inline_age: Duration,
     pub inline_bytes_urgent: u64,
 }
@@ -73,7 +74,7 @@ impl Default for CompactionConfig {
             extents_max: COMMIT_EXTENTS_MAX,
             bytes_max: 4 << 20,
             pause: Duration::from_secs(10),
-            looks_max: 65_536,
+            scan_max: 65_536,
             found_max: 65_536,
             job_max: Duration::from_secs(60),
             inline_age: Duration::from_secs(5),
@@ -83,36 +84,36 @@ impl Default for CompactionConfig {
 }
 
 impl CompactionConfig {
-    /// One clear line if these limits cannot work.
+    /// Validates the limits.
     pub fn check(&self) -> Result<(), String> {
         if !(1..=COMMIT_EXTENTS_MAX).contains(&self.extents_max) {
             return Err(format!("compaction.extents_max: it must be 1 to {COMMIT_EXTENTS_MAX}"));
         }
-        if self.bytes_max == 0 || self.looks_max == 0 || self.found_max == 0 {
-            return Err("compaction: bytes_max, looks_max and found_max must be at least 1".into());
+        if self.bytes_max == 0 || self.scan_max == 0 || self.found_max == 0 {
+            return Err("compaction: bytes_max, scan_max and found_max must be at least 1".into());
         }
         Ok(())
     }
 }
 
-/// A job that a worker carries out.
-struct Given {
+/// A job that is assigned to a worker.
+struct Assignment {
     until: Instant,
     slices: BTreeSet<SliceId>,
-    /// Its session; 0 if it did not say.
+    /// The worker's session; 0 if unknown.
     worker: u64,
     inode: InodeId,
     class: StorageClass,
-    /// None if it stores inline slices.
+    /// Empty if the job stores inline slices.
     extents: Vec<FileExtent>,
 }
 
-/// How much of a slice is live, in thousandths, and which slice it is.
+/// A slice's live share, in thousandths, and its id.
 type Fill = (u64, SliceId);
 
-/// What decides about the slices of the file that is walked through.
+/// The compaction policy for the file being scanned.
 #[derive(Clone, Copy, Default)]
-struct File {
+struct FilePolicy {
     /// The class in which its slices should be stored, if there are enough chunk servers for that.
     class: Option<StorageClass>,
     may_defragment: bool,
@@ -120,37 +121,37 @@ struct File {
 
 pub struct Planner {
     config: CompactionConfig,
-    /// Of the leader that plans.
+    /// The leader's term.
     term: u64,
-    /// The next walk begins then.
-    begins: Instant,
-    /// How many bytes were dead when the last one ended.
+    /// When the next scan starts.
+    next_scan: Instant,
+    /// Dead bytes at the end of the last scan.
     dead_before: u64,
-    /// Has this walk found anything?
-    is_useful: bool,
-    /// Does it take slices up to [`LIVE_PERMILLE_MOST`]?
+    /// Has this scan found anything?
+    found_work: bool,
+    /// Does this scan take slices up to [`LIVE_PERMILLE_THOROUGH`]?
     is_thorough: bool,
-    /// Where it goes on.
+    /// The scan position.
     inode: InodeId,
     offset: u64,
-    file: File,
-    /// The extents that begin in the MiB that the walk has reached.
+    policy: FilePolicy,
+    /// The extents that begin in the current region.
     region: Vec<FileExtent>,
-    /// Regions in many pieces.
-    pieces: Vec<Vec<FileExtent>>,
-    pieces_count: usize,
+    /// Fragmented regions.
+    fragmented: Vec<Vec<FileExtent>>,
+    fragmented_count: usize,
     /// The extents of slices of this file that are worth copying.
     found: BTreeMap<SliceId, Vec<FileExtent>>,
     found_count: usize,
     /// The same slices, the emptiest first.
     order: BTreeSet<Fill>,
-    /// Slices of this file that are as full as this one wait for a later walk.
+    /// Slices of this file that are at least this full wait for a later scan.
     too_full: Option<Fill>,
-    /// What is to be copied of files that were walked through: the extents of a slice, or those of a region.
+    /// Work found by the scan: each item has the extents of one slice or one region.
     ready: VecDeque<(InodeId, Vec<FileExtent>)>,
-    inline: inline::Search,
-    given: BTreeMap<u64, Given>,
-    given_last: u64,
+    inline: inline::InlinePlanner,
+    assigned: BTreeMap<u64, Assignment>,
+    last_job: u64,
 }
 
 impl Planner {
@@ -159,46 +160,46 @@ impl Planner {
         Self {
             config,
             term: 0,
-            begins: Instant::ZERO,
+            next_scan: Instant::ZERO,
             dead_before: 0,
-            is_useful: false,
+            found_work: false,
             is_thorough: false,
             inode: InodeId::default(),
             offset: 0,
-            file: File::default(),
+            policy: FilePolicy::default(),
             region: Vec::new(),
-            pieces: Vec::new(),
-            pieces_count: 0,
+            fragmented: Vec::new(),
+            fragmented_count: 0,
             found: BTreeMap::new(),
             found_count: 0,
             order: BTreeSet::new(),
             too_full: None,
             ready: VecDeque::new(),
-            inline: inline::Search::default(),
-            given: BTreeMap::new(),
-            given_last: 0,
+            inline: inline::InlinePlanner::default(),
+            assigned: BTreeMap::new(),
+            last_job: 0,
         }
     }
 
-    /// The leader of this term plans. One of another term begins anew.
+    /// Sets the leader's term. A new term resets the planner.
     pub fn lead(&mut self, term: u64) {
         if term != self.term {
-            // No worker takes a job of another leader for one of these.
-            *self = Self { term, given_last: term << 32, ..Self::new(self.config) };
+            // Job numbers include the term, so they never collide with another leader's.
+            *self = Self { term, last_job: term << 32, ..Self::new(self.config) };
         }
     }
 
-    /// The worker is done with this job, however it ended.
+    /// Marks a job as finished, whether or not it succeeded.
     pub fn finished(&mut self, number: u64) {
-        if let Some(Given { class, slices, extents, .. }) = self.given.remove(&number)
+        if let Some(Assignment { class, slices, extents, .. }) = self.assigned.remove(&number)
             && extents.is_empty()
         {
             self.inline.ended(class, slices);
         }
     }
 
-    /// The next job for the worker of this session. If it has not ended its last one, the answer was lost, and it gets
-    /// what is left of that.
+    /// Returns the next job for the worker with this session. If its last job is unfinished, the reply was
+    /// lost, and the worker gets the remainder of that job.
     pub fn next_for(
         &mut self,
         worker: u64,
@@ -206,77 +207,78 @@ impl Planner {
         now: Instant,
         wall: WallTime,
     ) -> Option<CompactionJob> {
-        for (_, lost) in self.given.extract_if(.., |_, given| worker != 0 && given.worker == worker) {
+        for (_, lost) in self.assigned.extract_if(.., |_, assigned| worker != 0 && assigned.worker == worker)
+        {
             // Inline slices are found again.
             if !lost.extents.is_empty() {
                 self.ready.push_front((lost.inode, lost.extents));
             }
         }
         let job = self.next(state, now, wall)?;
-        if let Some(given) = self.given.get_mut(&job.number) {
-            given.worker = worker;
+        if let Some(assigned) = self.assigned.get_mut(&job.number) {
+            assigned.worker = worker;
         }
         Some(job)
     }
 
-    /// The next job, if one is found within the limits of one question.
+    /// Returns the next job, if one is found within the scan limit of one request.
     pub fn next(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
-        self.given.retain(|_, given| given.until > now);
-        self.inline.judge(state, now);
-        // They take turns: neither has to wait if jobs of the other kind fail.
-        let inline_first = self.given_last.is_multiple_of(2);
+        self.assigned.retain(|_, assigned| assigned.until > now);
+        self.inline.check_results(state, now);
+        // The two kinds of job alternate, so failing jobs of one kind cannot starve the other.
+        let inline_first = self.last_job.is_multiple_of(2);
         if inline_first && let Some(job) = self.inline_job(state, now) {
-            return Some(self.give(job, now));
+            return Some(self.assign(job, now));
         }
         let Usage { stored, dead, .. } = state.usage();
-        if dead > self.dead_before + stored / DIED_SHARE {
-            self.begins = self.begins.min(now);
+        if dead > self.dead_before + stored / RESCAN_DIVISOR {
+            self.next_scan = self.next_scan.min(now);
         }
-        if self.ready.is_empty() && now >= self.begins && self.look(state, wall) {
-            self.is_thorough = !self.is_useful && !self.is_thorough && dead > stored / 3;
-            let goes_on = self.is_useful || self.is_thorough;
-            let pause = if goes_on { Duration::ZERO } else { self.config.pause };
-            (self.begins, self.dead_before, self.is_useful) = (now + pause, dead, false);
+        if self.ready.is_empty() && now >= self.next_scan && self.scan(state, wall) {
+            self.is_thorough = !self.found_work && !self.is_thorough && dead > stored / 3;
+            let rescan = self.found_work || self.is_thorough;
+            let pause = if rescan { Duration::ZERO } else { self.config.pause };
+            (self.next_scan, self.dead_before, self.found_work) = (now + pause, dead, false);
         }
         while let Some(&(inode, _)) = self.ready.front() {
             if let Some(job) = self.job(state, inode) {
-                return Some(self.give(job, now));
+                return Some(self.assign(job, now));
             }
         }
         let job = if inline_first { None } else { self.inline_job(state, now) };
-        job.map(|job| self.give(job, now))
+        job.map(|job| self.assign(job, now))
     }
 
     fn inline_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
-        let given = &self.given;
-        let is_given = |slice: SliceId| given.values().any(|given| given.slices.contains(&slice));
-        self.inline.job(&self.config, state, now, is_given)
+        let assigned = &self.assigned;
+        let is_assigned = |slice: SliceId| assigned.values().any(|assigned| assigned.slices.contains(&slice));
+        self.inline.job(&self.config, state, now, is_assigned)
     }
 
-    fn give(&mut self, job: CompactionJob, now: Instant) -> CompactionJob {
-        self.given_last += 1;
+    fn assign(&mut self, job: CompactionJob, now: Instant) -> CompactionJob {
+        self.last_job += 1;
         let slices = job.slices.iter().map(|info| info.slice).collect();
         let (until, extents) = (now + self.config.job_max, job.extents.clone());
-        let given = Given { until, slices, worker: 0, inode: job.inode, class: job.class, extents };
-        self.given.insert(self.given_last, given);
-        CompactionJob { number: self.given_last, ..job }
+        let assigned = Assignment { until, slices, worker: 0, inode: job.inode, class: job.class, extents };
+        self.assigned.insert(self.last_job, assigned);
+        CompactionJob { number: self.last_job, ..job }
     }
 
-    /// Did the last question end before all files were looked at? Then the next one may find a job.
-    pub fn is_looking(&self, now: Instant) -> bool {
-        now >= self.begins
+    /// Is a scan in progress? Then the next request may find a job.
+    pub fn is_scanning(&self, now: Instant) -> bool {
+        now >= self.next_scan
     }
 
-    /// A job of what was found in this file, as far as it is still there. It takes whole slices where they fit, so
-    /// that each job frees some.
+    /// Builds a job from this file's ready extents that are still unchanged. It takes whole slices where they
+    /// fit, so that each job frees some.
     fn job(&mut self, state: &State, inode: InodeId) -> Option<CompactionJob> {
         let (extents_max, bytes_max) = (self.config.extents_max, u64::from(self.config.bytes_max));
         let (mut extents, mut bytes) = (Vec::new(), 0);
         while self.ready.front().is_some_and(|(of, _)| *of == inode)
             && let Some((_, found)) = self.ready.pop_front()
         {
-            // An extent that was cut may have become two.
-            let found = state.still_there(inode, &found);
+            // An extent may have been split in two since the scan.
+            let found = state.unchanged_extents(inode, &found);
             let fits = extents.len() + found.len() <= extents_max && bytes + length(&found) <= bytes_max;
             if !fits && !extents.is_empty() {
                 self.ready.push_front((inode, found));
@@ -300,15 +302,17 @@ impl Planner {
         Some(CompactionJob { number: 0, inode, class, extents, slices })
     }
 
-    /// Looks at the next extents. Ends at a file with jobs, or when it has looked at enough. Says whether
-    /// that were the last ones.
-    fn look(&mut self, state: &State, wall: WallTime) -> bool {
-        let mut looks = 0;
-        for (inode, extent) in state.extents_from(self.inode, self.offset).take(self.config.looks_max) {
+    /// Scans the next extents. Stops after a file with work, or at the scan limit. Returns true if the scan
+    /// is complete.
+    fn scan(&mut self, state: &State, wall: WallTime) -> bool {
+        let mut scanned = 0;
+        for (inode, extent) in state.extents_from(self.inode, self.offset).take(self.config.scan_max) {
             if inode != self.inode {
                 self.end_file(state);
                 (self.inode, self.offset) = (inode, 0);
-                self.file = state.attr(inode).map_or(File::default(), |attr| self.judge(state, &attr, wall));
+                self.policy = state
+                    .attr(inode)
+                    .map_or(FilePolicy::default(), |attr| self.policy_for(state, &attr, wall));
                 if !self.ready.is_empty() {
                     return false;
                 }
@@ -321,9 +325,9 @@ impl Planner {
             }
             self.offset = extent.end();
             self.region.push(extent);
-            looks += 1;
+            scanned += 1;
         }
-        let is_last = looks < self.config.looks_max;
+        let is_last = scanned < self.config.scan_max;
         if is_last {
             self.end_file(state);
             (self.inode, self.offset) = (InodeId::default(), 0);
@@ -331,27 +335,27 @@ impl Planner {
         is_last
     }
 
-    fn judge(&self, state: &State, attr: &Attr, wall: WallTime) -> File {
+    fn policy_for(&self, state: &State, attr: &Attr, wall: WallTime) -> FilePolicy {
         let enough = state.chunk_servers.len() >= usize::from(attr.class.parts());
         let quiet = i64::try_from(self.config.quiet_min.as_nanos()).unwrap_or(i64::MAX);
         let is_quiet = attr.ctime.0 < wall.0.saturating_sub(quiet);
         let is_urgent = map_memory::used(state) > self.config.extents_urgent;
-        File { class: enough.then_some(attr.class), may_defragment: is_quiet || is_urgent }
+        FilePolicy { class: enough.then_some(attr.class), may_defragment: is_quiet || is_urgent }
     }
 
     fn end_region(&mut self, state: &State) {
         let region = std::mem::take(&mut self.region);
-        // A job that is too small for it would leave as many pieces as there were.
-        let can_join = self.file.may_defragment && self.config.extents_max > self.config.joins_min;
+        // A job with too few extents could not reduce fragmentation.
+        let can_join = self.policy.may_defragment && self.config.extents_max > self.config.joins_min;
         let joined = ranges(&region).map_or(0, |ranges| region.len() - ranges.len());
-        let is_given = can_join && region.iter().any(|extent| self.is_given(extent.slice));
+        let is_assigned = can_join && region.iter().any(|extent| self.is_assigned(extent.slice));
         if can_join
             && joined >= self.config.joins_min
-            && self.pieces_count < self.config.found_max
-            && !is_given
+            && self.fragmented_count < self.config.found_max
+            && !is_assigned
         {
-            self.pieces_count += region.len();
-            self.pieces.push(region);
+            self.fragmented_count += region.len();
+            self.fragmented.push(region);
         } else {
             region.into_iter().for_each(|extent| self.consider(state, extent));
         }
@@ -364,7 +368,7 @@ impl Planner {
         } else if let Some(live) = state.live.get(&slice)
             && self.is_worth_copying(live)
             && self.too_full.is_none_or(|limit| (fill_permille(live), slice) < limit)
-            && !self.is_given(slice)
+            && !self.is_assigned(slice)
         {
             self.order.insert((fill_permille(live), slice));
             self.found.insert(slice, vec![extent]);
@@ -373,24 +377,24 @@ impl Planner {
         }
         self.found_count += 1;
         while self.found_count > self.config.found_max && self.found.len() > 1 {
-            self.leave_fullest();
+            self.drop_fullest();
         }
         if self.found_count >= 2 * self.config.found_max {
-            // A slice of very many extents: the rest of them comes next time.
-            self.close_jobs();
+            // One slice has very many extents: the rest of them follows later.
+            self.queue_found();
         }
     }
 
-    /// Makes room for the extents of emptier slices.
-    fn leave_fullest(&mut self) {
+    /// Drops the fullest candidate, to free capacity for the extents of emptier slices.
+    fn drop_fullest(&mut self) {
         let fullest = plant!("emptiest-slices-left-alone", self.order.pop_last(), self.order.pop_first());
         let Some((permille, slice)) = fullest else { return };
         self.found_count -= self.found.remove(&slice).map_or(0, |extents| extents.len());
         self.too_full = plant!("emptiest-slices-left-alone", Some((permille, slice)), None);
     }
 
-    fn is_given(&self, slice: SliceId) -> bool {
-        self.given.values().any(|given| given.slices.contains(&slice))
+    fn is_assigned(&self, slice: SliceId) -> bool {
+        self.assigned.values().any(|assigned| assigned.slices.contains(&slice))
     }
 
     fn is_worth_copying(&self, live: &Live) -> bool {
@@ -399,25 +403,26 @@ impl Planner {
         }
         let (referred, length) = (u64::from(live.referred), u64::from(live.length));
         let is_stored = |class: StorageClass| class.is_met_by(live.class, live.length);
-        let usual = self.config.live_permille;
-        let live_permille = if self.is_thorough { usual.max(LIVE_PERMILLE_MOST) } else { usual };
-        referred * 1_000 < length * u64::from(live_permille) || !self.file.class.is_none_or(is_stored)
+        let configured = self.config.live_permille;
+        let live_permille =
+            if self.is_thorough { configured.max(LIVE_PERMILLE_THOROUGH) } else { configured };
+        referred * 1_000 < length * u64::from(live_permille) || !self.policy.class.is_none_or(is_stored)
     }
 
     fn end_file(&mut self, state: &State) {
         self.end_region(state);
-        self.close_jobs();
+        self.queue_found();
         self.too_full = None;
     }
 
-    fn close_jobs(&mut self) {
-        (self.found_count, self.pieces_count) = (0, 0);
+    fn queue_found(&mut self) {
+        (self.found_count, self.fragmented_count) = (0, 0);
         let mut found = std::mem::take(&mut self.found);
         let emptiest_first = std::mem::take(&mut self.order).into_iter();
         let slices = emptiest_first.filter_map(|(_, slice)| found.remove(&slice));
-        let all = slices.chain(std::mem::take(&mut self.pieces));
+        let all = slices.chain(std::mem::take(&mut self.fragmented));
         self.ready.extend(all.map(|extents| (self.inode, extents)));
-        self.is_useful |= !self.ready.is_empty();
+        self.found_work |= !self.ready.is_empty();
     }
 }
 
@@ -429,7 +434,8 @@ fn length(extents: &[FileExtent]) -> u64 {
     extents.iter().map(|extent| u64::from(extent.length)).sum()
 }
 
-/// The first extents, at most so many and of so many bytes, and the rest. One that exceeds the limit is split.
+/// Splits extents into a prefix within both limits, and the rest. An extent that crosses the byte limit is
+/// split.
 fn split(extents: Vec<FileExtent>, extents_max: usize, bytes_max: u64) -> (Vec<FileExtent>, Vec<FileExtent>) {
     let (mut first, mut rest, mut bytes) = (Vec::new(), Vec::new(), 0);
     for extent in extents {

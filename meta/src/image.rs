@@ -1,17 +1,16 @@
-//! A state as a stream of chunks, and back: what snapshots hold and lagging replicas are sent. Made
-//! from a clone, which costs nothing, chunk by chunk as they are asked for, while the original goes
-//! on changing.
+//! Images: a state serialized as a stream of chunks, stored in snapshots and sent to lagging replicas. Chunks
+//! are produced lazily from a cheap clone of the state, so the original can keep changing.
 //!
 //! ```text
 //!   chunk    magic "mng-img" | format u8 | ordinal u32 | bytes u32 | crc u32 | records
 //!              7 bytes          1 byte     from 0        of records  of all else
 //!
-//!   records  0 | configuration | marks           once, first
+//!   records  0 | configuration | scalars         once, first
 //!            1..21 | record                      tables ascending, keys ascending
 //!            255 | hash u128                     once, last
 //! ```
 //!
-//! No record is cut in two. Whoever keeps or sends chunks need not look into them.
+//! Records never span chunks. Code that stores or sends chunks can treat them as opaque.
 
 mod restore;
 
@@ -20,7 +19,9 @@ mod tests;
 
 pub use restore::{ImageError, Restorer, restore};
 
-use crate::state::{AnswerKey, EntryKey, Extent, ExtentKey, LockKey, Record, Sink, State, Table, XattrKey};
+use crate::state::{
+    AnswerKey, EntryKey, Extent, ExtentKey, LockKey, Sink, State, StateRecord, StateTable, XattrKey,
+};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
@@ -28,44 +29,43 @@ use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
 use std::borrow::Borrow;
 
-/// The newest format of images that this build knows. An image with inline slices has it; others have format 2, so
-/// that older builds read them.
+/// The newest image format this build supports. Only images with inline slices use it; others use format 2,
+/// so that older builds can read them.
 pub const FORMAT: u8 = 3;
 const FORMAT_OLDEST: u8 = 2;
-/// The size of a chunk unless another is asked for.
+/// Default chunk size.
 pub const CHUNK_BYTES: usize = 256 * 1024;
-/// No chunk can be asked to be smaller: a few ordinary records fit. A record that is longer than a
-/// chunk has one for itself.
+/// Min configurable chunk size, enough for a few typical records. A longer record gets a chunk of its own.
 pub const CHUNK_BYTES_MIN: usize = 1_024;
 
-/// How much of an image tells its format.
-pub const MARK_BYTES: usize = 8;
+/// Length of the image prefix that identifies the format.
+pub const PREFIX_BYTES: usize = 8;
 
-/// Is this the beginning of an image that this build does not read? Says which one it is.
-pub fn unread_format(start: &[u8]) -> Option<u8> {
+/// Returns the format if `start` begins an image that this build cannot read.
+pub fn unsupported_format(start: &[u8]) -> Option<u8> {
     let format = start.strip_prefix(MAGIC)?.first()?;
-    (!is_read(*format)).then_some(*format)
+    (!is_supported(*format)).then_some(*format)
 }
 
-fn is_read(format: u8) -> bool {
+fn is_supported(format: u8) -> bool {
     (FORMAT_OLDEST..=FORMAT).contains(&format)
 }
 
 const MAGIC: &[u8; 7] = b"mng-img";
 const HEADER_BYTES: usize = 20;
-/// The longest record is an extended attribute with the longest name and value: its table, its inode, and
-/// both with their lengths.
+/// The longest record is an extended attribute: table tag, inode, and a length-prefixed name and value of max
+/// size.
 const RECORD_BYTES_MAX: usize = 1 + 8 + 1 + XATTR_NAME_BYTES_MAX + 4 + XATTR_VALUE_BYTES_MAX;
-const HEAD: u8 = 0;
+const PREAMBLE: u8 = 0;
 const TRAILER: u8 = 255;
 const TRAILER_BYTES: usize = 17;
 
-/// The chunks of a state's image, in the usual size.
+/// Returns a state's image in chunks of the default size.
 pub fn image(state: &State) -> Image {
     Image::new(state.clone(), CHUNK_BYTES)
 }
 
-/// Writes a state down, chunk by chunk.
+/// An iterator that serializes a state chunk by chunk.
 pub struct Image {
     state: State,
     chunk_bytes: usize,
@@ -73,10 +73,10 @@ pub struct Image {
     at: At,
 }
 
-/// What comes next: a table's records after a key.
+/// The position in an image: the current table and the last key written.
 #[derive(Clone)]
 enum At {
-    Head,
+    Preamble,
     Inodes(Option<InodeId>),
     Entries(Option<EntryKey>),
     Counters(Option<u16>),
@@ -87,7 +87,7 @@ enum At {
     Cuts(Option<ExtentKey>),
     Live(Option<SliceId>),
     Pending(Option<SliceId>),
-    Condemned(Option<SliceId>),
+    Garbage(Option<SliceId>),
     SliceCounters(Option<u16>),
     ChunkServers(Option<ServerId>),
     Caching(Option<SessionId>),
@@ -101,20 +101,20 @@ enum At {
 }
 
 impl Image {
-    /// No chunk is larger than `chunk_bytes`, save one of a single record.
+    /// Chunks are at most `chunk_bytes` long, except those that hold a single larger record.
     pub fn new(state: State, chunk_bytes: usize) -> Self {
-        assert!(chunk_bytes >= CHUNK_BYTES_MIN, "a chunk holds any record");
+        assert!(chunk_bytes >= CHUNK_BYTES_MIN, "chunk size below the minimum");
         let chunk_bytes = plant!("control-small-chunks", chunk_bytes, CHUNK_BYTES_MIN);
         let state = plant!("snapshot-without-sessions", state, {
             let mut state = state;
-            (state.sessions, state.answers) = (Table::default(), Table::default());
-            state.caching = Table::default();
+            (state.sessions, state.answers) = (StateTable::default(), StateTable::default());
+            state.caching = StateTable::default();
             state.locks = crate::state::Locks::default();
             state
         });
         let state = plant!("snapshot-without-counters", state, {
             let mut state = state;
-            state.counters = Table::default();
+            state.counters = StateTable::default();
             state
         });
         let state = plant!("snapshot-drops-links", state, {
@@ -130,57 +130,53 @@ impl Image {
         });
         let state = plant!("image-without-inline-data", state, {
             let mut state = state;
-            state.inline = Table::default();
+            state.inline = StateTable::default();
             state
         });
-        Self { state, chunk_bytes, ordinal: 0, at: At::Head }
+        Self { state, chunk_bytes, ordinal: 0, at: At::Preamble }
     }
 
-    /// Writes what comes next; says whether the chunk is full.
+    /// Writes the next section, or as much of it as fits. Returns whether the chunk is full.
     fn step(&mut self, out: &mut Vec<u8>) -> bool {
         let state = &self.state;
-        let room = self.chunk_bytes;
+        let max = self.chunk_bytes;
         let (at, full) = match self.at.clone() {
-            At::Head => {
-                out.u8(HEAD);
+            At::Preamble => {
+                out.u8(PREAMBLE);
                 state.config.put(out);
-                state.marks.put(out);
+                state.scalars.put(out);
                 (At::Inodes(None), false)
             }
-            At::Inodes(after) => go(&state.inodes, after, out, room, At::Inodes, At::Entries(None)),
-            At::Entries(after) => go(&state.entries, after, out, room, At::Entries, At::Counters(None)),
-            At::Counters(after) => go(&state.counters, after, out, room, At::Counters, At::Sessions(None)),
-            At::Sessions(after) => go(&state.sessions, after, out, room, At::Sessions, At::Answers(None)),
-            At::Answers(after) => go(&state.answers, after, out, room, At::Answers, At::Replicas(None)),
-            At::Replicas(after) => go(&state.replicas, after, out, room, At::Replicas, At::Targets(None)),
-            At::Targets(after) => go(&state.targets, after, out, room, At::Targets, At::Orphans(None)),
-            At::Orphans(after) => go(&state.orphans, after, out, room, At::Orphans, At::Xattrs(None)),
-            At::Xattrs(after) => go(&state.xattrs, after, out, room, At::Xattrs, At::Extents(None)),
+            At::Inodes(after) => fill(&state.inodes, after, out, max, At::Inodes, At::Entries(None)),
+            At::Entries(after) => fill(&state.entries, after, out, max, At::Entries, At::Counters(None)),
+            At::Counters(after) => fill(&state.counters, after, out, max, At::Counters, At::Sessions(None)),
+            At::Sessions(after) => fill(&state.sessions, after, out, max, At::Sessions, At::Answers(None)),
+            At::Answers(after) => fill(&state.answers, after, out, max, At::Answers, At::Replicas(None)),
+            At::Replicas(after) => fill(&state.replicas, after, out, max, At::Replicas, At::Targets(None)),
+            At::Targets(after) => fill(&state.targets, after, out, max, At::Targets, At::Orphans(None)),
+            At::Orphans(after) => fill(&state.orphans, after, out, max, At::Orphans, At::Xattrs(None)),
+            At::Xattrs(after) => fill(&state.xattrs, after, out, max, At::Xattrs, At::Extents(None)),
             At::Extents(after) => {
                 let extents = after.map_or_else(|| state.extents.iter(), |key| state.extents.iter_from(&key));
-                match put_after::<Extent>(extents, after, out, room) {
+                match put_after::<Extent>(extents, after, out, max) {
                     Ok(()) => (At::Cuts(None), false),
                     Err(last) => (At::Extents(last), true),
                 }
             }
-            At::Cuts(after) => go(&state.cuts, after, out, room, At::Cuts, At::Live(None)),
-            At::Live(after) => go(&state.live, after, out, room, At::Live, At::Pending(None)),
-            At::Pending(after) => go(&state.pending, after, out, room, At::Pending, At::Condemned(None)),
-            At::Condemned(after) => {
-                go(&state.condemned, after, out, room, At::Condemned, At::SliceCounters(None))
-            }
+            At::Cuts(after) => fill(&state.cuts, after, out, max, At::Cuts, At::Live(None)),
+            At::Live(after) => fill(&state.live, after, out, max, At::Live, At::Pending(None)),
+            At::Pending(after) => fill(&state.pending, after, out, max, At::Pending, At::Garbage(None)),
+            At::Garbage(after) => fill(&state.garbage, after, out, max, At::Garbage, At::SliceCounters(None)),
             At::SliceCounters(after) => {
-                go(&state.slice_counters, after, out, room, At::SliceCounters, At::ChunkServers(None))
+                fill(&state.slice_counters, after, out, max, At::SliceCounters, At::ChunkServers(None))
             }
             At::ChunkServers(after) => {
-                go(&state.chunk_servers, after, out, room, At::ChunkServers, At::Caching(None))
+                fill(&state.chunk_servers, after, out, max, At::ChunkServers, At::Caching(None))
             }
-            At::Caching(after) => go(&state.caching, after, out, room, At::Caching, At::Locks(None)),
-            At::Locks(after) => go(state.locks.table(), after, out, room, At::Locks, At::Inline(None)),
-            At::Inline(after) => go(&state.inline, after, out, room, At::Inline, At::Trailer),
-            At::Trailer if out.len() + TRAILER_BYTES > room && out.len() > HEADER_BYTES => {
-                (At::Trailer, true)
-            }
+            At::Caching(after) => fill(&state.caching, after, out, max, At::Caching, At::Locks(None)),
+            At::Locks(after) => fill(state.locks.table(), after, out, max, At::Locks, At::Inline(None)),
+            At::Inline(after) => fill(&state.inline, after, out, max, At::Inline, At::Trailer),
+            At::Trailer if out.len() + TRAILER_BYTES > max && out.len() > HEADER_BYTES => (At::Trailer, true),
             At::Trailer => {
                 out.u8(TRAILER);
                 out.extend_from_slice(&state.hash().to_le_bytes());
@@ -193,29 +189,29 @@ impl Image {
     }
 }
 
-/// Writes on in a table; gives where to go on, and whether the chunk is full.
-fn go<R: Record>(
-    table: &Table<R>,
+/// Continues writing a table. Returns the next position and whether the chunk is full.
+fn fill<R: StateRecord>(
+    table: &StateTable<R>,
     after: Option<R::Key>,
     out: &mut Vec<u8>,
-    room: usize,
-    same: fn(Option<R::Key>) -> At,
+    max: usize,
+    resume: fn(Option<R::Key>) -> At,
     next: At,
 ) -> (At, bool) {
     let records = after.as_ref().map_or_else(|| table.iter(), |key| table.iter_from(key));
-    match put_after::<R>(records, after, out, room) {
+    match put_after::<R>(records, after, out, max) {
         Ok(()) => (next, false),
-        Err(last) => (same(last), true),
+        Err(last) => (resume(last), true),
     }
 }
 
-/// Writes the records after a key, into an empty chunk one at least. An error if there is no room
-/// for all: the key of the last one written.
-fn put_after<R: Record>(
+/// Writes the records after a key, at least one if the chunk is empty. If not all fit, fails with the last
+/// key written.
+fn put_after<R: StateRecord>(
     records: impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)>,
     after: Option<R::Key>,
     out: &mut Vec<u8>,
-    room: usize,
+    max: usize,
 ) -> Result<(), Option<R::Key>> {
     let mut last = after.clone();
     for (key, record) in records.filter(|(key, _)| after.as_ref() != Some(key.borrow())) {
@@ -223,8 +219,8 @@ fn put_after<R: Record>(
         let before = out.len();
         out.u8(R::TABLE);
         record.put(key, out);
-        assert!(out.len() - before <= RECORD_BYTES_MAX, "no record is longer");
-        if out.len() > room && before > HEADER_BYTES {
+        assert!(out.len() - before <= RECORD_BYTES_MAX, "record too long");
+        if out.len() > max && before > HEADER_BYTES {
             out.truncate(before);
             return Err(last);
         }
@@ -244,7 +240,7 @@ impl Iterator for Image {
         chunk.resize(HEADER_BYTES, 0);
         while !self.step(&mut chunk) {}
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
-        assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "a chunk of a bounded size");
+        assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
         let format = if self.state.inline.len() > 0 { FORMAT } else { FORMAT_OLDEST };
         let header = header(format, self.ordinal, &chunk[HEADER_BYTES..]);
         chunk[..HEADER_BYTES].copy_from_slice(&header);

@@ -1,20 +1,18 @@
-//! What a chunk server keeps, beside what the state says that it keeps: what nobody needs, what is
-//! needed and lies elsewhere, and what is not there. Pure.
+//! Compares a chunk server's inventory with the state, to find garbage, stray and missing parts. Pure.
 //!
-//! A part of a live slice at a server that the slice does not name is left over from a write or from
-//! a server that came back; or it was just made there, and its place is not committed yet. It may go
-//! if the state of *now*, asked of a leader that leads, still does not name the server, whoever was
-//! asked listed the part before that, and it says itself that no rebuild was answered with the part
-//! since. For a place is only ever committed by the leader that ordered the rebuild, after its
-//! answer:
-//! - Answered before the listing, ordered by this leader or one before it: what they proposed is in
-//!   the state, or never will be, for this leader orders nothing while it looks.
-//! - Ordered by a later leader: that one was elected after this one was confirmed, so its rebuild is
-//!   answered after the listing, and the server refuses.
-//! - An answer after the part is gone is an answer with a part made again.
+//! A stray is a part of a live slice on a server that it is not assigned to. It is left over from a write or
+//! from a server that returned, or it was just rebuilt and its location is not committed yet. It may be
+//! deleted if the *current* state of a confirmed leader still does not assign it to the server, the server
+//! listed it before that confirmation, and the server has not replied to a rebuild with it since. This is
+//! safe because only the leader that ordered a rebuild commits the location, and only after the reply:
+//! - This or an earlier leader got the reply before the listing: its proposal is in the state or
+//!   never will be, because this leader orders no rebuilds during the check.
+//! - A later leader ordered the rebuild: it was elected after this one was confirmed, so the reply
+//!   comes after the listing, and the server refuses the deletion.
+//! - The reply comes after the deletion: the server has rebuilt the part again.
 
-use crate::census::{Census, Life};
-use crate::collect::is_garbage;
+use crate::collect::is_deletable;
+use crate::registry::{Liveness, Registry};
 use crate::repair::note_damaged;
 use crate::state::{SliceState, State};
 use mooseng_core::extent::SliceInfo;
@@ -24,147 +22,154 @@ use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How many parts in wrong places are kept in mind; more come next time.
-const SIGHTINGS_MAX: usize = 65_536;
+/// Max stray parts tracked. A later scan finds the rest.
+const STRAYS_MAX: usize = 65_536;
 
 /// A part as a chunk server lists it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct ListedPart {
     pub part: PartId,
     pub incarnation: u64,
-    /// It was found damaged: as good as gone, but still in its place.
+    /// The part is damaged: unusable, but still on disk.
     pub damaged: bool,
 }
 
-/// What a server keeps behind `after`, in order.
+/// One page of a server's inventory: the parts that follow `after`, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
     pub server: ServerId,
     pub after: Option<PartId>,
-    pub parts: Vec<Held>,
-    /// There is nothing behind the last of them.
+    pub parts: Vec<ListedPart>,
+    /// This is the last page.
     pub complete: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
-    /// Of slices that nobody needs.
-    pub garbage: Vec<Held>,
-    /// Of slices that are needed, and have this part elsewhere.
-    pub elsewhere: Vec<Held>,
-    /// Should be there, whole. A server that found a part damaged says so once; whoever listens may have
-    /// begun before it knew of the slice, so what is listed says it again.
+    /// Parts of forgotten slices.
+    pub garbage: Vec<ListedPart>,
+    /// Parts of live slices that are not assigned to this server.
+    pub strays: Vec<ListedPart>,
+    /// Assigned to this server, but missing or damaged. A server reports damage only once, possibly before
+    /// the receiver knows the slice, so the inventory reports it again.
     pub absent: Vec<PartId>,
-    /// Are where they should be, whole.
+    /// Assigned to this server, and intact.
     pub present: Vec<PartId>,
-    /// Where to go on; `None`: that was all.
+    /// Where to resume; `None` at the end.
     pub next: Option<PartId>,
 }
 
-/// Compares a page with a state that was copied before it was asked for, at most so many slices of
-/// it. A slice that the state does not know may be one that was granted since.
+/// Compares a page with up to `slices_max` slices of a state that was copied before the page was requested. A
+/// slice that the state does not know may have been granted since.
 pub fn compare(state: &State, page: &Page, slices_max: usize) -> Findings {
     if page.parts.is_empty() && !page.complete {
         return Findings::default();
     }
     let mut slices = state.slices_from(page.after.map(|after| after.slice));
-    let looked_at: Vec<SliceInfo> = slices.by_ref().take(slices_max.max(2)).collect();
-    let last_slice = looked_at.last().filter(|_| slices.next().is_some());
+    let scanned: Vec<SliceInfo> = slices.by_ref().take(slices_max.max(2)).collect();
+    let last_slice = scanned.last().filter(|_| slices.next().is_some());
     let ends = [
         last_slice.map(|info| PartId { slice: info.slice, index: u8::MAX }),
-        page.parts.last().map(|held| held.part).filter(|_| !page.complete),
+        page.parts.last().map(|listed| listed.part).filter(|_| !page.complete),
     ];
     let next = ends.into_iter().flatten().min();
     let is_covered = |part: PartId| Some(part) > page.after && next.is_none_or(|next| part <= next);
     let mut findings = Findings { next, ..Findings::default() };
-    let covered = page.parts.iter().filter(|held| is_covered(held.part));
-    for held in covered.clone() {
-        if is_garbage(state, held.part.slice) {
-            findings.garbage.push(*held);
-        } else if is_elsewhere(state, held.part, page.server) {
-            findings.elsewhere.push(*held);
+    let covered = page.parts.iter().filter(|listed| is_covered(listed.part));
+    for listed in covered.clone() {
+        if is_deletable(state, listed.part.slice) {
+            findings.garbage.push(*listed);
+        } else if is_stray(state, listed.part, page.server) {
+            findings.strays.push(*listed);
         }
     }
-    let whole = covered.filter(|held| plant!("damage-heard-only-once", !held.damaged, true));
-    let there: BTreeSet<PartId> = whole.map(|held| held.part).collect();
-    for info in &looked_at {
-        let named = (0..).zip(&info.parts).filter(|(_, server)| **server == Some(page.server));
-        let parts = named.map(|(index, _)| PartId { slice: info.slice, index });
+    let intact = covered.filter(|listed| plant!("damage-heard-only-once", !listed.damaged, true));
+    let intact_ids: BTreeSet<PartId> = intact.map(|listed| listed.part).collect();
+    for info in &scanned {
+        let assigned = (0..).zip(&info.parts).filter(|(_, server)| **server == Some(page.server));
+        let parts = assigned.map(|(index, _)| PartId { slice: info.slice, index });
         let covered = parts.filter(|part| is_covered(*part));
-        let (present, absent): (Vec<_>, Vec<_>) = covered.partition(|part| there.contains(part));
+        let (present, absent): (Vec<_>, Vec<_>) = covered.partition(|part| intact_ids.contains(part));
         findings.present.extend(present);
         findings.absent.extend(absent);
     }
     findings
 }
 
-/// What is not there is as good as damaged; what is there again, as on a server that has come back, is not
-/// any more. Returns parts that the server has to read first: they were damaged or missing in another life.
-pub fn tell(
+/// Marks absent parts as damaged, and clears the mark of parts that are back, as after a server's return.
+/// Returns parts that the server must verify first: they were damaged or missing in another incarnation.
+pub fn record_findings(
     state: &State,
-    census: &mut Census,
+    registry: &mut Registry,
     now: Instant,
-    (server, life): (ServerId, u64),
+    (server, incarnation): (ServerId, u64),
     findings: &Findings,
 ) -> Vec<PartId> {
-    findings.absent.iter().for_each(|part| note_damaged(state, census, now, *part, server));
+    findings.absent.iter().for_each(|part| note_damaged(state, registry, now, *part, server));
     let present: &[PartId] = plant!("part-that-is-back-stays-missing", &findings.present, &[]);
-    present.iter().copied().filter(|part| !census.listed(*part, server, life)).collect()
+    present.iter().copied().filter(|part| !registry.listed_intact(*part, server, incarnation)).collect()
 }
 
-/// Does the slice have this part there?
-pub fn names(state: &State, part: PartId, server: ServerId) -> bool {
+/// Does the state assign this part to this server?
+pub fn is_assigned(state: &State, part: PartId, server: ServerId) -> bool {
     let info = state.slice(part.slice);
     info.is_some_and(|info| info.parts.get(usize::from(part.index)) == Some(&Some(server)))
 }
 
-/// Is the slice needed, and does it not have this part at this server?
-fn is_elsewhere(state: &State, part: PartId, server: ServerId) -> bool {
-    let named = PartId { index: plant!("part-elsewhere-by-first-part", part.index, 0), ..part };
-    state.slice_state(part.slice) == SliceState::Live && !names(state, named, server)
+/// Is this a part of a live slice that is not assigned to this server?
+fn is_stray(state: &State, part: PartId, server: ServerId) -> bool {
+    let assigned = PartId { index: plant!("part-elsewhere-by-first-part", part.index, 0), ..part };
+    state.slice_state(part.slice) == SliceState::Live && !is_assigned(state, assigned, server)
 }
 
-/// May a part be taken away from where it is not needed, by this state and census? Not while its
-/// slice lacks anything: it may be what another is made from.
-pub fn may_go(state: &State, census: &Census, now: Instant, part: PartId, server: ServerId) -> bool {
+/// May a stray part be deleted? Only if all assigned parts of its slice are healthy: otherwise a repair may
+/// need it.
+pub fn can_delete_stray(
+    state: &State,
+    registry: &Registry,
+    now: Instant,
+    part: PartId,
+    server: ServerId,
+) -> bool {
     let Some(info) = state.slice(part.slice) else { return false };
-    let sound = |(index, server): (u8, &Option<ServerId>)| {
+    let healthy = |(index, server): (u8, &Option<ServerId>)| {
         server.is_some_and(|server| {
             let part = PartId { slice: info.slice, index };
-            let alive = state.chunk_server(server).is_some() && census.life(server, now) == Life::Alive;
-            alive && !census.is_damaged(part, server)
+            let alive =
+                state.chunk_server(server).is_some() && registry.liveness(server, now) == Liveness::Alive;
+            alive && !registry.is_damaged(part, server)
         })
     };
-    is_elsewhere(state, part, server) && (0..).zip(&info.parts).all(sound)
+    is_stray(state, part, server) && (0..).zip(&info.parts).all(healthy)
 }
 
-/// Parts seen in wrong places, and since when.
+/// Tracks stray parts and when they were first observed.
 #[derive(Debug, Default)]
-pub struct Sightings {
-    parts: BTreeMap<(ServerId, PartId), Sighting>,
+pub struct StrayTracker {
+    parts: BTreeMap<(ServerId, PartId), Observation>,
 }
 
 #[derive(Debug)]
-struct Sighting {
+struct Observation {
     incarnation: u64,
     first: Instant,
     last: Instant,
 }
 
-impl Sightings {
-    /// A part was seen again; has it been there for so long?
-    pub fn seen(&mut self, server: ServerId, held: Held, now: Instant, long: Duration) -> bool {
-        let key = (server, held.part);
-        if self.parts.len() >= SIGHTINGS_MAX && !self.parts.contains_key(&key) {
+impl StrayTracker {
+    /// Records an observation of a stray part. Returns true if it has been there for `grace`.
+    pub fn observe(&mut self, server: ServerId, listed: ListedPart, now: Instant, grace: Duration) -> bool {
+        let key = (server, listed.part);
+        if self.parts.len() >= STRAYS_MAX && !self.parts.contains_key(&key) {
             return false;
         }
-        let fresh = || Sighting { incarnation: held.incarnation, first: now, last: now };
-        let sighting = self.parts.entry(key).or_insert_with(fresh);
-        if sighting.incarnation != held.incarnation {
-            *sighting = fresh();
+        let fresh = || Observation { incarnation: listed.incarnation, first: now, last: now };
+        let observation = self.parts.entry(key).or_insert_with(fresh);
+        if observation.incarnation != listed.incarnation {
+            *observation = fresh();
         }
-        sighting.last = now;
-        now >= sighting.first + long
+        observation.last = now;
+        now >= observation.first + grace
     }
 
     /// The part was deleted.
@@ -172,14 +177,14 @@ impl Sightings {
         self.parts.remove(&(server, part));
     }
 
-    /// Forgets parts at servers that do not live: nobody may ever look at them again.
-    pub fn keep_only(&mut self, alive: &BTreeSet<ServerId>) {
+    /// Forgets parts on servers that are not alive: those may never be scanned again.
+    pub fn retain_servers(&mut self, alive: &BTreeSet<ServerId>) {
         self.parts.retain(|(server, _), _| alive.contains(server));
     }
 
-    /// Everything at a server was looked at since this moment: what was not seen is gone.
-    pub fn passed(&mut self, server: ServerId, begun: Instant) {
-        self.parts.retain(|(other, _), sighting| *other != server || sighting.last >= begun);
+    /// Ends a full scan of a server: forgets the parts that were not observed since `started`.
+    pub fn finish_scan(&mut self, server: ServerId, started: Instant) {
+        self.parts.retain(|(other, _), observation| *other != server || observation.last >= started);
     }
 }
 

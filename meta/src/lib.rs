@@ -2,7 +2,6 @@
 
 pub mod apply;
 pub mod back_pressure;
-pub mod census;
 pub mod collect;
 pub mod command;
 pub mod compaction;
@@ -13,6 +12,7 @@ pub mod inventory;
 pub mod map_memory;
 mod permission;
 pub mod query;
+pub mod registry;
 pub mod repair;
 pub mod server;
 mod sessions;

@@ -1,9 +1,9 @@
-//! How much memory the maps of files may take. A file may have an extent for each of its pages, so a few
+//! Limits the memory of the files' extent maps. A file may have an extent for each of its pages, so a few
 //! files could fill the memory of every metadata server. Pure.
 //!
 //! ```text
 //!   extents of the group   0 ............... 7/8 ......... 15/16 .......... limit
-//!   may go on                 everything        few extents       what adds none
+//!   admitted                  everything        few extents       no new extents
 //! ```
 //!
 //! A commit that exceeds a limit waits while workers compact; otherwise programs get ENOSPC.
@@ -14,11 +14,12 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileExtent, Op};
 use mooseng_core::plant;
 
-/// The memory that a packed extent is counted with, at least. Random pages take less.
+/// Min memory accounted per packed extent. Random pages use less.
 pub const EXTENT_BYTES: u64 = 12;
-/// A commit of so many extents is a small one: scattered writers do not stop a database or small files.
-const FEW: usize = 16;
-/// Of each new extent, how many of those below it are looked at.
+/// Max extents of a small commit. These are admitted longer, so scattered writers do not block databases or
+/// small files.
+const SMALL_COMMIT: usize = 16;
+/// Max overwritten extents examined per new extent.
 const COVERED_MAX: usize = 4;
 
 /// How many extents count against the limit. Extents that pack badly count with the memory that they take.
@@ -36,24 +37,28 @@ pub fn added_max(op: &Op) -> u64 {
     }
 }
 
-/// May a change go on while there are, or may soon be, so many extents of at most `limit`?
-pub fn has_room(state: &State, op: &Op, extents: u64, limit: u64) -> bool {
-    let kept = match op {
-        Op::Commit { inode, extents, terms, .. } if terms.append || adds(state, *inode, extents) => {
-            if extents.len() > FEW { limit / 8 } else { limit / 16 }
+/// May this op be admitted? `extents` counts existing extents and those in flight.
+pub fn fits_limit(state: &State, op: &Op, extents: u64, limit: u64) -> bool {
+    let reserved = match op {
+        Op::Commit { inode, extents, terms, .. } if terms.append || adds_extents(state, *inode, extents) => {
+            if extents.len() > SMALL_COMMIT {
+                limit / 8
+            } else {
+                limit / 16
+            }
         }
         Op::CopyRange { source, source_offset, length, .. } => {
             let copied = state.extents_in(*source, *source_offset, source_offset.saturating_add(*length));
-            if copied.take(FEW + 1).count() > FEW { limit / 8 } else { limit / 16 }
+            if copied.take(SMALL_COMMIT + 1).count() > SMALL_COMMIT { limit / 8 } else { limit / 16 }
         }
         Op::Punch { .. } => limit / 16,
         _ => 0,
     };
-    plant!("map-memory-without-limit", extents + added_max(op) <= limit - kept, true)
+    plant!("map-memory-without-limit", extents + added_max(op) <= limit - reserved, true)
 }
 
-/// Has a file more extents when these lie over it?
-fn adds(state: &State, inode: InodeId, extents: &[FileExtent]) -> bool {
+/// Would writing these extents increase the file's extent count?
+fn adds_extents(state: &State, inode: InodeId, extents: &[FileExtent]) -> bool {
     let change = |new: &FileExtent| {
         let below = state.extents_in(inode, new.offset, new.end()).take(COVERED_MAX);
         let change = below.map(|old| match (old.offset < new.offset, old.end() > new.end()) {

@@ -1,35 +1,36 @@
-//! Who may do what with an inode: the rules of POSIX, in the way Linux reads them. Knows the
-//! caller, the inode and nothing else; that the caller is who they say is for others to see to.
+//! POSIX permission checks, as Linux interprets them. They depend only on the caller and the inode. This
+//! module does not authenticate the caller.
 
 use crate::state::{Inode, MODE_MASK};
 use mooseng_core::namespace::{
-    Access, AttrChange, Caller, FileKind, NewTime, Refusal, SET_GID, XattrName, XattrSpace, without_set_id,
+    Access, AttrChange, Caller, FileKind, NewTime, Refusal, SET_GID, XattrName, XattrNamespace,
+    without_set_id,
 };
 use mooseng_core::{plant, probe};
 
 const STICKY: u16 = 0o1000;
 const GROUP_EXECUTE: u16 = 0o0010;
 
-/// May the caller do all this?
+/// Does the caller have all permissions in `access`?
 pub(crate) fn may(caller: &Caller, inode: &Inode, access: Access) -> Result<(), Refusal> {
     inode.rights().may(caller, access).inspect_err(|_| {
         probe!("access denied");
     })
 }
 
-/// May the caller look for names in this directory?
+/// May the caller look up names in this directory?
 pub(crate) fn may_search(caller: &Caller, directory: &Inode) -> Result<(), Refusal> {
     may(caller, directory, Access::EXECUTE)
 }
 
-/// May the caller put a name into this directory?
+/// May the caller add an entry to this directory?
 pub(crate) fn may_add(caller: &Caller, directory: &Inode) -> Result<(), Refusal> {
     may(caller, directory, Access::WRITE.and(Access::EXECUTE))
 }
 
-/// May the caller take a name of this inode out of this directory? From a sticky one only its owner
-/// or the inode's may.
-pub(crate) fn may_take(caller: &Caller, directory: &Inode, inode: &Inode) -> Result<(), Refusal> {
+/// May the caller remove this inode's entry from this directory? In a sticky directory, only the owner of the
+/// directory or of the inode may.
+pub(crate) fn may_remove(caller: &Caller, directory: &Inode, inode: &Inode) -> Result<(), Refusal> {
     may_add(caller, directory)?;
     let owner = caller.is_root() || caller.uid == inode.uid || caller.uid == directory.uid;
     if directory.mode & STICKY == 0 || owner {
@@ -39,13 +40,13 @@ pub(crate) fn may_take(caller: &Caller, directory: &Inode, inode: &Inode) -> Res
     plant!("sticky-bit-ignored", Err(Refusal::NotPermitted), Ok(()))
 }
 
-/// May the caller make something that belongs to `uid` and `gid`?
+/// May the caller create an inode that is owned by `uid` and `gid`?
 pub(crate) fn may_own(caller: &Caller, uid: u32, gid: u32) -> Result<(), Refusal> {
     let own = caller.is_root() || (caller.uid == uid && caller.in_group(gid));
     if own { Ok(()) } else { Err(Refusal::NotPermitted) }
 }
 
-/// What only the owner may do.
+/// Requires the caller to be the owner or root.
 pub(crate) fn must_own(caller: &Caller, inode: &Inode) -> Result<(), Refusal> {
     if caller.is_root() || caller.uid == inode.uid { Ok(()) } else { Err(Refusal::NotPermitted) }
 }
@@ -70,24 +71,24 @@ pub(crate) fn may_change(caller: &Caller, inode: &Inode, change: &AttrChange) ->
     Ok(())
 }
 
-/// May the caller set this attribute, or take it away?
+/// May the caller set or remove this extended attribute?
 pub(crate) fn may_set_xattr(caller: &Caller, inode: &Inode, name: &XattrName) -> Result<(), Refusal> {
     let permitted = match name.space() {
-        XattrSpace::Trusted | XattrSpace::Security => caller.is_root(),
-        // In a sticky directory everybody may write, but not on the directory itself.
-        XattrSpace::User if inode.is_directory() && inode.mode & STICKY != 0 => {
+        XattrNamespace::Trusted | XattrNamespace::Security => caller.is_root(),
+        // A sticky directory is often world-writable, but only its owner may change its attributes.
+        XattrNamespace::User if inode.is_directory() && inode.mode & STICKY != 0 => {
             caller.is_root() || caller.uid == inode.uid
         }
-        XattrSpace::User => matches!(inode.kind, FileKind::Regular | FileKind::Directory),
+        XattrNamespace::User => matches!(inode.kind, FileKind::Regular | FileKind::Directory),
     };
     match name.space() {
         _ if !permitted => Err(Refusal::NotPermitted),
-        XattrSpace::User => may(caller, inode, Access::WRITE),
-        XattrSpace::Trusted | XattrSpace::Security => Ok(()),
+        XattrNamespace::User => may(caller, inode, Access::WRITE),
+        XattrNamespace::Trusted | XattrNamespace::Security => Ok(()),
     }
 }
 
-/// May the caller see what this attribute says?
+/// May the caller read this extended attribute?
 pub(crate) fn may_get_xattr(caller: &Caller, inode: &Inode, name: &XattrName) -> Result<(), Refusal> {
     inode.rights().may_get_xattr(caller, name)
 }
@@ -100,7 +101,7 @@ pub(crate) fn changed_mode(caller: &Caller, inode: &Inode, change: &AttrChange) 
         mode &= !SET_GID;
     }
     if (change.uid.is_some() || change.gid.is_some()) && inode.kind != FileKind::Directory {
-        // Also root's: a program must not run as somebody it was not made for.
+        // Even for root: a set-id program must not run under an identity it was not meant for.
         mode = plant!("chown-keeps-setuid", without_set_id(mode), mode);
     }
     if change.size.is_some() { written_mode(caller, mode) } else { mode }
@@ -111,17 +112,17 @@ pub(crate) fn written_mode(caller: &Caller, mode: u16) -> u16 {
     if caller.is_root() { mode } else { without_set_id(mode) }
 }
 
-/// The group and mode of what is made in a directory: a set-gid directory passes its group on, and
-/// to directories the bit itself.
-pub(crate) fn inherited(caller: &Caller, directory: &Inode, made: &Inode) -> (u32, u16) {
+/// The group and mode of a new inode. It inherits the group of a set-gid directory; subdirectories also
+/// inherit the bit.
+pub(crate) fn inherited(caller: &Caller, directory: &Inode, created: &Inode) -> (u32, u16) {
     if directory.mode & SET_GID == 0 {
-        return (made.gid, made.mode);
+        return (created.gid, created.mode);
     }
     let gid = directory.gid;
     let foreign = !caller.is_root() && !caller.in_group(gid);
-    match made.kind {
-        FileKind::Directory => (gid, made.mode | SET_GID),
-        _ if foreign && made.mode & GROUP_EXECUTE != 0 => (gid, made.mode & !SET_GID),
-        _ => (gid, made.mode),
+    match created.kind {
+        FileKind::Directory => (gid, created.mode | SET_GID),
+        _ if foreign && created.mode & GROUP_EXECUTE != 0 => (gid, created.mode & !SET_GID),
+        _ => (gid, created.mode),
     }
 }

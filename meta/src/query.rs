@@ -1,4 +1,4 @@
-//! Questions to a shard: they change nothing, and show only what the caller may see.
+//! Read-only queries on a shard. They return only what the caller may see.
 
 use crate::permission;
 use crate::state::{State, XattrKey};
@@ -6,17 +6,17 @@ use bytes::Bytes;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{
     Access, Answer, Caller, DirEntry, FileExtent, FileKind, Name, Outcome, Query, Refusal, XattrName,
-    XattrSpace,
+    XattrNamespace,
 };
 use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;
 
-/// The most entries of one answer, whatever is asked for: an answer fits a message.
+/// Max directory entries per reply, whatever the request's limit, so that the reply fits in a message.
 pub const ENTRIES_MAX: u32 = 1_000;
-/// The most extents of one answer.
+/// Max extents per reply.
 pub const EXTENTS_MAX: usize = 512;
-/// The most bytes of inline slices in one answer, except that one slice always fits. Clients ask about more of a file than
-/// they read, so much of it may be of no use to them.
+/// Max inline bytes per reply, except that one slice always fits. Clients map more of a file than they read,
+/// so they may not need much of this data.
 const INLINE_BYTES: usize = 128 << 10;
 
 pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
@@ -24,7 +24,7 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
         Query::Lookup { parent, name } => {
             permission::may_search(caller, state.directory(*parent)?)?;
             let (_, inode) = state.find(*parent, name)?;
-            Ok(Answer::Attr(state.named(inode)?.attr(inode)))
+            Ok(Answer::Attr(state.linked_inode(inode)?.attr(inode)))
         }
         Query::GetAttr { inode } => state.attr(*inode).map(Answer::Attr).ok_or(Refusal::Stale),
         Query::Map { inode, offset, length } => map(state, *inode, *offset, *length),
@@ -33,32 +33,32 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             list(state, *directory, *cookie, *limit)
         }
         Query::ReadLink { inode } => match state.targets.get(inode) {
-            Some(says) => says.target().map(Answer::Target),
+            Some(link) => link.target().map(Answer::Target),
             None if state.inodes.get(inode).is_some() => Err(Refusal::Invalid),
             None => Err(Refusal::Stale),
         },
         Query::Parent { directory } => {
-            let held = state.directory(*directory)?;
-            permission::may_search(caller, held)?;
-            Ok(Answer::Parent(held.parent()))
+            let record = state.directory(*directory)?;
+            permission::may_search(caller, record)?;
+            Ok(Answer::Parent(record.parent()))
         }
         Query::Access { inode, access } => {
-            let held = state.inodes.get(inode).ok_or(Refusal::Stale)?;
-            permission::may(caller, held, *access)?;
-            Ok(Answer::Attr(held.attr(*inode)))
+            let record = state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            permission::may(caller, record, *access)?;
+            Ok(Answer::Attr(record.attr(*inode)))
         }
         Query::GetXattr { inode, name } => {
-            let held = state.inodes.get(inode).ok_or(Refusal::Stale)?;
-            permission::may_get_xattr(caller, held, name)?;
+            let record = state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            permission::may_get_xattr(caller, record, name)?;
             let xattr = state.xattrs.get(&XattrKey::new(*inode, name)).ok_or(Refusal::NoAttribute)?;
             Ok(Answer::Value(Bytes::copy_from_slice(&xattr.0)))
         }
         Query::ListXattr { inode } => {
             state.inodes.get(inode).ok_or(Refusal::Stale)?;
-            // Checked when they were made, and when they were read from an image.
+            // The names were validated on creation and on restore from an image.
             let names = state.xattrs_of(*inode).map(|(key, _)| XattrName::new(key.name().to_vec()));
             let mut names: Vec<XattrName> = names.collect::<Result<_, _>>()?;
-            names.retain(|name| name.space() != XattrSpace::Trusted || caller.is_root());
+            names.retain(|name| name.space() != XattrNamespace::Trusted || caller.is_root());
             Ok(Answer::XattrNames(names))
         }
         Query::GetLock { inode, session, lock } => {
@@ -69,28 +69,27 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
     }
 }
 
-/// What continues after a cookie is what has greater ones, whether the cookie's own name still
-/// stands or not.
+/// Lists the entries with cookies greater than `cookie`, whether or not that cookie's entry still exists.
 fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
     let limit = limit.min(ENTRIES_MAX) as usize;
     let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
     let after = plant!("readdir-cookie-by-position", cookie, 0);
     let skipped = plant!("readdir-cookie-by-position", 0, cookie);
-    let mut left = state.entries_after(directory, after).skip(skipped as usize);
+    let mut remaining = state.entries_after(directory, after).skip(skipped as usize);
     let mut entries = Vec::with_capacity(limit.min(64));
-    for (key, entry) in left.by_ref().take(limit) {
-        // Checked when it was made, and when it was read from an image.
+    for (key, entry) in remaining.by_ref().take(limit) {
+        // The name was validated on creation and on restore from an image.
         let name = Name::new(entry.name().to_vec())?;
         let cookie = plant!("readdir-cookie-by-position", key, skipped + entries.len() as u64 + 1);
         entries.push(DirEntry { cookie, name, inode: entry.inode(), kind: entry.kind() });
     }
-    let end = left.next().is_none();
-    assert!(entries.len() <= limit && limit <= ENTRIES_MAX as usize, "an answer of a bounded size");
-    assert!(entries.is_sorted_by_key(|entry| entry.cookie), "a listing follows its cookies");
+    let end = remaining.next().is_none();
+    assert!(entries.len() <= limit && limit <= ENTRIES_MAX as usize, "the reply size is bounded");
+    assert!(entries.is_sorted_by_key(|entry| entry.cookie), "a listing is sorted by cookie");
     Ok(Answer::Entries { entries, end })
 }
 
-/// What a range is made of, as far as one answer can say.
+/// Returns the extents and slices of a range, as many as fit in one reply.
 fn map(state: &State, inode: InodeId, offset: u64, length: u64) -> Outcome {
     let attr = state.attr(inode).ok_or(Refusal::Stale)?;
     match attr.kind {
@@ -103,18 +102,18 @@ fn map(state: &State, inode: InodeId, offset: u64, length: u64) -> Outcome {
     let (mut extents, mut slices, mut inline) = (Vec::<FileExtent>::new(), BTreeSet::<SliceId>::new(), 0);
     for extent in state.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end)) {
         if !slices.contains(&extent.slice) {
-            inline += state.inline.get(&extent.slice).map_or(0, |held| held.bytes.len());
+            inline += state.inline.get(&extent.slice).map_or(0, |record| record.bytes.len());
         }
         if extents.len() == limit || (inline > INLINE_BYTES && !extents.is_empty()) {
-            probe!("a map in several answers");
+            probe!("a map needs several replies");
             end = extent.offset;
             break;
         }
         slices.insert(extent.slice);
         extents.push(extent);
     }
-    assert!(extents.iter().all(|extent| extent.offset >= offset && extent.end() <= end), "of the range");
-    // That the slice of an extent is live is an invariant; were it broken, the bytes are lost.
+    assert!(extents.iter().all(|extent| extent.offset >= offset && extent.end() <= end), "within the range");
+    // Invariant: an extent's slice is live. If it is not, the data is lost.
     let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
     Ok(Answer::Map { attr, extents, slices, end })
 }

@@ -1,9 +1,9 @@
-//! Which parts are to be made anew, from what, and where: parts whose server is lost or was never
-//! found, and parts found damaged. What can bear the fewest further losses comes first. Parts of whole
-//! slices that crowd in one rack, as after the outage of another, come last.
+//! Plans repairs: which parts to rebuild, from which sources, and where. A part needs repair if it is
+//! damaged, its server is lost, or it never had a server. Slices with the least remaining redundancy come
+//! first. Rebalancing healthy slices across racks, as after a rack outage, comes last.
 //!
-//! Pure: it reads the state and the census and orders; somebody else carries orders out and commits
-//! where the part is then, by compare and swap, so that an order out of date does no harm.
+//! Pure: it reads the state and the registry and returns orders. The maintenance loop executes them and
+//! commits each new location by compare-and-swap, so a stale order is harmless.
 
 mod failures;
 mod targets;
@@ -12,7 +12,7 @@ pub(crate) mod tests;
 
 pub use failures::Failures;
 
-use crate::census::{Census, Life};
+use crate::registry::{Liveness, Registry};
 use crate::state::State;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
@@ -21,22 +21,23 @@ use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use targets::Targets;
 
-/// The least announced space of a target: a segment of the usual length. With less its store may refuse
-/// small parts. [`Failures`] remembers a server with longer segments.
+/// Min free space that a target must report: one segment of the default length. With less, its store may
+/// refuse small parts. [`Failures`] covers servers with longer segments.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-/// Why a part is made. Orders for the first reason are carried out first.
+/// Why a part is rebuilt, in order of priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
-    /// The slice lacks it.
+    /// The slice is missing this part.
     Missing,
-    /// Too few parts are whole, but each leaf may be whole in enough of them, as clients read it.
+    /// Too few parts are intact, but each leaf may be intact in enough of them. Clients read such slices the
+    /// same way.
     Damaged,
-    /// The slice is whole, but too many of its parts are in one rack.
+    /// The slice is healthy, but too many of its parts are in one rack.
     Crowded,
 }
 
-/// Make this part at `target` from others.
+/// An order to rebuild a part on `target` from other parts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Order {
     pub reason: Reason,
@@ -44,147 +45,147 @@ pub struct Order {
     pub spare: u8,
     pub slice: SliceInfo,
     pub index: u8,
-    /// Where the state says it is; `None` is a deficit.
+    /// The part's assigned server; `None` if it has none.
     pub source: Option<ServerId>,
-    /// The same where there is no other place for it.
+    /// Equals `source` if no other server is available.
     pub target: ServerId,
     /// Parts that can be read now, and where.
     pub from: Vec<(u8, ServerId)>,
 }
 
-/// What one look at some of the slices comes to.
+/// The result of scanning one batch of slices.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
-    /// The most endangered first, but slices and targets that failed lately last.
+    /// Most at risk first, but slices and targets that failed recently last.
     pub orders: Vec<Order>,
-    /// More parts are lost than can be made up for, unless a lost server comes back.
+    /// Slices that have too few parts for repair, unless a lost server returns.
     pub lost: Vec<SliceId>,
-    /// Where the next look begins; `None`: at the beginning.
+    /// Where the next scan resumes; `None` restarts at the first slice.
     pub next: Option<SliceId>,
-    pub found: Found,
+    pub counts: SliceCounts,
 }
 
-/// How many slices were looked at, and what they lack.
+/// Counts of the scanned slices by health.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Found {
+pub struct SliceCounts {
     pub live: u64,
-    /// They lack parts and can be read.
-    pub lacking: u64,
-    /// Of these, such as can bear no further loss.
-    pub endangered: u64,
+    /// Readable, but missing parts.
+    pub under_replicated: u64,
+    /// Under-replicated slices that cannot survive another loss.
+    pub at_risk: u64,
     pub lost: u64,
 }
 
-impl Found {
-    pub fn add(&mut self, more: Found) {
+impl SliceCounts {
+    pub fn add(&mut self, more: SliceCounts) {
         self.live += more.live;
-        self.lacking += more.lacking;
-        self.endangered += more.endangered;
+        self.under_replicated += more.under_replicated;
+        self.at_risk += more.at_risk;
         self.lost += more.lost;
     }
 }
 
-/// How much one look may look at and order.
+/// Limits for one planning pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Bounds {
+pub struct RepairLimits {
     pub slices_max: usize,
     pub orders_max: usize,
 }
 
-/// Looks at slices from a number on.
+/// Plans repairs for the slices starting at `from`.
 pub fn plan(
     state: &State,
-    census: &Census,
+    registry: &Registry,
     failures: &Failures,
     now: Instant,
     from: Option<SliceId>,
-    bounds: Bounds,
+    limits: RepairLimits,
 ) -> Plan {
-    let view = View { state, census, now };
+    let view = View { state, registry, now };
     let targets = Targets::new(view.candidates(), failures);
     let mut plan = Plan::default();
     let mut slices = state.slices_from(from);
-    for info in slices.by_ref().take(bounds.slices_max) {
-        look(&mut plan, &info, view, &targets);
+    for info in slices.by_ref().take(limits.slices_max) {
+        plan_slice(&mut plan, &info, view, &targets);
     }
     plan.next = slices.next().map(|info| info.slice);
     let rank =
         |order: &Order| (order.reason, failures.rank(order), order.spare, order.slice.slice, order.index);
     plan.orders.sort_by_cached_key(rank);
-    plan.orders.truncate(bounds.orders_max);
+    plan.orders.truncate(limits.orders_max);
     plan
 }
 
-/// Remembers that a part is damaged or missing where it should be.
-pub fn note_damaged(state: &State, census: &mut Census, now: Instant, part: PartId, server: ServerId) {
+/// Records that a part is damaged or missing on its assigned server.
+pub fn note_damaged(state: &State, registry: &mut Registry, now: Instant, part: PartId, server: ServerId) {
     let is_lost = state.slice(part.slice).is_some_and(|info| {
-        let sound = View { state, census, now }.sound(&info);
-        let others = sound.iter().filter(|(index, _)| *index != part.index);
+        let healthy = View { state, registry, now }.healthy(&info);
+        let others = healthy.iter().filter(|(index, _)| *index != part.index);
         others.count() < usize::from(info.class.data())
     });
     if is_lost {
-        census.damaged_beyond_repair(part, server);
+        registry.mark_unrepairable(part, server);
     } else {
-        census.damaged(part, server);
+        registry.mark_damaged(part, server);
     }
 }
 
-/// Takes the parts out of a slice's map whose servers are lost.
-pub fn forget_lost(state: &State, census: &Census, now: Instant, info: &mut SliceInfo) {
-    let view = View { state, census, now };
+/// Removes lost servers from a slice's part locations.
+pub fn forget_lost(state: &State, registry: &Registry, now: Instant, info: &mut SliceInfo) {
+    let view = View { state, registry, now };
     for server in &mut info.parts {
-        *server = server.filter(|server| view.life(*server) != Life::Lost);
+        *server = server.filter(|server| view.liveness(*server) != Liveness::Lost);
     }
 }
 
-/// What the leader knows of chunk servers and their parts.
+/// The leader's view of chunk servers and their parts.
 #[derive(Clone, Copy)]
 struct View<'a> {
     state: &'a State,
-    census: &'a Census,
+    registry: &'a Registry,
     now: Instant,
 }
 
 impl View<'_> {
     /// A server that is not registered any more is lost.
-    fn life(&self, server: ServerId) -> Life {
+    fn liveness(&self, server: ServerId) -> Liveness {
         match self.state.chunk_server(server) {
-            Some(_) => self.census.life(server, self.now),
-            None => Life::Lost,
+            Some(_) => self.registry.liveness(server, self.now),
+            None => Liveness::Lost,
         }
     }
 
-    /// The servers that may be given parts.
+    /// All registered servers as placement candidates.
     fn candidates(&self) -> Vec<Candidate> {
-        let each = self.state.chunk_servers().map(|(server, held)| {
-            let space = self.census.space(server);
-            let usable = self.life(server) == Life::Alive && space.free >= FREE_BYTES_MIN;
-            Candidate { server, rack: (*held.rack).into(), weight: space.total, usable }
+        let each = self.state.chunk_servers().map(|(server, record)| {
+            let space = self.registry.space(server);
+            let usable = self.liveness(server) == Liveness::Alive && space.free >= FREE_BYTES_MIN;
+            Candidate { server, rack: (*record.rack).into(), weight: space.total, usable }
         });
         each.collect()
     }
 
-    /// The parts of a slice that are where they should be and not known to be damaged.
-    fn sound(&self, info: &SliceInfo) -> Vec<(u8, ServerId)> {
+    /// The parts of a slice that are neither on a lost server nor known to be damaged.
+    fn healthy(&self, info: &SliceInfo) -> Vec<(u8, ServerId)> {
         let parts = (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)));
-        let sound = parts.filter(|(index, server)| {
+        let healthy = parts.filter(|(index, server)| {
             let part = PartId { slice: info.slice, index: *index };
-            self.life(*server) != Life::Lost && !self.census.is_damaged(part, *server)
+            self.liveness(*server) != Liveness::Lost && !self.registry.is_damaged(part, *server)
         });
-        sound.collect()
+        healthy.collect()
     }
 }
 
-fn look(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) {
-    let sound = view.sound(info);
+fn plan_slice(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) {
+    let healthy = view.healthy(info);
     let missing = (0..).zip(info.parts.iter().copied()).filter(|(index, server)| {
-        let is_sound = sound.iter().any(|(other, _)| other == index);
-        !is_sound && (server.is_some() || plant!("deficit-never-made-up", true, false))
+        let is_healthy = healthy.iter().any(|(other, _)| other == index);
+        !is_healthy && (server.is_some() || plant!("deficit-never-repaired", true, false))
     });
     let missing: Vec<(u8, Option<ServerId>)> = missing.collect();
-    plan.found.live += 1;
+    plan.counts.live += 1;
     let data = info.class.data();
-    let readable = sound.iter().copied().filter(|(_, server)| view.life(*server) == Life::Alive);
+    let readable = healthy.iter().copied().filter(|(_, server)| view.liveness(*server) == Liveness::Alive);
     let from: Vec<(u8, ServerId)> = readable.collect();
     if missing.is_empty() {
         if from.len() == info.parts.len()
@@ -195,22 +196,22 @@ fn look(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>
         }
         return;
     }
-    if sound.len() < usize::from(data) {
-        plan.found.lost += 1;
+    if healthy.len() < usize::from(data) {
+        plan.counts.lost += 1;
         plan.lost.push(info.slice);
         plan.orders.extend(salvage(info, view, targets));
         return;
     }
-    plan.found.lacking += 1;
-    plan.found.endangered += u64::from(sound.len() == usize::from(data));
+    plan.counts.under_replicated += 1;
+    plan.counts.at_risk += u64::from(healthy.len() == usize::from(data));
     if from.len() < usize::from(data) {
         return;
     }
-    let spare = sound.len() as u8 - data;
-    let mut taken: Vec<ServerId> = sound.iter().map(|(_, server)| *server).collect();
-    let had: Vec<ServerId> = missing.iter().filter_map(|(_, server)| *server).collect();
+    let spare = healthy.len() as u8 - data;
+    let mut taken: Vec<ServerId> = healthy.iter().map(|(_, server)| *server).collect();
+    let former: Vec<ServerId> = missing.iter().filter_map(|(_, server)| *server).collect();
     for (index, source) in missing {
-        if let Some(target) = targets.pick(info, source, &taken, &had) {
+        if let Some(target) = targets.pick(info, source, &taken, &former) {
             taken.push(target);
             let (reason, slice, from) = (Reason::Missing, info.clone(), from.clone());
             plan.orders.push(Order { reason, spare, slice, index, source, target, from });
@@ -218,18 +219,19 @@ fn look(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>
     }
 }
 
-/// Has a damaged part made from all that can be asked, at a server that has none: where one is put in the place
-/// of a damaged part, that one is deleted.
+/// Orders a damaged part to be rebuilt from all reachable parts, on a server without a part of the slice.
+/// Rebuilding in place would delete the damaged part.
 fn salvage(info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) -> Option<Order> {
     let parts = (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)));
-    let from: Vec<(u8, ServerId)> = parts.filter(|(_, server)| view.life(*server) == Life::Alive).collect();
-    // With no more than that, each of them would have to be whole.
+    let from: Vec<(u8, ServerId)> =
+        parts.filter(|(_, server)| view.liveness(*server) == Liveness::Alive).collect();
+    // Without a spare part, every part would have to be intact.
     if from.len() <= usize::from(info.class.data()) {
         return None;
     }
-    let is_damaged = |index, server| view.census.is_damaged(PartId { slice: info.slice, index }, server);
+    let is_damaged = |index, server| view.registry.is_damaged(PartId { slice: info.slice, index }, server);
     let (index, source) = from.iter().copied().find(|(index, server)| is_damaged(*index, *server))?;
-    let target = targets.other(info, source, |_| true)?;
+    let target = targets.pick_other(info, source, |_| true)?;
     let (reason, slice, source) = (Reason::Damaged, info.clone(), Some(source));
     Some(Order { reason, spare: 0, slice, index, source, target, from })
 }

@@ -1,8 +1,8 @@
-//! The state of one shard: its part of the namespace, its sessions with the answers their retries
-//! need, and the counters that ids come from. A value: cloned in no time, compared by its hash.
+//! The state of one shard: its part of the namespace, its sessions with their cached replies, and its id
+//! counters. It is cloned in constant time and compared by its hash.
 //!
-//! It holds and finds things; the rules of what may change how are in `apply`. It knows no clock,
-//! no dice, no network and no disk.
+//! This module stores and looks up records; the rules for changing them are in `apply`. It uses no clock,
+//! randomness, network or disk.
 
 mod check;
 mod chunk_server;
@@ -28,23 +28,25 @@ mod xattr;
 mod tests;
 
 pub use check::check;
-pub use chunk_server::{ChunkServer, PLACE_BYTES_MAX};
+pub use chunk_server::{ChunkServer, LOCATION_BYTES_MAX};
 pub use config::StateConfig;
 pub(crate) use cut::Cut;
 pub use data::{SliceState, Usage};
-pub(crate) use entry::{Entry, EntryKey, Place};
+pub(crate) use entry::{Entry, EntryKey, EntryLookup};
 pub(crate) use extent::{Extent, ExtentKey};
 pub use inline::INLINE_RECORD_BYTES;
 pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
 pub(crate) use lock::{Lock, LockKey, Locks};
 pub(crate) use orphan::Orphan;
-pub(crate) use record::{Reader, Record, Sink};
+pub(crate) use record::{Reader, Sink, StateRecord};
 pub use session::Nonce;
-pub(crate) use session::{Allotted, AnswerKey, Caches, Counter, Kept, Recorded, Session};
-pub(crate) use slice::{Condemned, Live, Pending, Servers, SliceCounter};
-pub(crate) use table::Table;
-pub(crate) use target::Says;
+pub(crate) use session::{
+    AllocatedReplica, AnswerKey, CachedOutcome, CachedReply, CachingSession, Counter, Session,
+};
+pub(crate) use slice::{Garbage, Live, Pending, Servers, SliceCounter};
+pub(crate) use table::StateTable;
+pub(crate) use target::SymlinkTarget;
 pub(crate) use xattr::{Xattr, XattrKey};
 
 use crate::tree::Tree;
@@ -58,51 +60,51 @@ use mooseng_core::{plant, probe};
 /// How many tables a state has.
 const TABLES: usize = 19;
 
-/// Everything a replica of a shard knows, save what Raft itself keeps.
+/// A shard's replicated state, without Raft's own state.
 #[derive(Clone)]
 pub struct State {
     pub(crate) config: StateConfig,
-    pub(crate) inodes: Table<Inode>,
-    pub(crate) entries: Table<Entry>,
-    /// The next counter of every slot that has allotted an id.
-    pub(crate) counters: Table<Counter>,
-    pub(crate) sessions: Table<Session>,
-    /// Those of them that keep answers.
-    pub(crate) caching: Table<Caches>,
-    pub(crate) answers: Table<Recorded>,
-    pub(crate) replicas: Table<Allotted>,
+    pub(crate) inodes: StateTable<Inode>,
+    pub(crate) entries: StateTable<Entry>,
+    /// The next inode counter of every slot that has allocated an id.
+    pub(crate) counters: StateTable<Counter>,
+    pub(crate) sessions: StateTable<Session>,
+    /// The sessions whose clients cache replies under leases.
+    pub(crate) caching: StateTable<CachingSession>,
+    pub(crate) answers: StateTable<CachedReply>,
+    pub(crate) replicas: StateTable<AllocatedReplica>,
     pub(crate) extents: ExtentTable,
     /// Ranges of files whose extents are hidden and still to be deleted.
-    pub(crate) cuts: Table<Cut>,
-    pub(crate) live: Table<Live>,
-    pub(crate) pending: Table<Pending>,
-    pub(crate) condemned: Table<Condemned>,
+    pub(crate) cuts: StateTable<Cut>,
+    pub(crate) live: StateTable<Live>,
+    pub(crate) pending: StateTable<Pending>,
+    pub(crate) garbage: StateTable<Garbage>,
     /// The bytes of live slices that are not on chunk servers yet.
-    pub(crate) inline: Table<Inline>,
-    /// The extents that refer to them: derived, as the nonces are.
+    pub(crate) inline: StateTable<Inline>,
+    /// Index of the extents that refer to inline slices. Derived, like `nonces`.
     pub(crate) inline_extents: Tree<(SliceId, ExtentKey), ()>,
     /// The next counter of every slot that has granted slices.
-    pub(crate) slice_counters: Table<SliceCounter>,
-    pub(crate) chunk_servers: Table<ChunkServer>,
-    /// Pending slices by their session: derived, as the nonces are.
+    pub(crate) slice_counters: StateTable<SliceCounter>,
+    pub(crate) chunk_servers: StateTable<ChunkServer>,
+    /// Pending slices by session. Derived, like `nonces`.
     pub(crate) pending_of: Tree<(SessionId, SliceId), ()>,
-    /// What symbolic links say.
-    pub(crate) targets: Table<Says>,
-    pub(crate) orphans: Table<Orphan>,
-    pub(crate) xattrs: Table<Xattr>,
+    /// Symlink targets.
+    pub(crate) targets: StateTable<SymlinkTarget>,
+    pub(crate) orphans: StateTable<Orphan>,
+    pub(crate) xattrs: StateTable<Xattr>,
     pub(crate) locks: Locks,
-    /// What live slices take: derived as well.
+    /// Space used by live slices. Derived, like `nonces`.
     pub(crate) usage: Usage,
     /// Sessions by their nonce: derived, so neither hashed nor in an image.
     pub(crate) nonces: Tree<Nonce, SessionId>,
-    pub(crate) marks: Marks,
+    pub(crate) scalars: Scalars,
     /// How many extents the command that is being applied may still delete: neither hashed nor in an image.
     pub(crate) deletable: u32,
 }
 
-/// The few numbers of a state that stand alone.
+/// The values of a state that are in no table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Marks {
+pub(crate) struct Scalars {
     /// The index of the last command applied.
     pub(crate) applied: u64,
     /// The greatest stamp of a command.
@@ -115,45 +117,45 @@ impl State {
     /// A namespace of one empty root directory.
     pub fn new(config: StateConfig) -> Self {
         assert_eq!(config.check(), Ok(()));
-        let marks = Marks {
+        let scalars = Scalars {
             applied: 0,
             stamp: Stamp::default(),
             next_session: 1,
             next_replica: config.first_replica,
         };
-        let mut state = Self::empty(config, marks);
+        let mut state = Self::empty(config, scalars);
         state.inodes.insert(InodeId::ROOT, Inode::root());
         state
     }
 
-    /// Not even a root: what an image is restored into.
-    pub(crate) fn empty(config: StateConfig, marks: Marks) -> Self {
+    /// A state without even a root directory, to restore an image into.
+    pub(crate) fn empty(config: StateConfig, scalars: Scalars) -> Self {
         Self {
             config,
-            inodes: Table::default(),
-            entries: Table::default(),
-            counters: Table::default(),
-            sessions: Table::default(),
-            caching: Table::default(),
-            answers: Table::default(),
-            replicas: Table::default(),
+            inodes: StateTable::default(),
+            entries: StateTable::default(),
+            counters: StateTable::default(),
+            sessions: StateTable::default(),
+            caching: StateTable::default(),
+            answers: StateTable::default(),
+            replicas: StateTable::default(),
             extents: ExtentTable::default(),
-            cuts: Table::default(),
-            live: Table::default(),
-            pending: Table::default(),
-            condemned: Table::default(),
-            inline: Table::default(),
+            cuts: StateTable::default(),
+            live: StateTable::default(),
+            pending: StateTable::default(),
+            garbage: StateTable::default(),
+            inline: StateTable::default(),
             inline_extents: Tree::default(),
-            slice_counters: Table::default(),
-            chunk_servers: Table::default(),
+            slice_counters: StateTable::default(),
+            chunk_servers: StateTable::default(),
             pending_of: Tree::default(),
-            targets: Table::default(),
-            orphans: Table::default(),
-            xattrs: Table::default(),
+            targets: StateTable::default(),
+            orphans: StateTable::default(),
+            xattrs: StateTable::default(),
             locks: Locks::default(),
             usage: Usage::default(),
             nonces: Tree::default(),
-            marks,
+            scalars,
             deletable: u32::MAX,
         }
     }
@@ -164,15 +166,15 @@ impl State {
 
     /// The index of the last command that was applied.
     pub fn applied(&self) -> u64 {
-        self.marks.applied
+        self.scalars.applied
     }
 
-    /// The greatest stamp of the commands applied: a new leader's clock must witness it.
+    /// The greatest stamp of the applied commands. A new leader's clock must observe it.
     pub fn stamp(&self) -> Stamp {
-        self.marks.stamp
+        self.scalars.stamp
     }
 
-    /// Equal states have equal hashes, whatever way they came about; it is kept as they change.
+    /// The incrementally maintained hash. Equal states have equal hashes, regardless of their history.
     pub fn hash(&self) -> u128 {
         let tables = [
             self.inodes.sum(),
@@ -185,7 +187,7 @@ impl State {
             self.cuts.sum(),
             self.live.sum(),
             self.pending.sum(),
-            self.condemned.sum(),
+            self.garbage.sum(),
             self.inline.sum(),
             self.slice_counters.sum(),
             self.chunk_servers.sum(),
@@ -198,7 +200,7 @@ impl State {
         self.hash_with(tables)
     }
 
-    /// The hash computed anew from every record, to be compared with the one that was kept.
+    /// Recomputes the hash from all records, to verify the incremental one.
     pub fn hash_from_scratch(&self) -> u128 {
         let tables = [
             self.inodes.sum_from_scratch(),
@@ -211,7 +213,7 @@ impl State {
             self.cuts.sum_from_scratch(),
             self.live.sum_from_scratch(),
             self.pending.sum_from_scratch(),
-            self.condemned.sum_from_scratch(),
+            self.garbage.sum_from_scratch(),
             self.inline.sum_from_scratch(),
             self.slice_counters.sum_from_scratch(),
             self.chunk_servers.sum_from_scratch(),
@@ -227,7 +229,7 @@ impl State {
     fn hash_with(&self, tables: [u128; TABLES]) -> u128 {
         let mut digest = Digest::new(0);
         self.config.put(&mut digest);
-        self.marks.put(&mut digest);
+        self.scalars.put(&mut digest);
         tables.iter().fold(digest.finish(), |sum, table| sum.wrapping_add(*table))
     }
 
@@ -235,7 +237,7 @@ impl State {
         self.inodes.len()
     }
 
-    /// Inodes without a name that were not collected yet, after the one given.
+    /// Unlinked inodes that are not collected yet, starting after `after`.
     pub fn orphans_from(&self, after: Option<InodeId>) -> impl Iterator<Item = InodeId> + '_ {
         let walk = match &after {
             Some(after) => self.orphans.iter_from(after),
@@ -252,7 +254,7 @@ impl State {
         self.sessions.len()
     }
 
-    /// Every session there is, in order.
+    /// All sessions, in order.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
         self.sessions.iter().map(|(id, _)| *id)
     }
@@ -271,30 +273,30 @@ impl State {
     }
 
     pub fn attr(&self, inode: InodeId) -> Option<Attr> {
-        self.inodes.get(&inode).map(|held| held.attr(inode))
+        self.inodes.get(&inode).map(|record| record.attr(inode))
     }
 
     /// Every inode, in the order of ids.
     pub fn attrs(&self) -> impl Iterator<Item = Attr> + '_ {
-        self.inodes.iter().map(|(id, held)| held.attr(*id))
+        self.inodes.iter().map(|(id, record)| record.attr(*id))
     }
 
-    /// Every name: the directory it stands in, the name, what it stands for.
+    /// All directory entries, as (directory, name, inode).
     pub fn names(&self) -> impl Iterator<Item = (InodeId, &[u8], InodeId)> + '_ {
         self.entries.iter().map(|(key, entry)| (key.directory, entry.name(), entry.inode()))
     }
 
-    /// How many answers are kept for retries, of all sessions.
+    /// The number of cached replies of all sessions.
     pub fn answers_count(&self) -> usize {
         self.answers.len()
     }
 
-    /// How many answers may be kept for as many sessions as there are.
+    /// Max cached replies for the current number of sessions.
     pub fn answers_max(&self) -> u64 {
         self.config.session_window.saturating_mul(self.sessions.len() as u64)
     }
 
-    /// The bytes of memory of the tables, not counting names too long to lie in them.
+    /// Memory used by the tables in bytes, without long names, which are allocated separately.
     pub fn footprint(&self) -> usize {
         self.inodes.footprint()
             + self.entries.footprint()
@@ -307,7 +309,7 @@ impl State {
             + self.cuts.footprint()
             + self.live.footprint()
             + self.pending.footprint()
-            + self.condemned.footprint()
+            + self.garbage.footprint()
             + self.inline.footprint()
             + self.inline_extents.footprint()
             + self.slice_counters.footprint()
@@ -320,20 +322,20 @@ impl State {
             + self.nonces.footprint()
     }
 
-    /// An inode that a name leads to. That it exists is an invariant of the tree; were it broken,
-    /// stopping every replica at every start would lose the other names as well.
-    pub(crate) fn named(&self, inode: InodeId) -> Result<&Inode, Refusal> {
+    /// The inode that a directory entry refers to. It must exist, but this does not panic: crashing every
+    /// replica at every start would make all other files unavailable, too.
+    pub(crate) fn linked_inode(&self, inode: InodeId) -> Result<&Inode, Refusal> {
         self.inodes.get(&inode).ok_or(Refusal::Stale)
     }
 
-    /// The directory a caller names by its number.
+    /// Looks up a directory by its inode id.
     pub(crate) fn directory(&self, inode: InodeId) -> Result<&Inode, Refusal> {
-        let held = self.inodes.get(&inode).ok_or(Refusal::Stale)?;
-        if held.kind == FileKind::Directory { Ok(held) } else { Err(Refusal::NotDirectory) }
+        let record = self.inodes.get(&inode).ok_or(Refusal::Stale)?;
+        if record.kind == FileKind::Directory { Ok(record) } else { Err(Refusal::NotDirectory) }
     }
 
-    /// Where a name stands in a directory, or where it would.
-    pub(crate) fn place(&self, directory: InodeId, name: &Name) -> Place {
+    /// Finds the entry for a name in a directory, or the key that a new entry would get.
+    pub(crate) fn lookup_entry(&self, directory: InodeId, name: &Name) -> EntryLookup {
         let bucket = entry::bucket(name.as_bytes(), self.config.name_hash_bits);
         let mut free = *bucket.start();
         let mut from = *bucket.start();
@@ -342,27 +344,27 @@ impl State {
                 break;
             }
             if entry.name() == name.as_bytes() {
-                return Place::Taken(*key, entry.inode());
+                return EntryLookup::Taken(*key, entry.inode());
             }
             if key.cookie == free {
                 free += 1;
             }
             from = key.cookie + 1;
         }
-        assert!(free >= *bucket.start() && free > 0, "a cookie of the name's own hash, and none is 0");
+        assert!(free >= *bucket.start() && free > 0, "a cookie is nonzero and in the name's bucket");
         if free > *bucket.end() {
-            return Place::Full;
+            return EntryLookup::Full;
         }
         if from != *bucket.start() {
             probe!("two names of a directory share a hash");
         }
-        Place::Free(EntryKey { directory, cookie: free })
+        EntryLookup::Free(EntryKey { directory, cookie: free })
     }
 
     pub(crate) fn find(&self, directory: InodeId, name: &Name) -> Result<(EntryKey, InodeId), Refusal> {
-        match self.place(directory, name) {
-            Place::Taken(key, inode) => Ok((key, inode)),
-            Place::Free(_) | Place::Full => Err(Refusal::NotFound),
+        match self.lookup_entry(directory, name) {
+            EntryLookup::Taken(key, inode) => Ok((key, inode)),
+            EntryLookup::Free(_) | EntryLookup::Full => Err(Refusal::NotFound),
         }
     }
 
@@ -388,7 +390,7 @@ impl State {
         )
     }
 
-    /// Is `above` the directory `below` or one of those it lies in?
+    /// Is `above` the directory `below` or one of its ancestors?
     pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> bool {
         let mut at = below;
         for _ in 0..=self.inodes.len() {
@@ -396,43 +398,43 @@ impl State {
                 return true;
             }
             match self.inodes.get(&at) {
-                Some(held) if at != InodeId::ROOT => at = held.parent(),
+                Some(record) if at != InodeId::ROOT => at = record.parent(),
                 _ => return false,
             }
         }
-        // Only a cycle leads here, which does not exist; to refuse every move makes none worse.
+        // Only a cycle gets here, which should not exist. Refusing the move cannot make it worse.
         true
     }
 
-    /// The id the next inode of this kind born in `slot` will have; taken by [`Self::allot`].
+    /// The id of the next inode of this kind created in `slot`. [`Self::reserve_id`] reserves it.
     pub(crate) fn next_id(&self, region: u8, kind: IdKind, slot: Slot) -> Option<InodeId> {
         let next = self.counters.get(&slot.get()).map_or(self.config.first_counter, |counter| counter.0);
         InodeId::new(region, kind, slot, next)
     }
 
-    /// Makes sure that the id is never given again.
-    pub(crate) fn allot(&mut self, id: InodeId) {
+    /// Reserves an id, so that it is never allocated again.
+    pub(crate) fn reserve_id(&mut self, id: InodeId) {
         let next = Counter(id.counter() + 1);
         let before = self.counters.insert(id.birth_slot().get(), next);
-        assert!(before.is_none_or(|before| before.0 == id.counter()), "ids are given in order");
+        assert!(before.is_none_or(|before| before.0 == id.counter()), "ids are allocated in order");
     }
 
-    /// The oldest answer kept for a session.
+    /// The key of a session's oldest cached reply.
     pub(crate) fn oldest_answer(&self, session: SessionId) -> Option<AnswerKey> {
         let (key, _) = self.answers.first_from(&AnswerKey { session, sequence: 0 })?;
         (key.session == session).then_some(*key)
     }
 
-    /// How many answers and slices a session would leave.
+    /// The number of cached replies and pending slices of a session.
     pub(crate) fn records_of(&self, session: SessionId) -> usize {
         let answers = self.answers.iter_from(&AnswerKey { session, sequence: 0 });
         answers.take_while(|(key, _)| key.session == session).count() + self.pending_count(session)
     }
 
-    /// Takes an inode out that no name leads to any more, and all that belongs to it.
-    pub(crate) fn forget(&mut self, inode: InodeId) {
-        let held = self.inodes.remove(&inode);
-        if held.is_some_and(|held| held.kind == FileKind::Symlink) {
+    /// Removes an unlinked inode with its symlink target, extended attributes and locks.
+    pub(crate) fn remove_inode(&mut self, inode: InodeId) {
+        let record = self.inodes.remove(&inode);
+        if record.is_some_and(|record| record.kind == FileKind::Symlink) {
             self.targets.remove(&inode);
         }
         let keys: Vec<XattrKey> = self.xattrs_of(inode).map(|(key, _)| key.clone()).collect();
@@ -448,12 +450,12 @@ impl State {
         walk.take_while(move |(key, _)| key.inode == inode)
     }
 
-    pub(crate) fn allotted(&self, server: ServerId) -> Option<(Nonce, ReplicaId)> {
-        self.replicas.get(&server).map(|allotted| (allotted.nonce, allotted.replica))
+    pub(crate) fn allocated_replica(&self, server: ServerId) -> Option<(Nonce, ReplicaId)> {
+        self.replicas.get(&server).map(|record| (record.nonce, record.replica))
     }
 }
 
-impl Marks {
+impl Scalars {
     pub(crate) fn put<S: Sink>(&self, sink: &mut S) {
         sink.u64(self.applied);
         sink.u64(self.stamp.0);

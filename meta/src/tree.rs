@@ -1,13 +1,11 @@
-//! A copy-on-write B+tree: an ordered map that is cloned in no time and whose clones share every
-//! node until one of them changes it. It is what makes a snapshot of a million inodes cost nothing
-//! to the replica that goes on applying.
+//! A copy-on-write B+tree: an ordered map that is cloned in constant time. Clones share each node until one
+//! of them changes it, so a snapshot of a million inodes does not stall `apply`.
 //!
-//! Nodes are shared by `Arc`; a change copies the nodes between the root and the leaf it touches if,
-//! and only if, another clone still looks at them. Leaves allocate hardly more than they hold, and
-//! a split caused by an ascending key leaves a full node behind, because ids ascend.
+//! Nodes are shared by `Arc`. A change copies the nodes on the path from the root to its leaf only if another
+//! clone still refers to them. Leaves have little spare capacity. Because ids ascend, a split caused by an
+//! ascending key leaves the old node full.
 //!
-//! It knows nothing of what it holds, and it does not rebalance by the textbook: see the
-//! invariants in `check`.
+//! Unlike a textbook B+tree, it guarantees no minimum fill: see the invariants in `check`.
 
 mod check;
 mod node;
@@ -21,8 +19,8 @@ use std::sync::Arc;
 
 pub use walk::Walk;
 
-/// An ordered map with clones in constant time. `LEAF` and `FAN` are the most pairs of a leaf and
-/// the most children of a branch.
+/// An ordered map that is cloned in constant time. `LEAF` is the max pairs per leaf, `FAN` the max children
+/// per branch.
 #[derive(Clone)]
 pub struct Tree<K, V, const LEAF: usize = 32, const FAN: usize = 32> {
     root: Option<Arc<Node<K, V>>>,
@@ -31,7 +29,7 @@ pub struct Tree<K, V, const LEAF: usize = 32, const FAN: usize = 32> {
 
 impl<K, V, const LEAF: usize, const FAN: usize> Default for Tree<K, V, LEAF, FAN> {
     fn default() -> Self {
-        const { assert!(LEAF >= 4 && FAN >= 4, "smaller nodes cannot be split in two parts of some size") };
+        const { assert!(LEAF >= 4 && FAN >= 4, "smaller nodes cannot be split") };
         Self { root: None, length: 0 }
     }
 }
@@ -50,7 +48,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         loop {
             match node {
                 Node::Leaf(pairs) => {
-                    let at = pairs.binary_search_by(|(held, _)| held.cmp(key)).ok()?;
+                    let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
                     return Some(&pairs[at].1);
                 }
                 Node::Branch(children) => node = &children[node::child_of(children, key)].1,
@@ -69,7 +67,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         loop {
             match node {
                 Node::Leaf(pairs) => {
-                    let at = pairs.partition_point(|(held, _)| held < key);
+                    let at = pairs.partition_point(|(other, _)| other < key);
                     let pair = pairs.get(at).or_else(|| right.map(node::first_of))?;
                     return Some((&pair.0, &pair.1));
                 }
@@ -94,13 +92,13 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
 }
 
 impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
-    /// The value to be changed in place. No other clone sees the change.
+    /// Returns a value for changing in place. No other clone sees the change.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let mut node = Arc::make_mut(self.root.as_mut()?);
         loop {
             match node {
                 Node::Leaf(pairs) => {
-                    let at = pairs.binary_search_by(|(held, _)| held.cmp(key)).ok()?;
+                    let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
                     return Some(&mut pairs[at].1);
                 }
                 Node::Branch(children) => {
@@ -111,7 +109,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         }
     }
 
-    /// Puts the value there and gives the one that was there before.
+    /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
             self.root = Some(Arc::new(Node::Leaf(vec![(key, value)])));
@@ -122,7 +120,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
             Inserted::Replaced(before) => return Some(before),
             Inserted::Added => {}
             Inserted::Split(bound, right) => {
-                // The bound of a first child is never looked at: any key may stand there.
+                // The first child's bound is never read, so any key will do.
                 let children = vec![(bound.clone(), root.clone()), (bound, right)];
                 *root = Arc::new(Node::Branch(children));
             }
@@ -131,9 +129,9 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         None
     }
 
-    /// Takes the pair out and gives its value.
+    /// Removes a key and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        // Looking first keeps a removal of nothing from copying shared nodes.
+        // Check first, so that removing an absent key copies no shared nodes.
         if !self.contains(key) {
             return None;
         }
@@ -148,7 +146,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
                 _ => break,
             }
         }
-        assert_eq!(self.root.is_none(), self.length == 0, "an empty tree has no root, and no other");
+        assert_eq!(self.root.is_none(), self.length == 0, "a tree has a root unless it is empty");
         value
     }
 }

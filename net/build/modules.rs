@@ -1,5 +1,5 @@
-//! Writes a module for each .proto file that names what the file declares: all messages live in
-//! one package, but a reader looks for them by subject.
+//! Generates one module of re-exports per .proto file: all messages are in one package, but readers look for
+//! them by topic.
 
 use protox::prost_reflect::prost_types::FileDescriptorSet;
 use std::fmt::{Error, Write};
@@ -8,15 +8,15 @@ pub(crate) fn generate(files: &FileDescriptorSet) -> Result<String, Error> {
     let mut text = String::new();
     for file in &files.file {
         let subject = file.name().rsplit('/').next().unwrap_or_default().trim_end_matches(".proto");
-        writeln!(text, "/// What `{}` declares.\npub mod {subject} {{", file.name())?;
+        writeln!(text, "/// Declarations of `{}`.\npub mod {subject} {{", file.name())?;
         for message in &file.message_type {
             writeln!(text, "    pub use super::v1::{};", message.name())?;
-            // prost puts what is nested in a message, its oneofs above all, into a module of its own.
-            let holds_more = message.oneof_decl.iter().enumerate().any(|(index, _)| {
+            // prost puts a message's nested types, such as oneofs, into a separate module.
+            let has_oneof = message.oneof_decl.iter().enumerate().any(|(index, _)| {
                 let index = index as i32;
                 message.field.iter().any(|field| field.oneof_index == Some(index) && !field.proto3_optional())
             });
-            if holds_more {
+            if has_oneof {
                 writeln!(text, "    pub use super::v1::{};", snake_case(message.name()))?;
             }
         }

@@ -1,5 +1,5 @@
-//! Writes, for each service of the .proto files, a trait to implement, a handler that puts the trait
-//! behind our RPC, and a client that calls it. Knows nothing of what the services do.
+//! Generates, for each service in the .proto files, a trait to implement, an RPC handler that dispatches to
+//! the trait, and a client.
 
 use crate::modules::snake_case;
 use prost_build::{Comments, Method, Service, ServiceGenerator};
@@ -7,14 +7,14 @@ use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::collections::BTreeMap;
 use std::error::Error;
 
-/// What `options.proto` says of a method.
+/// A method's options, as defined in `options.proto`.
 #[derive(Clone, Copy)]
 struct Options {
     number: u32,
     one_way: bool,
     request_body: bool,
     reply_body: bool,
-    vital: bool,
+    high_priority: bool,
 }
 
 /// The options of every method, by service and method.
@@ -30,7 +30,9 @@ impl Services {
             for method in service.methods() {
                 let read = Options::read(pool, &method)?;
                 if let Some(other) = numbers.insert(read.number, method.full_name().to_owned()) {
-                    return Err(format!("{} and {other} have one number", method.full_name()).into());
+                    return Err(
+                        format!("{} and {other} have the same method number", method.full_name()).into()
+                    );
                 }
                 options.insert((service.name().to_owned(), method.name().to_owned()), read);
             }
@@ -53,7 +55,7 @@ impl Options {
             one_way: switch("one_way")?,
             request_body: switch("request_body")?,
             reply_body: switch("reply_body")?,
-            vital: switch("vital")?,
+            high_priority: switch("high_priority")?,
         };
         if options.number == 0 {
             return Err(format!("{} has no number", method.full_name()).into());
@@ -89,7 +91,7 @@ fn comment(comments: &Comments, indent: &str, text: &mut String) {
     }
 }
 
-/// The descriptions of a service's methods, as constants and as a list.
+/// Generates a service's method descriptors, as constants and as a list.
 fn write_methods(service: &Service, methods: &[(&Method, Options)], text: &mut String) {
     let name = &service.name;
     text.push_str(&format!("/// The methods of [`{name}`].\npub mod {}_methods {{\n", snake_case(name)));
@@ -116,7 +118,7 @@ fn write_trait(service: &Service, methods: &[(&Method, Options)], text: &mut Str
     for (method, options) in methods {
         comment(&method.comments, "    ", text);
         let body = if options.request_body { ", body: bytes::Bytes" } else { "" };
-        let answer = if options.one_way {
+        let output = if options.one_way {
             "()".to_owned()
         } else {
             let reply = if options.reply_body {
@@ -127,14 +129,14 @@ fn write_trait(service: &Service, methods: &[(&Method, Options)], text: &mut Str
             format!("Result<{reply}, crate::rpc::Status>")
         };
         text.push_str(&format!(
-            "    fn {}(&self, call: crate::rpc::Call, request: {}{body}) -> impl Future<Output = {answer}> + Send;\n",
+            "    fn {}(&self, call: crate::rpc::Call, request: {}{body}) -> impl Future<Output = {output}> + Send;\n",
             method.name, method.input_type,
         ));
     }
     text.push_str("}\n\n");
 }
 
-/// Rust text: is `method` one of these?
+/// Generates an expression that tests whether `method` is one of the `wanted` methods.
 fn matching(methods: &[(&Method, Options)], wanted: impl Fn(&Options) -> bool) -> String {
     let wanted = methods.iter().filter(|(_, options)| wanted(options));
     let numbers: Vec<u32> = wanted.map(|(_, options)| options.number).collect();
@@ -144,9 +146,10 @@ fn matching(methods: &[(&Method, Options)], wanted: impl Fn(&Options) -> bool) -
 fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut String) {
     let name = &service.name;
     let all = |_: &Options| true;
-    let (numbers, vital) = (matching(methods, all), matching(methods, |options| options.vital));
+    let (numbers, high_priority) =
+        (matching(methods, all), matching(methods, |options| options.high_priority));
     text.push_str(&format!(
-        "/// Puts a [`{name}`] behind the RPC.\n\
+        "/// Dispatches RPCs to a [`{name}`].\n\
          pub struct {name}Handler<E, S> {{\n    service: S,\n    env: std::marker::PhantomData<fn() -> E>,\n}}\n\n\
          impl<E, S> {name}Handler<E, S> {{\n    pub fn new(service: S) -> Self {{\n        \
          Self {{ service, env: std::marker::PhantomData }}\n    }}\n}}\n\n\
@@ -154,7 +157,7 @@ fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut S
          Self::new(self.service.clone())\n    }}\n}}\n\n\
          impl<E: mooseng_core::env::Env, S: {name}<E>> crate::rpc::Handler<E> for {name}Handler<E, S> {{\n    \
          fn serves(&self, method: u32) -> bool {{\n        {numbers}\n    }}\n\n    \
-         fn is_vital(&self, method: u32) -> bool {{\n        {vital}\n    }}\n\n    \
+         fn is_high_priority(&self, method: u32) -> bool {{\n        {high_priority}\n    }}\n\n    \
          async fn handle(&self, method: u32, incoming: crate::rpc::Incoming) \
          -> Result<crate::rpc::Reply<crate::rpc::ExtentOf<E>>, crate::rpc::Status> {{\n        \
          match method {{\n"

@@ -1,6 +1,6 @@
-//! Between the messages on the wire and the vocabulary of [`mooseng_core::namespace`]. Outwards
-//! nothing can fail; inwards everything is doubted, and what cannot be is [`Malformed`], by name of
-//! the field. Knows nothing of what is allowed, only of what is possible.
+//! Converts between wire messages and the types of [`mooseng_core::namespace`]. Encoding cannot fail.
+//! Decoding validates every field and returns [`Malformed`] with the field's name. It checks only that values
+//! are well-formed, not that they are permitted.
 
 mod data;
 mod field;

@@ -1,5 +1,5 @@
-//! The bytes of a frame: what both machines put on a connection and take off it. Knows neither
-//! sockets nor what a head says.
+//! The wire format of a frame, shared by the real and the simulated network. Does no I/O and treats the
+//! contents as opaque.
 //!
 //! ```text
 //!  0        2  3  4           8          12          16          20          24
@@ -10,13 +10,13 @@
 //! v: version, 1.   f: flags; bit 0: the body's CRC is given, otherwise that field is zero.
 //! ```
 //!
-//! Numbers are little-endian, every CRC is CRC-32C. A body of plain bytes carries its CRC. A body
-//! that goes straight from a disk to a socket does not, for nobody looks at its bytes on the way:
-//! its receiver holds it against the checksums of what it asked for. Nor does one whose checksums are in
-//! the head, which its receiver compares anyway.
+//! Numbers are little-endian; every CRC is CRC-32C. A plain body carries a CRC. A body sent directly from
+//! disk to socket does not, because the sender never reads it; the receiver verifies it against the checksums
+//! of the requested data. Nor does a body whose checksums are in the message, since the receiver verifies
+//! those anyway.
 //!
-//! In every version the first 24 bytes are laid out like this as far as magic, version and the
-//! prefix's own CRC go, so that a stranger's version is told apart from damage.
+//! Every version keeps the magic, the version and the prefix CRC at these offsets, so that an unknown version
+//! can be distinguished from corruption.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mooseng_core::checksum::crc32c;
@@ -24,7 +24,7 @@ use mooseng_core::env::{
     Body, Extent, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, NetError, Received,
 };
 
-/// Bytes before the head.
+/// Length of the fixed-size frame prefix.
 pub const PREFIX_BYTES: usize = 24;
 /// The version this build writes and the only one it reads.
 pub const FRAME_VERSION: u8 = 1;
@@ -32,16 +32,16 @@ pub const FRAME_VERSION: u8 = 1;
 const MAGIC: [u8; 2] = *b"MN";
 const FLAG_BODY_CHECKED: u8 = 1;
 
-/// What is wrong with the bytes of a frame.
+/// Why a frame is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame starts with \"MN\", not with {found:02x?}")]
+    #[error("bad frame magic: expected \"MN\", found {found:02x?}")]
     Magic { found: [u8; 2] },
     #[error("the frame's prefix does not match its checksum")]
     PrefixDamaged,
-    #[error("frame version {found} is unknown here: this build speaks version {FRAME_VERSION}")]
+    #[error("unknown frame version {found}: this build supports version {FRAME_VERSION}")]
     Version { found: u8 },
-    #[error("frame flags {found:#04x} are unknown here")]
+    #[error("unknown frame flags {found:#04x}")]
     Flags { found: u8 },
     #[error("the frame's head has {bytes} bytes, at most {FRAME_HEAD_BYTES_MAX} are allowed")]
     HeadTooLong { bytes: u64 },
@@ -55,11 +55,11 @@ pub enum FrameError {
     Length { expected: u64, found: u64 },
 }
 
-/// To a receiver a bad frame is a peer's rubbish. A sender's frames are only ever too large, which is
-/// [`NetError::TooLarge`].
+/// For receivers: a bad frame is malformed input from the peer. On the sending side a frame can only be too
+/// large, which is [`NetError::TooLarge`].
 impl From<FrameError> for NetError {
     fn from(error: FrameError) -> Self {
-        NetError::Rubbish { what: error.to_string() }
+        NetError::Malformed { what: error.to_string() }
     }
 }
 
@@ -73,7 +73,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// Is this the head that was sent?
+    /// Verifies length and CRC.
     pub fn check_head(&self, head: &[u8]) -> Result<(), FrameError> {
         if head.len() != self.head_bytes {
             let (expected, found) = (self.head_bytes as u64, head.len() as u64);
@@ -82,7 +82,7 @@ impl Prefix {
         if crc32c(head) == self.head_crc { Ok(()) } else { Err(FrameError::HeadDamaged) }
     }
 
-    /// Is this the body that was sent? A body without a CRC is believed.
+    /// Verifies the body's length, and its CRC if it has one.
     pub fn check_body(&self, body: &[u8]) -> Result<(), FrameError> {
         if body.len() != self.body_bytes {
             let (expected, found) = (self.body_bytes as u64, body.len() as u64);
@@ -104,7 +104,7 @@ impl Prefix {
 pub fn encode_prefix<X: Extent>(frame: &Frame<X>) -> Result<[u8; PREFIX_BYTES], FrameError> {
     let body_crc = match &frame.body {
         Body::Bytes(bytes) if !bytes.is_empty() && bytes.len() <= FRAME_BODY_BYTES_MAX => Some(crc32c(bytes)),
-        Body::Empty | Body::Bytes(_) | Body::Summed(_) | Body::Extent(_) => None,
+        Body::Empty | Body::Bytes(_) | Body::Checksummed(_) | Body::Extent(_) => None,
     };
     prefix_of(&frame.head, frame.body.len(), body_crc)
 }
@@ -118,8 +118,7 @@ pub fn encode<X: Extent>(frame: &Frame<X>) -> Result<Bytes, FrameError> {
     Ok(bytes.freeze())
 }
 
-/// Looks at the first bytes of a frame. Whatever they are, the answer is a prefix whose lengths
-/// are within the limits, or one error.
+/// Decodes and validates a prefix, including the length limits. Safe for any input.
 pub fn decode_prefix(bytes: &[u8; PREFIX_BYTES]) -> Result<Prefix, FrameError> {
     let magic = [bytes[0], bytes[1]];
     if magic != MAGIC {
@@ -149,8 +148,8 @@ pub fn decode_prefix(bytes: &[u8; PREFIX_BYTES]) -> Result<Prefix, FrameError> {
     })
 }
 
-/// A whole frame in one piece, as if `received` were sent again; `body_checked` says whether the
-/// body is given its CRC, which a body from an extent is not.
+/// Encodes `received` as a whole frame in one buffer. `body_checked` adds the body's CRC, which a body sent
+/// from an extent lacks.
 pub fn encode_whole(received: &Received, body_checked: bool) -> Result<Vec<u8>, FrameError> {
     let (head, body) = (&received.head, &received.body);
     check_lengths(head.len() as u64, body.len() as u64)?;
@@ -163,7 +162,7 @@ pub fn encode_whole(received: &Received, body_checked: bool) -> Result<Vec<u8>, 
     Ok(bytes)
 }
 
-/// Takes apart exactly one frame.
+/// Decodes exactly one frame.
 pub fn decode_whole(bytes: &[u8]) -> Result<Received, FrameError> {
     let Some((prefix, rest)) = bytes.split_first_chunk::<PREFIX_BYTES>() else {
         return Err(FrameError::Length { expected: PREFIX_BYTES as u64, found: bytes.len() as u64 });

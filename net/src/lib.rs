@@ -1,9 +1,8 @@
-//! How MooseNG's parts talk: the bytes of a frame, the messages and services, and calls over one
-//! multiplexed connection per peer. Knows no socket (frames go through [`mooseng_core::env`]) and
-//! nothing of what a message asks for.
+//! MooseNG's wire protocol: frames, messages, services, and RPC over one multiplexed connection per peer. All
+//! I/O goes through [`mooseng_core::env`]. Other crates implement the services.
 
-pub mod belonging;
 pub mod convert;
+pub mod discovery;
 pub mod frame;
 pub mod proto;
 pub mod rpc;

@@ -1,7 +1,7 @@
-//! The messages and services of `proto/`, as prost and our own generator write them: a module for
-//! each .proto file. What they mean is said there; [`crate::convert`] checks them.
+//! Generated messages and services, one module per .proto file. The files in `proto/` document them;
+//! [`crate::convert`] validates them.
 
-/// Everything of package `mooseng.v1`.
+/// The whole `mooseng.v1` package.
 #[allow(clippy::all, clippy::too_many_lines, unreachable_pub, reason = "generated")]
 pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/mooseng.v1.rs"));

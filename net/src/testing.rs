@@ -1,18 +1,18 @@
-//! A world for tests: one thread, virtual time that jumps to the next timer, a network within the
-//! process whose connections can be stalled, silenced and broken. Tasks run in the order in which
-//! they were woken: whoever wants to see other orders wants the simulator.
+//! A test environment: one thread, virtual time that jumps to the next timer, and an in-process network whose
+//! connections can be stalled, silenced and broken. Tasks run in wake order; use the simulator to test other
+//! orders.
 
 mod network;
-mod nowhere;
+mod null_disk;
 
 pub(crate) use network::TestNet;
 
 use futures::task::{ArcWake, waker_ref};
-use mooseng_core::chance;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::random;
 use mooseng_core::time::{Instant, WallTime};
-use nowhere::Nowhere;
+use null_disk::NullDisk;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
@@ -28,11 +28,11 @@ pub(crate) struct TestEnv {
 struct Inner {
     clock: TestClock,
     net: TestNet,
-    world: Arc<Mutex<World>>,
+    scheduler: Arc<Mutex<Scheduler>>,
 }
 
 #[derive(Default)]
-struct World {
+struct Scheduler {
     now: u64,
     tasks: BTreeMap<u64, Pin<Box<dyn Future<Output = ()> + Send>>>,
     task_next: u64,
@@ -61,20 +61,20 @@ impl ArcWake for Wake {
 
 impl TestEnv {
     pub(crate) fn new() -> Self {
-        let world = Arc::new(Mutex::new(World { task_next: 1, ..World::default() }));
-        let clock = TestClock { world: world.clone() };
-        Self { inner: Arc::new(Inner { clock, net: TestNet::default(), world }) }
+        let scheduler = Arc::new(Mutex::new(Scheduler { task_next: 1, ..Scheduler::default() }));
+        let clock = TestClock { scheduler: scheduler.clone() };
+        Self { inner: Arc::new(Inner { clock, net: TestNet::default(), scheduler }) }
     }
 
-    /// Runs the test until it is done. What was spawned is dropped with the last handle.
+    /// Runs the test to completion. Spawned tasks are dropped with the last handle.
     pub(crate) fn run<T>(&self, test: impl Future<Output = T>) -> T {
         let ready: Ready = Arc::new(Mutex::new(VecDeque::from([0])));
         let mut test = pin!(test);
         let mut known = BTreeSet::new();
         loop {
-            // What was spawned since the last look is ready.
+            // Newly spawned tasks are ready.
             let spawned: Vec<u64> =
-                self.world().tasks.keys().filter(|task| known.insert(**task)).copied().collect();
+                self.scheduler().tasks.keys().filter(|task| known.insert(**task)).copied().collect();
             ready.lock().unwrap().extend(spawned);
             let next = ready.lock().unwrap().pop_front();
             let Some(task) = next else {
@@ -90,21 +90,21 @@ impl TestEnv {
                 }
                 continue;
             }
-            let Some(mut running) = self.world().tasks.remove(&task) else { continue };
+            let Some(mut running) = self.scheduler().tasks.remove(&task) else { continue };
             if running.as_mut().poll(&mut context).is_pending() {
-                self.world().tasks.insert(task, running);
+                self.scheduler().tasks.insert(task, running);
             }
         }
     }
 
-    /// Time jumps to the next timer.
+    /// Advances time to the next timer.
     fn jump(&self) {
         let waker = {
-            let mut world = self.world();
-            let Some(((at, _), waker)) = world.timers.pop_first() else {
-                panic!("everybody waits and nobody will ever be woken");
+            let mut scheduler = self.scheduler();
+            let Some(((at, _), waker)) = scheduler.timers.pop_first() else {
+                panic!("deadlock: all tasks are blocked and no timer is set");
             };
-            world.now = world.now.max(at);
+            scheduler.now = scheduler.now.max(at);
             waker
         };
         waker.wake();
@@ -115,33 +115,33 @@ impl TestEnv {
     }
 
     pub(crate) fn notes(&self) -> Vec<String> {
-        self.world().notes.clone()
+        self.scheduler().notes.clone()
     }
 
     pub(crate) fn buggify_at(&self, point: &'static str) {
-        self.world().buggified.insert(point);
+        self.scheduler().buggified.insert(point);
     }
 
     pub(crate) fn tasks(&self) -> usize {
-        self.world().tasks.len()
+        self.scheduler().tasks.len()
     }
 
-    fn world(&self) -> MutexGuard<'_, World> {
-        self.inner.world.lock().unwrap()
+    fn scheduler(&self) -> MutexGuard<'_, Scheduler> {
+        self.inner.scheduler.lock().unwrap()
     }
 }
 
 impl Env for TestEnv {
     type Clock = TestClock;
-    type Disk = Nowhere;
+    type Disk = NullDisk;
     type Net = TestNet;
 
     fn clock(&self) -> &TestClock {
         &self.inner.clock
     }
 
-    fn disk(&self) -> &Nowhere {
-        &Nowhere
+    fn disk(&self) -> &NullDisk {
+        &NullDisk
     }
 
     fn net(&self) -> &TestNet {
@@ -149,14 +149,14 @@ impl Env for TestEnv {
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
-        chance::stream(0, purpose, 0, key)
+        random::stream(0, purpose, 0, key)
     }
 
     fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let mut world = self.world();
-        let number = world.task_next;
-        world.task_next += 1;
-        world.tasks.insert(number, Box::pin(task));
+        let mut scheduler = self.scheduler();
+        let number = scheduler.task_next;
+        scheduler.task_next += 1;
+        scheduler.tasks.insert(number, Box::pin(task));
     }
 
     async fn compute<T: Send + 'static>(&self, _bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
@@ -164,12 +164,12 @@ impl Env for TestEnv {
     }
 
     fn buggify(&self, point: &'static str) -> bool {
-        self.world().buggified.contains(point)
+        self.scheduler().buggified.contains(point)
     }
 
     fn note(&self, event: Event) {
         if let Event::Note(line) = event {
-            self.world().notes.push(line);
+            self.scheduler().notes.push(line);
         }
     }
 
@@ -179,12 +179,12 @@ impl Env for TestEnv {
 }
 
 pub(crate) struct TestClock {
-    world: Arc<Mutex<World>>,
+    scheduler: Arc<Mutex<Scheduler>>,
 }
 
 impl Clock for TestClock {
     fn now(&self) -> Instant {
-        Instant::from_nanos(self.world.lock().unwrap().now)
+        Instant::from_nanos(self.scheduler.lock().unwrap().now)
     }
 
     fn wall(&self) -> WallTime {
@@ -192,12 +192,12 @@ impl Clock for TestClock {
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        Sleep { world: self.world.clone(), deadline: deadline.as_nanos(), timer: None }
+        Sleep { scheduler: self.scheduler.clone(), deadline: deadline.as_nanos(), timer: None }
     }
 }
 
 struct Sleep {
-    world: Arc<Mutex<World>>,
+    scheduler: Arc<Mutex<Scheduler>>,
     deadline: u64,
     timer: Option<u64>,
 }
@@ -206,16 +206,16 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let shared = self.world.clone();
-        let mut world = shared.lock().unwrap();
-        if world.now >= self.deadline {
+        let shared = self.scheduler.clone();
+        let mut scheduler = shared.lock().unwrap();
+        if scheduler.now >= self.deadline {
             return Poll::Ready(());
         }
         let timer = *self.timer.get_or_insert_with(|| {
-            world.timer_next += 1;
-            world.timer_next
+            scheduler.timer_next += 1;
+            scheduler.timer_next
         });
-        world.timers.insert((self.deadline, timer), context.waker().clone());
+        scheduler.timers.insert((self.deadline, timer), context.waker().clone());
         Poll::Pending
     }
 }
@@ -223,7 +223,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(timer) = self.timer {
-            self.world.lock().unwrap().timers.remove(&(self.deadline, timer));
+            self.scheduler.lock().unwrap().timers.remove(&(self.deadline, timer));
         }
     }
 }

@@ -1,5 +1,4 @@
-//! How fast the simulator looks, as ratios to the bare executor in the same run, so that the
-//! figures hold on any machine.
+//! Measures the simulator's speed. The ratio to the bare executor is comparable across machines.
 
 use crate::sweep::{Sweep, thread_time};
 use mooseng_sim::machine;
@@ -46,11 +45,11 @@ pub fn measure(seeds: u64, threads: usize) -> Speed {
 impl fmt::Display for Speed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "bare executor, 20 hosts pinging   {:>10.0} simulated s per core s", self.executor)?;
-        writeln!(f, "clusters of the swarm             {:>10.0} simulated s per core s", self.cluster)?;
-        writeln!(f, "their ratio                       {:>10.4}", self.cluster / self.executor)?;
+        writeln!(f, "swarm clusters                    {:>10.0} simulated s per core s", self.cluster)?;
+        writeln!(f, "ratio                             {:>10.4}", self.cluster / self.executor)?;
         writeln!(f, "seeds per core-hour               {:>10.0}", self.seeds_per_core_hour)?;
-        writeln!(f, "acknowledged a seed, median       {:>10}", self.acknowledged_median)?;
-        writeln!(f, "faults a seed, median             {:>10}", self.faults_median)?;
+        writeln!(f, "acknowledged per seed, median     {:>10}", self.acknowledged_median)?;
+        writeln!(f, "faults per seed, median           {:>10}", self.faults_median)?;
         write!(f, "findings                          {:>10}", self.findings)
     }
 }

@@ -1,6 +1,5 @@
-//! The runner behind `cargo sim`: sweeps over seeds, the scoreboard of planted bugs, the check of
-//! determinism, and the stories that each show one property. What a run is, it leaves to
-//! [`mooseng_sim`].
+//! The runner behind `cargo sim`: seed sweeps, the planted bug scoreboard, the determinism check and stories.
+//! [`mooseng_sim`] executes the runs.
 
 pub mod bench;
 pub mod bugs;
@@ -13,11 +12,14 @@ pub mod tally;
 
 use mooseng_sim::plan::{Budget, Plan, Weights};
 
-/// What seeds can be drawn for: everything about metadata; whole clusters, with the bytes of files; the same
-/// through mounts, one of which does something at a time, or all of them; files
-/// of every class, and as much of them lost as they are made for; one failure at a time at default
-/// settings, long or short; ten minutes of load on disks that stall; what no replica can detect; more
-/// lost of files than they are made for.
+/// The scenarios for which plans can be generated.
+///
+/// - `swarm`: metadata only. `cluster`: with file data.
+/// - `mounts`, `races`: through mounts, one at a time or concurrently.
+/// - `stripes`, `cluster-beyond`: losses within or beyond what each storage class tolerates.
+/// - `failover`, `flaps`: one long or short failure at a time, with default settings.
+/// - `stalls`: ten minutes of load on stalling disks.
+/// - `beyond`: faults that no replica can detect.
 pub const SCENARIOS: [&str; 10] = [
     "swarm",
     "cluster",
@@ -31,7 +33,7 @@ pub const SCENARIOS: [&str; 10] = [
     "cluster-beyond",
 ];
 
-/// What a seed means in one of the scenarios.
+/// Generates the plan for a scenario and seed.
 pub fn draw(scenario: &str, seed: u64) -> Plan {
     match scenario {
         "cluster" => Plan::draw(seed, &Weights::cluster()),

@@ -3,7 +3,7 @@
 
 use clap::{Args, Parser, Subcommand};
 use mooseng_scenarios::sweep::{Sweep, run_caught};
-use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, draw, exhaustive, output, remark, say};
+use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, draw, errln, exhaustive, outln, output};
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{Failure, Report, RunOptions};
 use mooseng_sim::shrink::shrink;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Parser)]
-#[command(name = "cargo sim", about = "Run whole clusters under simulated disasters, one seed each")]
+#[command(name = "cargo sim", about = "Run whole clusters in a deterministic simulator with fault injection")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -19,35 +19,35 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run many seeds and say what they found.
+    /// Run many seeds and report failures.
     Run {
         #[arg(value_parser = SCENARIOS)]
         scenario: String,
         #[arg(long, default_value_t = 1_000)]
         seeds: u64,
         /// The first seed.
-        #[arg(long, default_value = "0", value_parser = number)]
+        #[arg(long, default_value = "0", value_parser = parse_number)]
         from: u64,
         #[command(flatten)]
-        common: Common,
+        common: SweepArgs,
         /// Stop at the first finding.
         #[arg(long)]
         until_found: bool,
-        /// Fail too if a kind of fault was never injected or a probe never reached.
+        /// Also fail if a fault kind was never injected or a probe never reached.
         #[arg(long)]
         complete: bool,
     },
     /// Run one seed or plan again.
     Replay {
         #[command(flatten)]
-        which: Which,
+        source: PlanSource,
         /// Print one line per event.
         #[arg(long)]
         trace: bool,
-        /// Print every turn of the machine, tasks and timers included.
+        /// Print every scheduler turn, including tasks and timers.
         #[arg(long)]
         turns: bool,
-        /// Write a page with a lane per node.
+        /// Write an HTML timeline with one lane per node.
         #[arg(long)]
         html: Option<PathBuf>,
         #[arg(long)]
@@ -56,14 +56,14 @@ enum Command {
     /// Reduce a failing seed or plan to the few events that matter.
     Shrink {
         #[command(flatten)]
-        which: Which,
+        source: PlanSource,
         /// Where to write the smaller plan; it is printed otherwise.
         #[arg(long)]
         out: Option<PathBuf>,
     },
-    /// Plant each known bug and say whether it is caught.
+    /// Plant each known bug and report whether it is caught.
     Bugs {
-        /// What CI runs: each bug begins with its recorded seed, and controls get fewer seeds.
+        /// CI mode: try each bug's recorded seed first, and run fewer seeds for controls.
         #[arg(long)]
         quick: bool,
         /// Record the seed that catches each bug in scenarios/catches.txt.
@@ -81,7 +81,7 @@ enum Command {
         #[arg(long, default_value_t = cores())]
         threads: usize,
     },
-    /// Measure the simulator beside its own bare executor.
+    /// Measure the simulator's speed relative to its bare executor.
     Bench {
         #[arg(long, default_value_t = 400)]
         seeds: u64,
@@ -90,19 +90,19 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         threads: usize,
     },
-    /// Check that a seed means one run, here, in a fresh process and in another environment.
+    /// Check that seeds replay identically in this process, a fresh one and another environment.
     Determinism {
         #[arg(long, default_value_t = 50)]
         seeds: u64,
-        #[arg(long, default_value = "0", value_parser = number)]
+        #[arg(long, default_value = "0", value_parser = parse_number)]
         from: u64,
     },
-    /// Every small workload of the journal, the chunk store and the shard, with a crash at every place.
+    /// Crash-test every small workload of the journal, the chunk store and the shard.
     Exhaustive {
         /// The longest workload, in operations.
         #[arg(long, default_value_t = 2)]
         longest: usize,
-        /// Crash at every so many-th place of the shard.
+        /// Crash the shard at every Nth crash point.
         #[arg(long, default_value_t = 20)]
         stride: u64,
         #[arg(long, default_value_t = cores())]
@@ -111,20 +111,20 @@ enum Command {
     /// Print the plan that a seed expands into.
     Plan {
         #[command(flatten)]
-        which: Which,
+        source: PlanSource,
     },
     /// Print the trace hashes of some seeds.
     #[command(hide = true)]
     Hashes {
         #[arg(long)]
         seeds: u64,
-        #[arg(long, value_parser = number)]
+        #[arg(long, value_parser = parse_number)]
         from: u64,
     },
 }
 
 #[derive(Args)]
-struct Common {
+struct SweepArgs {
     /// Plant this bug.
     #[arg(long)]
     bug: Option<String>,
@@ -135,10 +135,10 @@ struct Common {
 }
 
 #[derive(Args)]
-struct Which {
+struct PlanSource {
     #[arg(value_parser = SCENARIOS)]
     scenario: Option<String>,
-    #[arg(long, value_parser = number)]
+    #[arg(long, value_parser = parse_number)]
     seed: Option<u64>,
     /// A plan file, instead of a seed.
     #[arg(long, conflicts_with = "seed")]
@@ -152,8 +152,8 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// A number, decimal or with `0x`.
-fn number(text: &str) -> Result<u64, String> {
+/// Parses a decimal or `0x` hexadecimal number.
+fn parse_number(text: &str) -> Result<u64, String> {
     let parsed = match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),
         None => text.parse(),
@@ -166,28 +166,29 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(line) => {
-            remark!("cargo sim: {line}");
+            errln!("cargo sim: {line}");
             ExitCode::from(2)
         }
     }
 }
 
-/// True if everything was as it should be.
+/// Runs a command and returns whether its checks passed.
 fn dispatch(command: Command) -> Result<bool, String> {
     match command {
         Command::Run { scenario, seeds, from, common, until_found, complete } => {
             sweep(&scenario, seeds, from, &common, until_found, complete)
         }
-        Command::Replay { which, trace, turns, html, json } => {
-            let show = Show { trace, turns, html, json };
-            replay(&which, show)
+        Command::Replay { source, trace, turns, html, json } => {
+            let show = ReplayOutput { trace, turns, html, json };
+            replay(&source, show)
         }
-        Command::Shrink { which, out } => shrink_one(&which, out),
+        Command::Shrink { source, out } => shrink_one(&source, out),
         Command::Bugs { quick, record, only, shrink, seeds, json, threads } => {
             let seeds = seeds.unwrap_or(2_000);
             let control_seeds = if quick { 100 } else { seeds.min(1_000) };
-            let hunt = bugs::Hunt { seeds, control_seeds, recorded_first: quick, threads, shrink, only };
-            let scores = bugs::scoreboard(&hunt);
+            let config =
+                bugs::SearchConfig { seeds, control_seeds, recorded_first: quick, threads, shrink, only };
+            let scores = bugs::scoreboard(&config);
             if record {
                 bugs::record(&scores)?;
             }
@@ -200,23 +201,23 @@ fn dispatch(command: Command) -> Result<bool, String> {
         }
         Command::Determinism { seeds, from } => {
             let result = determinism::check(from, seeds);
-            say!("{}", result.as_ref().unwrap_or_else(|differs| differs));
+            outln!("{}", result.as_ref().unwrap_or_else(|differs| differs));
             Ok(result.is_ok())
         }
         Command::Exhaustive { longest, stride, threads } => {
             let journal = mooseng_sim::exhaustive::journal(longest)?;
-            say!("journal: {} workloads, {} crashes, all survived", journal.workloads, journal.crashes);
+            outln!("journal: {} workloads, {} crashes, all survived", journal.workloads, journal.crashes);
             let store = mooseng_sim::exhaustive::store(longest)?;
-            say!("chunk store: {} workloads, {} crashes, all survived", store.workloads, store.crashes);
-            say!("shard: {}, all survived", exhaustive::shard(longest, stride, threads)?);
+            outln!("chunk store: {} workloads, {} crashes, all survived", store.workloads, store.crashes);
+            outln!("shard: {}, all survived", exhaustive::shard(longest, stride, threads)?);
             Ok(true)
         }
-        Command::Plan { which } => {
-            output::say(format_args!("{}", which.plan()?.to_text()));
+        Command::Plan { source } => {
+            output::write_stdout(format_args!("{}", source.plan()?.to_text()));
             Ok(true)
         }
         Command::Hashes { seeds, from } => {
-            determinism::hashes(from, seeds).iter().for_each(|line| say!("{line}"));
+            determinism::hashes(from, seeds).iter().for_each(|line| outln!("{line}"));
             Ok(true)
         }
     }
@@ -224,16 +225,16 @@ fn dispatch(command: Command) -> Result<bool, String> {
 
 fn print_as<T: serde::Serialize + std::fmt::Display>(json: bool, value: &T) {
     if json {
-        say!("{}", serde_json::to_string_pretty(value).expect("figures are always JSON"));
+        outln!("{}", serde_json::to_string_pretty(value).expect("results serialize to JSON"));
     } else {
-        say!("{value}");
+        outln!("{value}");
     }
 }
 
 fn planted(plan: Plan, bug: Option<&str>) -> Result<Plan, String> {
     let Some(bug) = bug else { return Ok(plan) };
     let known = mooseng_sim::bugs::find(bug)
-        .ok_or_else(|| format!("no bug is called {bug:?}: `cargo sim bugs` lists them"))?;
+        .ok_or_else(|| format!("unknown bug {bug:?}: `cargo sim bugs` lists them"))?;
     Ok(plan.with_bug(known.name))
 }
 
@@ -241,7 +242,7 @@ fn sweep(
     scenario: &str,
     seeds: u64,
     from: u64,
-    common: &Common,
+    common: &SweepArgs,
     until_found: bool,
     complete: bool,
 ) -> Result<bool, String> {
@@ -259,19 +260,21 @@ fn sweep(
     let tally = sweep.run();
     print_as(common.json, &tally);
     if !common.json {
-        say!("excluded combinations of faults:");
-        mooseng_sim::plan::EXCLUDED.iter().for_each(|excluded| say!("  {}: {}", excluded.what, excluded.why));
+        outln!("excluded combinations of faults:");
+        mooseng_sim::plan::EXCLUDED
+            .iter()
+            .for_each(|excluded| outln!("  {}: {}", excluded.what, excluded.why));
     }
-    let whole = tally.faults_missing().is_empty() && tally.probes_missing().is_empty();
-    Ok(tally.findings.is_empty() && (whole || !complete))
+    let covered = tally.faults_missing().is_empty() && tally.probes_missing().is_empty();
+    Ok(tally.findings.is_empty() && (covered || !complete))
 }
 
-/// The one line to paste.
+/// The command that reproduces a failure.
 fn replay_line(scenario: &str, seed: u64, bug: Option<&str>, failure: &Failure) -> String {
     let bug = bug.map(|name| format!(" --bug {name}")).unwrap_or_default();
-    let place = commit().map(|commit| format!("commit {commit}, ")).unwrap_or_default();
+    let revision = commit().map(|commit| format!("commit {commit}, ")).unwrap_or_default();
     format!(
-        "cargo sim replay {scenario} --seed {seed:#x}{bug}   # {place}at {}: {} {}",
+        "cargo sim replay {scenario} --seed {seed:#x}{bug}   # {revision}at {}: {} {}",
         failure.at, failure.promise, failure.oracle
     )
 }
@@ -282,7 +285,7 @@ fn commit() -> Option<String> {
     output.status.success().then(|| text.trim().to_owned())
 }
 
-impl Which {
+impl PlanSource {
     fn plan(&self) -> Result<Plan, String> {
         if let Some(path) = &self.plan {
             let text =
@@ -290,40 +293,39 @@ impl Which {
             let plan = Plan::from_text(&text).map_err(|error| format!("{}: {error}", path.display()))?;
             return planted(plan, self.bug.as_deref());
         }
-        let seed = self.seed.ok_or("name what to run: --seed N or --plan FILE")?;
+        let seed = self.seed.ok_or("specify --seed N or --plan FILE")?;
         planted(draw(self.scenario.as_deref().unwrap_or("swarm"), seed), self.bug.as_deref())
     }
 }
 
-/// What to show of a run.
-struct Show {
+struct ReplayOutput {
     trace: bool,
     turns: bool,
     html: Option<PathBuf>,
     json: bool,
 }
 
-fn replay(which: &Which, show: Show) -> Result<bool, String> {
-    let plan = which.plan()?;
+fn replay(source: &PlanSource, show: ReplayOutput) -> Result<bool, String> {
+    let plan = source.plan()?;
     let trace = show.trace || show.turns || show.html.is_some();
     let report = run_caught(&plan, &RunOptions { trace });
-    if let (true, Some(told)) = (show.turns, &report.told) {
-        told.turns.iter().for_each(|line| say!("{line}"));
+    if let (true, Some(trace)) = (show.turns, &report.trace) {
+        trace.turns.iter().for_each(|line| outln!("{line}"));
     }
-    if let (true, Some(told)) = (show.trace, &report.told) {
-        told.lines.iter().for_each(|line| say!("{line}"));
+    if let (true, Some(trace)) = (show.trace, &report.trace) {
+        trace.lines.iter().for_each(|line| outln!("{line}"));
     }
     if let Some(path) = show.html {
         let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
         let page =
-            report.html(&plan, format!("cargo sim {command}")).ok_or("a panic leaves nothing to draw")?;
+            report.html(&plan, format!("cargo sim {command}")).ok_or("no timeline: the run panicked")?;
         std::fs::write(&path, page).map_err(|error| format!("{}: {error}", path.display()))?;
-        remark!("wrote {}", path.display());
+        errln!("wrote {}", path.display());
     }
     if show.json {
-        say!("{}", serde_json::to_string_pretty(&report.summary()).expect("a report is always JSON"));
+        outln!("{}", serde_json::to_string_pretty(&report.summary()).expect("a report serializes to JSON"));
     } else {
-        say!("{}", describe(&report));
+        outln!("{}", describe(&report));
     }
     Ok(report.failure.is_none())
 }
@@ -348,43 +350,43 @@ fn describe(report: &Report) -> String {
     )
 }
 
-fn shrink_one(which: &Which, out: Option<PathBuf>) -> Result<bool, String> {
-    let plan = which.plan()?;
+fn shrink_one(source: &PlanSource, out: Option<PathBuf>) -> Result<bool, String> {
+    let plan = source.plan()?;
     let failure = run_caught(&plan, &RunOptions::default())
         .failure
         .ok_or("this run does not fail: nothing to shrink")?;
-    remark!("{} events fail with {} {}: {}", plan.events(), failure.promise, failure.oracle, failure.what);
+    errln!("{} events fail with {} {}: {}", plan.events(), failure.promise, failure.oracle, failure.what);
     let mut runs = 0;
     let mut attempt = |candidate: &Plan| {
         runs += 1;
         run_caught(candidate, &RunOptions::default())
     };
     let small = shrink(&plan, &failure, &mut attempt);
-    remark!("{} events after {runs} runs", small.events());
+    errln!("{} events after {runs} runs", small.events());
     match out {
-        None => output::say(format_args!("{}", small.to_text())),
+        None => output::write_stdout(format_args!("{}", small.to_text())),
         Some(path) => {
             std::fs::write(&path, small.to_text()).map_err(|error| format!("{}: {error}", path.display()))?;
-            say!("cargo sim replay --plan {}", path.display());
+            outln!("cargo sim replay --plan {}", path.display());
         }
     }
     Ok(true)
 }
 
 fn print_scores(scores: &[bugs::Score], json: bool) -> bool {
-    let wrong = scores.iter().filter(|score| !score.right).count();
+    let wrong = scores.iter().filter(|score| !score.passed).count();
     if json {
-        say!("{}", serde_json::to_string_pretty(&scores).expect("scores are always JSON"));
+        outln!("{}", serde_json::to_string_pretty(&scores).expect("scores serialize to JSON"));
     } else {
-        say!("");
-        scores.iter().for_each(|score| say!("{}", bugs::line(score)));
+        outln!("");
+        scores.iter().for_each(|score| outln!("{}", bugs::line(score)));
         let mut events: Vec<usize> =
             scores.iter().filter_map(|score| score.shrunk.map(|shrunk| shrunk.events)).collect();
         events.sort_unstable();
-        if let (Some(median), Some(most)) = (events.get(events.len() / 2), events.last()) {
-            say!("events of the shrunk plans: {median} in the median, {most} at the most");
+        if let (Some(median), Some(max)) = (events.get(events.len() / 2), events.last()) {
+            outln!("events per shrunk plan: median {median}, max {max}");
         }
-        say!("{} bugs and controls, {wrong} not as they should be", scores.len());
+        outln!("{} bugs and controls, {wrong} failed", scores.len());
     }
     wrong == 0
 }

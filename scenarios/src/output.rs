@@ -1,33 +1,33 @@
-//! What the runner prints. A reader that has seen enough, as `head`, closes its end of the pipe, and
-//! that ends the runner in silence instead of with a panic.
+//! The runner's output. If a reader such as `head` closes the pipe, the runner exits silently instead of
+//! panicking.
 
 use std::fmt::Arguments;
 use std::io::{Write, stderr, stdout};
 
-/// What a shell reports of a program that ended because nobody reads it any more.
-const UNREAD: i32 = 128 + 13;
+/// The status that a shell reports for a process killed by SIGPIPE.
+const SIGPIPE_STATUS: i32 = 128 + 13;
 
-/// What was asked for, to where it was asked for.
-pub fn say(text: Arguments<'_>) {
+/// Writes results to stdout. Exits if the write fails.
+pub fn write_stdout(text: Arguments<'_>) {
     if stdout().lock().write_fmt(text).is_err() {
-        std::process::exit(UNREAD);
+        std::process::exit(SIGPIPE_STATUS);
     }
 }
 
-/// How it is going, for whoever looks on: if nobody does, the work goes on all the same.
-pub fn remark(text: Arguments<'_>) {
+/// Writes progress to stderr. Ignores write errors.
+pub fn write_stderr(text: Arguments<'_>) {
     let mut stderr = stderr().lock();
     let _ = stderr.write_fmt(text).and_then(|()| stderr.flush());
 }
 
-/// A line of what was asked for.
+/// Prints a line to stdout.
 #[macro_export]
-macro_rules! say {
-    ($($text:tt)*) => { $crate::output::say(format_args!("{}\n", format_args!($($text)*))) };
+macro_rules! outln {
+    ($($text:tt)*) => { $crate::output::write_stdout(format_args!("{}\n", format_args!($($text)*))) };
 }
 
-/// A line for whoever looks on.
+/// Prints a line to stderr.
 #[macro_export]
-macro_rules! remark {
-    ($($text:tt)*) => { $crate::output::remark(format_args!("{}\n", format_args!($($text)*))) };
+macro_rules! errln {
+    ($($text:tt)*) => { $crate::output::write_stderr(format_args!("{}\n", format_args!($($text)*))) };
 }

@@ -1,5 +1,5 @@
-//! A story: a few lines that set a scene, say what goes wrong, and which property has to hold all
-//! the same. Told under several seeds, so that it does not hold by luck.
+//! A story is a short handwritten plan of clients and faults. It runs with several seeds, so that it cannot
+//! pass by luck.
 
 use crate::sweep::run_caught;
 use mooseng_sim::machine::Fault;
@@ -7,7 +7,7 @@ use mooseng_sim::plan::{Plan, PlannedFault, Step, When};
 use mooseng_sim::run::{Report, RunOptions};
 use std::time::Duration;
 
-/// How many seeds a story is told under.
+/// Seeds per story.
 const SEEDS: u64 = 16;
 
 #[derive(Clone)]
@@ -16,20 +16,20 @@ pub struct Story {
 }
 
 impl Story {
-    /// Three servers and no clients, on a good day.
+    /// Starts with three servers, no clients and no faults.
     pub fn new(name: &str) -> Self {
         Self { plan: Plan::quiet(name, 0) }
     }
 
-    /// The first phase, in which things go wrong, and the second, in which they are well again.
+    /// Sets the durations of the fault phase and of the recovery phase after it.
     #[must_use]
-    pub fn lasting(mut self, seconds: u64, then_seconds: u64) -> Self {
+    pub fn lasting(mut self, seconds: u64, recovery_seconds: u64) -> Self {
         self.plan.faults_end = Duration::from_secs(seconds);
-        self.plan.end = Duration::from_secs(seconds + then_seconds);
+        self.plan.end = Duration::from_secs(seconds + recovery_seconds);
         self
     }
 
-    /// Another client, and what it does.
+    /// Adds a client that runs `steps`.
     #[must_use]
     pub fn client(mut self, steps: &[&str]) -> Self {
         let read = |step: &&str| step.parse::<Step>().unwrap_or_else(|line| panic!("{step}: {line}"));
@@ -37,7 +37,7 @@ impl Story {
         self
     }
 
-    /// A client that does `steps` over and over, `times` times; `#` in a step is the round.
+    /// Adds a client that repeats `steps` `times` times. `#` in a step is replaced by the round number.
     #[must_use]
     pub fn busy_client(self, times: u32, steps: &[&str]) -> Self {
         let rounds: Vec<String> = (0..times)
@@ -47,32 +47,32 @@ impl Story {
         self.client(&rounds)
     }
 
-    /// Something goes wrong.
+    /// Adds a fault.
     #[must_use]
     pub fn fault(mut self, when: When, fault: Fault) -> Self {
         self.plan.faults.push(PlannedFault { when, fault });
         self
     }
 
-    /// Some time into the story.
+    /// Adds a fault `millis` after the start.
     #[must_use]
     pub fn at(self, millis: u64, fault: Fault) -> Self {
         self.fault(When::at(Duration::from_millis(millis)), fault)
     }
 
-    /// Anything else about the scene.
+    /// Edits the plan directly.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Plan)) -> Self {
         change(&mut self.plan);
         self
     }
 
-    /// Tells it; every promise has to hold under every seed. Gives the reports for more questions.
-    pub fn holds(self) -> Vec<Report> {
-        (0..SEEDS).map(|seed| self.tell(seed)).collect()
+    /// Runs all seeds and returns their reports. Panics if an oracle fails.
+    pub fn check(self) -> Vec<Report> {
+        (0..SEEDS).map(|seed| self.run_seed(seed)).collect()
     }
 
-    fn tell(&self, seed: u64) -> Report {
+    fn run_seed(&self, seed: u64) -> Report {
         let plan = Plan { seed, ..self.plan.clone() };
         let report = run_caught(&plan, &RunOptions::default());
         if let Some(failure) = &report.failure {

@@ -1,12 +1,11 @@
-//! Many seeds on many threads: each a simulation of its own, a panic in one a finding like any
-//! other.
+//! Runs many seeds in parallel, each as its own simulation. A panic counts as a finding.
 #![allow(
     clippy::disallowed_methods,
     reason = "the runner measures how fast the simulator is, and shows progress"
 )]
 
 use crate::tally::{Finding, Tally};
-use crate::{output, remark};
+use crate::{errln, output};
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{Failure, Report, RunOptions, run};
 use std::cell::{Cell, RefCell};
@@ -16,12 +15,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Which seeds to look at, and how.
+/// The seeds to run, and options.
 pub struct Sweep<'a> {
     pub first: u64,
     pub count: u64,
     pub threads: usize,
-    /// End at the first finding.
+    /// Stop at the first finding.
     pub until_found: bool,
     pub progress: bool,
     pub plan: &'a (dyn Fn(u64) -> Plan + Sync),
@@ -47,12 +46,12 @@ impl Sweep<'_> {
                         let took = thread_time().saturating_sub(start);
                         let finding = report.failure.as_ref().map(|failure| self.finding(seed, failure));
                         if let (true, Some(finding)) = (self.progress, &finding) {
-                            remark!("{}\n    {}", finding.replay, finding.what);
+                            errln!("{}\n    {}", finding.replay, finding.what);
                         }
                         if finding.is_some() && self.until_found {
                             stop.store(true, Ordering::Relaxed);
                         }
-                        let mut tally = tally.lock().expect("no thread panics while it adds");
+                        let mut tally = tally.lock().expect("the lock is not poisoned");
                         tally.add(&report, took);
                         tally.findings.extend(finding);
                     }
@@ -62,7 +61,7 @@ impl Sweep<'_> {
                 self.show_progress(&tally, &stop);
             }
         });
-        let mut tally = tally.into_inner().expect("no thread panics while it adds");
+        let mut tally = tally.into_inner().expect("the lock is not poisoned");
         tally.findings.sort_by_key(|finding| finding.seed);
         tally
     }
@@ -78,38 +77,37 @@ impl Sweep<'_> {
         }
     }
 
-    /// One line that is written over on a terminal, a line now and then elsewhere.
+    /// Updates one line on a terminal. Otherwise prints a line for every 10% of the seeds.
     fn show_progress(&self, tally: &Mutex<Tally>, stop: &AtomicBool) {
         let terminal = std::io::stderr().is_terminal();
         let pause = Duration::from_millis(if terminal { 500 } else { 100 });
-        let mut said = 0;
+        let mut tenths_shown = 0;
         loop {
             std::thread::sleep(pause);
             let (seeds, findings, speed) = {
-                let tally = tally.lock().expect("no thread panics while it adds");
+                let tally = tally.lock().expect("the lock is not poisoned");
                 (tally.seeds, tally.findings.len(), tally.seeds_per_core_hour())
             };
-            let over = seeds >= self.count || stop.load(Ordering::Relaxed);
+            let done = seeds >= self.count || stop.load(Ordering::Relaxed);
             let line =
                 format!("{seeds}/{} seeds, {findings} findings, {speed:.0} seeds per core-hour", self.count);
             if terminal {
-                output::remark(format_args!("\r{line}   {}", if over { "\n" } else { "" }));
-            } else if seeds * 10 / self.count.max(1) > said {
-                said = seeds * 10 / self.count.max(1);
-                remark!("{line}");
+                output::write_stderr(format_args!("\r{line}   {}", if done { "\n" } else { "" }));
+            } else if seeds * 10 / self.count.max(1) > tenths_shown {
+                tenths_shown = seeds * 10 / self.count.max(1);
+                errln!("{line}");
             }
-            if over {
+            if done {
                 return;
             }
         }
     }
 }
 
-/// How long this thread has had a core to itself, by the kernel's account: what a seed costs does
-/// not depend on what else the machine is doing. Zero where the kernel does not say.
+/// This thread's CPU time, which is independent of other load. Zero if the kernel does not report it.
 pub(crate) fn thread_time() -> Duration {
-    let account = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let nanos = account.split_ascii_whitespace().next().and_then(|nanos| nanos.parse().ok());
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let nanos = schedstat.split_ascii_whitespace().next().and_then(|nanos| nanos.parse().ok());
     Duration::from_nanos(nanos.unwrap_or(0))
 }
 
@@ -122,10 +120,10 @@ thread_local! {
 pub fn run_caught(plan: &Plan, options: &RunOptions) -> Report {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if !CATCHING.get() {
-                return usual(panic);
+                return previous_hook(panic);
             }
             let place = panic.location().map(|location| format!("{}:{}", location.file(), location.line()));
             let text =
@@ -139,7 +137,7 @@ pub fn run_caught(plan: &Plan, options: &RunOptions) -> Report {
     match result {
         Ok(report) => report,
         Err(_) => {
-            let what = PANIC.take().unwrap_or_else(|| "a panic without words".to_owned());
+            let what = PANIC.take().unwrap_or_else(|| "a panic without a message".to_owned());
             Report { failure: Some(Failure::panic(what)), ..Report::default() }
         }
     }

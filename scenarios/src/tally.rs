@@ -1,4 +1,4 @@
-//! What many runs add up to, and how it is printed. Knows reports, not how they were made.
+//! Aggregates and prints the reports of many runs.
 
 use mooseng_sim::run::Report;
 use serde::Serialize;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// A failing run, with what reproduces it.
+/// A failing run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
     pub seed: u64,
@@ -15,11 +15,11 @@ pub struct Finding {
     pub what: String,
     /// Simulated time of the failure.
     pub at: String,
-    /// The line to paste.
+    /// The command that reproduces it.
     pub replay: String,
 }
 
-/// Sums over runs.
+/// Totals over all runs.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Tally {
     pub seeds: u64,
@@ -68,7 +68,7 @@ impl Tally {
         self.simulated_seconds / self.core_seconds.max(1e-9)
     }
 
-    /// Kinds of fault, of all there are, that no run has injected.
+    /// Fault kinds that no run injected.
     pub fn faults_missing(&self) -> Vec<&'static str> {
         mooseng_sim::run::FAULT_KINDS
             .iter()
@@ -77,13 +77,13 @@ impl Tally {
             .collect()
     }
 
-    /// Probes, of all there are, that no run has reached.
+    /// Probes that no run reached.
     pub fn probes_missing(&self) -> Vec<&'static str> {
         mooseng_sim::run::PROBES.iter().copied().filter(|probe| !self.probes.contains_key(*probe)).collect()
     }
 }
 
-/// The value at a percentage of a list, 0 if there is none.
+/// Returns a percentile of `values`, or 0 if they are empty.
 pub fn percentile<T: Copy + PartialOrd + Default>(values: &[T], percent: usize) -> T {
     let mut sorted = values.to_vec();
     sorted.sort_by(|left, right| left.partial_cmp(right).unwrap_or(std::cmp::Ordering::Equal));
@@ -97,11 +97,11 @@ impl fmt::Display for Tally {
         writeln!(f, "simulated s per core s     {:>12.0}", self.speed())?;
         writeln!(f, "operations checked         {:>12}", self.operations)?;
         let acknowledged = percentile(&self.acknowledged_each, 50);
-        writeln!(f, "operations acknowledged    {:>12}   median a seed {acknowledged}", self.acknowledged)?;
+        writeln!(f, "operations acknowledged    {:>12}   median per seed {acknowledged}", self.acknowledged)?;
         let faults: u64 = self.faults.values().sum();
         writeln!(
             f,
-            "faults injected            {faults:>12}   median a seed {}",
+            "faults injected            {faults:>12}   median per seed {}",
             percentile(&self.faults_each, 50)
         )?;
         for (kind, count) in &self.faults {
@@ -110,10 +110,10 @@ impl fmt::Display for Tally {
         writeln!(f, "elections                  {:>12}", self.elections)?;
         if !self.failovers_ms.is_empty() {
             let at = |percent| percentile(&self.failovers_ms, percent);
-            let (median, late, longest) = (at(50), at(99), at(100));
+            let (median, p99, longest) = (at(50), at(99), at(100));
             writeln!(
                 f,
-                "failovers                  {:>12}   ms: median {median:.0}, p99 {late:.0}, longest {longest:.0}",
+                "failovers                  {:>12}   ms: median {median:.0}, p99 {p99:.0}, longest {longest:.0}",
                 self.failovers_ms.len()
             )?;
         }

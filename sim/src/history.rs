@@ -1,5 +1,5 @@
-//! What the clients of a run saw, in true simulated time, and what the replicas say was committed.
-//! Everything the oracles judge by; it judges nothing itself.
+//! The input of the oracles: the calls of all clients, in true simulated time, and the log that the replicas
+//! reported as committed.
 
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};
@@ -7,18 +7,18 @@ use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What a client asked.
+/// The change or query that a client submitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum CallInput {
     Change(Op),
-    Question(Query),
+    Query(Query),
 }
 
-/// Names a change for good, through every retry of it.
+/// The request ID of a change. It stays the same across retries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Request {
     pub session: SessionId,
-    /// From 1.
+    /// Starts at 1.
     pub sequence: u64,
 }
 
@@ -33,12 +33,12 @@ impl fmt::Display for Request {
 pub enum Ending {
     /// The run ended first, or the client died.
     Never,
-    /// `index`: at which log index it took effect, or the applied index that a question saw. `cached`:
-    /// the client says that it was true there, and has been up to now.
+    /// `index` is the log index of a change, or the applied index that a query saw. If `cached` is set, the
+    /// client claims that the result has been valid from that index until now.
     Answered { at: Instant, outcome: Outcome, index: u64, cached: bool },
-    /// The client was told that it was not carried out and never will be.
-    NotCarriedOut { at: Instant },
-    /// An answer, too: the data that came with a commit belong on chunk servers first. Nothing was changed.
+    /// The client learned that the call was not executed and never will be.
+    NotExecuted { at: Instant },
+    /// The server replied that the commit's data must first be stored on chunk servers. Nothing changed.
     StoreFirst { at: Instant },
     /// The client gave up. A change may have taken effect, or may yet.
     Unknown { at: Instant },
@@ -47,21 +47,21 @@ pub enum Ending {
 /// One call of one client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// Its place in the history, from 0.
+    /// Position in the history, from 0.
     pub number: usize,
     /// Clients count from 0, in the order of the plan.
     pub client: usize,
-    /// In whose name it asked.
+    /// The credentials of the call.
     pub caller: Caller,
-    /// Of a change that got as far as having one.
+    /// Set once a change has been assigned a request ID.
     pub request: Option<Request>,
-    pub asked: Asked,
+    pub input: CallInput,
     pub called: Instant,
     pub ending: Ending,
 }
 
 impl Operation {
-    /// When its client knew the answer.
+    /// The time, outcome and log index of the reply, if the client received one.
     pub fn answered(&self) -> Option<(Instant, &Outcome, u64)> {
         match &self.ending {
             Ending::Answered { at, outcome, index, .. } => Some((*at, outcome, *index)),
@@ -69,31 +69,31 @@ impl Operation {
         }
     }
 
-    /// When the call was over for its client, whatever it learned.
+    /// When the call returned, with or without a reply.
     pub fn ended(&self) -> Option<Instant> {
         match &self.ending {
             Ending::Never => None,
             Ending::Answered { at, .. }
-            | Ending::NotCarriedOut { at }
+            | Ending::NotExecuted { at }
             | Ending::StoreFirst { at }
             | Ending::Unknown { at } => Some(*at),
         }
     }
 
-    /// Did its client answer it from what it was told before?
+    /// Whether the client served the call from its cache.
     pub fn is_cached(&self) -> bool {
         matches!(self.ending, Ending::Answered { cached: true, .. })
     }
 
     pub fn change(&self) -> Option<&Op> {
-        match &self.asked {
-            Asked::Change(operation) => Some(operation),
-            Asked::Question(_) => None,
+        match &self.input {
+            CallInput::Change(operation) => Some(operation),
+            CallInput::Query(_) => None,
         }
     }
 
-    /// The number the model knows it by: 0 is the root's there.
-    pub fn maker(&self) -> u64 {
+    /// The key of this operation in the model. Key 0 is reserved for the root.
+    pub fn model_key(&self) -> u64 {
         self.number as u64 + 1
     }
 }
@@ -104,14 +104,14 @@ impl fmt::Display for Operation {
         if self.caller != Caller::ROOT {
             write!(f, "by {} ", self.caller.uid)?;
         }
-        match &self.asked {
-            Asked::Change(operation) => write!(f, "{operation:?}"),
-            Asked::Question(query) => write!(f, "{query:?}"),
+        match &self.input {
+            CallInput::Change(operation) => write!(f, "{operation:?}"),
+            CallInput::Query(query) => write!(f, "{query:?}"),
         }
     }
 }
 
-/// Every call of a run, in the order they were made.
+/// Every call of a run, ordered by start time.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
@@ -119,29 +119,29 @@ pub struct History {
 }
 
 impl History {
-    /// A call begins; gives its number.
-    pub fn call(&mut self, client: usize, caller: Caller, asked: Asked, at: Instant) -> usize {
+    /// Records the start of a call and returns its number.
+    pub fn call(&mut self, client: usize, caller: Caller, input: CallInput, at: Instant) -> usize {
         let number = self.operations.len();
         let last = self.operations.last().map_or(Instant::ZERO, |operation| operation.called);
-        assert!(last <= at, "calls are written down in the order of true time");
+        assert!(last <= at, "calls are recorded in time order");
         self.operations.push(Operation {
             number,
             client,
             caller,
             request: None,
-            asked,
+            input,
             called: at,
             ending: Ending::Never,
         });
         number
     }
 
-    /// The client gave the call its name, which stays through every retry. Only once: a change
-    /// that is asked again under another name is another call. Gives the call that had it before,
-    /// and keeps it, if there is one: that is never right.
-    pub fn name(&mut self, number: usize, request: Request) -> Option<usize> {
+    /// Records the request ID of a call. The ID never changes: a change resubmitted under a new ID is a new
+    /// call. If another call already has this ID, which is a bug, that call keeps it and its number is
+    /// returned.
+    pub fn set_request(&mut self, number: usize, request: Request) -> Option<usize> {
         let operation = &mut self.operations[number];
-        assert!(operation.request.is_none_or(|before| before == request), "a call changed its name");
+        assert!(operation.request.is_none_or(|before| before == request), "a call changed its request ID");
         operation.request = Some(request);
         let holder = *self.by_request.entry(request).or_insert(number);
         (holder != number).then_some(holder)
@@ -162,33 +162,34 @@ impl History {
         self.by_request.get(&request).map(|number| &self.operations[*number])
     }
 
-    /// Changes whose client was told that they were carried out or refused by the rules, with the
-    /// outcome and the index.
+    /// The changes whose client received an outcome (success or refusal), with that outcome and the log
+    /// index.
     pub fn acknowledged(&self) -> impl Iterator<Item = (&Operation, &Outcome, u64)> {
         let changes = self.operations.iter().filter(|operation| operation.change().is_some());
         changes.filter_map(|change| change.answered().map(|(_, outcome, index)| (change, outcome, index)))
     }
 }
 
-/// What is committed at one index of a group's log.
+/// A committed entry of a group's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
     pub term: u64,
-    /// The change that took effect here; none for everything else: an empty entry, a session's
-    /// opening, a retry of what took effect before, a change that its session had no right to.
+    /// The change that took effect at this index. `None` for all other entries: an empty entry, a session
+    /// open, a duplicate, or a change that its session was not entitled to make.
     pub request: Option<Request>,
-    /// What the replica that told of it answered, where that is known.
+    /// The outcome that the replica reported, if known.
     pub outcome: Option<Outcome>,
 }
 
-/// The committed log of a group, from what replicas said they applied.
+/// The committed log of a group, built from the entries that replicas reported as applied.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CommitLog {
     entries: BTreeMap<u64, Committed>,
 }
 
 impl CommitLog {
-    /// A replica applied this. An error if another one applied something else there.
+    /// Records an applied entry. Fails with the earlier entry if a replica reported a different one at this
+    /// index.
     pub fn record(&mut self, index: u64, entry: &Committed) -> Result<(), Box<Committed>> {
         let known = self.entries.entry(index).or_insert_with(|| entry.clone());
         let outcome_differs =
@@ -214,7 +215,7 @@ impl CommitLog {
         self.entries.last_key_value().map_or(0, |(index, _)| *index)
     }
 
-    /// The first index below the last that no replica told of: the log is no witness then.
+    /// The first gap in the reported indexes. A log with a gap does not establish the commit order.
     pub fn hole(&self) -> Option<u64> {
         let (first, _) = self.entries.first_key_value()?;
         let mut expected = (*first..).zip(self.entries.keys());
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_disagree_on_an_entry_are_told_apart() {
+    fn conflicting_entries_at_one_index_are_rejected() {
         let mut log = CommitLog::default();
         assert_eq!(log.record(7, &entry(1)), Ok(()));
         assert_eq!(log.record(7, &entry(1)), Ok(()));

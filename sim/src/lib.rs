@@ -1,6 +1,6 @@
-//! The simulator: a machine on which whole clusters run in one process under one seed
-//! ([`machine`]), and what judges them: a reference file system ([`model`]), oracles over what
-//! clients and replicas saw ([`oracle`], [`history`]), and plans that say what is to happen ([`plan`]).
+//! The deterministic simulator. Whole clusters run in one process from one seed on a simulated [`machine`],
+//! following a [`plan`]. Oracles ([`oracle`]) check the [`history`] of client calls and the replicas' state
+//! against a reference file system ([`model`]).
 
 pub mod bugs;
 mod cluster;

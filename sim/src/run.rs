@@ -1,5 +1,4 @@
-//! One run: a plan goes in, a report comes out. The same plan gives the same report, on any
-//! machine, in any process.
+//! Runs a plan and returns a report. The same plan gives the same report on any machine and in any process.
 
 use crate::cluster;
 use crate::history::History;
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 pub use crate::bugs::PROBES;
 
-/// The kinds of fault that runs within the budget inject: none of them may stay at zero.
+/// The fault kinds that runs within the fault budget inject. Each must occur at least once.
 pub const FAULT_KINDS: &[&str] = &[
     "bit-rot",
     "clog",
@@ -37,7 +36,7 @@ pub const FAULT_KINDS: &[&str] = &[
     "partition",
     "pause",
     "reset",
-    "rubbish",
+    "malformed",
     "slow-cpu",
     "slow-link",
     "suspend",
@@ -48,39 +47,39 @@ pub const FAULT_KINDS: &[&str] = &[
     "wall-step",
 ];
 
-/// A finding is told in no more than so many characters.
+/// Max characters in the text of a failure.
 const TEXT_CHARS_MAX: usize = 2_000;
 
-/// What to keep of a run beside its result.
+/// Selects what a run records besides its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RunOptions {
-    /// Everything that was told: one readable line per event, and what the timeline draws.
+    /// Record one readable line per event, and the data for the timeline.
     pub trace: bool,
 }
 
-/// A promise that was broken.
+/// A violated guarantee.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     pub oracle: String,
-    /// As `G1`.
+    /// The guarantee's id, such as `G1`.
     pub promise: String,
     pub at: Instant,
     pub what: String,
-    /// The operation of the history that went wrong, where it is one.
+    /// The index of the offending operation in the history, if any.
     pub operation: Option<usize>,
-    /// What the model expected of it.
+    /// The result that the model expected.
     pub expected: Option<String>,
 }
 
 impl Failure {
-    /// A panic breaks the promise that nothing from outside makes one.
+    /// A panic violates G9: no external input may cause one.
     pub fn panic(what: String) -> Self {
         let (oracle, promise) = ("panic".to_owned(), "G9".to_owned());
         Self { oracle, promise, at: Instant::ZERO, what, operation: None, expected: None }
     }
 
-    /// Is it the same trouble as another one?
-    pub fn is_like(&self, other: &Failure) -> bool {
+    /// Whether both failures have the same oracle and guarantee.
+    pub fn is_same_kind(&self, other: &Failure) -> bool {
         self.oracle == other.oracle && self.promise == other.promise
     }
 }
@@ -89,13 +88,13 @@ impl From<Violation> for Failure {
     fn from(violation: Violation) -> Self {
         let Violation { oracle, promise, at, what, operation, expected } = violation;
         let (oracle, promise) = (oracle.to_owned(), promise.to_string());
-        let (what, expected) = (shown(what), expected.map(shown));
+        let (what, expected) = (truncated(what), expected.map(truncated));
         Self { oracle, promise, at, what, operation, expected }
     }
 }
 
-/// What is said of long bytes begins as they do.
-fn shown(mut text: String) -> String {
+/// Truncates a text to `TEXT_CHARS_MAX` characters.
+fn truncated(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(TEXT_CHARS_MAX) {
         text.truncate(end);
         text.push_str(" ...");
@@ -103,53 +102,53 @@ fn shown(mut text: String) -> String {
     text
 }
 
-/// What a run was like.
+/// The result and statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub failure: Option<Failure>,
     /// Calls that clients made, all of them checked.
     pub operations: u64,
     pub acknowledged: u64,
-    /// How often each kind of fault struck.
+    /// How often each kind of fault took effect.
     pub faults: BTreeMap<&'static str, u64>,
     pub probes: BTreeMap<&'static str, u64>,
     pub elections: u64,
-    /// From the loss of a leader to the next acknowledged change, where nothing else was wrong.
+    /// Times from the loss of a leader to the next acknowledged change, with no other fault active.
     pub failovers: Vec<Duration>,
     pub simulated: Duration,
     pub events: u64,
     pub trace_hash: u128,
-    /// How often the planted bug took its wrong turn.
+    /// How often the planted bug was triggered.
     pub bug_reached: u64,
-    pub came: Came,
-    /// What each server had done when the safety phase ended.
+    pub reached: Reached,
+    /// Each server's operation counts at the end of the safety phase.
     pub counts: Vec<OperationCounts>,
-    /// If it was asked for.
-    pub told: Option<Told>,
+    /// Set if tracing was requested.
+    pub trace: Option<RunTrace>,
 }
 
-/// How far a run came through its plan.
+/// How far a run got through its plan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Came {
-    /// When the occasion of each fault came, where it did.
+pub struct Reached {
+    /// When each fault became due, if it did.
     pub faults: Vec<Option<Instant>>,
-    /// When each client began its steps, as far as it came.
+    /// Per client, the start time of each step that it started.
     pub steps: Vec<Vec<Instant>>,
 }
 
-/// What a run told, for a person to read.
+/// The human-readable trace of a run.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct RunTrace {
     pub history: History,
     pub members: Vec<Member>,
-    /// In the order of true time.
+    /// Ordered by the simulator's global time.
     pub lines: Vec<Line>,
-    /// Every turn of the machine, tasks and timers included: what two runs are compared by.
+    /// Every scheduler step, including tasks and timers. Used to compare two runs.
     pub turns: Vec<String>,
     pub end: Instant,
 }
 
-/// The part of a report that is worth a line of JSON.
+/// The part of a report that is printed as JSON.
 #[derive(Clone, Debug, Serialize)]
 pub struct Summary {
     pub found: Option<String>,
@@ -167,17 +166,17 @@ pub struct Summary {
 }
 
 impl Report {
-    /// The run as a page, if it was told.
+    /// Renders the timeline as HTML, if the run was traced.
     pub fn html(&self, plan: &Plan, replay: String) -> Option<String> {
-        let told = self.told.clone()?;
+        let trace = self.trace.clone()?;
         let timeline = Timeline {
             replay,
             plan: plan.clone(),
-            history: told.history,
+            history: trace.history,
             failure: self.failure.clone(),
-            members: told.members,
-            lines: told.lines,
-            end: told.end,
+            members: trace.members,
+            lines: trace.lines,
+            end: trace.end,
         };
         Some(timeline.html())
     }

@@ -1,7 +1,7 @@
-//! A run as one self-contained page: a lane per node, messages as arrows, faults as bands, the
-//! operation that went wrong beside what the model expected, and the trace of whatever is in view.
+//! Renders a run as a self-contained HTML page: a lane per node, messages as arrows, faults as bands, the
+//! failed operation next to the expected result, and the trace of the visible time range.
 //!
-//! Makes text and nothing else. Everything on the page is data in it: it asks nobody for anything.
+//! Does no I/O. The page embeds all its data and loads no external resources.
 
 mod scene;
 
@@ -18,22 +18,22 @@ use scene::Scene;
 const STYLE: &str = include_str!("timeline/page.css");
 const SCRIPT: &str = include_str!("timeline/page.js");
 
-/// What a page shows.
+/// The contents of a timeline page.
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    /// The line to paste that plays this run again.
+    /// The command that replays this run.
     pub replay: String,
     pub plan: Plan,
     pub history: History,
     pub failure: Option<Failure>,
     /// Lanes from top to bottom.
     pub members: Vec<Member>,
-    /// In the order of true time.
+    /// Sorted by simulated time.
     pub lines: Vec<Line>,
     pub end: Instant,
 }
 
-/// Text as it may stand between tags and in attributes.
+/// Escapes text for use in HTML elements and attributes.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -53,7 +53,7 @@ fn escape(text: &str) -> String {
 impl Timeline {
     pub fn html(&self) -> String {
         let scene = Scene::of(self);
-        // Nothing in the data may look like the end of its element.
+        // Escape `<` so that the data cannot close the script element.
         let data = serde_json::to_string(&scene).expect("plain data is JSON").replace('<', "\\u003c");
         let title = escape(&format!("{}, seed {:#x}", self.plan.story, self.plan.seed));
         format!(
@@ -66,7 +66,7 @@ impl Timeline {
              </body></html>\n",
             self.verdict(),
             escape(&self.replay),
-            self.judgement(),
+            self.comparison(),
             CANVAS,
             self.operations(),
             escape(&self.plan.to_text()),
@@ -75,7 +75,7 @@ impl Timeline {
 
     fn verdict(&self) -> String {
         match &self.failure {
-            None => "<p class=\"verdict good\">Nothing found.</p>".to_owned(),
+            None => "<p class=\"verdict good\">No violations.</p>".to_owned(),
             Some(failure) => format!(
                 "<p class=\"verdict bad\"><b>{} {}</b> at {}: {}</p>",
                 escape(&failure.promise),
@@ -86,30 +86,30 @@ impl Timeline {
         }
     }
 
-    /// The operation that went wrong beside what was expected of it.
-    fn judgement(&self) -> String {
+    /// Renders the failed operation next to the expected result.
+    fn comparison(&self) -> String {
         let number = self.failure.as_ref().and_then(|failure| failure.operation);
         let expected = self.failure.as_ref().and_then(|failure| failure.expected.as_deref());
         let operation = number.and_then(|number| self.history.operations().get(number));
         if operation.is_none() && expected.is_none() {
             return String::new();
         }
-        let asked = operation.map_or("The state at the end".to_owned(), |operation| {
+        let input = operation.map_or("The state at the end".to_owned(), |operation| {
             let called = format!("called at {}", operation.called);
             let ended = operation.ended().map_or(String::new(), |at| format!(", ended at {at}"));
-            let asked = trace::asked(&operation.asked);
-            format!("[{}] client-{}: {asked} ({called}{ended})", operation.number, operation.client + 1)
+            let input = trace::describe_input(&operation.input);
+            format!("[{}] client-{}: {input} ({called}{ended})", operation.number, operation.client + 1)
         });
         let got = operation.map_or_else(
             || self.failure.as_ref().map_or(String::new(), |failure| failure.what.clone()),
-            trace::ending,
+            trace::describe_ending,
         );
         format!(
-            "<section class=\"judgement\"><p>{}</p><div><div class=\"got\"><h3>The system says</h3><p>{}</p></div>\
-             <div class=\"expected\"><h3>The model expects</h3><p>{}</p></div></div></section>",
-            escape(&asked),
+            "<section class=\"judgement\"><p>{}</p><div><div class=\"got\"><h3>Actual</h3><p>{}</p></div>\
+             <div class=\"expected\"><h3>Expected</h3><p>{}</p></div></div></section>",
+            escape(&input),
             escape(&got),
-            escape(expected.unwrap_or("nothing more than that the promise is kept")),
+            escape(expected.unwrap_or("only that the guarantee holds")),
         )
     }
 
@@ -124,13 +124,13 @@ impl Timeline {
                 operation.client + 1,
                 operation.called,
                 operation.ended().map_or(String::new(), |at| at.to_string()),
-                escape(&trace::asked(&operation.asked)),
-                escape(&trace::ending(operation)),
+                escape(&trace::describe_input(&operation.input)),
+                escape(&trace::describe_ending(operation)),
             ));
         }
         format!(
             "<details><summary>All {} operations</summary><table><thead><tr><th>number</th><th>client</th>\
-             <th>called</th><th>ended</th><th>asked</th><th>answer</th></tr></thead>\n<tbody>{rows}</tbody></table>\
+             <th>called</th><th>ended</th><th>request</th><th>reply</th></tr></thead>\n<tbody>{rows}</tbody></table>\
              </details>",
             self.history.operations().len()
         )
@@ -139,11 +139,11 @@ impl Timeline {
 
 const CANVAS: &str = "<section class=\"stage\"><div class=\"tools\">\
     <button id=\"whole\">whole run</button><button id=\"failure\">the failure</button>\
-    <button id=\"closer\">closer</button><button id=\"wider\">wider</button>\
+    <button id=\"closer\">zoom in</button><button id=\"wider\">zoom out</button>\
     <label><input type=\"checkbox\" id=\"messages\" checked> messages</label>\
-    <span id=\"hint\">drag to move, wheel to zoom, point to read</span></div>\
+    <span id=\"hint\">drag to move, wheel to zoom, hover for details</span></div>\
     <canvas id=\"canvas\"></canvas><div id=\"tip\"></div>\
     <p class=\"legend\"><i class=\"changed\"></i>changed<i class=\"read\"></i>read\
-    <i class=\"refused\"></i>refused<i class=\"unknown\"></i>no answer<i class=\"failed\"></i>went wrong\
-    <i class=\"leader\"></i>leads<i class=\"down\"></i>down<i class=\"paused\"></i>paused\
+    <i class=\"refused\"></i>refused<i class=\"unknown\"></i>no reply<i class=\"failed\"></i>violation\
+    <i class=\"leader\"></i>leader<i class=\"down\"></i>down<i class=\"paused\"></i>paused\
     <i class=\"fault\"></i>fault</p></section>";

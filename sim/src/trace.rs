@@ -1,10 +1,10 @@
-//! What happened in a run, one readable line per event: true time, who, what. The same lines are
-//! what a timeline draws.
+//! The human-readable trace of a run: one line per event, with simulated time, node and description. The
+//! timeline page draws the same lines.
 //!
-//! Collects and words; it neither judges nor decides what is worth telling.
+//! This module only collects and formats events.
 
-use crate::history::{Asked, Ending, History, Operation};
-use crate::machine::{Fault, MachineEvent, NodeId, Seen, TraceLine, TraceWhat};
+use crate::history::{CallInput, Ending, History, Operation};
+use crate::machine::{Fault, MachineEvent, NodeId, Observed, TraceEvent, TraceLine};
 use crate::plan::Member;
 use crate::run::Failure;
 use mooseng_core::event::Event;
@@ -12,20 +12,20 @@ use mooseng_core::namespace::{Answer, FileExtent, FileLock, HeldRange, Op, Outco
 use mooseng_core::time::Instant;
 use std::fmt;
 
-/// What one line tells.
+/// The contents of a trace line.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum What {
-    /// `serial` counts the messages from one node to one other; `Got` has the same.
+pub enum LineKind {
+    /// `serial` numbers the messages from one node to another. The matching `Received` has the same value.
     Sent {
         target: Member,
         serial: u64,
         bytes: u64,
     },
-    Got {
+    Received {
         source: Member,
         serial: u64,
     },
-    /// A connection was made, lost or refused.
+    /// A connection was established, lost or refused.
     Connection {
         peer: Member,
         what: String,
@@ -41,83 +41,84 @@ pub enum What {
         number: usize,
         text: String,
     },
-    /// A promise was broken.
-    Broken(String),
+    /// A guarantee was violated.
+    Violation(String),
 }
 
-/// One line. `who` is nobody where it is the world's doing.
+/// A trace line. `who` is `None` for events that belong to no node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Line {
     pub at: Instant,
     pub who: Option<Member>,
-    pub what: What,
+    pub what: LineKind,
 }
 
 /// Collects the lines of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Tape {
+pub struct TraceRecorder {
     lines: Vec<Line>,
 }
 
-impl Tape {
-    /// Something that an observer of the machine was told.
-    pub fn see(&mut self, at: Instant, who: Option<Member>, seen: &Seen) {
+impl TraceRecorder {
+    /// Records an event that the machine reported to its observers.
+    pub fn record(&mut self, at: Instant, who: Option<Member>, seen: &Observed) {
         let what = match seen {
-            Seen::Logic(event) => What::Event(event.clone()),
-            Seen::Machine(event) => What::Machine(event.clone()),
+            Observed::Logic(event) => LineKind::Event(event.clone()),
+            Observed::Machine(event) => LineKind::Machine(event.clone()),
         };
         self.lines.push(Line { at, who, what });
     }
 
-    /// The machine's own lines, once the run is over: messages, connections and disks. What an
-    /// observer is told of is left out, and so are tasks and timers.
+    /// Adds the message, connection and disk events from the machine's trace after the run. Skips polls,
+    /// timers and the events that observers already received.
     pub fn machine(&mut self, lines: &[TraceLine], member: impl Fn(NodeId) -> Member) {
         for line in lines {
             let what = match &line.what {
-                TraceWhat::Sent { target, serial, bytes } => {
-                    What::Sent { target: member(*target), serial: *serial, bytes: *bytes }
+                TraceEvent::Sent { target, serial, bytes } => {
+                    LineKind::Sent { target: member(*target), serial: *serial, bytes: *bytes }
                 }
-                TraceWhat::Delivered { source, serial } => {
-                    What::Got { source: member(*source), serial: *serial }
+                TraceEvent::Delivered { source, serial } => {
+                    LineKind::Received { source: member(*source), serial: *serial }
                 }
-                TraceWhat::Connection { what, peer } => {
-                    What::Connection { peer: member(*peer), what: (*what).to_owned() }
+                TraceEvent::Connection { what, peer } => {
+                    LineKind::Connection { peer: member(*peer), what: (*what).to_owned() }
                 }
-                TraceWhat::DiskBegun { what, path, offset, bytes } if *bytes > 0 => {
-                    What::Disk(format!("{what} {path} at {offset}, {bytes} bytes"))
+                TraceEvent::DiskBegun { what, path, offset, bytes } if *bytes > 0 => {
+                    LineKind::Disk(format!("{what} {path} at {offset}, {bytes} bytes"))
                 }
-                TraceWhat::DiskBegun { what, path, .. } => What::Disk(format!("{what} {path}")),
-                TraceWhat::DiskDone { what, error: None } => What::Disk(format!("{what} done")),
-                TraceWhat::DiskDone { what, error: Some(error) } => {
-                    What::Disk(format!("{what} failed: {error}"))
+                TraceEvent::DiskBegun { what, path, .. } => LineKind::Disk(format!("{what} {path}")),
+                TraceEvent::DiskDone { what, error: None } => LineKind::Disk(format!("{what} done")),
+                TraceEvent::DiskDone { what, error: Some(error) } => {
+                    LineKind::Disk(format!("{what} failed: {error}"))
                 }
-                TraceWhat::Poll { .. } | TraceWhat::Timer => continue,
-                TraceWhat::Noted(_) | TraceWhat::Machine(_) => continue,
+                TraceEvent::Poll { .. } | TraceEvent::Timer => continue,
+                TraceEvent::Noted(_) | TraceEvent::Machine(_) => continue,
             };
             self.lines.push(Line { at: line.time, who: line.node.map(&member), what });
         }
     }
 
-    /// What the clients asked and were told.
+    /// Adds the clients' calls and their results.
     pub fn history(&mut self, history: &History) {
         for operation in history.operations() {
             let who = Some(Member::Client(operation.client as u32 + 1));
             let number = operation.number;
-            let called = What::Called { number, text: asked(&operation.asked) };
+            let called = LineKind::Called { number, text: describe_input(&operation.input) };
             self.lines.push(Line { at: operation.called, who, what: called });
             if let Some(at) = operation.ended() {
-                let ended = What::Ended { number, text: ending(operation) };
+                let ended = LineKind::Ended { number, text: describe_ending(operation) };
                 self.lines.push(Line { at, who, what: ended });
             }
         }
     }
 
-    pub fn broken(&mut self, failure: &Failure) {
+    pub fn violation(&mut self, failure: &Failure) {
         let text = format!("{} {}: {}", failure.promise, failure.oracle, failure.what);
-        self.lines.push(Line { at: failure.at, who: None, what: What::Broken(text) });
+        self.lines.push(Line { at: failure.at, who: None, what: LineKind::Violation(text) });
     }
 
-    /// All lines in the order of true time; what happened at one moment stays as it was told.
+    /// Returns all lines sorted by time. Lines with equal times stay in the order in which they were
+    /// recorded.
     pub fn finish(mut self) -> Vec<Line> {
         self.lines.sort_by_key(|line| line.at);
         self.lines
@@ -133,38 +134,38 @@ impl fmt::Display for Line {
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for LineKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            What::Sent { target, serial, bytes } => write!(f, "-> {target} #{serial}, {bytes} bytes"),
-            What::Got { source, serial } => write!(f, "<- {source} #{serial}"),
-            What::Connection { peer, what } => write!(f, "{what} ({peer})"),
-            What::Disk(what) => f.write_str(what),
-            What::Event(event) => f.write_str(&in_words(event)),
-            What::Machine(event) => f.write_str(&machine_in_words(event)),
-            What::Called { number, text } => write!(f, "[{number}] {text}"),
-            What::Ended { number, text } => write!(f, "[{number}] = {text}"),
-            What::Broken(text) => write!(f, "BROKEN: {text}"),
+            LineKind::Sent { target, serial, bytes } => write!(f, "-> {target} #{serial}, {bytes} bytes"),
+            LineKind::Received { source, serial } => write!(f, "<- {source} #{serial}"),
+            LineKind::Connection { peer, what } => write!(f, "{what} ({peer})"),
+            LineKind::Disk(what) => f.write_str(what),
+            LineKind::Event(event) => f.write_str(&describe_event(event)),
+            LineKind::Machine(event) => f.write_str(&describe_machine_event(event)),
+            LineKind::Called { number, text } => write!(f, "[{number}] {text}"),
+            LineKind::Ended { number, text } => write!(f, "[{number}] = {text}"),
+            LineKind::Violation(text) => write!(f, "VIOLATION: {text}"),
         }
     }
 }
 
-/// A change of state, as a sentence about the one who told of it.
-pub fn in_words(event: &Event) -> String {
+/// Describes a state change of the node that reported it.
+pub fn describe_event(event: &Event) -> String {
     match event {
         Event::Recovered { group, replica, term, last, applied, waits, .. } => {
-            let waits = if *waits { ", and waits" } else { "" };
+            let waits = if *waits { ", log tail uncertain" } else { "" };
             format!("recovered {replica} of {group}: term {term}, log to {last}, applied to {applied}{waits}")
         }
         Event::Cleared { replica, end, vouched, .. } => {
-            let known = if *vouched { "nothing is missing" } else { "nobody knows what is missing" };
+            let known = if *vouched { "nothing is missing" } else { "entries may be missing" };
             format!("{replica} is cleared: {known} up to {end}")
         }
         Event::Elected { group, replica, term } => {
             format!("{replica} is elected leader of {group}, term {term}")
         }
         Event::SteppedDown { group, replica, term } => {
-            format!("{replica} leads {group} no more, term {term}")
+            format!("{replica} steps down as leader of {group}, term {term}")
         }
         Event::Voted { replica, term, candidate, .. } => {
             format!("{replica} votes for {candidate} in term {term}")
@@ -185,7 +186,7 @@ pub fn in_words(event: &Event) -> String {
             None => format!("applied {index} (term {term})"),
         },
         Event::LeaseRead { replica, term, applied, .. } => {
-            format!("{replica} reads by its lease of term {term}, at index {applied}")
+            format!("{replica} serves a lease read in term {term}, at index {applied}")
         }
         Event::SnapshotTaken { replica, index, .. } => format!("{replica} took a snapshot at {index}"),
         Event::SnapshotInstalled { replica, index, .. } => {
@@ -197,12 +198,12 @@ pub fn in_words(event: &Event) -> String {
         Event::Fenced { replica, reason, .. } => format!("{replica} is fenced: {reason}"),
         Event::SessionEnded { index, session, .. } => format!("{session} ended at index {index}"),
         Event::WriteBackFailed { file, why, .. } => {
-            format!("{file:?}: what was written could not be kept: {why}")
+            format!("{file:?}: write-back failed: {why}")
         }
-        Event::Room { free_bytes, kept_bytes, short: true, .. } => {
-            format!("its disk is nearly full: {free_bytes} bytes are free, {kept_bytes} are kept")
+        Event::DiskSpace { free_bytes, reserved_bytes, short: true, .. } => {
+            format!("disk is nearly full: {free_bytes} bytes are free, {reserved_bytes} are reserved")
         }
-        Event::Room { free_bytes, .. } => format!("its disk has room again: {free_bytes} bytes are free"),
+        Event::DiskSpace { free_bytes, .. } => format!("disk has space again: {free_bytes} bytes are free"),
         Event::MapsFull { session, sequence, extents } => {
             format!("no map memory for {session}.{sequence}: {extents} extents are in use")
         }
@@ -210,42 +211,42 @@ pub fn in_words(event: &Event) -> String {
     }
 }
 
-fn machine_in_words(event: &MachineEvent) -> String {
+fn describe_machine_event(event: &MachineEvent) -> String {
     match event {
-        MachineEvent::Booted { life: 1 } => "boots".to_owned(),
-        MachineEvent::Booted { life } => format!("boots again (life {life})"),
+        MachineEvent::Booted { incarnation: 1 } => "boots".to_owned(),
+        MachineEvent::Booted { incarnation } => format!("boots again (incarnation {incarnation})"),
         MachineEvent::Halted { reason } => format!("stops itself: {reason}"),
-        MachineEvent::Fault(fault) => format!("FAULT {}", fault_in_words(fault)),
-        MachineEvent::FaultOver(fault) => format!("over: {}", fault_in_words(fault)),
-        MachineEvent::Struck { kind, what } => format!("FAULT strikes: {kind}, {what}"),
+        MachineEvent::Fault(fault) => format!("FAULT {}", describe_fault(fault)),
+        MachineEvent::FaultOver(fault) => format!("fault ended: {}", describe_fault(fault)),
+        MachineEvent::Struck { kind, what } => format!("FAULT hit: {kind}, {what}"),
         MachineEvent::Triggered(trigger) => {
-            format!("its {:?} number {} is met", trigger.kind, trigger.count)
+            format!("trigger fired at {:?} number {}", trigger.kind, trigger.count)
         }
         MachineEvent::Healed => "everything is healed".to_owned(),
         other => format!("{other:?}").to_lowercase(),
     }
 }
 
-/// A fault as `kind key=value`, as short as a label has to be.
-pub fn fault_in_words(fault: &Fault) -> String {
-    let mut words = fault.kind().to_owned();
+/// Formats a fault as a short label: `kind key=value`.
+pub fn describe_fault(fault: &Fault) -> String {
+    let mut label = fault.kind().to_owned();
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(fault) {
         for (key, value) in fields.iter().filter(|(key, _)| *key != "fault") {
             match value {
                 serde_json::Value::Null => {}
                 serde_json::Value::String(text) if text.is_empty() => {}
-                serde_json::Value::String(text) => words.push_str(&format!(" {key}={text}")),
-                value => words.push_str(&format!(" {key}={}", value.to_string().replace('"', ""))),
+                serde_json::Value::String(text) => label.push_str(&format!(" {key}={text}")),
+                value => label.push_str(&format!(" {key}={}", value.to_string().replace('"', ""))),
             }
         }
     }
-    words
+    label
 }
 
-/// What was asked, as a person would write it.
-pub fn asked(asked: &Asked) -> String {
-    match asked {
-        Asked::Change(change) => match change {
+/// Describes a change or query.
+pub fn describe_input(input: &CallInput) -> String {
+    match input {
+        CallInput::Change(change) => match change {
             Op::Mkdir { parent, name, mode, .. } => format!("mkdir {name:?} in {parent:?}, mode {mode:o}"),
             Op::Create { parent, name, mode, .. } => format!("create {name:?} in {parent:?}, mode {mode:o}"),
             Op::Unlink { parent, name } => format!("unlink {name:?} in {parent:?}"),
@@ -261,16 +262,16 @@ pub fn asked(asked: &Asked) -> String {
             Op::Link { inode, parent, name } => format!("link {inode:?} as {name:?} in {parent:?}"),
             Op::Symlink { parent, name, target, .. } => format!("symlink {name:?} in {parent:?} {target:?}"),
             Op::Mknod { parent, name, kind, mode, .. } => {
-                format!("make a {kind:?} {name:?} in {parent:?}, mode {mode:o}")
+                format!("mknod {kind:?} {name:?} in {parent:?}, mode {mode:o}")
             }
             Op::SetAttr { inode, change } => format!("set attributes of {inode:?}: {change:?}"),
-            Op::GrantSlices { inode, count } => format!("ask for {count} slices for {inode:?}"),
-            Op::AbandonSlices { slices } => format!("give back {slices:?}"),
-            Op::Commit { inode, extents, .. } => format!("commit {} to {inode:?}", extents_in_words(extents)),
+            Op::GrantSlices { inode, count } => format!("request {count} slices for {inode:?}"),
+            Op::AbandonSlices { slices } => format!("abandon {slices:?}"),
+            Op::Commit { inode, extents, .. } => format!("commit {} to {inode:?}", describe_extents(extents)),
             Op::Compact { inode, replaced, extents, .. } => format!(
                 "replace {} of {inode:?} by {}",
-                extents_in_words(replaced),
-                extents_in_words(extents)
+                describe_extents(replaced),
+                describe_extents(extents)
             ),
             Op::StoreInline { slice, places } => {
                 format!("store {} slices as {:?}", places.len(), slice.slice)
@@ -287,7 +288,7 @@ pub fn asked(asked: &Asked) -> String {
                 format!("{mode:?} attribute {name:?} of {inode:?}, {} bytes", value.len())
             }
             Op::RemoveXattr { inode, name } => format!("remove attribute {name:?} of {inode:?}"),
-            Op::Lock { inode, lock } => format!("lock {} of {inode:?}", lock_in_words(lock)),
+            Op::Lock { inode, lock } => format!("lock {} of {inode:?}", describe_lock(lock)),
             Op::Unlock { inode, owner, range } => {
                 format!("unlock {range:?} of {inode:?} for {owner:?}")
             }
@@ -296,10 +297,10 @@ pub fn asked(asked: &Asked) -> String {
                 format!("report reads {times:?}")
             }
         },
-        Asked::Question(query) => match query {
+        CallInput::Query(query) => match query {
             Query::Lookup { parent, name } => format!("look up {name:?} in {parent:?}"),
             Query::GetAttr { inode } => format!("attributes of {inode:?}"),
-            Query::ReadLink { inode } => format!("what {inode:?} says"),
+            Query::ReadLink { inode } => format!("readlink {inode:?}"),
             Query::Parent { directory } => format!("parent of {directory:?}"),
             Query::GetXattr { inode, name } => format!("attribute {name:?} of {inode:?}"),
             Query::ListXattr { inode } => format!("names of attributes of {inode:?}"),
@@ -309,38 +310,38 @@ pub fn asked(asked: &Asked) -> String {
             }
             Query::Map { inode, offset, length } => format!("map {length} bytes at {offset} of {inode:?}"),
             Query::GetLock { inode, lock, .. } => {
-                format!("what keeps {} of {inode:?} from being locked", lock_in_words(lock))
+                format!("test lock {} of {inode:?}", describe_lock(lock))
             }
         },
     }
 }
 
-fn lock_in_words(lock: &FileLock) -> String {
+fn describe_lock(lock: &FileLock) -> String {
     let HeldRange { range, exclusive, .. } = lock.held;
-    let mode = if exclusive { "alone" } else { "shared" };
+    let mode = if exclusive { "exclusive" } else { "shared" };
     format!("{}..={} {mode} for {:?} {}", range.first(), range.last(), lock.owner.kind, lock.owner.number)
 }
 
-fn extents_in_words(extents: &[FileExtent]) -> String {
-    let word = |extent: &FileExtent| {
+fn describe_extents(extents: &[FileExtent]) -> String {
+    let describe = |extent: &FileExtent| {
         let FileExtent { offset, slice, slice_offset, .. } = extent;
         format!("{offset}..{}={slice}+{slice_offset}", extent.end())
     };
-    format!("[{}]", extents.iter().map(word).collect::<Vec<_>>().join(", "))
+    format!("[{}]", extents.iter().map(describe).collect::<Vec<_>>().join(", "))
 }
 
-/// How an operation ended, as a person would write it.
-pub fn ending(operation: &Operation) -> String {
+/// Describes how an operation ended.
+pub fn describe_ending(operation: &Operation) -> String {
     match &operation.ending {
-        Ending::Never => "never answered".to_owned(),
-        Ending::NotCarriedOut { .. } => "not carried out".to_owned(),
+        Ending::Never => "no reply".to_owned(),
+        Ending::NotExecuted { .. } => "not executed".to_owned(),
         Ending::StoreFirst { .. } => "store the data first".to_owned(),
-        Ending::Unknown { .. } => "gave up: perhaps carried out".to_owned(),
-        Ending::Answered { outcome, index, .. } => format!("{} (index {index})", outcome_in_words(outcome)),
+        Ending::Unknown { .. } => "gave up: outcome unknown".to_owned(),
+        Ending::Answered { outcome, index, .. } => format!("{} (index {index})", describe_outcome(outcome)),
     }
 }
 
-fn outcome_in_words(outcome: &Outcome) -> String {
+fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
         Err(refusal) => format!("refused: {refusal}"),
         Ok(Answer::Done) => "done".to_owned(),
@@ -348,7 +349,7 @@ fn outcome_in_words(outcome: &Outcome) -> String {
         Ok(Answer::Parent(parent)) => format!("{parent:?}"),
         Ok(Answer::Value(value)) => format!("{:?}", String::from_utf8_lossy(value)),
         Ok(Answer::XattrNames(names)) => format!("{names:?}"),
-        Ok(Answer::Lock(lock)) => lock.as_ref().map_or("nothing".to_owned(), lock_in_words),
+        Ok(Answer::Lock(lock)) => lock.as_ref().map_or("nothing".to_owned(), describe_lock),
         Ok(Answer::Attr(attr)) => format!(
             "{:?}: {:?}, mode {:o}, {} links, {}:{}, {} bytes, version {}",
             attr.inode, attr.kind, attr.mode, attr.links, attr.uid, attr.gid, attr.size, attr.version
@@ -359,7 +360,7 @@ fn outcome_in_words(outcome: &Outcome) -> String {
             format!("[{}]{}", names.join(", "), if *end { ", the end" } else { "" })
         }
         Ok(Answer::Slices { first, count }) => format!("{count} slices from {first} on"),
-        Ok(Answer::Map { extents, end, .. }) => format!("{} up to {end}", extents_in_words(extents)),
+        Ok(Answer::Map { extents, end, .. }) => format!("{} up to {end}", describe_extents(extents)),
     }
 }
 
@@ -370,37 +371,37 @@ mod tests {
     use mooseng_core::id::{ReplicaId, SessionId};
     use std::time::Duration;
 
-    fn words(lines: &[Line]) -> Vec<String> {
+    fn render(lines: &[Line]) -> Vec<String> {
         lines.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn a_run_reads_line_by_line() {
+    fn events_are_formatted_in_time_order() {
         let mut script = Script::new();
         script.wait(Duration::from_millis(1_500));
         script.mkdir(0, "a");
-        let mut tape = Tape::default();
-        tape.history(&script.history);
+        let mut recorder = TraceRecorder::default();
+        recorder.history(&script.history);
         let one = Some(Member::Server(1));
         let at = Instant::from_nanos(1_000_000_000);
         let elected = Event::Elected { group: GROUP, replica: ReplicaId(1), term: 4 };
-        tape.see(at, one, &Seen::Logic(elected));
+        recorder.record(at, one, &Observed::Logic(elected));
         let request = Some((SessionId(1), 1));
         let (index, term, hash, replica) = (7, 4, 0, ReplicaId(1));
         let applied = Event::Applied { group: GROUP, replica, index, term, hash, request };
-        tape.see(at, one, &Seen::Logic(applied));
+        recorder.record(at, one, &Observed::Logic(applied));
         let fault = Fault::Crash { node: "meta-2".to_owned(), restart_ms: Some(80) };
-        tape.see(at, Some(Member::Server(2)), &Seen::Machine(MachineEvent::Fault(fault)));
+        recorder.record(at, Some(Member::Server(2)), &Observed::Machine(MachineEvent::Fault(fault)));
         let node = Some(NodeId(0));
         let line = |what| TraceLine { time: Instant::from_nanos(1_250_000), node, what, hash: 0 };
         let lines = [
-            line(TraceWhat::Timer),
-            line(TraceWhat::Sent { target: NodeId(1), serial: 3, bytes: 120 }),
-            line(TraceWhat::DiskBegun { what: "sync", path: "journal/1".to_owned(), offset: 0, bytes: 0 }),
+            line(TraceEvent::Timer),
+            line(TraceEvent::Sent { target: NodeId(1), serial: 3, bytes: 120 }),
+            line(TraceEvent::DiskBegun { what: "sync", path: "journal/1".to_owned(), offset: 0, bytes: 0 }),
         ];
-        tape.machine(&lines, |node| Member::Server(node.0 + 1));
+        recorder.machine(&lines, |node| Member::Server(node.0 + 1));
         assert_eq!(
-            words(&tape.finish()),
+            render(&recorder.finish()),
             [
                 "+  0.001250  meta-1    -> meta-2 #3, 120 bytes",
                 "+  0.001250  meta-1    sync journal/1",
@@ -414,8 +415,8 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_is_a_line_of_its_own() {
-        let mut tape = Tape::default();
+    fn a_violation_gets_its_own_line() {
+        let mut recorder = TraceRecorder::default();
         let failure = Failure {
             oracle: "tree".to_owned(),
             promise: "G8".to_owned(),
@@ -424,7 +425,7 @@ mod tests {
             operation: None,
             expected: None,
         };
-        tape.broken(&failure);
-        assert_eq!(words(&tape.finish()), ["+ 12.417000  -         BROKEN: G8 tree: a cycle"]);
+        recorder.violation(&failure);
+        assert_eq!(render(&recorder.finish()), ["+ 12.417000  -         VIOLATION: G8 tree: a cycle"]);
     }
 }

@@ -1,52 +1,52 @@
-//! The head that every file here begins with, so that a file of another program, another format or
-//! a newer version is told apart from a damaged one before anything else is believed.
+//! The header that starts every file. It distinguishes a damaged file from a file of another program, format
+//! or version before any other byte is trusted.
 //!
 //! ```text
 //!  0        8          12         16                         length-4      length
 //! +--------+----------+----------+---- ... ------------------+-------------+
-//! | magic  | version  | length   |  what the format says     | CRC-32C     |
+//! | magic  | version  | length   |  format-specific body     | CRC-32C     |
 //! +--------+----------+----------+---- ... ------------------+-------------+
 //! ```
 //!
-//! All numbers are little-endian. `length` counts everything from the magic to the checksum, and
-//! the checksum covers everything before it. These rules hold for all versions to come.
+//! All numbers are little-endian. `length` counts everything from the magic to the checksum, and the checksum
+//! covers everything before it. Future versions must keep these rules.
 
 use crate::error::StorageError;
 use crate::field::Fields;
 use mooseng_core::checksum::crc32c;
 
-/// Bytes around what the format says.
+/// Size of an envelope without its body.
 pub(crate) const ENVELOPE_BYTES: usize = 20;
 
-/// Stands for every byte of a sector that the disk cannot read.
+/// Filler for the bytes of an unreadable sector.
 pub(crate) const UNREADABLE: u8 = 0xff;
 
-/// Which format, and the version this program writes and reads.
+/// A file format, and the version of it that this program reads and writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Format {
     pub(crate) magic: &'static [u8; 8],
     pub(crate) version: u32,
-    /// In words, for the line an operator reads.
+    /// Name used in error messages.
     pub(crate) name: &'static str,
-    /// The longest envelope that any version may have.
+    /// Max envelope length, in any version.
     pub(crate) bytes_max: usize,
 }
 
-/// Why an envelope was not opened.
+/// Why an envelope failed to decode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
-    /// It does not begin as such a file does.
+    /// The magic does not match.
     Foreign,
-    /// It is whole, and of a version this program does not know.
+    /// Intact, but of an unsupported version.
     Version(u32),
-    /// It began as it should and does not go on so.
+    /// Truncated, malformed, or with a wrong checksum.
     Broken,
 }
 
 impl Format {
     pub(crate) fn seal(&self, body: &[u8]) -> Vec<u8> {
         let length = body.len() + ENVELOPE_BYTES;
-        assert!(length <= self.bytes_max, "a {} head of {length} bytes", self.name);
+        assert!(length <= self.bytes_max, "a {} header of {length} bytes", self.name);
         let mut sealed = Vec::with_capacity(length);
         sealed.extend_from_slice(self.magic);
         sealed.extend_from_slice(&self.version.to_le_bytes());
@@ -58,12 +58,12 @@ impl Format {
         sealed
     }
 
-    /// What the format says in the envelope at the front of `bytes`, and the envelope's length.
+    /// Decodes the envelope at the start of `bytes`. Returns its body and its total length.
     pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Result<(&'a [u8], usize), Fault> {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8).ok_or(Fault::Foreign)?;
         if magic != self.magic {
-            // A head that was lost altogether is nobody else's.
+            // A zeroed or unreadable magic indicates damage, not a foreign file.
             let lost = magic == [0; 8] || magic == [UNREADABLE; 8];
             return Err(if lost { Fault::Broken } else { Fault::Foreign });
         }
@@ -80,11 +80,11 @@ impl Format {
         if version == self.version { Ok((body, length)) } else { Err(Fault::Version(version)) }
     }
 
-    /// The fault as the line an operator reads.
+    /// Converts a fault into an error for the operator.
     pub(crate) fn explain(&self, fault: Fault, file: &str) -> StorageError {
         let (why, remedy) = match fault {
             Fault::Foreign => (
-                format!("this is no MooseNG {}", self.name),
+                format!("not a MooseNG {}", self.name),
                 "move it away, or point the server at its own data directory",
             ),
             Fault::Version(version) => (
@@ -95,7 +95,7 @@ impl Format {
                 "start the version of MooseNG that wrote it",
             ),
             Fault::Broken => (
-                format!("the head of this {} is cut short or fails its checksum", self.name),
+                format!("the header of this {} is truncated or fails its checksum", self.name),
                 "empty the data directory and let the server join again as a new one",
             ),
         };
@@ -110,14 +110,14 @@ mod tests {
     const FORMAT: Format = Format { magic: b"MOOSETST", version: 3, name: "test", bytes_max: 64 };
 
     #[test]
-    fn what_was_sealed_opens() {
+    fn envelope_round_trips() {
         let mut sealed = FORMAT.seal(b"body");
         sealed.extend_from_slice(b"more");
         assert_eq!(FORMAT.open(&sealed), Ok((&b"body"[..], 24)));
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_seen() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let sealed = FORMAT.seal(b"body");
         for bit in 0..sealed.len() * 8 {
             let mut flipped = sealed.clone();
@@ -126,12 +126,12 @@ mod tests {
             assert_eq!(FORMAT.open(&flipped), Err(expected), "bit {bit}");
         }
         for len in 0..sealed.len() {
-            assert!(FORMAT.open(&sealed[..len]).is_err(), "cut to {len}");
+            assert!(FORMAT.open(&sealed[..len]).is_err(), "truncated to {len}");
         }
     }
 
     #[test]
-    fn another_version_is_named_in_one_line() {
+    fn version_error_names_both_versions() {
         let newer = Format { version: 4, ..FORMAT }.seal(b"whatever else it holds");
         let fault = FORMAT.open(&newer).unwrap_err();
         assert_eq!(

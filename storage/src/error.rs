@@ -1,25 +1,25 @@
-//! What can go wrong with stored state, told apart by what the caller must do about it.
+//! Storage errors, grouped by how the caller must react.
 
 use mooseng_core::env::DiskError;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The disk answered; what its answer asks for is up to the caller.
+    /// A disk operation failed. The caller decides how to handle it.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// Nothing has been formatted here yet.
-    #[error("{file}: not there; format the data directory first")]
+    #[error("{file}: not found; format the data directory first")]
     Absent { file: String },
-    /// What lies there is not for this program to touch: nothing was changed, and a person decides.
+    /// This program must not touch the file. Nothing was changed; the operator has to intervene.
     #[error("{file}: {why}; {remedy}")]
     Refused { file: String, why: String, remedy: &'static str },
-    /// What was stored here no longer reads as it was written. Another replica has it.
-    #[error("{file}: {why}; only another replica still has it")]
+    /// Stored data is corrupt and must be recovered from another replica.
+    #[error("{file}: {why}; recovery needs another replica")]
     Damaged { file: String, why: String },
-    /// The request can never be carried out as it is.
-    #[error("{bytes} bytes in one append, but a segment holds {bytes_max}; cut it or raise segment_bytes")]
+    /// The request exceeds a size limit. Retrying cannot help.
+    #[error("{bytes} bytes in one append, but a segment holds {bytes_max}; split it or raise segment_bytes")]
     TooLarge { bytes: usize, bytes_max: usize },
-    /// A limit was set to what cannot work.
+    /// A setting has an invalid value.
     #[error("{field}: {why}")]
     Config { field: &'static str, why: String },
     /// A write or a sync failed earlier. Nothing is acknowledged any more and the server stops.

@@ -1,6 +1,6 @@
-//! Reading and writing the little-endian fields that every format here is made of.
+//! Helpers for all formats: little-endian field decoding, and paths.
 
-/// Takes fields off the front of some bytes; `None` as soon as there are too few.
+/// Reads fields from the front of a slice. Methods return `None` if too few bytes remain.
 pub(crate) struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -26,24 +26,23 @@ impl<'a> Fields<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// All that is left.
+    /// The unread bytes.
     pub(crate) fn rest(self) -> &'a [u8] {
         self.0
     }
 }
 
-/// Are these bytes nothing but zeros?
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|chunk| chunk == &ZEROS[..chunk.len()])
 }
 
-/// Puts a name behind a directory; "" is the data directory itself.
+/// Joins a directory and a name. "" is the data directory itself.
 pub(crate) fn join(directory: &str, name: &str) -> String {
     if directory.is_empty() { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
-/// The directories above a path, the nearest last: "" , "a", "a/b" for "a/b/c".
+/// The ancestors of a path, nearest last: "", "a", "a/b" for "a/b/c".
 pub(crate) fn ancestors(path: &str) -> Vec<&str> {
     let mut above = vec![""];
     above.extend(path.match_indices('/').map(|(at, _)| &path[..at]));
@@ -55,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_end_where_the_bytes_end() {
+    fn reading_past_the_end_returns_none() {
         let mut fields = Fields::new(&[1, 0, 0, 0, 2, 0]);
         assert_eq!(fields.u32(), Some(1));
         assert_eq!(fields.u32(), None);
@@ -63,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_bit_is_not_zero() {
+    fn is_zero_detects_a_single_set_bit() {
         let mut bytes = vec![0; 10_000];
         assert!(is_zero(&bytes));
         bytes[9_999] = 0x80;

@@ -1,8 +1,7 @@
-//! The file `identity` of a data directory: which cluster and which server it belongs to, and of
-//! which kind that is. A server that was pointed at another's directory, or at one of another
-//! cluster, finds out here, before it has read or changed anything else.
+//! The `identity` file: the cluster, server ID and role that a data directory belongs to. A server started on
+//! the wrong directory detects that here, before it reads or changes anything else.
 //!
-//! An envelope (see `envelope`) with the magic `MOOSEIDN` around
+//! The identity is an envelope (see `envelope`) with the magic `MOOSEIDN` and this body:
 //!
 //! ```text
 //!  0         8        16
@@ -11,9 +10,9 @@
 //! +---------+--------+
 //! ```
 //!
-//! stands at the start of the file and once more at byte 4,096: a bad sector takes one of them. The
-//! kind lies 512 bytes behind each, in an envelope of its own with the magic `MOOSEROL`, where
-//! nobody looks who does not know it:
+//! It is stored at offsets 0 and 4,096, so one bad sector destroys only one copy. The role starts 512 bytes
+//! after the start of each copy, where versions that predate roles do not look. It has its own envelope, with
+//! the magic `MOOSEROL`:
 //!
 //! ```text
 //!  0                                      8
@@ -22,7 +21,7 @@
 //! +--------------------------------------+
 //! ```
 //!
-//! Everything else is zeros. A file without it is of whichever kind the rest of the directory is.
+//! All other bytes are zero. If the file has no role, it is inferred from the directory's contents.
 
 use crate::envelope::{Fault, Format};
 use crate::error::StorageError;
@@ -32,21 +31,21 @@ use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::id::{ClusterId, ServerId};
 
 const IDENTITY: Format = Format { magic: b"MOOSEIDN", version: 1, name: "identity file", bytes_max: 512 };
-const ROLE: Format = Format { magic: b"MOOSEROL", version: 1, name: "server's kind", bytes_max: 512 };
-/// Behind an identity.
+const ROLE: Format = Format { magic: b"MOOSEROL", version: 1, name: "server role", bytes_max: 512 };
+/// Offset of the role within each copy.
 const ROLE_AT: usize = IDENTITY.bytes_max;
 const COPY_AT: usize = 4096;
 const NAME: &str = "identity";
 const NEW_NAME: &str = "identity.new";
 
-/// Whose data directory this is.
+/// The owner of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
     pub cluster: ClusterId,
     pub server: ServerId,
 }
 
-/// Of which kind a server is: numbers of two kinds have nothing to do with each other.
+/// The type of a server. Each role has its own server ID space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     Metadata,
@@ -68,7 +67,7 @@ impl Role {
         }
     }
 
-    /// What a server of this kind, and no other, keeps beside the identity.
+    /// The subdirectory that only servers of this role have.
     fn folder(self) -> &'static str {
         match self {
             Role::Metadata => "journal",
@@ -87,7 +86,7 @@ impl Role {
         ROLE.seal(&self.number().to_le_bytes())
     }
 
-    /// The number of some kind, perhaps of none that there is by now.
+    /// Decodes a role number, which may be unknown to this version.
     fn decode(bytes: &[u8]) -> Result<u64, Fault> {
         let (body, _) = ROLE.open(bytes)?;
         let mut fields = Fields::new(body);
@@ -99,7 +98,7 @@ impl Role {
 }
 
 impl Identity {
-    /// Makes `directory` this server's. Refused if it is somebody's already.
+    /// Writes the identity file into `directory`. Refused if it already has one.
     pub async fn format<E: Env>(&self, env: &E, directory: &str, role: Role) -> Result<(), StorageError> {
         let disk = env.disk();
         if !directory.is_empty() {
@@ -113,7 +112,7 @@ impl Identity {
             return Err(StorageError::Refused {
                 file: path,
                 why: "the data directory is formatted already".to_owned(),
-                remedy: "start the server on it, or empty it if that server is gone for good",
+                remedy: "start the server on it, or empty it if that server is decommissioned",
             });
         }
         match disk.remove(&new_path).await {
@@ -128,7 +127,7 @@ impl Identity {
         Ok(())
     }
 
-    /// Whose `directory` is. Refused if that is a server of another kind.
+    /// Reads the identity of `directory`. Refused if it belongs to a server of another role.
     pub async fn read<E: Env>(env: &E, directory: &str, role: Role) -> Result<Self, StorageError> {
         let path = join(directory, NAME);
         let file = match env.disk().open(&path, OpenMode::Existing).await {
@@ -136,38 +135,38 @@ impl Identity {
             Err(DiskError::NotFound { .. }) => return Err(StorageError::Absent { file: path }),
             Err(error) => return Err(error.into()),
         };
-        let (mut identity, mut kind) = (Err(Fault::Broken), Err(Fault::Broken));
+        let (mut identity, mut stored_role) = (Err(Fault::Broken), Err(Fault::Broken));
         for (copy, at) in [0, COPY_AT].into_iter().enumerate() {
-            let (own, behind) = match file.read_at(at as u64, ROLE_AT + ROLE.bytes_max).await {
+            let (id_copy, role_copy) = match file.read_at(at as u64, ROLE_AT + ROLE.bytes_max).await {
                 Ok(bytes) => {
-                    let (own, behind) = bytes.split_at(bytes.len().min(ROLE_AT));
-                    (Self::decode(own), Role::decode(behind))
+                    let (front, back) = bytes.split_at(bytes.len().min(ROLE_AT));
+                    (Self::decode(front), Role::decode(back))
                 }
                 Err(DiskError::Io { .. }) => (Err(Fault::Broken), Err(Fault::Broken)),
                 Err(error) => return Err(error.into()),
             };
-            if copy == 0 || identity.is_err() && own.is_ok() {
-                identity = own;
+            if copy == 0 || identity.is_err() && id_copy.is_ok() {
+                identity = id_copy;
             }
-            if copy == 0 || kind.is_err() && behind.is_ok() {
-                kind = behind;
+            if copy == 0 || stored_role.is_err() && role_copy.is_ok() {
+                stored_role = role_copy;
             }
-            if identity.is_ok() && kind.is_ok() {
+            if identity.is_ok() && stored_role.is_ok() {
                 break;
             }
         }
         let identity = identity.map_err(|fault| IDENTITY.explain(fault, &path))?;
-        let fits = match kind {
+        let role_matches = match stored_role {
             Ok(number) => number == role.number(),
             Err(Fault::Version(_)) => false,
-            // It was written before there were kinds, or both sectors are bad.
+            // The file predates roles, or both copies are damaged.
             Err(Fault::Broken | Fault::Foreign) => {
                 let names = env.disk().list(directory).await?;
                 let has = |role: Role| names.iter().any(|name| name == role.folder());
                 has(role) || !has(role.other())
             }
         };
-        if fits {
+        if role_matches {
             return Ok(identity);
         }
         Err(StorageError::Refused {
@@ -177,7 +176,7 @@ impl Identity {
         })
     }
 
-    /// The whole file.
+    /// The contents of the file.
     fn image(&self, role: Role) -> Vec<u8> {
         let mut copy = self.encode();
         copy.resize(ROLE_AT, 0);
@@ -208,11 +207,11 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{End, Faults, Machine, hex};
+    use crate::testing::{Faults, Machine, RunEnd, hex};
 
     const IDENTITY_ONE: Identity = Identity { cluster: ClusterId(0xc1), server: ServerId(3) };
 
-    fn format(machine: &Machine, faults: Faults) -> End<Result<(), StorageError>> {
+    fn format(machine: &Machine, faults: Faults) -> RunEnd<Result<(), StorageError>> {
         let env = machine.clone();
         machine.run(faults, async move { IDENTITY_ONE.format(&env, "", Role::Metadata).await })
     }
@@ -233,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_there_or_not_wherever_the_power_goes() {
+    fn format_is_atomic_at_every_crash_point() {
         let mut seen = [0, 0];
         for crash_at in 0..12 {
             let machine = Machine::new(crash_at);
@@ -246,11 +245,11 @@ mod tests {
                 }
                 Err(error) => {
                     assert_eq!(error, StorageError::Absent { file: "identity".to_owned() });
-                    assert_eq!(end, End::Crashed, "formatted and forgotten");
+                    assert_eq!(end, RunEnd::Crashed, "a completed format was lost");
                     seen[1] += 1;
                     assert_eq!(
                         format(&machine, Faults::default()),
-                        End::Done(Ok(())),
+                        RunEnd::Done(Ok(())),
                         "it can be formatted again"
                     );
                 }
@@ -260,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_identity_is_refused_by_one_line() {
+    fn invalid_identity_files_are_refused() {
         let machine = Machine::new(1);
         let line = |bytes: &[u8]| {
             let machine = machine.copy(1);
@@ -269,12 +268,12 @@ mod tests {
         };
         assert_eq!(
             line(b"hello"),
-            "identity: this is no MooseNG identity file; move it away, or point the server at its own data directory"
+            "identity: not a MooseNG identity file; move it away, or point the server at its own data directory"
         );
         let whole = IDENTITY_ONE.encode();
         assert_eq!(
             line(&whole[..30]),
-            "identity: the head of this identity file is cut short or fails its checksum; empty the data directory \
+            "identity: the header of this identity file is truncated or fails its checksum; empty the data directory \
              and let the server join again as a new one"
         );
         let newer = Format { version: 9, ..IDENTITY }.seal(b"something else");
@@ -289,7 +288,7 @@ mod tests {
     #[test]
     fn either_copy_is_enough() {
         let machine = Machine::new(1);
-        assert_eq!(format(&machine, Faults::default()), End::Done(Ok(())));
+        assert_eq!(format(&machine, Faults::default()), RunEnd::Done(Ok(())));
         let whole = machine.with_images(|images| images.dump())["identity"].clone();
         for at in 0..whole.len() {
             machine.with_images(|images| {
@@ -305,11 +304,11 @@ mod tests {
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));
     }
 
-    /// The same number of another kind of server, by a file with and without kinds.
+    /// Same server ID, different role. Covers files with and without a stored role.
     #[test]
-    fn a_server_of_another_kind_is_refused() {
+    fn a_server_of_another_role_is_refused() {
         let machine = Machine::new(1);
-        assert_eq!(format(&machine, Faults::default()), End::Done(Ok(())));
+        assert_eq!(format(&machine, Faults::default()), RunEnd::Done(Ok(())));
         let wanted =
             "identity: the data directory does not belong to a chunk server; point each server at its own";
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));
@@ -318,21 +317,21 @@ mod tests {
         old.resize(COPY_AT, 0);
         old.extend(IDENTITY_ONE.encode());
         machine.with_images(|images| images.put("identity", &old));
-        assert_eq!(read_as(&machine, Role::Chunks), Ok(IDENTITY_ONE), "there is nothing of either kind");
+        assert_eq!(read_as(&machine, Role::Chunks), Ok(IDENTITY_ONE), "no role can be inferred");
         machine.with_images(|images| images.put("journal", b"a folder, in this world"));
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));
         assert_eq!(read_as(&machine, Role::Chunks).unwrap_err().to_string(), wanted);
     }
 
     #[test]
-    fn a_directory_is_formatted_once() {
+    fn formatting_twice_is_refused() {
         let machine = Machine::new(1);
-        assert_eq!(format(&machine, Faults::default()), End::Done(Ok(())));
-        let End::Done(Err(error)) = format(&machine, Faults::default()) else { panic!("formatted twice") };
+        assert_eq!(format(&machine, Faults::default()), RunEnd::Done(Ok(())));
+        let RunEnd::Done(Err(error)) = format(&machine, Faults::default()) else { panic!("formatted twice") };
         assert_eq!(
             error.to_string(),
             "identity: the data directory is formatted already; start the server on it, or empty it if that server \
-             is gone for good"
+             is decommissioned"
         );
     }
 }

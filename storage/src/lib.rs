@@ -1,8 +1,8 @@
-//! Everything MooseNG keeps on a disk, and every format it keeps it in: the journal that all Raft
-//! groups of a server share, snapshots beside it, and the identity of a data directory.
+//! MooseNG's on-disk state and formats: the journal shared by a server's Raft groups, snapshots, the chunk
+//! store, and the identity of a data directory.
 //!
-//! It stores bytes and proves that they are the bytes that were stored; what they mean is known
-//! above. Every byte goes through [`mooseng_core::env`].
+//! This crate stores bytes and verifies their integrity; higher layers interpret them. All I/O goes through
+//! [`mooseng_core::env`].
 
 mod envelope;
 mod error;
@@ -15,7 +15,7 @@ pub mod store;
 
 pub use error::StorageError;
 pub use identity::{Identity, Role};
-pub use journal::{Journal, JournalConfig, Position, Record, Recovered, StreamId, Tail};
+pub use journal::{Journal, JournalConfig, JournalRecord, Position, Recovered, StreamId, Tail};
 pub use snapshot::{Manifest, SnapshotReader, SnapshotWriter};
 pub use store::{Store, StoreConfig, StoreError};
 

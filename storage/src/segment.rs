@@ -1,7 +1,7 @@
-//! What the journal's segments and the store's have in common: numbered files that are written with
-//! zeros over their whole length before they get their names, so that a commit overwrites space the
-//! file system has already given, and that are read whole when they are taken up again. Knows
-//! nothing of what lies in them.
+//! Segment file helpers shared by the journal and the chunk store, independent of the contents.
+//!
+//! Segments are numbered files. They are zero-filled before they get their names, so that a commit only
+//! overwrites allocated space. Recovery reads them in full.
 
 use crate::envelope::UNREADABLE;
 use crate::error::StorageError;
@@ -13,7 +13,7 @@ use mooseng_core::probe;
 /// syncs never wait behind a whole segment.
 const PIECE_BYTES: u64 = 1 << 20;
 const PIECES_PER_SYNC: u64 = 8;
-/// How much is read at once.
+/// Size of one read.
 const READ_BYTES: u64 = 1 << 20;
 /// The smallest piece that a disk may fail to read.
 const READ_BYTES_MIN: u64 = 512;
@@ -25,12 +25,12 @@ pub(crate) fn segment_name(sequence: u64) -> String {
     format!("{sequence:020}{SUFFIX}")
 }
 
-/// `00000000000000000007.segment` is 7; other names are no segments.
+/// Parses a segment name: 7 for `00000000000000000007.segment`.
 pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     numbered(name, SUFFIX)
 }
 
-/// The number in a name of twenty digits and a suffix; the last number is never given.
+/// Parses a name of twenty digits and `suffix`. Rejects 0 and `u64::MAX`, which are never assigned.
 pub(crate) fn numbered(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
     if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -39,12 +39,12 @@ pub(crate) fn numbered(name: &str, suffix: &str) -> Option<u64> {
     digits.parse().ok().filter(|sequence| (1..u64::MAX).contains(sequence))
 }
 
-/// Writes the head and zeros after it, up to `length`. The caller syncs.
-pub(crate) async fn fill<F: File>(file: &F, head: &[u8], length: u64) -> Result<(), StorageError> {
-    assert!(head.len() as u64 <= length.min(PIECE_BYTES), "a head of {} bytes in {length}", head.len());
+/// Writes the header and zero-fills up to `length`. The caller must sync.
+pub(crate) async fn fill<F: File>(file: &F, header: &[u8], length: u64) -> Result<(), StorageError> {
+    assert!(header.len() as u64 <= length.min(PIECE_BYTES), "a header of {} bytes in {length}", header.len());
     let zeros = Bytes::from(vec![0; length.min(PIECE_BYTES) as usize]);
     let mut first = BytesMut::from(&zeros[..]);
-    first[..head.len()].copy_from_slice(head);
+    first[..header.len()].copy_from_slice(header);
     file.write_at(0, first.freeze()).await?;
     let mut offset = zeros.len() as u64;
     while offset < length {
@@ -59,14 +59,13 @@ pub(crate) async fn fill<F: File>(file: &F, head: &[u8], length: u64) -> Result<
     Ok(())
 }
 
-/// Reads a range. What the disk cannot read, and what a file that was cut short lacks, counts as
-/// rubbish. A piece with unreadable sectors is halved until they stand alone, so that a few of them
-/// cost a few reads, however large the file is.
+/// Reads a range, filling unreadable sectors and bytes past the end of the file with `UNREADABLE`. A failed
+/// read is bisected down to the bad sectors, so a few of them cost a few reads in a file of any size.
 pub(crate) async fn read<F: File>(file: &F, offset: u64, length: u64) -> Result<Bytes, StorageError> {
     let end = offset + length;
     let mut image = BytesMut::with_capacity(length as usize);
-    let mut open: Vec<(u64, u64)> = Vec::new();
-    while let Some((at, piece)) = open.pop().or_else(|| {
+    let mut retries: Vec<(u64, u64)> = Vec::new();
+    while let Some((at, piece)) = retries.pop().or_else(|| {
         let at = offset + image.len() as u64;
         (at < end).then(|| (at, (end - at).min(READ_BYTES)))
     }) {
@@ -81,8 +80,8 @@ pub(crate) async fn read<F: File>(file: &F, offset: u64, length: u64) -> Result<
             }
             Err(DiskError::Io { .. }) => {
                 let half = (piece / 2).next_multiple_of(READ_BYTES_MIN);
-                open.push((at + half, piece - half));
-                open.push((at, half));
+                retries.push((at + half, piece - half));
+                retries.push((at, half));
             }
             Err(error) => return Err(error.into()),
         }
@@ -96,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_segments_are_segments() {
+    fn only_valid_segment_names_parse() {
         assert_eq!(sequence_of(&segment_name(7)), Some(7));
         for name in ["7.segment", "00000000000000000000.segment", "0000000000000000000x.segment", "spare"] {
             assert_eq!(sequence_of(name), None, "{name}");

@@ -1,6 +1,5 @@
-//! The least a FUSE file system can be: names and bytes in this process's memory, answered at once on the
-//! thread that takes the request. What a mount of MooseNG is compared with: the difference is ours, the
-//! rest is the kernel's.
+//! A minimal in-memory FUSE file system that replies on the thread that receives the request. As a baseline,
+//! it separates MooseNG's overhead from the kernel's.
 //!
 //! `memory_mount DIRECTORY` serves until it is unmounted.
 
@@ -22,8 +21,8 @@ use std::process::ExitCode;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// As little is believed as of a mount of MooseNG.
-const BELIEVE: Duration = Duration::ZERO;
+/// How long the kernel may cache entries and attributes.
+const TTL: Duration = Duration::ZERO;
 const GENERATION: Generation = Generation(0);
 
 struct Memory(Mutex<Tree>);
@@ -54,7 +53,7 @@ impl Tree {
         self.entries.get(&(parent.0, name.to_owned())).copied()
     }
 
-    fn make(&mut self, parent: INodeNo, name: &OsStr, kind: FileType, mode: u32) -> FileAttr {
+    fn create(&mut self, parent: INodeNo, name: &OsStr, kind: FileType, mode: u32) -> FileAttr {
         let last = self.files.last_key_value().map_or(INodeNo::ROOT.0, |(last, _)| *last);
         let attr = attr(last + 1, kind, mode as u16);
         self.entries.insert((parent.0, name.to_owned()), last + 1);
@@ -130,14 +129,14 @@ impl Filesystem for Memory {
     fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let tree = self.tree();
         match tree.find(parent, name).and_then(|inode| tree.files.get(&inode)) {
-            Some(file) => reply.entry(&BELIEVE, &file.attr, GENERATION),
+            Some(file) => reply.entry(&TTL, &file.attr, GENERATION),
             None => reply.error(Errno::ENOENT),
         }
     }
 
     fn getattr(&self, _request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         match self.tree().files.get(&ino.0) {
-            Some(file) => reply.attr(&BELIEVE, &file.attr),
+            Some(file) => reply.attr(&TTL, &file.attr),
             None => reply.error(Errno::ENOENT),
         }
     }
@@ -173,7 +172,7 @@ impl Filesystem for Memory {
             Some(TimeOrNow::Now) => file.attr.mtime = SystemTime::now(),
             None => {}
         }
-        reply.attr(&BELIEVE, &file.attr);
+        reply.attr(&TTL, &file.attr);
     }
 
     fn mkdir(
@@ -185,7 +184,7 @@ impl Filesystem for Memory {
         _umask: u32,
         reply: ReplyEntry,
     ) {
-        reply.entry(&BELIEVE, &self.tree().make(parent, name, FileType::Directory, mode), GENERATION);
+        reply.entry(&TTL, &self.tree().create(parent, name, FileType::Directory, mode), GENERATION);
     }
 
     fn create(
@@ -198,8 +197,8 @@ impl Filesystem for Memory {
         _flags: i32,
         reply: ReplyCreate,
     ) {
-        let attr = self.tree().make(parent, name, FileType::RegularFile, mode);
-        reply.created(&BELIEVE, &attr, GENERATION, FileHandle(0), FopenFlags::empty());
+        let attr = self.tree().create(parent, name, FileType::RegularFile, mode);
+        reply.created(&TTL, &attr, GENERATION, FileHandle(0), FopenFlags::empty());
     }
 
     fn open(&self, _request: &Request, _ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -289,7 +288,7 @@ impl Filesystem for Memory {
         mut reply: ReplyDirectory,
     ) {
         let tree = self.tree();
-        // A place is the inode that stands there: it survives what is made and removed meanwhile.
+        // The offset is the entry's inode number, which is stable across concurrent creates and removals.
         let of_directory = tree.entries.range((ino.0, OsString::new())..(ino.0 + 1, OsString::new()));
         let mut found: Vec<(u64, &OsString)> = of_directory
             .map(|((_, name), inode)| (*inode, name))

@@ -1,12 +1,12 @@
-//! Tells the leader of the metadata servers, whoever that is, that this server is there and how much
-//! room it has. [`crate::presence`] says what to say, [`Route`] whom to ask.
+//! Registers with the metadata leader and sends it heartbeats with the free space. [`crate::presence`]
+//! chooses the message and [`Route`] the recipient.
 
 use super::Server;
-use crate::presence::{Presence, Wish};
-use mooseng_core::chance::Dice;
-use mooseng_core::env::{Address, Clock, Env, Space, sleep};
+use crate::presence::{Announcement, Presence};
+use mooseng_core::env::{Address, Clock, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::probe;
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_net::convert::DAMAGED_MAX;
 use mooseng_net::proto::cluster::{
@@ -20,11 +20,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whatever pace a leader asks for, it is kept within these.
-const PACE_LEAST: Duration = Duration::from_millis(10);
-const PACE_MOST: Duration = Duration::from_secs(60);
-/// An election takes less.
-const UNTAKEN_MAX: Duration = Duration::from_secs(3);
+/// Bounds on the heartbeat interval that a leader can request.
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Failures are logged only after this long, which is longer than an election.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 struct Announcer<E: Env> {
     server: Arc<Server<E>>,
@@ -32,11 +32,11 @@ struct Announcer<E: Env> {
     route: Route,
     channels: BTreeMap<Address, Channel<E>>,
     budget: RetryBudget,
-    dice: ChaCha8Rng,
-    /// Why nobody took it, as it was said last.
-    trouble: Option<String>,
-    /// Since when nobody has, and whether that was said.
-    untaken: Option<(Instant, bool)>,
+    rng: ChaCha8Rng,
+    /// The last rejection logged, to avoid repeating it.
+    rejection: Option<String>,
+    /// When calls started to fail, and whether that has been logged.
+    failing: Option<(Instant, bool)>,
 }
 
 pub(super) async fn announce<E: Env>(server: Arc<Server<E>>) {
@@ -44,66 +44,66 @@ pub(super) async fn announce<E: Env>(server: Arc<Server<E>>) {
         return;
     }
     let env = server.env.clone();
-    let mut dice = env.rng("announce", server.config.server.0);
-    let route = Route::new(server.config.metadata.clone(), dice.word());
+    let mut rng = env.rng("announce", server.config.server.0);
+    let route = Route::new(server.config.metadata.clone(), rng.word());
     let budget = RetryBudget::new(RetryConfig::default());
     let (presence, channels) = (Presence::default(), BTreeMap::new());
     let mut announcer =
-        Announcer { server, presence, route, channels, budget, dice, trouble: None, untaken: None };
+        Announcer { server, presence, route, channels, budget, rng, rejection: None, failing: None };
     loop {
-        let wait = announcer.round().await;
+        let wait = announcer.send_next().await;
         let late = env.buggify("chunk server is silent for a while");
         sleep(&env, if late { wait * 10 } else { wait }).await;
     }
 }
 
 impl<E: Env> Announcer<E> {
-    /// Says what is to be said next; how long to wait then.
-    async fn round(&mut self) -> Duration {
-        let asked = self.route.current().clone();
-        let said = match self.presence.next() {
-            Wish::Register => self.register(&asked).await,
-            Wish::Heartbeat { told } => self.heartbeat(&asked, told).await,
+    /// Sends the next message and returns the delay until the one after it.
+    async fn send_next(&mut self) -> Duration {
+        let target = self.route.current().clone();
+        let result = match self.presence.next() {
+            Announcement::Register => self.register(&target).await,
+            Announcement::Heartbeat { reported } => self.heartbeat(&target, reported).await,
         };
-        match said {
+        match result {
             Ok(heartbeat_ms) => {
                 self.route.hit();
                 self.budget.tried();
-                (self.trouble, self.untaken) = (None, None);
-                Duration::from_millis(heartbeat_ms).clamp(PACE_LEAST, PACE_MOST)
+                (self.rejection, self.failing) = (None, None);
+                Duration::from_millis(heartbeat_ms).clamp(INTERVAL_MIN, INTERVAL_MAX)
             }
-            Err(error) => self.missed(&asked, &error),
+            Err(error) => self.on_failure(&target, &error),
         }
     }
 
-    fn missed(&mut self, asked: &Address, error: &CallError) -> Duration {
+    fn on_failure(&mut self, target: &Address, error: &CallError) -> Duration {
         let Some(miss) = Miss::of(error) else {
-            let trouble = format!("{asked} does not take this server: {error}");
-            if self.trouble.as_ref() != Some(&trouble) {
-                self.server.env.note(Event::Note(trouble.clone()));
-                self.trouble = Some(trouble);
+            let rejection = format!("{target} rejected this chunk server: {error}");
+            if self.rejection.as_ref() != Some(&rejection) {
+                self.server.env.note(Event::Note(rejection.clone()));
+                self.rejection = Some(rejection);
             }
-            self.route.miss(asked, Miss::Silent, &mut self.dice);
-            return self.route.long_wait(&mut self.dice);
+            self.route.miss(target, Miss::Silent, &mut self.rng);
+            return self.route.long_wait(&mut self.rng);
         };
-        self.complain(asked, error);
-        self.route.pause(asked, miss, &mut self.budget, &mut self.dice)
+        self.warn_once(target, error);
+        self.route.pause(target, miss, &mut self.budget, &mut self.rng)
     }
 
-    /// Says once that nobody takes this server, when that has been so for a while.
-    fn complain(&mut self, asked: &Address, error: &CallError) {
+    /// Logs one warning once calls have been failing for `WARN_AFTER`.
+    fn warn_once(&mut self, target: &Address, error: &CallError) {
         let now = self.server.env.clock().now();
-        let (since, told) = self.untaken.get_or_insert((now, false));
-        if !*told && now.since(*since) >= UNTAKEN_MAX {
-            *told = true;
+        let (since, warned) = self.failing.get_or_insert((now, false));
+        if !*warned && now.since(*since) >= WARN_AFTER {
+            *warned = true;
             let server = self.server.config.server;
-            let line = format!("{server}: no metadata server takes it; {asked}: {error}");
+            let line = format!("{server}: cannot reach the metadata leader; {target}: {error}");
             self.server.env.note(Event::Note(line));
         }
     }
 
-    async fn register(&mut self, asked: &Address) -> Result<u64, CallError> {
-        let Space { total, free } = self.space().await;
+    async fn register(&mut self, target: &Address) -> Result<u64, CallError> {
+        let DiskSpace { total, free } = self.space().await;
         let config = &self.server.config;
         let request = RegisterChunkServerRequest {
             server: config.server.0,
@@ -111,50 +111,50 @@ impl<E: Env> Announcer<E> {
             rack: config.rack.clone(),
             total,
             free,
-            life: self.server.life,
+            incarnation: self.server.incarnation,
             disk: config.disk,
         };
-        let (client, deadline) = self.client(asked);
+        let (client, deadline) = self.client(target);
         let reply = client.register_chunk_server(&request, deadline).await?;
         probe!("chunk server registered");
         self.presence.registered(reply.term);
         Ok(reply.heartbeat_ms)
     }
 
-    async fn heartbeat(&mut self, asked: &Address, told: u64) -> Result<u64, CallError> {
-        let Space { total, free } = self.space().await;
-        let found = self.server.store.set_aside_since(told, DAMAGED_MAX);
-        let told = found.last().map_or(told, |(number, _)| *number);
+    async fn heartbeat(&mut self, target: &Address, reported: u64) -> Result<u64, CallError> {
+        let DiskSpace { total, free } = self.space().await;
+        let found = self.server.store.quarantined_since(reported, DAMAGED_MAX);
+        let reported = found.last().map_or(reported, |(number, _)| *number);
         let name = |part: &mooseng_core::id::PartId| DamagedPart {
             slice: part.slice.raw(),
             index: u32::from(part.index),
         };
         let damaged = found.iter().map(|(_, part)| name(part)).collect();
-        let (server, life) = (self.server.config.server.0, self.server.life);
+        let (server, incarnation) = (self.server.config.server.0, self.server.incarnation);
         let disk = self.server.config.disk;
-        let request = ChunkHeartbeatRequest { server, total, free, damaged, life, disk };
-        let (client, deadline) = self.client(asked);
+        let request = ChunkHeartbeatRequest { server, total, free, damaged, incarnation, disk };
+        let (client, deadline) = self.client(target);
         let reply = client.chunk_heartbeat(&request, deadline).await?;
         if !reply.known {
-            probe!("chunk server is not known any more");
+            probe!("chunk server is unknown to the leader");
         }
-        self.presence.answered(reply.term, reply.known, told);
+        self.presence.on_heartbeat_reply(reply.term, reply.known, reported);
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
     }
 
-    /// What there is for parts. A disk that does not say has room for nothing.
-    async fn space(&self) -> Space {
-        let Ok(Space { total, free }) = self.server.store.space().await else {
-            return Space { total: 0, free: 0 };
+    /// The space available for parts. Zero if the disk cannot be queried.
+    async fn space(&self) -> DiskSpace {
+        let Ok(DiskSpace { total, free }) = self.server.store.space().await else {
+            return DiskSpace { total: 0, free: 0 };
         };
-        Space { total, free: free.saturating_sub(self.server.config.store.free_bytes_min) }
+        DiskSpace { total, free: free.saturating_sub(self.server.config.store.free_bytes_min) }
     }
 
-    fn client(&mut self, asked: &Address) -> (ClusterClient<E>, Instant) {
+    fn client(&mut self, target: &Address) -> (ClusterClient<E>, Instant) {
         let Server { env, config, .. } = &*self.server;
         let control = ChannelConfig { control: true, ..config.channel };
-        let channel = self.channels.entry(asked.clone());
-        let channel = channel.or_insert_with(|| Channel::new(env, asked.clone(), control)).clone();
-        (ClusterClient::new(channel), env.clock().now() + config.answer_max)
+        let channel = self.channels.entry(target.clone());
+        let channel = channel.or_insert_with(|| Channel::new(env, target.clone(), control)).clone();
+        (ClusterClient::new(channel), env.clock().now() + config.metadata_timeout)
     }
 }

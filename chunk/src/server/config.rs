@@ -1,4 +1,4 @@
-//! The limits of a chunk server. Daemons and simulator share the defaults.
+//! Chunk server settings. The daemon and the simulator share the defaults.
 
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
@@ -8,35 +8,34 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct ChunkServerConfig {
-    /// The cluster that this server belongs to. Where an empty data directory is to belong to the
-    /// metadata servers are asked without it.
+    /// The cluster that this server belongs to. If `None` and the data directory is empty, the server asks
+    /// the metadata servers.
     pub cluster: Option<ClusterId>,
     pub server: ServerId,
-    /// Where it listens, and where others find it.
+    /// The address to listen on and to advertise.
     pub address: Address,
-    /// Servers of one rack may fail together.
+    /// Failure domain: servers in one rack may fail together.
     pub rack: String,
-    /// Which file system its data is on: whoever shares it has the same number. 0: nobody does.
+    /// Identifies the data directory's file system. Servers that share one have the same ID; 0 means not
+    /// shared.
     pub disk: u64,
-    /// Metadata servers of the cluster. Their leader is told that this server is there, and again
-    /// and again that it still is; with none named, nobody is.
+    /// The metadata servers. If empty, the server neither registers nor sends heartbeats.
     pub metadata: Vec<Address>,
-    /// How long one of them may take to answer before another is asked.
-    pub answer_max: Duration,
+    /// How long to wait for a metadata server's reply before trying another.
+    pub metadata_timeout: Duration,
     pub store: StoreConfig,
     pub channel: rpc::ChannelConfig,
     pub rpc: rpc::ServerConfig,
-    /// Parts on their way in at once, and what of them may be in memory.
+    /// Max concurrent uploads, and max bytes that they buffer in memory in total.
     pub uploads_max: usize,
     pub upload_bytes_max: usize,
-    /// A part of which nothing comes for this long is forgotten.
+    /// An upload that is idle for this long is discarded.
     pub upload_idle_max: Duration,
-    /// How fast everything is read again, how long to rest when all of it was, and how long between
-    /// looks for segments that are mostly dead.
+    /// The scrub rate, the pause between scrub passes, and the pause between checks for segments to compact.
     pub scrub_bytes_per_second: u64,
     pub scrub_pause: Duration,
     pub compact_pause: Duration,
-    /// For one read from another server.
+    /// Timeout for one read from another server during a rebuild.
     pub source_timeout: Duration,
 }
 
@@ -49,7 +48,7 @@ impl ChunkServerConfig {
             rack: String::new(),
             disk: 0,
             metadata: Vec::new(),
-            answer_max: Duration::from_millis(500),
+            metadata_timeout: Duration::from_millis(500),
             store: StoreConfig::default(),
             channel: rpc::ChannelConfig::default(),
             rpc: rpc::ServerConfig::default(),
@@ -63,22 +62,22 @@ impl ChunkServerConfig {
         }
     }
 
-    /// One clear line if it makes no sense.
+    /// Validates the settings. The error is one line for the operator.
     pub fn check(&self) -> Result<(), String> {
         if self.server == ServerId(0) {
-            return Err("server: 0 is nobody; number servers from 1".into());
+            return Err("server: 0 is not a valid ID; number servers from 1".into());
         }
         if self.address.as_str().is_empty() {
-            return Err("address: it is empty; give host:port".into());
+            return Err("address: must not be empty; use host:port".into());
         }
         if self.rack.len() > 64 {
-            return Err("rack: a name has at most 64 bytes".into());
+            return Err("rack: too long; use at most 64 bytes".into());
         }
         if self.scrub_bytes_per_second == 0 {
-            return Err("scrub_bytes_per_second: at 0 nothing is ever read again; give 1 or more".into());
+            return Err("scrub_bytes_per_second: 0 would stop scrubbing; use 1 or more".into());
         }
         if self.uploads_max == 0 {
-            return Err("uploads_max: with 0 no large part can be put; give 1 or more".into());
+            return Err("uploads_max: 0 would reject all large parts; use 1 or more".into());
         }
         Ok(())
     }

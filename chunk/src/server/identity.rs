@@ -1,19 +1,22 @@
-//! Whose disk this is, and the store on it.
+//! Checks the identity of the data directory and opens its store.
 
 use super::{ChunkServerConfig, STORE, ServerError};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::ClusterId;
-use mooseng_net::belonging;
+use mooseng_net::discovery;
 use mooseng_net::rpc::Channel;
 use mooseng_storage::{Identity, Role, StorageError, Store};
 
-fn line(error: &StorageError) -> ServerError {
+fn server_error(error: &StorageError) -> ServerError {
     ServerError(error.to_string())
 }
 
-/// An empty data directory becomes this server's; another's is refused.
-pub(super) async fn of<E: Env>(env: &E, config: &ChunkServerConfig) -> Result<Identity, ServerError> {
+/// Reads the data directory's identity, or creates it if absent. Refuses another server's directory.
+pub(super) async fn load_or_create<E: Env>(
+    env: &E,
+    config: &ChunkServerConfig,
+) -> Result<Identity, ServerError> {
     match Identity::read(env, "", Role::Chunks).await {
         Ok(identity) if identity.server != config.server => Err(ServerError(format!(
             "identity: the data directory belongs to {}, not to {}; point each server at its own",
@@ -31,42 +34,42 @@ pub(super) async fn of<E: Env>(env: &E, config: &ChunkServerConfig) -> Result<Id
                 Some(cluster) => cluster,
                 None if config.metadata.is_empty() => {
                     return Err(ServerError(
-                        "metadata: the data directory is empty, and nobody is named who knows the cluster"
+                        "metadata: required when the data directory is empty; list the metadata servers"
                             .into(),
                     ));
                 }
                 None => ask_cluster(env, config).await,
             };
             let identity = Identity { cluster, server: config.server };
-            identity.format(env, "", Role::Chunks).await.map_err(|error| line(&error))?;
+            identity.format(env, "", Role::Chunks).await.map_err(|error| server_error(&error))?;
             Ok(identity)
         }
-        Err(error) => Err(line(&error)),
+        Err(error) => Err(server_error(&error)),
     }
 }
 
 async fn ask_cluster<E: Env>(env: &E, config: &ChunkServerConfig) -> ClusterId {
-    let to = |address: &Address| Channel::new(env, address.clone(), config.channel);
-    let servers: Vec<Channel<E>> = config.metadata.iter().map(to).collect();
-    let tell = |last: &str| {
+    let connect = |address: &Address| Channel::new(env, address.clone(), config.channel);
+    let servers: Vec<Channel<E>> = config.metadata.iter().map(connect).collect();
+    let log = |last: &str| {
         let server = config.server;
-        let line = format!("{server} asks which cluster it belongs to, and nobody says; {last}");
+        let line = format!("{server} is waiting for the cluster ID from a metadata server; {last}");
         env.note(Event::Note(line));
     };
-    belonging::ask_cluster(env, &servers, tell).await
+    discovery::ask_cluster(env, &servers, log).await
 }
 
-/// The store, made if there is none: a server without its parts is one whose parts are missing, and
-/// its inventory says so.
-pub(super) async fn store<E: Env>(env: &E, config: &ChunkServerConfig) -> Result<Store<E>, ServerError> {
+/// Opens the store, creating it if absent. If an earlier store was lost, the inventory shows that its parts
+/// are missing.
+pub(super) async fn open_store<E: Env>(env: &E, config: &ChunkServerConfig) -> Result<Store<E>, ServerError> {
     match Store::open(env, STORE, config.store.clone()).await {
         Ok((store, _)) => Ok(store),
         Err(StorageError::Absent { .. }) => {
-            env.note(Event::Note(format!("{} has no chunk store yet: it makes one", config.server)));
-            Store::<E>::format(env, STORE, &config.store).await.map_err(|error| line(&error))?;
+            env.note(Event::Note(format!("{} has no chunk store yet: creating one", config.server)));
+            Store::<E>::format(env, STORE, &config.store).await.map_err(|error| server_error(&error))?;
             let opened = Store::open(env, STORE, config.store.clone()).await;
-            opened.map(|(store, _)| store).map_err(|error| line(&error))
+            opened.map(|(store, _)| store).map_err(|error| server_error(&error))
         }
-        Err(error) => Err(line(&error)),
+        Err(error) => Err(server_error(&error)),
     }
 }

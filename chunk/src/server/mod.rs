@@ -1,20 +1,20 @@
-//! The server: one process, one data directory, one store, and the service it is reached by.
+//! Starts a chunk server: its store, background tasks and RPC service.
 
 mod announce;
 mod config;
 mod identity;
+mod maintenance;
 mod repair;
 mod service;
-mod upkeep;
 mod uploads;
 
 pub use config::ChunkServerConfig;
 
-use crate::rebuilt::Rebuilt;
+use crate::rebuilt::RecentRebuilds;
 use futures::lock::Mutex as AsyncMutex;
-use mooseng_core::chance::Dice;
 use mooseng_core::env::{Clock, Env, Net};
 use mooseng_core::event::Event;
+use mooseng_core::random::Rng;
 use mooseng_net::proto::chunk::ChunkHandler;
 use mooseng_net::rpc;
 use mooseng_storage::{Identity, StorageError, Store, StoreError};
@@ -25,30 +25,29 @@ use uploads::Uploads;
 /// The store's directory, inside the data directory.
 const STORE: &str = "store";
 
-/// Why a server does not start: one line for an operator.
+/// A startup failure, as one line for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ServerError(pub String);
 
-/// What the parts of a server share.
+/// State shared by the server's tasks.
 struct Server<E: Env> {
     env: E,
     config: ChunkServerConfig,
     identity: Identity,
     store: Store<E>,
     uploads: Uploads<E>,
-    /// Held while a part is rebuilt, looked at because of a report, or taken away from where it is not
-    /// needed: one after the other.
-    busy: AsyncMutex<()>,
-    rebuilt: Mutex<Rebuilt>,
-    /// Drawn at each start.
-    life: u64,
+    /// Serializes rebuilds, verification of reported parts, and deletion of stray parts.
+    repair_lock: AsyncMutex<()>,
+    rebuilt: Mutex<RecentRebuilds>,
+    /// Chosen at random at each start.
+    incarnation: u64,
     scrubs: AtomicU64,
     scrubbed_bytes: AtomicU64,
 }
 
 impl<E: Env> Server<E> {
-    fn rebuilt(&self) -> MutexGuard<'_, Rebuilt> {
+    fn rebuilt(&self) -> MutexGuard<'_, RecentRebuilds> {
         self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -56,38 +55,39 @@ impl<E: Env> Server<E> {
 /// Serves until the machine stops; returns only if it cannot start.
 pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), ServerError> {
     config.check().map_err(ServerError)?;
-    let identity = identity::of(&env, &config).await?;
+    let identity = identity::load_or_create(&env, &config).await?;
     (config.rpc.cluster, config.channel.cluster) = (Some(identity.cluster), Some(identity.cluster));
-    let store = identity::store(&env, &config).await?;
+    let store = identity::open_store(&env, &config).await?;
     let listener = env.net().listen(&config.address).await.map_err(|error| ServerError(error.to_string()))?;
     let usage = store.usage();
-    env.note(Event::Note(format!("{} keeps {} parts", config.server, usage.parts)));
+    env.note(Event::Note(format!("{} stores {} parts", config.server, usage.parts)));
     let rpc_config = config.rpc;
     let uploads = Uploads::new(store.clone(), &config);
-    let life = env.rng("chunk server life", env.clock().now().as_nanos()).word();
+    let incarnation = env.rng("chunk server life", env.clock().now().as_nanos()).word();
     let server = Arc::new(Server {
         env: env.clone(),
         config,
         identity,
         store,
         uploads,
-        busy: AsyncMutex::new(()),
+        repair_lock: AsyncMutex::new(()),
         rebuilt: Mutex::default(),
-        life,
+        incarnation,
         scrubs: AtomicU64::new(0),
         scrubbed_bytes: AtomicU64::new(0),
     });
     env.spawn("announce", announce::announce(server.clone()));
-    env.spawn("scrub", upkeep::scrub(server.clone()));
-    env.spawn("compact", upkeep::compact(server.clone()));
-    env.spawn("forget uploads", upkeep::forget_uploads(server.clone()));
-    let rooms = rpc::Rooms::new(&rpc_config);
-    rpc::serve(env, listener, ChunkHandler::new(service::Service::new(server)), rpc_config, rooms).await;
+    env.spawn("scrub", maintenance::scrub(server.clone()));
+    env.spawn("compact", maintenance::compact(server.clone()));
+    env.spawn("expire uploads", maintenance::expire_uploads(server.clone()));
+    let admission = rpc::Admission::new(&rpc_config);
+    rpc::serve(env, listener, ChunkHandler::new(service::ChunkService::new(server)), rpc_config, admission)
+        .await;
     Ok(())
 }
 
-/// Is the store of no use any more? Then the machine stops this server. A file that cannot be opened is no
-/// reason to stop: the disk may fail once.
-fn is_over(error: &StoreError) -> bool {
+/// Whether the store has stopped permanently, which also halts the server. Failing to open a file is not
+/// fatal: the error may be transient.
+fn is_fatal(error: &StoreError) -> bool {
     matches!(error, StoreError::Storage(StorageError::Stopped { .. }))
 }

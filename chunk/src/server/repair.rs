@@ -1,13 +1,13 @@
-//! Making a lost part from others: reads windows of as few parts as are enough, verifies every leaf
-//! of them, makes the lost one and keeps it, and reads it again before it is answered. Each window, and if
-//! need be each leaf, comes from sources that are whole there.
+//! Rebuilds a lost part. Reads a minimal set of sources window by window, verifies every leaf, stores the
+//! result, and reads it back before replying. Sources are chosen per window, or per leaf if necessary, to
+//! avoid damaged ranges.
 
 use super::Server;
-use super::service::{outcome_of, refused};
+use super::service::{outcome_of, status_of};
 use crate::rebuild::{Fault, Rebuild};
 use bytes::Bytes;
 use futures::future::join_all;
-use mooseng_core::checksum::{leaf_bad_first, leaves, sums_from_bytes};
+use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::PartId;
@@ -20,25 +20,25 @@ use mooseng_storage::store::{Health, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
 
-/// How much of each part is in memory at once: a whole number of leaves.
+/// Bytes of each part held in memory at once. A multiple of the leaf size.
 const WINDOW_BYTES: u32 = 1 << 20;
 
-/// A repair that was asked for, checked.
-pub(super) struct Order {
+/// A validated rebuild request.
+pub(super) struct RebuildJob {
     part: PartId,
     class: StorageClass,
     rebuild: Rebuild,
     addresses: BTreeMap<u8, Address>,
 }
 
-impl Order {
-    pub(super) fn read(request: &RebuildPartRequest, part: PartId) -> Result<Self, Status> {
+impl RebuildJob {
+    pub(super) fn parse(request: &RebuildPartRequest, part: PartId) -> Result<Self, Status> {
         let invalid = |line: &str| Err(Status::new(Code::Invalid, line));
         let Some(class) = StorageClass::from_raw(request.class) else {
-            return invalid("class: there is no such class");
+            return invalid("class: unknown storage class");
         };
         if request.slice_length > SLICE_BYTES_MAX {
-            return invalid("slice_length: no slice is that long");
+            return invalid("slice_length: exceeds the maximum slice length");
         }
         let mut addresses = BTreeMap::new();
         for source in &request.sources {
@@ -51,17 +51,17 @@ impl Order {
         let sources: Vec<u8> = addresses.keys().copied().collect();
         match Rebuild::new(class, request.slice_length, part.index, &sources) {
             Some(rebuild) => Ok(Self { part, class, rebuild, addresses }),
-            None => invalid("index: the class has no such part"),
+            None => invalid("index: out of range for the storage class"),
         }
     }
 
-    pub(super) async fn carry_out<E: Env>(mut self, server: &Server<E>) -> Result<RebuildPartReply, Status> {
-        let made = self.make(server).await;
+    pub(super) async fn execute<E: Env>(mut self, server: &Server<E>) -> Result<RebuildPartReply, Status> {
+        let result = self.rebuild_part(server).await;
         let failed = self.rebuild.failed().map(u32::from).collect();
         let reply = |outcome: PartOutcome| RebuildPartReply { outcome: outcome.into(), ..Default::default() };
-        match made {
+        match result {
             Ok(Some(Sealed { root, incarnation })) => {
-                server.rebuilt().answered(self.part);
+                server.rebuilt().record(self.part);
                 Ok(RebuildPartReply {
                     root: root.to_vec().into(),
                     incarnation,
@@ -72,16 +72,16 @@ impl Order {
             Ok(None) => Ok(RebuildPartReply { failed, ..reply(PartOutcome::TooFewSources) }),
             Err(error) => match outcome_of(&error) {
                 Some(outcome) => Ok(RebuildPartReply { failed, ..reply(outcome) }),
-                None => Err(refused(error)),
+                None => Err(status_of(error)),
             },
         }
     }
 
-    /// The part, made and kept; `None` if too few others can be read.
-    async fn make<E: Env>(&mut self, server: &Server<E>) -> Result<Option<Sealed>, StoreError> {
+    /// Rebuilds and stores the part. Returns `None` if too few sources are readable.
+    async fn rebuild_part<E: Env>(&mut self, server: &Server<E>) -> Result<Option<Sealed>, StoreError> {
         let store: &Store<E> = &server.store;
         let length = self.rebuild.length();
-        if let Some(sealed) = store.verified_as(self.part, length).await? {
+        if let Some(sealed) = store.find_intact(self.part, length).await? {
             return Ok(Some(sealed));
         }
         let channels: BTreeMap<u8, ChunkClient<E>> = self
@@ -123,7 +123,7 @@ impl Order {
         }
     }
 
-    /// Some bytes of the lost part, leaf by leaf if no sources are whole in all of the window.
+    /// Reconstructs one window, leaf by leaf if too few sources are intact across all of it.
     async fn window<E: Env>(
         &mut self,
         server: &Server<E>,
@@ -141,7 +141,7 @@ impl Order {
         Some(bytes)
     }
 
-    /// Some bytes of the lost part. Sources that fail are replaced by others.
+    /// Reconstructs one range, replacing sources that fail.
     async fn range<E: Env>(
         &mut self,
         server: &Server<E>,
@@ -165,14 +165,15 @@ impl Order {
             if read.len() == picks.len() {
                 let (class, wanted, bytes) = (self.class, self.part.index, length as usize);
                 let cost = bytes * read.len();
-                let made = server.env.compute(cost, move || Rebuild::make(class, wanted, read, bytes)).await;
-                return made.ok();
+                let result =
+                    server.env.compute(cost, move || Rebuild::reconstruct(class, wanted, read, bytes)).await;
+                return result.ok();
             }
         }
         None
     }
 
-    /// Bytes of another part, every leaf of them verified.
+    /// Reads a range of a source part and verifies every leaf.
     async fn fetch<E: Env>(
         &self,
         server: &Server<E>,
@@ -181,8 +182,8 @@ impl Order {
         offset: u32,
         length: u32,
     ) -> Result<Vec<u8>, Fault> {
-        let there = self.rebuild.source_length(index);
-        if offset >= there {
+        let source_length = self.rebuild.source_length(index);
+        if offset >= source_length {
             return Ok(Vec::new());
         }
         let source = PartId { slice: self.part.slice, index };
@@ -190,7 +191,7 @@ impl Order {
         let deadline = server.env.clock().now() + server.config.source_timeout;
         let client = channels.get(&index).ok_or(Fault::Unreadable)?;
         let (reply, bytes) = match client.read(&request, deadline).await {
-            Ok(answer) => answer,
+            Ok(reply) => reply,
             Err(CallError::Lost(_)) => {
                 report(server, client.clone(), source);
                 return Err(Fault::Unreadable);
@@ -200,23 +201,24 @@ impl Order {
         if reply.outcome() == PartOutcome::Damaged {
             return Err(Fault::Damaged);
         }
-        let wanted = length.min(there - offset) as usize;
-        if reply.outcome() != PartOutcome::Done || reply.part_length != there || bytes.len() < wanted {
+        let wanted = length.min(source_length - offset) as usize;
+        if reply.outcome() != PartOutcome::Done || reply.part_length != source_length || bytes.len() < wanted
+        {
             return Err(Fault::Unreadable);
         }
-        let sums = sums_from_bytes(&reply.sums);
+        let sums = decode_checksums(&reply.sums);
         let first = u64::from(offset / LEAF_BYTES);
-        let bad = leaf_bad_first(source, first, &bytes, &sums);
+        let bad = first_bad_leaf(source, first, &bytes, &sums);
         if plant!("chunk-rebuild-trusts-sources", bad.is_some(), false) {
-            probe!("source of a repair was rotten");
+            probe!("source of a repair was corrupt");
             return Err(Fault::Damaged);
         }
         Ok(bytes[..wanted].to_vec())
     }
 }
 
-/// Has a source look at its part: one that cannot read a sector sends the head of its answer, and then ends
-/// the connection. Nobody waits for it: it may be waiting for this server.
+/// Asks a source to verify its part. A server that hits an unreadable sector sends the reply header and then
+/// closes the connection. The call runs in the background because the source may be waiting for this server.
 fn report<E: Env>(server: &Server<E>, source: ChunkClient<E>, part: PartId) {
     let request = ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf: 0 };
     let deadline = server.env.clock().now() + server.config.source_timeout;

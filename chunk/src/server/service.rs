@@ -1,13 +1,13 @@
-//! What clients, metadata servers and other chunk servers ask.
+//! RPC handlers for clients, metadata servers and other chunk servers.
 
 use super::Server;
-use super::repair::Order;
-use super::uploads::{Piece, Taken};
-use crate::incoming::is_possible;
+use super::repair::RebuildJob;
+use super::uploads::{Piece, PieceOutcome};
+use crate::incoming::is_valid_run;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::join_all;
-use mooseng_core::checksum::{leaf_bad_first, sums_from_bytes, sums_to_bytes};
+use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, Clock, Env, FRAME_BODY_BYTES_MAX};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
@@ -17,16 +17,16 @@ use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use mooseng_storage::StoreError;
-use mooseng_storage::store::{Given, Health, Sealed};
+use mooseng_storage::store::{DeleteOutcome, Health, Sealed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub(super) struct Service<E: Env> {
+pub(super) struct ChunkService<E: Env> {
     server: Arc<Server<E>>,
 }
 
-impl<E: Env> Clone for Service<E> {
+impl<E: Env> Clone for ChunkService<E> {
     fn clone(&self) -> Self {
         Self { server: self.server.clone() }
     }
@@ -37,19 +37,19 @@ fn invalid(line: impl Into<String>) -> Status {
 }
 
 fn part(slice: u64, index: u32) -> Result<PartId, Status> {
-    let slice = SliceId::from_raw(slice).ok_or_else(|| invalid("slice: no slice has this number"))?;
-    let index = u8::try_from(index).map_err(|_| invalid("index: no slice has that many parts"))?;
+    let slice = SliceId::from_raw(slice).ok_or_else(|| invalid("slice: invalid slice ID"))?;
+    let index = u8::try_from(index).map_err(|_| invalid("index: must be at most 255"))?;
     Ok(PartId { slice, index })
 }
 
 fn part_to_read(range: &ReadPartRequest) -> Result<PartId, Status> {
     if !range.offset.is_multiple_of(LEAF_BYTES) {
-        return Err(invalid("offset: it is no multiple of 4096"));
+        return Err(invalid("offset: must be a multiple of 4096"));
     }
     part(range.slice, range.index)
 }
 
-/// What the store's answer is to whoever asked; `None` if it is no answer about the part.
+/// Maps a store error to the part's outcome, or to `None` if the whole call must fail.
 pub(super) fn outcome_of(error: &StoreError) -> Option<PartOutcome> {
     match error {
         StoreError::NoSpace => Some(PartOutcome::NoSpace),
@@ -61,21 +61,21 @@ pub(super) fn outcome_of(error: &StoreError) -> Option<PartOutcome> {
     }
 }
 
-/// No answer: the call failed.
-pub(super) fn refused(error: StoreError) -> Status {
+/// Maps a store error to the status of a failed call.
+pub(super) fn status_of(error: StoreError) -> Status {
     match error {
         StoreError::Busy(why) => Status::overloaded(why),
         error => Status::new(Code::Unavailable, error.to_string()),
     }
 }
 
-impl<E: Env> Service<E> {
+impl<E: Env> ChunkService<E> {
     pub(super) fn new(server: Arc<Server<E>>) -> Self {
         Self { server }
     }
 
-    /// A server that took over another's address must not take its orders.
-    fn is_meant(&self, server: u64) -> Result<(), Status> {
+    /// Rejects requests meant for another server, such as the previous owner of this address.
+    fn check_target(&self, server: u64) -> Result<(), Status> {
         let own = self.server.config.server.0;
         if server == own {
             return Ok(());
@@ -83,33 +83,40 @@ impl<E: Env> Service<E> {
         Err(Status::new(Code::NotHere, format!("server: this is s{own}, not s{server}")))
     }
 
-    /// Takes parts away from where they are not needed, except those that a rebuild was answered with
-    /// since. It goes on even if the caller goes away, so that nothing is rebuilt in the midst of it.
-    async fn give_up_unless_rebuilt(
+    /// Deletes stray parts, except those reported as rebuilt since `mark`. Runs in its own task so that
+    /// cancelling the call cannot release the lock and let a rebuild start during the deletion.
+    async fn delete_unless_rebuilt(
         &self,
-        wishes: Vec<(PartId, u64)>,
-        moment: Moment,
-    ) -> Result<Vec<Given>, StoreError> {
+        targets: Vec<(PartId, u64)>,
+        mark: RebuildMark,
+    ) -> Result<Vec<DeleteOutcome>, StoreError> {
         let server = self.server.clone();
-        let (done, given) = oneshot::channel();
-        self.server.env.spawn("give parts up", async move {
-            let _alone = server.busy.lock().await;
-            let may_go = |part| moment.life == server.life && server.rebuilt().may_go(part, moment.rebuilds);
-            let (go, stay): (Vec<_>, Vec<_>) = wishes.iter().partition(|(part, _)| may_go(*part));
-            if !stay.is_empty() {
-                probe!("part stays because a rebuild was answered with it");
+        let (done, deleted) = oneshot::channel();
+        self.server.env.spawn("delete parts", async move {
+            let _guard = server.repair_lock.lock().await;
+            let may_delete = |part| {
+                mark.incarnation == server.incarnation && server.rebuilt().may_delete(part, mark.rebuilds)
+            };
+            let (deletable, protected): (Vec<_>, Vec<_>) =
+                targets.iter().partition(|(part, _)| may_delete(*part));
+            if !protected.is_empty() {
+                probe!("part not deleted because it was just rebuilt");
             }
-            let given = server.store.give_up(&go).await.map(|given| {
-                let given: BTreeMap<PartId, Given> = go.iter().map(|(part, _)| *part).zip(given).collect();
-                wishes.iter().map(|(part, _)| given.get(part).copied().unwrap_or(Given::Other)).collect()
+            let deleted = server.store.delete(&deletable).await.map(|deleted| {
+                let deleted: BTreeMap<PartId, DeleteOutcome> =
+                    deletable.iter().map(|(part, _)| *part).zip(deleted).collect();
+                targets
+                    .iter()
+                    .map(|(part, _)| deleted.get(part).copied().unwrap_or(DeleteOutcome::Conflict))
+                    .collect()
             });
-            // Whoever went away does not want to know.
-            let _ = done.send(given);
+            // The caller may have cancelled.
+            let _ = done.send(deleted);
         });
-        given.await.unwrap_or(Err(StoreError::Busy("the server is stopping")))
+        deleted.await.unwrap_or(Err(StoreError::Busy("the server is stopping")))
     }
 
-    async fn keep(
+    async fn store_piece(
         &self,
         part: PartId,
         request: &PutPartRequest,
@@ -119,8 +126,8 @@ impl<E: Env> Service<E> {
         let now = env.clock().now();
         if !request.seal {
             return match uploads.put(part, piece, now).await? {
-                Taken::Kept => Ok(None),
-                Taken::Conflict => Err(StoreError::Conflict),
+                PieceOutcome::Accepted => Ok(None),
+                PieceOutcome::Conflict => Err(StoreError::Conflict),
             };
         }
         if piece.offset == 0 && piece.data.len() == request.length as usize {
@@ -130,21 +137,23 @@ impl<E: Env> Service<E> {
     }
 }
 
-impl<E: Env> Chunk<E> for Service<E> {
+impl<E: Env> Chunk<E> for ChunkService<E> {
     async fn put(&self, _: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
-        self.is_meant(request.server)?;
+        self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
-        let sums = sums_from_bytes(&request.sums);
-        if !request.sums.len().is_multiple_of(4) || !is_possible(request.offset, body.len(), sums.len()) {
-            return Err(invalid("sums: they do not fit offset and body"));
+        let sums = decode_checksums(&request.sums);
+        if !request.sums.len().is_multiple_of(4) || !is_valid_run(request.offset, body.len(), sums.len()) {
+            return Err(invalid("sums: expected one checksum per leaf of an aligned range within a slice"));
         }
         let first = u64::from(request.offset / LEAF_BYTES);
         let (bytes, data) = (body.len(), body.clone());
-        let look = move || (leaf_bad_first(part, first, &data, &sums), sums);
-        let (bad, sums) = self.server.env.compute(bytes, look).await;
+        let verify = move || (first_bad_leaf(part, first, &data, &sums), sums);
+        let (bad, sums) = self.server.env.compute(bytes, verify).await;
         let done = match bad {
             Some(_) => Err(StoreError::Mismatch),
-            None => self.keep(part, &request, Piece { offset: request.offset, sums, data: body }).await,
+            None => {
+                self.store_piece(part, &request, Piece { offset: request.offset, sums, data: body }).await
+            }
         };
         let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
         match done {
@@ -153,7 +162,7 @@ impl<E: Env> Chunk<E> for Service<E> {
             }
             Ok(None) if request.seal => Ok(reply(PartOutcome::Incomplete)),
             Ok(None) => Ok(reply(PartOutcome::Done)),
-            Err(error) => outcome_of(&error).map(reply).ok_or_else(|| refused(error)),
+            Err(error) => outcome_of(&error).map(reply).ok_or_else(|| status_of(error)),
         }
     }
 
@@ -161,16 +170,16 @@ impl<E: Env> Chunk<E> for Service<E> {
         let part = part_to_read(&request)?;
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
         match self.server.store.read(part, request.offset, length).await {
-            Ok(found) => {
+            Ok(range) => {
                 let reply = ReadPartReply {
                     outcome: PartOutcome::Done.into(),
-                    part_length: found.part_length,
-                    sums: sums_to_bytes(&found.sums).into(),
+                    part_length: range.part_length,
+                    sums: encode_checksums(&range.sums).into(),
                 };
-                Ok((reply, found.data))
+                Ok((reply, range.data))
             }
             Err(error) => {
-                let outcome = outcome_of(&error).ok_or_else(|| refused(error))?;
+                let outcome = outcome_of(&error).ok_or_else(|| status_of(error))?;
                 Ok((ReadPartReply { outcome: outcome.into(), ..Default::default() }, Body::Empty))
             }
         }
@@ -194,28 +203,29 @@ impl<E: Env> Chunk<E> for Service<E> {
         let (data, sums): (Vec<Bytes>, Vec<Vec<u32>>) =
             join_all(reads).await.into_iter().map(Result::unwrap_or_default).unzip();
         let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
-        let reply = ReadManyReply { lengths, sums: sums_to_bytes(&sums.concat()).into() };
+        let reply = ReadManyReply { lengths, sums: encode_checksums(&sums.concat()).into() };
         let body = data.concat();
-        Ok((reply, if body.is_empty() { Body::Empty } else { Body::Summed(body.into()) }))
+        Ok((reply, if body.is_empty() { Body::Empty } else { Body::Checksummed(body.into()) }))
     }
 
     async fn delete(&self, _: Call, request: DeletePartsRequest) -> Result<DeletePartsReply, Status> {
-        self.is_meant(request.server)?;
+        self.check_target(request.server)?;
         if request.parts.len() > PARTS_MAX {
             return Err(invalid(format!("parts: at most {PARTS_MAX} at once")));
         }
-        let wish = |name: &PartName| Ok((part(name.slice, name.index)?, name.incarnation));
-        let wishes = request.parts.iter().map(wish).collect::<Result<Vec<_>, Status>>()?;
-        let given = match request.moment {
-            Some(moment) => self.give_up_unless_rebuilt(wishes, moment).await,
-            None => self.server.store.give_up(&wishes).await,
+        let target = |name: &PartName| Ok((part(name.slice, name.index)?, name.incarnation));
+        let targets = request.parts.iter().map(target).collect::<Result<Vec<_>, Status>>()?;
+        let deleted = match request.mark {
+            Some(mark) => self.delete_unless_rebuilt(targets, mark).await,
+            None => self.server.store.delete(&targets).await,
         };
-        let outcome = |given: Given| match given {
-            Given::Done => PartOutcome::Done,
-            Given::Absent => PartOutcome::Absent,
-            Given::Other => PartOutcome::Conflict,
+        let outcome = |deleted: DeleteOutcome| match deleted {
+            DeleteOutcome::Done => PartOutcome::Done,
+            DeleteOutcome::Absent => PartOutcome::Absent,
+            DeleteOutcome::Conflict => PartOutcome::Conflict,
         };
-        let outcomes = given.map_err(refused)?.into_iter().map(|given| outcome(given).into()).collect();
+        let outcomes =
+            deleted.map_err(status_of)?.into_iter().map(|deleted| outcome(deleted).into()).collect();
         Ok(DeletePartsReply { outcomes })
     }
 
@@ -225,27 +235,28 @@ impl<E: Env> Chunk<E> for Service<E> {
             0 => PARTS_MAX,
             limit => limit.min(PARTS_MAX),
         };
-        let moment = Moment { life: self.server.life, rebuilds: self.server.rebuilt().moment() };
-        let (kept, complete) = self.server.store.inventory(after, limit);
-        let entry = |kept: mooseng_storage::store::Kept| PartEntry {
-            slice: kept.part.slice.raw(),
-            index: u32::from(kept.part.index),
-            length: kept.length,
-            incarnation: kept.incarnation,
-            damaged: kept.damaged,
+        let mark =
+            RebuildMark { incarnation: self.server.incarnation, rebuilds: self.server.rebuilt().mark() };
+        let (page, complete) = self.server.store.inventory(after, limit);
+        let entry = |info: mooseng_storage::store::PartInfo| PartEntry {
+            slice: info.part.slice.raw(),
+            index: u32::from(info.part.index),
+            length: info.length,
+            incarnation: info.incarnation,
+            damaged: info.damaged,
         };
-        let parts = kept.into_iter().map(entry).collect();
-        Ok(InventoryReply { parts, complete, moment: Some(moment) })
+        let parts = page.into_iter().map(entry).collect();
+        Ok(InventoryReply { parts, complete, mark: Some(mark) })
     }
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
         let part = part(request.slice, request.index)?;
-        // One look after the other: a report is a reason to read, not to be read to death.
-        let _alone = self.server.busy.lock().await;
+        // Verify one part at a time, so that reports cannot overload the disk.
+        let _guard = self.server.repair_lock.lock().await;
         let store = &self.server.store;
-        // Every reader of a damaged part reports it: one look is enough.
-        let health = if store.is_set_aside(part) { Ok(Health::Bad) } else { store.verify(part).await };
-        let outcome = match health.map_err(refused)? {
+        // Every reader of a damaged part reports it; verifying it once is enough.
+        let health = if store.is_quarantined(part) { Ok(Health::Bad) } else { store.verify(part).await };
+        let outcome = match health.map_err(status_of)? {
             Health::Good => PartOutcome::Done,
             Health::Bad => PartOutcome::Damaged,
             Health::Absent => PartOutcome::Absent,
@@ -257,16 +268,16 @@ impl<E: Env> Chunk<E> for Service<E> {
     }
 
     async fn rebuild(&self, _: Call, request: RebuildPartRequest) -> Result<RebuildPartReply, Status> {
-        self.is_meant(request.server)?;
+        self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
-        let order = Order::read(&request, part)?;
-        let _alone = self.server.busy.lock().await;
-        order.carry_out(&self.server).await
+        let job = RebuildJob::parse(&request, part)?;
+        let _guard = self.server.repair_lock.lock().await;
+        job.execute(&self.server).await
     }
 
     async fn status(&self, _: Call, _: ChunkStatusRequest) -> Result<ChunkStatusReply, Status> {
         let Server { config, identity, store, uploads, scrubs, scrubbed_bytes, .. } = &*self.server;
-        let space = store.space().await.map_err(refused)?;
+        let space = store.space().await.map_err(status_of)?;
         let usage = store.usage();
         Ok(ChunkStatusReply {
             cluster: identity.cluster.0,

@@ -1,8 +1,8 @@
-//! Parts on their way in, in several puts. What comes first is held in memory; a part that grows
-//! beyond what the store packs together goes on in a file.
+//! Uploads of parts that arrive in several puts. An upload is buffered in memory until it exceeds the store's
+//! size limit for small parts, and then spills to a file.
 
 use super::ChunkServerConfig;
-use crate::incoming::{Incoming, Run};
+use crate::incoming::{Incoming, RunKind};
 use bytes::{Bytes, BytesMut};
 use futures::lock::Mutex as AsyncMutex;
 use mooseng_core::env::Env;
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A run of bytes with the sums it was found to have.
+/// A run of bytes and its verified checksums.
 pub(super) struct Piece {
     pub(super) offset: u32,
     pub(super) sums: Vec<u32>,
@@ -27,44 +27,44 @@ pub(super) struct Uploads<E: Env> {
     small_bytes_max: usize,
     uploads_max: usize,
     bytes_max: usize,
-    /// Of all uploads, in memory.
+    /// Bytes buffered in memory by all uploads.
     bytes: Arc<AtomicUsize>,
-    parts: Mutex<BTreeMap<PartId, Slot<E>>>,
+    parts: Mutex<BTreeMap<PartId, UploadSlot<E>>>,
 }
 
-struct Slot<E: Env> {
-    /// One put after the other.
-    upload: Arc<AsyncMutex<State<E>>>,
-    used: Instant,
+struct UploadSlot<E: Env> {
+    /// The lock serializes puts.
+    upload: Arc<AsyncMutex<UploadState<E>>>,
+    last_used: Instant,
 }
 
-struct State<E: Env> {
+struct UploadState<E: Env> {
     incoming: Incoming,
-    held: BTreeMap<u32, Bytes>,
-    /// What `held` counts for; it is given back when this is dropped.
-    held_bytes: usize,
+    buffered: BTreeMap<u32, Bytes>,
+    /// This upload's share of `bytes`, released on drop.
+    buffered_bytes: usize,
     file: Option<Upload<E>>,
-    /// It was sealed, or forgotten.
-    over: bool,
+    /// The upload was sealed or has expired.
+    closed: bool,
     bytes: Arc<AtomicUsize>,
 }
 
-impl<E: Env> Drop for State<E> {
+impl<E: Env> Drop for UploadState<E> {
     fn drop(&mut self) {
-        self.let_go();
+        self.release_buffer();
     }
 }
 
-impl<E: Env> State<E> {
-    fn let_go(&mut self) {
-        self.bytes.fetch_sub(std::mem::take(&mut self.held_bytes), Ordering::Relaxed);
-        self.held.clear();
+impl<E: Env> UploadState<E> {
+    fn release_buffer(&mut self) {
+        self.bytes.fetch_sub(std::mem::take(&mut self.buffered_bytes), Ordering::Relaxed);
+        self.buffered.clear();
     }
 }
 
-/// What came of a put that does not seal.
-pub(super) enum Taken {
-    Kept,
+/// The result of a put that does not seal.
+pub(super) enum PieceOutcome {
+    Accepted,
     Conflict,
 }
 
@@ -80,7 +80,7 @@ impl<E: Env> Uploads<E> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartId, Slot<E>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartId, UploadSlot<E>>> {
         self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -88,72 +88,77 @@ impl<E: Env> Uploads<E> {
         self.lock().len()
     }
 
-    fn slot(&self, part: PartId, now: Instant) -> Result<Arc<AsyncMutex<State<E>>>, StoreError> {
+    fn slot(&self, part: PartId, now: Instant) -> Result<Arc<AsyncMutex<UploadState<E>>>, StoreError> {
         let mut parts = self.lock();
         if let Some(slot) = parts.get_mut(&part) {
-            slot.used = now;
+            slot.last_used = now;
             return Ok(slot.upload.clone());
         }
         if parts.len() >= self.uploads_max {
-            return Err(StoreError::Busy("too many parts are on their way in"));
+            return Err(StoreError::Busy("too many uploads in progress"));
         }
-        let upload = Arc::new(AsyncMutex::new(State {
+        let upload = Arc::new(AsyncMutex::new(UploadState {
             incoming: Incoming::default(),
-            held: BTreeMap::new(),
-            held_bytes: 0,
+            buffered: BTreeMap::new(),
+            buffered_bytes: 0,
             file: None,
-            over: false,
+            closed: false,
             bytes: self.bytes.clone(),
         }));
-        parts.insert(part, Slot { upload: upload.clone(), used: now });
+        parts.insert(part, UploadSlot { upload: upload.clone(), last_used: now });
         Ok(upload)
     }
 
-    /// Keeps a run of bytes until the part is sealed.
-    pub(super) async fn put(&self, part: PartId, piece: Piece, now: Instant) -> Result<Taken, StoreError> {
+    /// Adds a run of bytes to the part's upload.
+    pub(super) async fn put(
+        &self,
+        part: PartId,
+        piece: Piece,
+        now: Instant,
+    ) -> Result<PieceOutcome, StoreError> {
         let slot = self.slot(part, now)?;
         let mut state = slot.lock().await;
-        self.take(&mut state, piece).await
+        self.add_piece(&mut state, piece).await
     }
 
-    async fn take(&self, state: &mut State<E>, piece: Piece) -> Result<Taken, StoreError> {
-        if state.over {
-            return Err(StoreError::Busy("the part was just sealed or forgotten"));
+    async fn add_piece(&self, state: &mut UploadState<E>, piece: Piece) -> Result<PieceOutcome, StoreError> {
+        if state.closed {
+            return Err(StoreError::Busy("the upload was just sealed or has expired"));
         }
         let Piece { offset, sums, data } = piece;
         let length = data.len() as u32;
-        match state.incoming.look(offset, length, &sums) {
-            Run::Known => return Ok(Taken::Kept),
-            Run::Conflict => return Ok(Taken::Conflict),
-            Run::New => {}
+        match state.incoming.classify(offset, length, &sums) {
+            RunKind::Duplicate => return Ok(PieceOutcome::Accepted),
+            RunKind::Conflict => return Ok(PieceOutcome::Conflict),
+            RunKind::New => {}
         }
-        if state.file.is_none() && state.held_bytes + data.len() > self.small_bytes_max {
+        if state.file.is_none() && state.buffered_bytes + data.len() > self.small_bytes_max {
             let file = self.store.upload().await?;
-            for (offset, data) in &state.held {
+            for (offset, data) in &state.buffered {
                 file.write(*offset, data.clone()).await?;
             }
-            state.let_go();
+            state.release_buffer();
             state.file = Some(file);
         }
         match &state.file {
             Some(file) => file.write(offset, data).await?,
             None => {
-                let held = self.bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len();
-                state.held_bytes += data.len();
-                if held > self.bytes_max {
-                    state.held_bytes -= data.len();
+                let buffered = self.bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len();
+                state.buffered_bytes += data.len();
+                if buffered > self.bytes_max {
+                    state.buffered_bytes -= data.len();
                     self.bytes.fetch_sub(data.len(), Ordering::Relaxed);
-                    return Err(StoreError::Busy("too many bytes are on their way in"));
+                    return Err(StoreError::Busy("the upload buffer is full"));
                 }
-                state.held.insert(offset, data);
+                state.buffered.insert(offset, data);
             }
         }
         state.incoming.add(offset, length, sums);
-        Ok(Taken::Kept)
+        Ok(PieceOutcome::Accepted)
     }
 
-    /// Takes the last run, if there is one, and seals the part; `None` if bytes of it are missing,
-    /// and an error `Conflict` if others came in their place.
+    /// Adds the last run, which may be empty, and seals the part. Returns `None` if bytes are missing, and
+    /// `Conflict` if the run overlaps a different one.
     pub(super) async fn seal(
         &self,
         part: PartId,
@@ -163,35 +168,35 @@ impl<E: Env> Uploads<E> {
     ) -> Result<Option<Sealed>, StoreError> {
         let slot = self.slot(part, now)?;
         let mut state = slot.lock().await;
-        if let Taken::Conflict = self.take(&mut state, piece).await? {
+        if let PieceOutcome::Conflict = self.add_piece(&mut state, piece).await? {
             return Err(StoreError::Conflict);
         }
-        let Some(sums) = state.incoming.whole(length) else { return Ok(None) };
-        state.over = true;
+        let Some(sums) = state.incoming.complete(length) else { return Ok(None) };
+        state.closed = true;
         self.lock().remove(&part);
         let sealed = match state.file.take() {
             Some(file) => file.seal(part, length, sums).await?,
             None => {
                 let mut data = BytesMut::with_capacity(length as usize);
-                state.held.values().for_each(|bytes| data.extend_from_slice(bytes));
+                state.buffered.values().for_each(|bytes| data.extend_from_slice(bytes));
                 self.store.put(part, sums, data.freeze()).await?
             }
         };
         Ok(Some(sealed))
     }
 
-    /// Forgets what nothing has come of since `before`, or one part.
-    pub(super) async fn forget(&self, before: Instant) -> Result<(), StoreError> {
-        let idle: Vec<Arc<AsyncMutex<State<E>>>> = {
+    /// Discards uploads last used before `before`.
+    pub(super) async fn expire(&self, before: Instant) -> Result<(), StoreError> {
+        let idle: Vec<Arc<AsyncMutex<UploadState<E>>>> = {
             let mut parts = self.lock();
             let idle: Vec<PartId> =
-                parts.iter().filter(|(_, slot)| slot.used < before).map(|(part, _)| *part).collect();
+                parts.iter().filter(|(_, slot)| slot.last_used < before).map(|(part, _)| *part).collect();
             idle.iter().filter_map(|part| parts.remove(part)).map(|slot| slot.upload).collect()
         };
         for upload in idle {
             let mut state = upload.lock().await;
-            state.over = true;
-            state.let_go();
+            state.closed = true;
+            state.release_buffer();
             if let Some(file) = state.file.take() {
                 file.discard().await?;
             }
@@ -200,7 +205,7 @@ impl<E: Env> Uploads<E> {
     }
 }
 
-/// When a part that was used last at `now - idle_max` is idle.
+/// The expiry cutoff: uploads last used before this time are idle.
 pub(super) fn idle_before(now: Instant, idle_max: Duration) -> Instant {
     now - idle_max
 }

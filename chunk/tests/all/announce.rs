@@ -1,8 +1,8 @@
-//! What a chunk server tells the metadata servers: here two of them, played by a test.
+//! Tests registration and heartbeats against two fake metadata servers.
 
-use crate::world::{address, bytes, config, name, part};
+use crate::fixture::{address, bytes, config, name, part};
 use mooseng_chunk::{ChunkServerConfig, run};
-use mooseng_core::checksum::{leaves, sums_to_bytes};
+use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::env::{Address, Body, Clock, Env, Net};
 use mooseng_core::plant;
 use mooseng_net::proto::chunk::{ChunkClient, PutPartRequest};
@@ -17,9 +17,9 @@ fn metadata(server: u64) -> Address {
     Address::new(format!("meta-{server}:9421"))
 }
 
-/// What both metadata servers know, and what they were told.
+/// The state shared by both fake servers, and the requests they received.
 #[derive(Default, Debug)]
-struct Told {
+struct MetaState {
     leader: u64,
     term: u64,
     known: bool,
@@ -28,36 +28,36 @@ struct Told {
 }
 
 #[derive(Clone)]
-struct Played {
-    own: u64,
-    told: Arc<Mutex<Told>>,
+struct FakeMeta {
+    id: u64,
+    meta: Arc<Mutex<MetaState>>,
 }
 
-impl Played {
-    fn leading<T>(&self, answer: impl FnOnce(&mut Told) -> T) -> Result<T, Status> {
-        let mut told = self.told.lock().unwrap();
-        if told.leader != self.own {
-            return Err(Status::not_leader(Some(metadata(told.leader))));
+impl FakeMeta {
+    fn if_leader<T>(&self, reply: impl FnOnce(&mut MetaState) -> T) -> Result<T, Status> {
+        let mut meta = self.meta.lock().unwrap();
+        if meta.leader != self.id {
+            return Err(Status::not_leader(Some(metadata(meta.leader))));
         }
-        Ok(answer(&mut told))
+        Ok(reply(&mut meta))
     }
 }
 
-fn unasked<T>() -> Result<T, Status> {
-    Err(Status::new(Code::Invalid, "nobody asks this here"))
+fn unsupported<T>() -> Result<T, Status> {
+    Err(Status::new(Code::Invalid, "not implemented by the fake server"))
 }
 
-impl Cluster<SimEnv> for Played {
+impl Cluster<SimEnv> for FakeMeta {
     async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
-        unasked()
+        unsupported()
     }
 
     async fn join_replica(&self, _: Call, _: JoinReplicaRequest) -> Result<JoinReplicaReply, Status> {
-        unasked()
+        unsupported()
     }
 
     async fn remove_replica(&self, _: Call, _: RemoveReplicaRequest) -> Result<RemoveReplicaReply, Status> {
-        unasked()
+        unsupported()
     }
 
     async fn transfer_leader(
@@ -65,7 +65,7 @@ impl Cluster<SimEnv> for Played {
         _: Call,
         _: TransferLeaderRequest,
     ) -> Result<TransferLeaderReply, Status> {
-        unasked()
+        unsupported()
     }
 
     async fn register_chunk_server(
@@ -73,10 +73,10 @@ impl Cluster<SimEnv> for Played {
         _: Call,
         request: RegisterChunkServerRequest,
     ) -> Result<RegisterChunkServerReply, Status> {
-        self.leading(|told| {
-            told.known = true;
-            told.registrations.push(request);
-            RegisterChunkServerReply { heartbeat_ms: 200, term: told.term }
+        self.if_leader(|meta| {
+            meta.known = true;
+            meta.registrations.push(request);
+            RegisterChunkServerReply { heartbeat_ms: 200, term: meta.term }
         })
     }
 
@@ -85,14 +85,14 @@ impl Cluster<SimEnv> for Played {
         _: Call,
         request: ChunkHeartbeatRequest,
     ) -> Result<ChunkHeartbeatReply, Status> {
-        self.leading(|told| {
-            told.heartbeats.push(request);
-            ChunkHeartbeatReply { known: told.known, heartbeat_ms: 200, term: told.term }
+        self.if_leader(|meta| {
+            meta.heartbeats.push(request);
+            ChunkHeartbeatReply { known: meta.known, heartbeat_ms: 200, term: meta.term }
         })
     }
 
     async fn chunk_servers(&self, _: Call, _: ChunkServersRequest) -> Result<ChunkServersReply, Status> {
-        unasked()
+        unsupported()
     }
 
     async fn next_job(
@@ -100,24 +100,24 @@ impl Cluster<SimEnv> for Played {
         _: Call,
         _: NextJobRequest,
     ) -> Result<(NextJobReply, rpc::BodyOf<SimEnv>), Status> {
-        unasked()
+        unsupported()
     }
 }
 
 struct Story {
     sim: Sim,
     client: NodeId,
-    told: Arc<Mutex<Told>>,
+    meta: Arc<Mutex<MetaState>>,
 }
 
 impl Story {
     fn new(seed: u64) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
-        let told = Arc::new(Mutex::new(Told { leader: 2, term: 1, ..Told::default() }));
-        for own in 1..=2 {
-            let node = sim.add_node(&format!("meta-{own}"), NodeConfig::default());
-            let told = told.clone();
-            sim.boot(node, move |env| play(env, Played { own, told: told.clone() }));
+        let meta = Arc::new(Mutex::new(MetaState { leader: 2, term: 1, ..MetaState::default() }));
+        for id in 1..=2 {
+            let node = sim.add_node(&format!("meta-{id}"), NodeConfig::default());
+            let meta = meta.clone();
+            sim.boot(node, move |env| serve_fake(env, FakeMeta { id, meta: meta.clone() }));
         }
         let node = sim.add_node(&name(1), NodeConfig::default());
         let config =
@@ -128,69 +128,69 @@ impl Story {
         let client = sim.add_node("client", NodeConfig::default());
         sim.boot_idle(client);
         sim.run_for(Duration::from_secs(2));
-        Self { sim, client, told }
+        Self { sim, client, meta }
     }
 
-    /// What was told while so many seconds went by.
-    fn after(&mut self, seconds: u64) -> Told {
+    /// Runs for `seconds` and returns the requests received in that time.
+    fn after(&mut self, seconds: u64) -> MetaState {
         {
-            let mut told = self.told.lock().unwrap();
-            told.registrations.clear();
-            told.heartbeats.clear();
+            let mut meta = self.meta.lock().unwrap();
+            meta.registrations.clear();
+            meta.heartbeats.clear();
         }
         self.sim.run_for(Duration::from_secs(seconds));
-        let told = self.told.lock().unwrap();
-        Told { registrations: told.registrations.clone(), heartbeats: told.heartbeats.clone(), ..*told }
+        let meta = self.meta.lock().unwrap();
+        MetaState { registrations: meta.registrations.clone(), heartbeats: meta.heartbeats.clone(), ..*meta }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Told)) {
-        change(&mut self.told.lock().unwrap());
+    fn change(&self, change: impl FnOnce(&mut MetaState)) {
+        change(&mut self.meta.lock().unwrap());
     }
 }
 
-async fn play(env: SimEnv, played: Played) {
-    let listener = env.net().listen(&metadata(played.own)).await.unwrap();
+async fn serve_fake(env: SimEnv, fake: FakeMeta) {
+    let listener = env.net().listen(&metadata(fake.id)).await.unwrap();
     let config = rpc::ServerConfig::default();
-    let rooms = rpc::Rooms::new(&config);
-    rpc::serve(env, listener, ClusterHandler::new(played), config, rooms).await;
+    let admission = rpc::Admission::new(&config);
+    rpc::serve(env, listener, ClusterHandler::new(fake), config, admission).await;
 }
 
 #[test]
-fn it_registers_with_the_leader_and_says_at_the_pace_asked_for_that_it_lives() {
+fn registers_and_sends_heartbeats_at_the_requested_interval() {
     let mut story = Story::new(1);
-    let first = story.told.lock().unwrap().registrations.clone();
+    let first = story.meta.lock().unwrap().registrations.clone();
     let [first] = &first[..] else { panic!("it registers once: {first:?}") };
     assert_eq!((first.server, &*first.address, &*first.rack), (1, address(1).as_str(), "a"));
     assert!(first.free > 0 && first.free <= first.total, "{first:?}");
-    let told = story.after(10);
-    assert!((45..=50).contains(&told.heartbeats.len()), "{} in 10 s", told.heartbeats.len());
-    assert_eq!(told.registrations, []);
+    let meta = story.after(10);
+    assert!((45..=50).contains(&meta.heartbeats.len()), "{} in 10 s", meta.heartbeats.len());
+    assert_eq!(meta.registrations, []);
 
-    story.change(|told| (told.leader, told.term) = (1, 2));
-    let told = story.after(10);
-    assert!((45..=50).contains(&told.heartbeats.len()), "{} to the new leader", told.heartbeats.len());
-    assert_eq!(told.registrations, [], "a leader knows what the one before it wrote down");
+    story.change(|meta| (meta.leader, meta.term) = (1, 2));
+    let meta = story.after(10);
+    assert!((45..=50).contains(&meta.heartbeats.len()), "{} to the new leader", meta.heartbeats.len());
+    assert_eq!(meta.registrations, [], "a registration survives a leader change");
 }
 
-/// Does it register again with servers that do not know it any more?
+/// Whether the server registers again after the metadata servers forget it.
 fn registers_again() -> bool {
     let mut story = Story::new(2);
-    story.change(|told| told.known = false);
-    let told = story.after(5);
-    told.registrations.len() == 1 && told.known
+    story.change(|meta| meta.known = false);
+    let meta = story.after(5);
+    meta.registrations.len() == 1 && meta.known
 }
 
 #[test]
-fn it_registers_again_where_it_is_not_known() {
+fn registers_again_when_unknown_to_the_leader() {
     assert!(registers_again());
     plant::activate(Some("chunk-server-registers-once"));
-    let silent = registers_again();
+    let with_bug = registers_again();
     plant::activate(None);
-    assert!(!silent, "a server that nobody knows goes on as if somebody did");
+    assert!(!with_bug, "the planted bug skips the second registration");
 }
 
-/// Which damaged parts each of two leaders is told of, how often in all, and how many there are.
-fn damage_told() -> [(BTreeSet<u64>, usize); 2] {
+/// Returns, for two successive leaders, the slices reported as damaged and the total number of reports.
+fn damage_reports() -> [(BTreeSet<u64>, usize); 2] {
     let mut story = Story::new(3);
     let env = story.sim.env(story.client);
     let put = async move {
@@ -201,7 +201,7 @@ fn damage_told() -> [(BTreeSet<u64>, usize); 2] {
             let request = PutPartRequest {
                 server: 1,
                 slice: part.slice.raw(),
-                sums: sums_to_bytes(&leaves(part, 0, &data)).into(),
+                sums: encode_checksums(&leaves(part, 0, &data)).into(),
                 seal: true,
                 length: data.len() as u32,
                 ..PutPartRequest::default()
@@ -217,24 +217,24 @@ fn damage_told() -> [(BTreeSet<u64>, usize); 2] {
         let rot = Fault::BitRot { node: name(1), spot: spot.clone(), sectors: 1 };
         story.sim.apply(&rot).unwrap();
     }
-    let summary = |told: Told| {
-        let named = told.heartbeats.iter().flat_map(|heartbeat| &heartbeat.damaged);
+    let summary = |meta: MetaState| {
+        let named = meta.heartbeats.iter().flat_map(|heartbeat| &heartbeat.damaged);
         let named: Vec<u64> = named.map(|part| part.slice).collect();
         (named.iter().copied().collect(), named.len())
     };
     let first = summary(story.after(30));
-    story.change(|told| (told.leader, told.term) = (1, 2));
+    story.change(|meta| (meta.leader, meta.term) = (1, 2));
     [first, summary(story.after(30))]
 }
 
 #[test]
-fn every_leader_is_told_of_what_is_damaged() {
-    let [first, second] = damage_told();
+fn damage_is_reported_to_every_leader() {
+    let [first, second] = damage_reports();
     assert!((3..=16).contains(&first.0.len()), "{first:?}");
-    assert_eq!(first.0.len(), first.1, "each once");
-    assert_eq!(second.0, first.0, "the next leader is told of the same");
-    plant::activate(Some("chunk-damage-told-to-one-leader"));
-    let [first, second] = damage_told();
+    assert_eq!(first.0.len(), first.1, "each part is reported once");
+    assert_eq!(second.0, first.0, "the next leader receives the same reports");
+    plant::activate(Some("chunk-damage-reported-to-one-leader"));
+    let [first, second] = damage_reports();
     plant::activate(None);
-    assert!(first.0 != second.0, "a new leader never hears what is damaged");
+    assert!(first.0 != second.0, "the planted bug hides damage from the new leader");
 }

@@ -1,8 +1,8 @@
-//! Power cuts while parts come and go: what was acknowledged is there, and what was given up is not.
+//! Cuts the power during puts and deletes, and checks that acknowledged operations are durable.
 
-use crate::world::{World, bytes, name, part};
-use mooseng_core::chance::{Dice, stream};
+use crate::fixture::{Fixture, bytes, name, part};
 use mooseng_core::env::sleep;
+use mooseng_core::random::{Rng, stream};
 use mooseng_net::proto::chunk::PartOutcome;
 use mooseng_sim::machine::Fault;
 use std::collections::BTreeMap;
@@ -11,25 +11,25 @@ use std::time::Duration;
 const SEEDS: u64 = 12;
 
 #[derive(Clone, Copy, Default, Debug)]
-struct Known {
-    may: bool,
-    must: bool,
+struct ExpectedPart {
+    may_exist: bool,
+    must_exist: bool,
 }
 
 #[test]
-fn what_was_acknowledged_survives_power_cuts() {
+fn acknowledged_operations_survive_power_cuts() {
     let mut acknowledged = 0;
     for seed in 0..SEEDS {
-        let mut world = World::new(seed, 1);
-        let mut dice = stream(seed, "power cuts", 0, 0);
-        let mut known: BTreeMap<u64, Known> = BTreeMap::new();
+        let mut fixture = Fixture::new(seed, 1);
+        let mut rng = stream(seed, "power cuts", 0, 0);
+        let mut expected: BTreeMap<u64, ExpectedPart> = BTreeMap::new();
         for round in 0..5_u64 {
             let fault = Fault::Crash { node: name(1), restart_ms: Some(50) };
-            let after = Duration::from_millis(dice.between(5, 400));
-            let control = world.sim.control().clone();
-            known = world.run(move |caller| async move {
-                check(&caller, &known).await;
-                let mut dice = stream(seed, "work", round, 0);
+            let after = Duration::from_millis(rng.between(5, 400));
+            let control = fixture.sim.control().clone();
+            expected = fixture.run(move |caller| async move {
+                check(&caller, &expected).await;
+                let mut rng = stream(seed, "work", round, 0);
                 let cut = async {
                     sleep(&caller.env, after).await;
                     control.apply(&fault).unwrap();
@@ -37,29 +37,30 @@ fn what_was_acknowledged_survives_power_cuts() {
                 let work = async {
                     for turn in 0..25 {
                         let number = round * 100 + turn + 1;
-                        let length = *dice.pick(&[10, 3_000, 9_000, 30_000]);
+                        let length = *rng.pick(&[10, 3_000, 9_000, 30_000]);
                         let part = part(number, 0);
-                        known.insert(number, Known { may: true, must: false });
+                        expected.insert(number, ExpectedPart { may_exist: true, must_exist: false });
                         if let Ok(outcome) = caller.put(1, part, bytes(part, length)).await {
                             assert_eq!(outcome, PartOutcome::Done);
-                            known.insert(number, Known { may: true, must: true });
+                            expected.insert(number, ExpectedPart { may_exist: true, must_exist: true });
                         }
-                        if dice.below(3) == 0 {
-                            let gone = dice.between(1, number);
-                            if let Some(known) = known.get_mut(&gone) {
-                                known.must = false;
+                        if rng.below(3) == 0 {
+                            let gone = rng.between(1, number);
+                            if let Some(expected) = expected.get_mut(&gone) {
+                                expected.must_exist = false;
                                 let (client, request) = (caller.client(1), request(gone));
-                                known.may = client.delete(&request, caller.soon()).await.is_err();
+                                expected.may_exist =
+                                    client.delete(&request, caller.deadline()).await.is_err();
                             }
                         }
                     }
                 };
                 futures::future::join(cut, work).await;
-                known
+                expected
             });
         }
-        acknowledged += known.values().filter(|known| known.must).count();
-        world.run(move |caller| async move { check(&caller, &known).await });
+        acknowledged += expected.values().filter(|expected| expected.must_exist).count();
+        fixture.run(move |caller| async move { check(&caller, &expected).await });
     }
     assert!(acknowledged > 300, "{acknowledged} parts");
 }
@@ -67,11 +68,11 @@ fn what_was_acknowledged_survives_power_cuts() {
 fn request(number: u64) -> mooseng_net::proto::chunk::DeletePartsRequest {
     let part = part(number, 0);
     let name = mooseng_net::proto::chunk::PartName { slice: part.slice.raw(), index: 0, incarnation: 0 };
-    mooseng_net::proto::chunk::DeletePartsRequest { server: 1, parts: vec![name], moment: None }
+    mooseng_net::proto::chunk::DeletePartsRequest { server: 1, parts: vec![name], mark: None }
 }
 
-async fn check(caller: &crate::world::Caller, known: &BTreeMap<u64, Known>) {
-    for (number, known) in known {
+async fn check(caller: &crate::fixture::Caller, expected: &BTreeMap<u64, ExpectedPart>) {
+    for (number, expected) in expected {
         let part = part(*number, 0);
         let read = loop {
             match caller.read(1, part, 0, 1 << 20).await {
@@ -81,12 +82,12 @@ async fn check(caller: &crate::world::Caller, known: &BTreeMap<u64, Known>) {
         };
         match read {
             Ok(data) => {
-                assert!(known.may, "part {number} is back");
-                assert_eq!(data, bytes(part, data.len()), "part {number} has other bytes");
+                assert!(expected.may_exist, "deleted part {number} reappeared");
+                assert_eq!(data, bytes(part, data.len()), "part {number} has wrong contents");
             }
             Err(outcome) => {
                 assert_eq!(outcome, PartOutcome::Absent, "part {number}");
-                assert!(!known.must, "part {number} is gone");
+                assert!(!expected.must_exist, "part {number} was lost");
             }
         }
     }

@@ -1,8 +1,8 @@
-//! The chunk server on the simulator's machine, as those who call it see it.
+//! Tests the chunk server through its RPC interface, in the simulator.
 #![allow(clippy::unwrap_used, reason = "this is a test")]
 
 mod announce;
 mod crash;
+mod fixture;
 mod repair;
 mod service;
-mod world;

@@ -1,6 +1,6 @@
-//! Rot is found, and lost parts are made from others.
+//! Tests the detection of bit rot and the rebuilding of lost parts.
 
-use crate::world::{Caller, LEAF, World, address, bytes, name, part};
+use crate::fixture::{Caller, Fixture, LEAF, address, bytes, name, part};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::sleep;
@@ -34,7 +34,7 @@ fn parts(class: StorageClass) -> Vec<Bytes> {
     data.into_iter().chain(parity.into_iter().map(Bytes::from)).collect()
 }
 
-fn order(class: StorageClass, server: u64, index: u8, sources: &[u8]) -> RebuildPartRequest {
+fn rebuild_request(class: StorageClass, server: u64, index: u8, sources: &[u8]) -> RebuildPartRequest {
     let source = |index: &u8| PartSource {
         index: u32::from(*index),
         address: address(u64::from(*index) + 1).to_string(),
@@ -49,50 +49,50 @@ fn order(class: StorageClass, server: u64, index: u8, sources: &[u8]) -> Rebuild
     }
 }
 
-async fn rebuild(caller: &Caller, server: u64, order: RebuildPartRequest) -> RebuildPartReply {
-    caller.client(server).rebuild(&order, caller.soon()).await.unwrap()
+async fn rebuild(caller: &Caller, server: u64, request: RebuildPartRequest) -> RebuildPartReply {
+    caller.client(server).rebuild(&request, caller.deadline()).await.unwrap()
 }
 
-/// Server 5 makes part 1 from parts 0, 2 and 3, of which part 0 is rotten. Is it as it was?
-fn made_right() -> bool {
+/// Whether server 5 correctly rebuilds part 1 from parts 0, 2 and 3 when part 0 is corrupt.
+fn rebuilds_correctly() -> bool {
     let class: StorageClass = "ec=2+2".parse().unwrap();
-    let mut world = World::new(1, 5);
-    let made = parts(class);
-    let expected = made[1].clone();
-    world.run(|caller| async move {
-        for (index, data) in (0..).zip(made) {
+    let mut fixture = Fixture::new(1, 5);
+    let encoded = parts(class);
+    let expected = encoded[1].clone();
+    fixture.run(|caller| async move {
+        for (index, data) in (0..).zip(encoded) {
             let outcome = caller.put(u64::from(index) + 1, part(1, index), data).await.unwrap();
             assert_eq!(outcome, PartOutcome::Done);
         }
     });
-    world.apply(rot(1, "store/parts/"));
-    world.run(|caller| async move {
-        let reply = rebuild(&caller, 5, order(class, 5, 1, &[0, 2, 3])).await;
+    fixture.apply(rot(1, "store/parts/"));
+    fixture.run(|caller| async move {
+        let reply = rebuild(&caller, 5, rebuild_request(class, 5, 1, &[0, 2, 3])).await;
         let read = caller.read(5, part(1, 1), 0, LENGTH as usize).await.unwrap();
         reply.outcome() == PartOutcome::Done && reply.failed == [0] && read == Ok(expected)
     })
 }
 
 #[test]
-fn a_lost_part_is_made_from_parts_that_are_good() {
-    assert!(made_right());
+fn a_lost_part_is_rebuilt_from_intact_sources() {
+    assert!(rebuilds_correctly());
     plant::activate(Some("chunk-rebuild-trusts-sources"));
-    let blind = made_right();
+    let with_bug = rebuilds_correctly();
     plant::activate(None);
-    assert!(!blind, "a part made from rot is taken for good");
+    assert!(!with_bug, "the planted bug rebuilds from corrupt data");
 }
 
 #[test]
-fn a_copy_is_made_from_another_and_too_few_sources_are_an_answer() {
+fn rebuilding_a_copy_needs_one_readable_source() {
     let class: StorageClass = "copies=3".parse().unwrap();
-    let mut world = World::new(2, 3);
-    world.run(|caller| async move {
+    let mut fixture = Fixture::new(2, 3);
+    fixture.run(|caller| async move {
         let data = bytes(part(1, 0), LENGTH as usize);
         caller.put(1, part(1, 0), data.clone()).await.unwrap();
-        let reply = rebuild(&caller, 2, order(class, 2, 1, &[2, 0])).await;
+        let reply = rebuild(&caller, 2, rebuild_request(class, 2, 1, &[2, 0])).await;
         assert_eq!((reply.outcome(), reply.root.len()), (PartOutcome::Done, 32));
         assert_eq!(caller.read(2, part(1, 1), 0, LENGTH as usize).await.unwrap(), Ok(data));
-        let reply = rebuild(&caller, 3, order(class, 3, 0, &[2])).await;
+        let reply = rebuild(&caller, 3, rebuild_request(class, 3, 0, &[2])).await;
         assert_eq!((reply.outcome(), reply.failed), (PartOutcome::TooFewSources, vec![2]));
         assert!(caller.inventory(3).await.is_empty());
     });
@@ -100,12 +100,12 @@ fn a_copy_is_made_from_another_and_too_few_sources_are_an_answer() {
 
 /// Clients can read such a slice, too.
 #[test]
-fn a_copy_is_made_from_copies_that_are_damaged_in_different_places() {
+fn a_copy_is_rebuilt_from_copies_damaged_in_different_leaves() {
     let class: StorageClass = "copies=3".parse().unwrap();
-    let mut world = World::new(12, 3);
+    let mut fixture = Fixture::new(12, 3);
     let data = bytes(part(1, 0), LENGTH as usize);
     let whole = data.clone();
-    world.run(|caller| async move {
+    fixture.run(|caller| async move {
         for index in [0, 1] {
             caller.put(u64::from(index) + 1, part(1, index), data.clone()).await.unwrap();
         }
@@ -113,92 +113,93 @@ fn a_copy_is_made_from_copies_that_are_damaged_in_different_places() {
     for (server, leaf) in [(1, 2), (2, 5)] {
         let (from, to) = (Some(leaf * LEAF as u64), Some((leaf + 1) * LEAF as u64));
         let spot = Spot { prefix: "store/parts/".into(), from, to, newest: false };
-        world.apply(Fault::BitRot { node: name(server), spot, sectors: 1 });
+        fixture.apply(Fault::BitRot { node: name(server), spot, sectors: 1 });
     }
-    world.run(|caller| async move {
+    fixture.run(|caller| async move {
         // Part 0 was at server 1 before.
-        let reply = rebuild(&caller, 3, order(class, 3, 0, &[0, 1])).await;
+        let reply = rebuild(&caller, 3, rebuild_request(class, 3, 0, &[0, 1])).await;
         assert_eq!((reply.outcome(), reply.failed), (PartOutcome::Done, vec![0, 1]));
         assert_eq!(caller.read(3, part(1, 0), 0, LENGTH as usize).await.unwrap(), Ok(whole));
     });
 }
 
 #[test]
-fn a_part_that_is_there_already_needs_no_source() {
+fn rebuilding_an_existing_intact_part_needs_no_source() {
     let class: StorageClass = "copies=2".parse().unwrap();
-    let mut world = World::new(13, 1);
-    world.run(|caller| async move {
+    let mut fixture = Fixture::new(13, 1);
+    fixture.run(|caller| async move {
         caller.put(1, part(1, 0), bytes(part(1, 0), LENGTH as usize)).await.unwrap();
-        let made = rebuild(&caller, 1, order(class, 1, 0, &[])).await;
-        assert_eq!(made.outcome(), PartOutcome::Done);
-        assert_eq!(made.incarnation, caller.inventory(1).await[0].incarnation);
+        let rebuilt = rebuild(&caller, 1, rebuild_request(class, 1, 0, &[])).await;
+        assert_eq!(rebuilt.outcome(), PartOutcome::Done);
+        assert_eq!(rebuilt.incarnation, caller.inventory(1).await[0].incarnation);
     });
-    world.apply(rot(1, "store/parts/"));
-    world.run(|caller| async move {
-        let made = rebuild(&caller, 1, order(class, 1, 0, &[])).await;
-        assert_eq!((made.outcome(), caller.inventory(1).await.len()), (PartOutcome::TooFewSources, 1));
+    fixture.apply(rot(1, "store/parts/"));
+    fixture.run(|caller| async move {
+        let rebuilt = rebuild(&caller, 1, rebuild_request(class, 1, 0, &[])).await;
+        assert_eq!((rebuilt.outcome(), caller.inventory(1).await.len()), (PartOutcome::TooFewSources, 1));
     });
 }
 
 #[test]
 fn a_source_that_cannot_be_read_is_reported() {
     let class: StorageClass = "copies=2".parse().unwrap();
-    let mut world = World::new(11, 2);
-    world.run(|caller| async move {
+    let mut fixture = Fixture::new(11, 2);
+    fixture.run(|caller| async move {
         caller.put(1, part(1, 0), bytes(part(1, 0), LENGTH as usize)).await.unwrap();
     });
     let spot = Spot { prefix: "store/parts/".into(), from: Some(0), to: Some(200_000), newest: false };
-    world.apply(Fault::LatentError { node: name(1), spot, sectors: 1 });
-    world.run(|caller| async move {
-        let reply = rebuild(&caller, 2, order(class, 2, 1, &[0])).await;
+    fixture.apply(Fault::LatentError { node: name(1), spot, sectors: 1 });
+    fixture.run(|caller| async move {
+        let reply = rebuild(&caller, 2, rebuild_request(class, 2, 1, &[0])).await;
         assert_eq!(reply.outcome(), PartOutcome::TooFewSources);
         sleep(&caller.env, Duration::from_secs(1)).await;
         assert!(caller.inventory(1).await[0].damaged);
     });
 }
 
-/// A part lies at server 2 all the while; somebody lists it, has it made there again, and then takes it
-/// away for having been listed. What becomes of it, and what a second try says that listed it since?
-fn taken_away_after_a_rebuild() -> (PartOutcome, PartOutcome) {
+/// Lists a part on server 2, rebuilds it there while it still exists, and deletes it using the stale listing.
+/// Returns the outcomes of that delete and of a second one that uses a fresh listing.
+fn delete_after_rebuild() -> (PartOutcome, PartOutcome) {
     let class: StorageClass = "copies=2".parse().unwrap();
-    let mut world = World::new(4, 2);
-    world.run(|caller| async move {
+    let mut fixture = Fixture::new(4, 2);
+    fixture.run(|caller| async move {
         let data = bytes(part(1, 0), LENGTH as usize);
         caller.put(1, part(1, 1), data.clone()).await.unwrap();
         caller.put(2, part(1, 0), data).await.unwrap();
         let list = async || {
             let reply =
-                caller.client(2).inventory(&InventoryRequest::default(), caller.soon()).await.unwrap();
-            (reply.parts.first().map_or(0, |entry| entry.incarnation), reply.moment)
+                caller.client(2).inventory(&InventoryRequest::default(), caller.deadline()).await.unwrap();
+            (reply.parts.first().map_or(0, |entry| entry.incarnation), reply.mark)
         };
-        let take = async |(incarnation, moment)| {
+        let delete = async |(incarnation, mark)| {
             let name = PartName { slice: part(1, 0).slice.raw(), index: 0, incarnation };
-            let request = DeletePartsRequest { server: 2, parts: vec![name], moment };
-            let reply = caller.client(2).delete(&request, caller.soon()).await.unwrap();
+            let request = DeletePartsRequest { server: 2, parts: vec![name], mark };
+            let reply = caller.client(2).delete(&request, caller.deadline()).await.unwrap();
             reply.outcomes().next().unwrap()
         };
         let before = list().await;
         let source = PartSource { index: 1, address: address(1).to_string() };
-        let order = RebuildPartRequest { sources: vec![source], ..order(class, 2, 0, &[]) };
-        let made = rebuild(&caller, 2, order).await;
-        assert_eq!((made.outcome(), made.incarnation), (PartOutcome::Done, before.0), "as it was");
-        let first = take(before).await;
-        let other_life = before.1.map(|moment| Moment { life: moment.life ^ 1, ..moment });
-        assert_ne!(take((before.0, other_life)).await, PartOutcome::Done);
-        (first, take(list().await).await)
+        let request = RebuildPartRequest { sources: vec![source], ..rebuild_request(class, 2, 0, &[]) };
+        let rebuilt = rebuild(&caller, 2, request).await;
+        assert_eq!((rebuilt.outcome(), rebuilt.incarnation), (PartOutcome::Done, before.0), "unchanged");
+        let first = delete(before).await;
+        let other_incarnation =
+            before.1.map(|mark| RebuildMark { incarnation: mark.incarnation ^ 1, ..mark });
+        assert_ne!(delete((before.0, other_incarnation)).await, PartOutcome::Done);
+        (first, delete(list().await).await)
     })
 }
 
 #[test]
-fn a_part_that_a_rebuild_was_answered_with_stays_whoever_looked_before() {
-    assert_eq!(taken_away_after_a_rebuild(), (PartOutcome::Conflict, PartOutcome::Done));
+fn a_stale_delete_does_not_remove_a_rebuilt_part() {
+    assert_eq!(delete_after_rebuild(), (PartOutcome::Conflict, PartOutcome::Done));
     plant::activate(Some("chunk-delete-forgets-rebuilds"));
-    let forgetful = taken_away_after_a_rebuild();
+    let with_bug = delete_after_rebuild();
     plant::activate(None);
-    assert_eq!(forgetful.0, PartOutcome::Done, "a part goes that somebody was just told of");
+    assert_eq!(with_bug.0, PartOutcome::Done, "the planted bug deletes a part that was just rebuilt");
 }
 
-/// How many leaves of a damaged part do not come. The others are as they were put.
+/// Counts the leaves of a damaged part that are not served, and checks the contents of the others.
 async fn leaves_lost(caller: &Caller, part: PartId, length: usize) -> usize {
     let data = bytes(part, length);
     let mut lost = 0;
@@ -215,19 +216,19 @@ async fn leaves_lost(caller: &Caller, part: PartId, length: usize) -> usize {
 }
 
 #[test]
-fn scrubbing_finds_rot_before_anybody_reads_it() {
+fn scrubbing_finds_bit_rot_without_client_reads() {
     for (length, prefix) in [(8_000, "store/0"), (36_000, "store/parts/")] {
-        let mut world = World::new(length as u64, 1);
-        world.run(|caller| async move {
+        let mut fixture = Fixture::new(length as u64, 1);
+        fixture.run(|caller| async move {
             for number in 1..=4 {
                 let part = part(number, 0);
                 assert_eq!(caller.put(1, part, bytes(part, length)).await.unwrap(), PartOutcome::Done);
             }
         });
         for _ in 0..3 {
-            world.apply(rot(1, prefix));
+            fixture.apply(rot(1, prefix));
         }
-        world.run(|caller| async move {
+        fixture.run(|caller| async move {
             sleep(&caller.env, Duration::from_secs(30)).await;
             let damaged: Vec<_> =
                 caller.inventory(1).await.into_iter().filter(|entry| entry.damaged).collect();
@@ -240,44 +241,44 @@ fn scrubbing_finds_rot_before_anybody_reads_it() {
                 assert_eq!(caller.put(1, part, bytes(part, length)).await.unwrap(), PartOutcome::Done);
                 assert_eq!(caller.read(1, part, 0, length).await.unwrap(), Ok(bytes(part, length)));
             }
-            let status = caller.client(1).status(&ChunkStatusRequest {}, caller.soon()).await.unwrap();
+            let status = caller.client(1).status(&ChunkStatusRequest {}, caller.deadline()).await.unwrap();
             assert!(status.damaged == 0 && status.scrubs > 1, "{status:?}");
         });
     }
 }
 
-/// A disk may read the wrong place once.
+/// A misdirected read can be transient.
 #[test]
-fn scrubbing_finds_that_a_part_is_sound_after_all() {
-    let mut world = World::new(10, 1);
+fn scrubbing_releases_an_intact_part_from_quarantine() {
+    let mut fixture = Fixture::new(10, 1);
     let part = part(1, 0);
-    world.run(|caller| async move {
+    fixture.run(|caller| async move {
         assert_eq!(caller.put(1, part, bytes(part, 36_000)).await.unwrap(), PartOutcome::Done);
     });
-    world.apply(Fault::MisdirectedRead { node: name(1), prefix: "store/parts/".into() });
-    world.run(|caller| async move {
+    fixture.apply(Fault::MisdirectedRead { node: name(1), prefix: "store/parts/".into() });
+    fixture.run(|caller| async move {
         let report = ReportBadRequest { slice: part.slice.raw(), index: 0, leaf: 0 };
-        let reply = caller.client(1).report_bad(&report, caller.soon()).await.unwrap();
+        let reply = caller.client(1).report_bad(&report, caller.deadline()).await.unwrap();
         assert_eq!(reply.outcome(), PartOutcome::Damaged);
         assert!(caller.inventory(1).await[0].damaged);
         assert_eq!(leaves_lost(&caller, part, 36_000).await, 0);
         sleep(&caller.env, Duration::from_secs(30)).await;
-        assert!(!caller.inventory(1).await[0].damaged, "it is set aside for ever");
+        assert!(!caller.inventory(1).await[0].damaged, "the part is still quarantined");
     });
 }
 
 #[test]
-fn a_report_is_looked_into_and_not_believed() {
-    let mut world = World::new(9, 1);
+fn a_damage_report_is_verified() {
+    let mut fixture = Fixture::new(9, 1);
     let report = |leaf| ReportBadRequest { slice: part(1, 0).slice.raw(), index: 0, leaf };
-    world.run(move |caller| async move {
+    fixture.run(move |caller| async move {
         caller.put(1, part(1, 0), bytes(part(1, 0), 36_000)).await.unwrap();
-        let reply = caller.client(1).report_bad(&report(3), caller.soon()).await.unwrap();
+        let reply = caller.client(1).report_bad(&report(3), caller.deadline()).await.unwrap();
         assert_eq!(reply.outcome(), PartOutcome::Done);
     });
-    world.apply(rot(1, "store/parts/"));
-    world.run(move |caller| async move {
-        let reply = caller.client(1).report_bad(&report(0), caller.soon()).await.unwrap();
+    fixture.apply(rot(1, "store/parts/"));
+    fixture.run(move |caller| async move {
+        let reply = caller.client(1).report_bad(&report(0), caller.deadline()).await.unwrap();
         assert_eq!(reply.outcome(), PartOutcome::Damaged);
         assert!(leaves_lost(&caller, part(1, 0), 36_000).await <= 1);
     });

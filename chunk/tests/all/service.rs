@@ -1,6 +1,6 @@
-//! Putting, reading, giving up, listing.
+//! Tests put, read, delete and inventory.
 
-use crate::world::{LEAF, World, bytes, config, part};
+use crate::fixture::{Fixture, LEAF, bytes, config, part};
 use mooseng_chunk::{ChunkServerConfig, run};
 use mooseng_core::env::{Body, sleep};
 use mooseng_core::id::{ClusterId, ServerId};
@@ -10,32 +10,32 @@ use mooseng_sim::machine::Fault;
 use std::time::Duration;
 
 #[test]
-fn a_part_comes_back_as_it_was_put() {
-    let mut world = World::new(1, 1);
-    world.run(|caller| async move {
+fn a_read_returns_the_stored_data() {
+    let mut fixture = Fixture::new(1, 1);
+    fixture.run(|caller| async move {
         for (number, length) in [0, 1, 4_096, 10_000, 70_000].into_iter().enumerate() {
             let part = part(number as u64 + 1, 2);
             let data = bytes(part, length);
             assert_eq!(caller.put(1, part, data.clone()).await.unwrap(), PartOutcome::Done);
-            assert_eq!(caller.put(1, part, data.clone()).await.unwrap(), PartOutcome::Done, "asked again");
+            assert_eq!(caller.put(1, part, data.clone()).await.unwrap(), PartOutcome::Done, "retry");
             assert_eq!(caller.read(1, part, 0, length).await.unwrap(), Ok(data.clone()));
             if length > LEAF {
                 let end = length.min(3 * LEAF);
                 let read = caller.read(1, part, LEAF, LEAF + 1).await.unwrap();
                 assert_eq!(read, Ok(data.slice(LEAF..end)), "whole leaves");
             }
-            let other = bytes(crate::world::part(99, 0), length.max(1));
+            let other = bytes(crate::fixture::part(99, 0), length.max(1));
             assert_eq!(caller.put(1, part, other).await.unwrap(), PartOutcome::Conflict);
         }
-        let status = caller.client(1).status(&ChunkStatusRequest {}, caller.soon()).await.unwrap();
+        let status = caller.client(1).status(&ChunkStatusRequest {}, caller.deadline()).await.unwrap();
         assert_eq!((status.cluster, status.server, status.parts, status.bytes), (7, 1, 5, 84_097));
     });
 }
 
 #[test]
 fn many_ranges_come_in_one_reply() {
-    let mut world = World::new(1, 1);
-    world.run(|caller| async move {
+    let mut fixture = Fixture::new(1, 1);
+    fixture.run(|caller| async move {
         let (stored, absent) = (part(1, 0), part(2, 0));
         let data = bytes(stored, 10_000);
         caller.put(1, stored, data.clone()).await.unwrap();
@@ -43,11 +43,11 @@ fn many_ranges_come_in_one_reply() {
         let missing = ReadPartRequest { slice: absent.slice.raw(), ..range(0, 1) };
         let ranges = vec![range(8_192, 4_096), missing, range(u32::MAX - 4_095, 9_000), range(0, 1)];
         let client = caller.client(1);
-        let (reply, body) = client.read_many(&ReadManyRequest { ranges }, caller.soon()).await.unwrap();
+        let (reply, body) = client.read_many(&ReadManyRequest { ranges }, caller.deadline()).await.unwrap();
         assert_eq!((reply.lengths, reply.sums.len()), (vec![1_808, 0, 0, 4_096], 8));
         assert_eq!(body, [&data[8_192..], &data[..4_096]].concat());
         for ranges in [vec![range(0, 1); 65], vec![range(0, 65_537)], vec![range(1, 1)]] {
-            let refused = client.read_many(&ReadManyRequest { ranges }, caller.soon()).await;
+            let refused = client.read_many(&ReadManyRequest { ranges }, caller.deadline()).await;
             assert!(matches!(refused, Err(CallError::Status(status)) if status.code == Code::Invalid));
         }
     });
@@ -55,8 +55,8 @@ fn many_ranges_come_in_one_reply() {
 
 #[test]
 fn runs_may_come_in_any_order_and_are_sealed_when_all_are_there() {
-    let mut world = World::new(2, 1);
-    world.run(|caller| async move {
+    let mut fixture = Fixture::new(2, 1);
+    fixture.run(|caller| async move {
         for length in [12_000, 50_000] {
             let part = part(length as u64, 0);
             let data = bytes(part, length);
@@ -80,9 +80,9 @@ fn runs_may_come_in_any_order_and_are_sealed_when_all_are_there() {
 }
 
 #[test]
-fn bytes_that_do_not_have_their_sums_are_not_kept() {
-    let mut world = World::new(3, 1);
-    world.run(|caller| async move {
+fn invalid_puts_store_nothing() {
+    let mut fixture = Fixture::new(3, 1);
+    fixture.run(|caller| async move {
         let part = part(1, 0);
         let request = PutPartRequest {
             server: 1,
@@ -94,10 +94,10 @@ fn bytes_that_do_not_have_their_sums_are_not_kept() {
         };
         let put = |request: PutPartRequest| {
             let caller = caller.clone();
-            async move { caller.client(1).put(&request, Body::Bytes("abc".into()), caller.soon()).await }
+            async move { caller.client(1).put(&request, Body::Bytes("abc".into()), caller.deadline()).await }
         };
         assert_eq!(put(request.clone()).await.unwrap().outcome(), PartOutcome::Mismatch);
-        let code = |answer: Result<PutPartReply, CallError>| match answer {
+        let code = |reply: Result<PutPartReply, CallError>| match reply {
             Err(CallError::Status(status)) => status.code,
             other => panic!("{other:?}"),
         };
@@ -110,9 +110,9 @@ fn bytes_that_do_not_have_their_sums_are_not_kept() {
 }
 
 #[test]
-fn a_late_deletion_does_not_hit_what_came_back() {
-    let mut world = World::new(4, 1);
-    world.run(|caller| async move {
+fn a_late_delete_does_not_remove_a_newer_incarnation() {
+    let mut fixture = Fixture::new(4, 1);
+    fixture.run(|caller| async move {
         for length in [500, 40_000] {
             let part = part(length, 0);
             let data = bytes(part, length as usize);
@@ -129,9 +129,9 @@ fn a_late_deletion_does_not_hit_what_came_back() {
 }
 
 #[test]
-fn what_nobody_finishes_is_forgotten() {
-    let mut world = World::new(5, 1);
-    world.run(|caller| async move {
+fn idle_uploads_expire() {
+    let mut fixture = Fixture::new(5, 1);
+    fixture.run(|caller| async move {
         for (number, length) in [(1, 2 * LEAF), (2, 20 * LEAF)] {
             let part = part(number, 0);
             caller.put_run(1, part, 0, bytes(part, length), None).await.unwrap();
@@ -139,7 +139,7 @@ fn what_nobody_finishes_is_forgotten() {
         let uploads = || {
             let caller = caller.clone();
             async move {
-                caller.client(1).status(&ChunkStatusRequest {}, caller.soon()).await.unwrap().uploads
+                caller.client(1).status(&ChunkStatusRequest {}, caller.deadline()).await.unwrap().uploads
             }
         };
         assert_eq!(uploads().await, 2);
@@ -161,15 +161,15 @@ fn another_clusters_or_servers_disk_is_refused() {
         ),
         (2, 7, "identity: the data directory belongs to s1, not to s2; point each server at its own"),
     ] {
-        let mut world = World::new(6, 1);
-        world.run(|caller| async move { assert!(caller.inventory(1).await.is_empty()) });
-        let node = world.sim.node("chunk-1").unwrap();
-        world.apply(Fault::Kill { node: "chunk-1".into(), restart_ms: None });
-        world.sim.boot_idle(node);
-        let env = world.sim.env(node);
+        let mut fixture = Fixture::new(6, 1);
+        fixture.run(|caller| async move { assert!(caller.inventory(1).await.is_empty()) });
+        let node = fixture.sim.node("chunk-1").unwrap();
+        fixture.apply(Fault::Kill { node: "chunk-1".into(), restart_ms: None });
+        fixture.sim.boot_idle(node);
+        let env = fixture.sim.env(node);
         let config =
             ChunkServerConfig { cluster: Some(ClusterId(cluster)), server: ServerId(server), ..config(1) };
-        let refused = world.sim.run(node, Duration::from_secs(5), run(env, config)).unwrap();
+        let refused = fixture.sim.run(node, Duration::from_secs(5), run(env, config)).unwrap();
         assert_eq!(refused.unwrap_err().to_string(), line);
     }
 }

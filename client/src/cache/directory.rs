@@ -1,79 +1,79 @@
-//! What is known of the entries of one directory: names that are there, names that are not, and how far
-//! its listing goes. Knows nothing of leases: whoever keeps it sees to it that nothing has changed.
+//! Cached entries of one directory: positive and negative lookups, and a prefix of the listing. The caller
+//! must hold a lease on the directory.
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{DirEntry, FileKind, Name};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// What an entry costs beside its name, in bytes, in each of the two tables.
+/// Memory per entry in each of the two maps, excluding the name.
 const ENTRY_BYTES: usize = 120;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Found {
-    There(InodeId),
+pub(super) enum NameState {
+    Present(InodeId),
     Absent,
     Unknown,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Directory {
-    names: BTreeMap<Name, Found>,
-    /// What `names` does not have is not there.
-    names_whole: bool,
+pub(super) struct CachedDir {
+    names: BTreeMap<Name, NameState>,
+    /// Any name missing from `names` does not exist.
+    names_complete: bool,
     /// By cookie, without a gap up to `listed_to`.
     listing: BTreeMap<u64, (Name, InodeId, FileKind)>,
     listed_to: u64,
-    /// Nothing follows `listed_to`.
-    listing_whole: bool,
+    /// The listing ends at `listed_to`.
+    listing_complete: bool,
     bytes: usize,
 }
 
-impl Directory {
-    /// One that was just made.
+impl CachedDir {
+    /// A newly created directory.
     pub(super) fn empty() -> Self {
-        Self { names_whole: true, listing_whole: true, ..Self::default() }
+        Self { names_complete: true, listing_complete: true, ..Self::default() }
     }
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn find(&self, name: &Name) -> Found {
+    pub(super) fn find(&self, name: &Name) -> NameState {
         match self.names.get(name) {
-            Some(found) => *found,
-            None if self.names_whole => Found::Absent,
-            None => Found::Unknown,
+            Some(state) => *state,
+            None if self.names_complete => NameState::Absent,
+            None => NameState::Unknown,
         }
     }
 
-    pub(super) fn learn(&mut self, name: &Name, leads_to: Option<InodeId>) {
-        self.set(name, leads_to.map_or(Found::Absent, Found::There));
+    pub(super) fn insert(&mut self, name: &Name, child: Option<InodeId>) {
+        self.set(name, child.map_or(NameState::Absent, NameState::Present));
     }
 
-    /// Where a name leads is about to change, and with it what is listed.
-    pub(super) fn doubt(&mut self, name: &Name) {
-        if self.names_whole || self.names.contains_key(name) {
-            self.set(name, Found::Unknown);
+    /// Invalidates a name that is about to change, and the whole listing.
+    pub(super) fn invalidate(&mut self, name: &Name) {
+        if self.names_complete || self.names.contains_key(name) {
+            self.set(name, NameState::Unknown);
         }
         self.bytes -= self.listing.len() * ENTRY_BYTES;
         self.listing.clear();
-        (self.listed_to, self.listing_whole) = (0, false);
+        (self.listed_to, self.listing_complete) = (0, false);
     }
 
-    fn set(&mut self, name: &Name, found: Found) {
-        if self.names.insert(name.clone(), found).is_none() {
+    fn set(&mut self, name: &Name, state: NameState) {
+        if self.names.insert(name.clone(), state).is_none() {
             self.bytes += ENTRY_BYTES + name.as_bytes().len();
         }
     }
 
-    /// A page of the listing: what follows `cookie`.
-    pub(super) fn learn_page(&mut self, cookie: u64, entries: &[DirEntry], end: bool) {
+    /// Caches the page of the listing that follows `cookie`.
+    pub(super) fn insert_page(&mut self, cookie: u64, entries: &[DirEntry], end: bool) {
         for entry in entries {
-            self.learn(&entry.name, Some(entry.inode));
+            self.insert(&entry.name, Some(entry.inode));
         }
-        // What lies behind a gap is asked for again when the gap is closed.
-        if cookie > self.listed_to || self.listing_whole {
+        // A page after a gap is fetched again once the gap is filled.
+        if cookie > self.listed_to || self.listing_complete {
             return;
         }
         for entry in entries {
@@ -83,15 +83,15 @@ impl Directory {
             }
             self.listed_to = self.listed_to.max(entry.cookie);
         }
-        self.listing_whole = end;
-        self.names_whole |= end;
+        self.listing_complete = end;
+        self.names_complete |= end;
     }
 
-    /// What follows `cookie`, at most `limit` entries, and whether that is the end; `None` if it is not
-    /// known.
+    /// Returns up to `limit` entries after `cookie`, and whether the listing ends there. `None` on a cache
+    /// miss.
     pub(super) fn page(&self, cookie: u64, limit: usize) -> Option<(Vec<DirEntry>, bool)> {
-        let mut left = self.listing.range((Bound::Excluded(cookie), Bound::Unbounded));
-        let entries: Vec<DirEntry> = left
+        let mut rest = self.listing.range((Bound::Excluded(cookie), Bound::Unbounded));
+        let entries: Vec<DirEntry> = rest
             .by_ref()
             .take(limit)
             .map(|(cookie, (name, inode, kind))| DirEntry {
@@ -101,7 +101,7 @@ impl Directory {
                 kind: *kind,
             })
             .collect();
-        let end = self.listing_whole && left.next().is_none();
+        let end = self.listing_complete && rest.next().is_none();
         (end || !entries.is_empty()).then_some((entries, end))
     }
 }

@@ -1,14 +1,12 @@
-//! Until when what was told may be believed, and which answers may be kept. Knows inodes by their numbers
-//! alone.
+//! Tracks when leases expire and which replies may be cached.
 //!
-//! An answer comes with leases on some inodes: from the moment it was made until they are recalled or run
-//! out nobody changes these. But answers, recalls and changes of our own cross on their way, so the moments
-//! at which an inode was recalled, or a change of our own began or ended that may concern it, are written
-//! down, and a lease counts only if nothing of the kind happened since its answer was asked for.
+//! A reply grants leases on some inodes: no other client changes them until the leases are recalled or
+//! expire. But replies race with recalls and local changes. So each recall, and each start and end of a local
+//! change, is recorded per inode. A lease is valid only if no such event occurred since its request was sent.
 //!
 //! ```text
-//!   asked ------------- answered, with a lease: kept
-//!   asked ---- recall ---------- answered, with a lease: it may be the one that was recalled
+//!   request ---------------- reply with a lease: cached
+//!   request ---- recall ---- reply with a lease: not cached, it may be the recalled lease
 //! ```
 
 use mooseng_core::id::InodeId;
@@ -18,65 +16,64 @@ use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a clock may be wrong by. The service's may count too fast and ours too slowly.
+/// Max drift per clock. The service's clock may run fast while ours runs slow.
 const DRIFT_PPM: u32 = 10_000;
-/// How many inodes it is remembered of when something last happened to them.
-const CROSSED_MAX: usize = 65_536;
+/// Max inodes whose last invalidation is remembered.
+const INVALIDATED_MAX: usize = 65_536;
 
-/// What the service answers a poll.
+/// The service's reply to a poll for recalls.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Recalled {
+pub struct PollReply {
     pub epoch: u64,
-    /// The leases that were claimed are held.
     pub claims_granted: bool,
-    /// Of the last recall that it tells.
+    /// Number of the last recall in this reply.
     pub number: u64,
     pub inodes: Vec<InodeId>,
     pub lease: Duration,
 }
 
-/// The leases that came with an answer.
+/// The leases granted with a reply.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Granted {
     pub epoch: u64,
     pub inodes: Vec<InodeId>,
-    /// What those of them are like that the answer itself does not tell of, as far as it came with that.
+    /// Attributes of other leased inodes, piggybacked on the reply.
     pub attrs: Vec<Attr>,
-    /// Whether the client may keep the contents of the file that it has opened or made to itself.
+    /// Whether the opened or created file is delegated to this client.
     pub delegation: Option<bool>,
 }
 
-/// Where a request stands among everything that happens to leases.
+/// Orders a request relative to invalidations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sent {
-    moment: u64,
+pub struct Ticket {
+    tick: u64,
 }
 
-/// What a poll does to what is kept.
+/// The effect of a poll reply on the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Polled {
+pub(super) enum PollEffect {
     Nothing,
-    /// The inodes are to be dropped.
+    /// The recalled inodes must be dropped.
     Recalled,
-    /// The leases are gone, all of them.
-    Renewed,
+    /// All earlier leases are gone.
+    NewEpoch,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    /// Of the leases that are held; 0: none is.
+    /// Epoch of the held leases; 0 if there are none.
     epoch: u64,
     acknowledged: u64,
     until: Instant,
-    /// Grows with everything that may cross an answer.
-    moment: u64,
-    /// How many requests that were sent at a moment wait for their answers.
-    on_their_way: BTreeMap<u64, u32>,
-    /// When something last happened to an inode, as far as answers are waited for that it may cross.
-    crossed: BTreeMap<InodeId, u64>,
-    /// No answer to what was sent before is kept.
+    /// Logical clock. Advances with each invalidation that may race with a reply.
+    tick: u64,
+    /// Number of requests in flight, by the tick at which they were sent.
+    in_flight: BTreeMap<u64, u32>,
+    /// Tick of each inode's last invalidation. Tracked only while requests are in flight.
+    invalidated_at: BTreeMap<InodeId, u64>,
+    /// Replies to requests sent before this tick are not cached.
     floor: u64,
-    /// How many changes of our own are under way that may concern an inode.
+    /// Number of local changes in flight that may affect each inode.
     changing: BTreeMap<InodeId, u32>,
 }
 
@@ -93,64 +90,63 @@ impl Leases {
         self.until
     }
 
-    /// How long what is kept may still be believed.
-    pub(super) fn left(&self, now: Instant) -> Duration {
+    /// Time until the leases expire.
+    pub(super) fn time_left(&self, now: Instant) -> Duration {
         plant!("cache-outlives-its-leases", self.until.since(now), Duration::from_secs(60))
     }
 
-    /// All leases are given up.
-    pub(super) fn forget(&mut self) {
+    /// Gives up all leases.
+    pub(super) fn reset(&mut self) {
         self.epoch = 0;
         self.until = Instant::ZERO;
-        self.moment += 1;
-        self.floor = self.moment;
-        self.crossed.clear();
+        self.tick += 1;
+        self.floor = self.tick;
+        self.invalidated_at.clear();
     }
 
-    /// A request is sent.
-    pub(super) fn sent(&mut self) -> Sent {
-        *self.on_their_way.entry(self.moment).or_default() += 1;
-        Sent { moment: self.moment }
+    pub(super) fn begin_request(&mut self) -> Ticket {
+        *self.in_flight.entry(self.tick).or_default() += 1;
+        Ticket { tick: self.tick }
     }
 
-    /// Its answer is not waited for any more.
-    pub(super) fn over(&mut self, sent: Sent) {
-        if let Some(waiting) = self.on_their_way.get_mut(&sent.moment) {
+    /// Ends a request that completed or was cancelled.
+    pub(super) fn end_request(&mut self, ticket: Ticket) {
+        if let Some(waiting) = self.in_flight.get_mut(&ticket.tick) {
             *waiting -= 1;
             if *waiting == 0 {
-                self.on_their_way.remove(&sent.moment);
+                self.in_flight.remove(&ticket.tick);
             }
         }
-        if self.on_their_way.is_empty() {
-            self.crossed.clear();
+        if self.in_flight.is_empty() {
+            self.invalidated_at.clear();
         }
     }
 
-    /// Something happens to an inode: whatever is on its way may be of before it.
-    fn cross(&mut self, inode: InodeId) {
-        if self.on_their_way.is_empty() {
+    /// Records that replies in flight may be stale for this inode.
+    fn invalidate(&mut self, inode: InodeId) {
+        if self.in_flight.is_empty() {
             return;
         }
-        self.moment += 1;
-        self.crossed.insert(inode, self.moment);
-        if self.crossed.len() > CROSSED_MAX {
-            self.floor = self.moment;
-            self.crossed.clear();
+        self.tick += 1;
+        self.invalidated_at.insert(inode, self.tick);
+        if self.invalidated_at.len() > INVALIDATED_MAX {
+            self.floor = self.tick;
+            self.invalidated_at.clear();
         }
     }
 
-    /// A change of our own begins that may concern these.
-    pub(super) fn begin(&mut self, inodes: &[InodeId]) -> Sent {
+    /// Begins a local change that may affect `inodes`.
+    pub(super) fn begin(&mut self, inodes: &[InodeId]) -> Ticket {
         for inode in inodes {
-            self.cross(*inode);
+            self.invalidate(*inode);
             *self.changing.entry(*inode).or_default() += 1;
         }
-        self.sent()
+        self.begin_request()
     }
 
-    /// It is over.
-    pub(super) fn end(&mut self, sent: Sent, inodes: &[InodeId]) {
-        self.over(sent);
+    /// Ends a local change.
+    pub(super) fn end(&mut self, ticket: Ticket, inodes: &[InodeId]) {
+        self.end_request(ticket);
         for inode in inodes {
             if let Some(changes) = self.changing.get_mut(inode) {
                 *changes -= 1;
@@ -158,48 +154,48 @@ impl Leases {
                     self.changing.remove(inode);
                 }
             }
-            self.cross(*inode);
+            self.invalidate(*inode);
         }
     }
 
-    /// Did nothing happen to an inode since this was sent that its answer may not know of? `own`: how many
-    /// changes are under way because of the request itself.
-    pub(super) fn is_undisturbed(&self, sent: Sent, inode: InodeId, own: u32) -> bool {
+    /// True if no recall or other change of the inode raced with the request. `own`: how many of the changes
+    /// in flight belong to the request itself.
+    pub(super) fn is_race_free(&self, ticket: Ticket, inode: InodeId, own: u32) -> bool {
         let changing = self.changing.get(&inode).copied().unwrap_or(0) > own;
-        let crossed = self.crossed.get(&inode).is_some_and(|at| *at > sent.moment);
-        let disturbed = changing || plant!("lease-that-was-recalled-kept", crossed, false);
-        if disturbed {
-            probe!("answer crossed with a change of lease");
+        let raced = self.invalidated_at.get(&inode).is_some_and(|at| *at > ticket.tick);
+        let stale = changing || plant!("reply-racing-recall-cached", raced, false);
+        if stale {
+            probe!("a reply races with a recall or a local change");
         }
-        !disturbed && sent.moment >= self.floor
+        !stale && ticket.tick >= self.floor
     }
 
-    /// Does a lease that came with the answer count?
-    pub(super) fn keeps(&self, sent: Sent, epoch: u64, inode: InodeId, own: u32) -> bool {
-        epoch != 0 && epoch == self.epoch && self.is_undisturbed(sent, inode, own)
+    /// Is a lease granted with the reply valid?
+    pub(super) fn is_valid(&self, ticket: Ticket, epoch: u64, inode: InodeId, own: u32) -> bool {
+        epoch != 0 && epoch == self.epoch && self.is_race_free(ticket, inode, own)
     }
 
-    /// The service answered a poll that was sent at `asked`, under this epoch.
-    pub(super) fn polled(&mut self, asked: Instant, epoch: u64, told: &Recalled) -> Polled {
+    /// Handles the reply to a poll that was sent at `sent_at` under `epoch`.
+    pub(super) fn on_poll(&mut self, sent_at: Instant, epoch: u64, reply: &PollReply) -> PollEffect {
         if epoch != self.epoch {
-            // Everything was forgotten since, so the answer is about leases of before.
-            return Polled::Nothing;
+            // The cache was reset since, so the reply refers to old leases.
+            return PollEffect::Nothing;
         }
-        let until = asked + told.lease.saturating_sub(told.lease * (2 * DRIFT_PPM) / 1_000_000);
-        if told.epoch != epoch {
-            self.forget();
-            (self.epoch, self.acknowledged, self.until) = (told.epoch, told.number, until);
-            return Polled::Renewed;
+        let until = sent_at + reply.lease.saturating_sub(reply.lease * (2 * DRIFT_PPM) / 1_000_000);
+        if reply.epoch != epoch {
+            self.reset();
+            (self.epoch, self.acknowledged, self.until) = (reply.epoch, reply.number, until);
+            return PollEffect::NewEpoch;
         }
         self.until = self.until.max(until);
-        for inode in &told.inodes {
-            self.cross(*inode);
+        for inode in &reply.inodes {
+            self.invalidate(*inode);
         }
-        Polled::Recalled
+        PollEffect::Recalled
     }
 
-    /// These recalls are dealt with.
-    pub(super) fn dealt_with(&mut self, epoch: u64, number: u64) {
+    /// Marks the recalls up to `number` as handled.
+    pub(super) fn acknowledge(&mut self, epoch: u64, number: u64) {
         if epoch == self.epoch {
             self.acknowledged = self.acknowledged.max(number);
         }

@@ -1,27 +1,27 @@
-//! What a session was told and keeps, to answer from while its leases last. [`Table`] decides and knows no
-//! clock; [`crate::session`] asks it first, tells it what was answered, and polls for recalls.
+//! The client's metadata cache, valid while its leases last. [`CacheTable`] holds the pure logic.
+//! [`crate::session`] checks it before each query, inserts replies, and polls for recalls.
 
+mod cached_inode;
 mod directory;
-mod known;
 mod leases;
+mod owner;
 mod table;
-mod tenant;
 
 #[cfg(test)]
 mod tests;
 
-pub use leases::{Granted, Recalled, Sent};
-pub use table::{Changing, Dropped, Table};
-pub(crate) use tenant::Tenant;
-pub use tenant::{Beyond, Cache};
+pub use leases::{Granted, PollReply, Ticket};
+pub(crate) use owner::CacheOwner;
+pub use owner::{Cache, CacheListener};
+pub use table::{CacheTable, Invalidation, PendingChange};
 
-/// How much is kept.
+/// Cache size limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheConfig {
     pub inodes_max: usize,
     pub bytes_max: usize,
-    /// Leases held, also on what was pushed out: with more all are given up, before the service gives no
-    /// more of them.
+    /// Max leases held, including those on evicted inodes. Above this the client gives up all leases, before
+    /// the service stops granting them.
     pub leases_max: usize,
 }
 

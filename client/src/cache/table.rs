@@ -1,17 +1,15 @@
-//! What was told, and may be told again: the answers that a session keeps under its leases. Pure: moments,
-//! answers and recalls come in, answers go out.
+//! The replies that a session caches under its leases. Pure: the caller supplies times, replies and recalls.
 //!
-//! - A cached answer is given only while the leases last.
-//! - What is kept of an inode is dropped when its lease is recalled, before that is acknowledged.
-//! - What a change of our own may change is dropped before it is sent, and nothing is kept of the inodes
-//!   it touches again before its answer. The leases on them stay: the rest of what is known stays with them.
-//! - A change that was given up may still take effect, whenever: everything is forgotten, and the leases
-//!   with it.
+//! - Queries hit the cache only while the leases are valid.
+//! - A recalled inode is dropped before the recall is acknowledged.
+//! - Before a local change is sent, the fields it may change are dropped. Nothing new is cached for its
+//!   inodes until its reply arrives. Their leases and other fields remain.
+//! - An abandoned change may still take effect at any time, so it clears the cache and gives up all leases.
 
 use super::CacheConfig;
-use super::directory::Found;
-use super::known::Known;
-use super::leases::{Granted, Leases, Polled, Recalled, Sent};
+use super::cached_inode::CachedInode;
+use super::directory::NameState;
+use super::leases::{Granted, Leases, PollEffect, PollReply, Ticket};
 use crate::Answered;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
@@ -21,28 +19,29 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// So long other clients wait at most for data that this one cannot store. After that it returns the lease, and its data
-/// are committed only if nobody has changed the file since.
+/// Max time other clients wait for this client's write-back. After that it returns the lease, and its data
+/// are committed only if the file has not changed since.
 const RETURN_MAX: Duration = Duration::from_secs(10);
 
-/// A change of our own that was begun.
+/// A local change in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Changing {
-    sent: Sent,
-    /// That of the leases on them.
+pub struct PendingChange {
+    ticket: Ticket,
+    /// The lease epoch when the change began.
     pub epoch: u64,
-    /// How many changes had been given up before.
+    /// Number of changes abandoned before this one.
     pub given_up: u64,
-    /// What it may touch, as far as is known.
+    /// The inodes it may affect, as far as the cache knows.
     pub touched: Vec<InodeId>,
 }
 
-/// What is not kept any more.
+/// The inodes to drop from a cache.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Dropped {
-    These(Vec<InodeId>),
+pub enum Invalidation {
+    Inodes(Vec<InodeId>),
     Everything,
-    /// The leases on these files, and on all that have unwritten data, are claimed from another leader.
+    /// All except these files. Their leases, and those of files with unwritten data, are claimed from a new
+    /// leader.
     AllBut(BTreeSet<InodeId>),
 }
 
@@ -50,65 +49,67 @@ pub enum Dropped {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Recall {
     at: Instant,
-    /// See [`Table::delegated_at`]; `u64::MAX` if another client may have had the file since.
+    /// See [`CacheTable::delegated_at`]; `u64::MAX` if another client may have had the file since.
     delegated_at: u64,
 }
 
-/// Leases that an earlier leader granted, and that this one is asked for.
+/// Leases granted by an earlier leader and claimed from the current one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Claims {
-    /// Files that are delegated, or were until their leases were recalled just before, and since when.
+    /// Delegated and recently recalled files, with the log index of each delegation.
     inodes: BTreeMap<InodeId, u64>,
-    /// When they run out if they are not granted before.
+    /// When the leases expire unless the claims are granted first.
     until: Instant,
     /// The kernel has no pages under them, or has been notified of their end.
-    lapsed: bool,
+    expired: bool,
 }
 
 #[derive(Debug)]
 struct Slot {
-    known: Known,
+    cached: CachedInode,
     bytes: usize,
     stamp: u64,
-    /// An answer was given from it since it was last passed over.
+    /// Had a cache hit since eviction last skipped it.
     used: bool,
 }
 
 #[derive(Debug)]
-pub struct Table {
+pub struct CacheTable {
     config: CacheConfig,
-    /// When it was asked last, or heard of recalls.
+    /// Time of the last query or poll reply.
     now: Instant,
     leases: Leases,
     slots: BTreeMap<InodeId, Slot>,
-    /// Open files whose contents may be cached, and written back later: no other client has them open for
-    /// writing. As long as the lease on them lasts. See [`Self::delegated_at`].
+    /// Open files that may be cached and written back later while their lease lasts: no other client has them
+    /// open for writing. See [`Self::delegated_at`].
     delegated: BTreeMap<InodeId, u64>,
     /// Open files whose contents may be cached although other clients have them open for writing.
     read_leases: BTreeSet<InodeId>,
     recalled: BTreeMap<InodeId, Recall>,
-    /// The last recall that the leader named, and the inodes of those before it that are dealt with.
-    told: u64,
+    /// Number of the last recall received. `returned` lists the inodes of those recalls that are already
+    /// handled.
+    received: u64,
     returned: BTreeSet<InodeId>,
     claims: Option<Claims>,
-    /// The leases have run out, and the kernel was told.
-    lapsed: bool,
-    /// The term of the last leader that did not know what is open here. It may have delegated that to others.
-    unknown_in: u64,
+    /// The leases have expired and the kernel was notified.
+    expired: bool,
+    /// Term of the last leader that did not know this client's open files. It may have delegated them to
+    /// others.
+    unattached_term: u64,
     /// The epoch since which this mount has held its delegations without a break. No other client can have changed
     /// the files since.
-    tenure: u64,
-    /// How many changes were given up.
+    lease_generation: u64,
+    /// Number of abandoned changes.
     given_up: u64,
-    /// By age.
+    /// Eviction order, oldest first.
     oldest: BTreeMap<u64, InodeId>,
     stamp: u64,
     bytes: usize,
-    /// Inodes that we may hold a lease on and keep nothing of.
-    pushed_out: usize,
+    /// Number of evicted inodes, whose leases may still be held.
+    evicted: usize,
 }
 
-impl Table {
+impl CacheTable {
     pub fn new(config: CacheConfig) -> Self {
         let (slots, oldest) = (BTreeMap::new(), BTreeMap::new());
         let leases = Leases::default();
@@ -121,30 +122,30 @@ impl Table {
             delegated,
             read_leases: BTreeSet::new(),
             recalled: BTreeMap::new(),
-            told: 0,
+            received: 0,
             returned: BTreeSet::new(),
             claims: None,
-            lapsed: false,
-            unknown_in: 0,
-            tenure: 0,
+            expired: false,
+            unattached_term: 0,
+            lease_generation: 0,
             given_up: 0,
             oldest,
             stamp: 0,
             bytes: 0,
-            pushed_out: 0,
+            evicted: 0,
         }
     }
 
-    // Answers.
+    // Cache lookups.
 
-    /// The answer to a question, if it is known.
+    /// Returns the cached reply to a query, if any.
     pub fn answer(&mut self, caller: &Caller, query: &Query, now: Instant) -> Option<Answered> {
         self.now = now;
-        if self.leases.left(now).is_zero() {
+        if self.leases.time_left(now).is_zero() {
             return None;
         }
-        let (outcome, index) = self.known_answer(caller, query)?;
-        for inode in [Some(query.inode()), shown(&outcome)].into_iter().flatten() {
+        let (outcome, index) = self.cached_reply(caller, query)?;
+        for inode in [Some(query.inode()), reply_inode(&outcome)].into_iter().flatten() {
             if let Some(slot) = self.slots.get_mut(&inode) {
                 slot.used = true;
             }
@@ -153,18 +154,18 @@ impl Table {
         Some(Answered { outcome, index, cached: true })
     }
 
-    fn known_answer(&self, caller: &Caller, query: &Query) -> Option<(Outcome, u64)> {
-        let known = self.known(query.inode())?;
+    fn cached_reply(&self, caller: &Caller, query: &Query) -> Option<(Outcome, u64)> {
+        let cached = self.cached(query.inode())?;
         let outcome = match query {
-            Query::Lookup { name, .. } => return self.lookup(caller, known, name),
-            Query::GetAttr { .. } => Ok(Answer::Attr(known.recent_attr(self.now)?)),
+            Query::Lookup { name, .. } => return self.lookup(caller, cached, name),
+            Query::GetAttr { .. } => Ok(Answer::Attr(cached.recent_attr(self.now)?)),
             Query::Access { access, .. } => {
-                let attr = known.attr()?;
-                known.may(caller, *access)?.map(|()| Answer::Attr(attr))
+                let attr = cached.attr()?;
+                cached.may(caller, *access)?.map(|()| Answer::Attr(attr))
             }
             Query::ReadDir { cookie, limit, .. } => {
-                let directory = known.directory.as_ref()?;
-                match plant!("cached-listing-shown-to-all", known.may(caller, Access::READ)?, Ok(())) {
+                let directory = cached.directory.as_ref()?;
+                match plant!("cached-listing-shown-to-all", cached.may(caller, Access::READ)?, Ok(())) {
                     Err(refusal) => Err(refusal),
                     Ok(()) => {
                         let (entries, end) = directory.page(*cookie, *limit as usize)?;
@@ -173,202 +174,195 @@ impl Table {
                 }
             }
             Query::Parent { .. } => {
-                let parent = known.parent?;
-                let allowed = known.may(caller, Access::EXECUTE)?;
-                probe!("the parent of a directory is known");
+                let parent = cached.parent?;
+                let allowed = cached.may(caller, Access::EXECUTE)?;
+                probe!("the parent of a directory is cached");
                 allowed.map(|()| Answer::Parent(parent))
             }
-            Query::ReadLink { .. } => known.target()?,
-            Query::GetXattr { name, .. } => known.xattr(caller, name)?,
-            Query::ListXattr { .. } => known.xattr_names(caller)?,
+            Query::ReadLink { .. } => cached.target()?,
+            Query::GetXattr { name, .. } => cached.xattr(caller, name)?,
+            Query::ListXattr { .. } => cached.xattr_names(caller)?,
             Query::Map { .. } | Query::GetLock { .. } => return None,
         };
-        Some((outcome, known.index))
+        Some((outcome, cached.index))
     }
 
-    fn lookup(&self, caller: &Caller, parent: &Known, name: &Name) -> Option<(Outcome, u64)> {
+    fn lookup(&self, caller: &Caller, parent: &CachedInode, name: &Name) -> Option<(Outcome, u64)> {
         let directory = parent.directory.as_ref()?;
         if let Err(refusal) = parent.may(caller, Access::EXECUTE)? {
             return Some((Err(refusal), parent.index));
         }
         match directory.find(name) {
-            Found::Unknown => None,
-            Found::Absent => Some((Err(Refusal::NotFound), parent.index)),
-            Found::There(inode) => {
-                let child = self.known(inode)?;
+            NameState::Unknown => None,
+            NameState::Absent => Some((Err(Refusal::NotFound), parent.index)),
+            NameState::Present(inode) => {
+                let child = self.cached(inode)?;
                 Some((Ok(Answer::Attr(child.recent_attr(self.now)?)), parent.index.max(child.index)))
             }
         }
     }
 
-    fn known(&self, inode: InodeId) -> Option<&Known> {
-        self.slots.get(&inode).map(|slot| &slot.known)
+    fn cached(&self, inode: InodeId) -> Option<&CachedInode> {
+        self.slots.get(&inode).map(|slot| &slot.cached)
     }
 
-    /// What is known of an inode's attributes.
     pub fn attr(&self, inode: InodeId) -> Option<Attr> {
-        self.known(inode)?.attr()
+        self.cached(inode)?.attr()
     }
 
-    /// This client has read these, and the service knows.
-    pub fn were_read(&mut self, times: &[AccessTime]) {
+    /// Applies access times that this client has reported to the service.
+    pub fn update_atimes(&mut self, times: &[AccessTime]) {
         for time in times {
             if let Some(slot) = self.slots.get_mut(&time.inode) {
-                slot.known.was_read(time);
+                slot.cached.update_atime(time);
             }
         }
     }
 
-    /// For how long these attributes are true, as far as is known here. The access time may be newer: programs on this
-    /// mount see it before the service knows. A change that sets it changes the version, too.
-    pub fn confirm_attr(&self, attr: &Attr, now: Instant) -> Duration {
-        let known = self.attr(attr.inode).map(|known| Attr { atime: attr.atime, ..known });
-        if known == Some(*attr) { self.leases.left(now) } else { Duration::ZERO }
+    /// How long these attributes remain valid; zero if they differ from the cache. Ignores the access time,
+    /// which local programs see before the service does. Setting it explicitly changes the version, too.
+    pub fn attr_ttl(&self, attr: &Attr, now: Instant) -> Duration {
+        let cached = self.attr(attr.inode).map(|cached| Attr { atime: attr.atime, ..cached });
+        if cached == Some(*attr) { self.leases.time_left(now) } else { Duration::ZERO }
     }
 
-    /// For how long a name leads there, or nowhere, as far as is known here.
-    pub fn confirm_name(
-        &self,
-        parent: InodeId,
-        name: &Name,
-        leads_to: Option<InodeId>,
-        now: Instant,
-    ) -> Duration {
-        let directory = self.known(parent).and_then(|known| known.directory.as_ref());
-        let known = match directory.map(|directory| directory.find(name)) {
-            Some(Found::There(inode)) => leads_to == Some(inode),
-            Some(Found::Absent) => leads_to.is_none(),
-            Some(Found::Unknown) | None => false,
+    /// How long a positive or negative lookup result remains valid; zero if it differs from the cache.
+    pub fn entry_ttl(&self, parent: InodeId, name: &Name, child: Option<InodeId>, now: Instant) -> Duration {
+        let directory = self.cached(parent).and_then(|cached| cached.directory.as_ref());
+        let cached = match directory.map(|directory| directory.find(name)) {
+            Some(NameState::Present(inode)) => child == Some(inode),
+            Some(NameState::Absent) => child.is_none(),
+            Some(NameState::Unknown) | None => false,
         };
-        if known { self.leases.left(now) } else { Duration::ZERO }
+        if cached { self.leases.time_left(now) } else { Duration::ZERO }
     }
 
-    /// May the contents of this file be kept here? Says at which index of the log it was delegated.
+    /// The log index at which the file was delegated, if the delegation is still valid.
     pub fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
         let claimed = self.claims.as_ref().filter(|claims| claims.inodes.contains_key(&inode));
-        let lasts = claimed.is_none_or(|claims| now < claims.until) && !self.leases.left(now).is_zero();
+        let lasts = claimed.is_none_or(|claims| now < claims.until) && !self.leases.time_left(now).is_zero();
         self.delegated.get(&inode).copied().filter(|_| plant!("write-lease-outlives-its-time", lasts, true))
     }
 
     /// May the contents of this open file be cached? Then no other client buffers or commits a write before a recall.
     pub fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
-        let leased = self.read_leases.contains(&inode) && !self.leases.left(now).is_zero();
+        let leased = self.read_leases.contains(&inode) && !self.leases.time_left(now).is_zero();
         leased || self.delegated_at(inode, now).is_some()
     }
 
-    /// Changes when leases have run out or were given up, so that others may have changed what they were on;
-    /// `None` if there are none.
-    pub fn tenure(&self, now: Instant) -> Option<u64> {
-        if self.leases.epoch() == 0 || self.leases.left(now).is_zero() {
+    /// Changes when leases expire or are given up, so other clients may have changed the inodes. `None`
+    /// without leases.
+    pub fn lease_generation(&self, now: Instant) -> Option<u64> {
+        if self.leases.epoch() == 0 || self.leases.time_left(now).is_zero() {
             return None;
         }
-        let is_over = self.claims.as_ref().is_some_and(|claims| now >= claims.until);
-        Some(if is_over { self.leases.epoch() } else { self.tenure })
+        let claims_expired = self.claims.as_ref().is_some_and(|claims| now >= claims.until);
+        Some(if claims_expired { self.leases.epoch() } else { self.lease_generation })
     }
 
-    /// `index`: that of the answer.
-    fn delegate(&mut self, inode: InodeId, index: u64, granted: &Granted, kept: &BTreeSet<InodeId>) {
+    /// `index`: the log index of the reply.
+    fn delegate(&mut self, inode: InodeId, index: u64, granted: &Granted, leased: &BTreeSet<InodeId>) {
         match granted.delegation {
-            Some(true) if kept.contains(&inode) => {
+            Some(true) if leased.contains(&inode) => {
                 self.delegated.entry(inode).or_insert(index);
             }
-            // While a change of the file is under way no lease comes with an answer. One that is held stays.
+            // Replies grant no lease while a change of the file is in flight. An existing lease remains.
             Some(true) | None => {}
             Some(false) => {
                 self.delegated.remove(&inode);
-                self.read_leases.extend(kept.get(&inode));
+                self.read_leases.extend(leased.get(&inode));
             }
         }
     }
 
-    /// A file is open no more: its contents are stored.
+    /// Handles the last close of a file, after its data are stored.
     pub fn closed(&mut self, inode: InodeId) {
         self.delegated.remove(&inode);
         self.read_leases.remove(&inode);
         self.recalled.remove(&inode);
     }
 
-    // Questions that are asked.
+    // Queries sent to the service.
 
-    /// A question is asked.
-    pub fn ask(&mut self) -> Sent {
-        self.leases.sent()
+    pub fn begin_query(&mut self) -> Ticket {
+        self.leases.begin_request()
     }
 
-    /// It will not be answered, or nothing of the answer is to be kept.
-    pub fn give_up(&mut self, sent: Sent) {
-        self.leases.over(sent);
+    /// Ends a query without caching its reply.
+    pub fn cancel_query(&mut self, ticket: Ticket) {
+        self.leases.end_request(ticket);
     }
 
-    /// It was answered.
-    pub fn learn(
+    /// Ends a query and caches the parts of its reply that valid leases cover.
+    pub fn insert(
         &mut self,
-        sent: Sent,
+        ticket: Ticket,
         caller: &Caller,
         query: &Query,
         answered: &Answered,
         granted: &Granted,
     ) {
-        let kept = self.kept(sent, granted, &[]);
-        self.leases.over(sent);
+        let leased = self.valid_leases(ticket, granted, &[]);
+        self.leases.end_request(ticket);
         let Answered { outcome, index, .. } = answered;
-        let asked = query.inode();
-        let is_kept = kept.contains(&asked);
-        self.delegate(asked, *index, granted, &kept);
+        let queried = query.inode();
+        let is_leased = leased.contains(&queried);
+        self.delegate(queried, *index, granted, &leased);
         match (query, outcome) {
-            (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) if is_kept => {
-                self.edit(asked, *index, |known| known.directory().learn(name, Some(attr.inode)));
+            (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) if is_leased => {
+                self.edit(queried, *index, |cached| cached.directory().insert(name, Some(attr.inode)));
             }
-            (Query::Lookup { name, .. }, Err(Refusal::NotFound)) if is_kept => {
-                self.edit(asked, *index, |known| known.directory().learn(name, None));
+            (Query::Lookup { name, .. }, Err(Refusal::NotFound)) if is_leased => {
+                self.edit(queried, *index, |cached| cached.directory().insert(name, None));
             }
-            (Query::ReadDir { cookie, .. }, Ok(Answer::Entries { entries, end })) if is_kept => {
-                self.edit(asked, *index, |known| known.directory().learn_page(*cookie, entries, *end));
+            (Query::ReadDir { cookie, .. }, Ok(Answer::Entries { entries, end })) if is_leased => {
+                self.edit(queried, *index, |cached| cached.directory().insert_page(*cookie, entries, *end));
             }
-            (Query::Parent { .. }, Ok(Answer::Parent(parent))) if is_kept => {
-                self.edit(asked, *index, |known| known.parent = Some(*parent));
+            (Query::Parent { .. }, Ok(Answer::Parent(parent))) if is_leased => {
+                self.edit(queried, *index, |cached| cached.parent = Some(*parent));
             }
-            (Query::ReadLink { .. }, Ok(Answer::Target(target))) if is_kept => {
-                self.edit(asked, *index, |known| known.learn_target(target));
+            (Query::ReadLink { .. }, Ok(Answer::Target(target))) if is_leased => {
+                self.edit(queried, *index, |cached| cached.insert_target(target));
             }
-            (Query::GetXattr { name, .. }, Ok(Answer::Value(value))) if is_kept => {
-                self.edit(asked, *index, |known| known.learn_xattr(caller, name, Some(value.clone())));
+            (Query::GetXattr { name, .. }, Ok(Answer::Value(value))) if is_leased => {
+                self.edit(queried, *index, |cached| cached.insert_xattr(caller, name, Some(value.clone())));
             }
-            (Query::GetXattr { name, .. }, Err(Refusal::NoAttribute)) if is_kept => {
-                self.edit(asked, *index, |known| known.learn_xattr(caller, name, None));
+            (Query::GetXattr { name, .. }, Err(Refusal::NoAttribute)) if is_leased => {
+                self.edit(queried, *index, |cached| cached.insert_xattr(caller, name, None));
             }
-            (Query::ListXattr { .. }, Ok(Answer::XattrNames(names))) if is_kept => {
-                self.edit(asked, *index, |known| known.learn_xattr_names(caller, names));
+            (Query::ListXattr { .. }, Ok(Answer::XattrNames(names))) if is_leased => {
+                self.edit(queried, *index, |cached| cached.insert_xattr_names(caller, names));
             }
             _ => {}
         }
-        self.learn_parents(query, outcome, *index, &kept);
-        self.learn_attr(outcome, *index, &kept);
+        self.insert_parents(query, outcome, *index, &leased);
+        self.insert_attr(outcome, *index, &leased);
         if !granted.attrs.is_empty() {
             probe!("attributes come with a listing");
         }
-        self.learn_beside(granted, *index, &kept);
+        self.insert_piggybacked(granted, *index, &leased);
     }
 
-    /// The inodes on which leases that came with an answer count.
-    fn kept(&self, sent: Sent, granted: &Granted, own: &[InodeId]) -> BTreeSet<InodeId> {
-        let counts =
-            |inode: &InodeId| self.leases.keeps(sent, granted.epoch, *inode, u32::from(own.contains(inode)));
-        granted.inodes.iter().copied().filter(counts).collect()
+    /// The inodes for which a reply granted valid leases.
+    fn valid_leases(&self, ticket: Ticket, granted: &Granted, own: &[InodeId]) -> BTreeSet<InodeId> {
+        let is_valid = |inode: &InodeId| {
+            self.leases.is_valid(ticket, granted.epoch, *inode, u32::from(own.contains(inode)))
+        };
+        granted.inodes.iter().copied().filter(is_valid).collect()
     }
 
-    /// What an answer tells of others than what it is about.
-    fn learn_beside(&mut self, granted: &Granted, index: u64, kept: &BTreeSet<InodeId>) {
+    /// Caches the attributes piggybacked on a reply.
+    fn insert_piggybacked(&mut self, granted: &Granted, index: u64, leased: &BTreeSet<InodeId>) {
         let now = self.now;
         for attr in &granted.attrs {
-            if plant!("told-beside-and-kept-anyway", kept.contains(&attr.inode), true) {
-                self.edit(attr.inode, index, |known| known.learn_attr(attr, now));
+            if plant!("unleased-attributes-cached", leased.contains(&attr.inode), true) {
+                self.edit(attr.inode, index, |cached| cached.insert_attr(attr, now));
             }
         }
     }
 
-    /// A directory is the parent of the directories that were found in it.
-    fn learn_parents(&mut self, query: &Query, outcome: &Outcome, index: u64, kept: &BTreeSet<InodeId>) {
+    /// Records the queried directory as the parent of the subdirectories in the reply.
+    fn insert_parents(&mut self, query: &Query, outcome: &Outcome, index: u64, leased: &BTreeSet<InodeId>) {
         let found: Vec<InodeId> = match (query, outcome) {
             (Query::Lookup { .. }, Ok(Answer::Attr(attr))) => vec![attr.inode],
             (Query::ReadDir { .. }, Ok(Answer::Entries { entries, .. })) => {
@@ -377,114 +371,120 @@ impl Table {
             _ => return,
         };
         for inode in
-            found.into_iter().filter(|inode| inode.kind() == IdKind::Directory && kept.contains(inode))
+            found.into_iter().filter(|inode| inode.kind() == IdKind::Directory && leased.contains(inode))
         {
-            self.edit(inode, index, |known| known.parent = Some(query.inode()));
+            self.edit(inode, index, |cached| cached.parent = Some(query.inode()));
         }
     }
 
-    fn learn_attr(&mut self, outcome: &Outcome, index: u64, kept: &BTreeSet<InodeId>) {
+    fn insert_attr(&mut self, outcome: &Outcome, index: u64, leased: &BTreeSet<InodeId>) {
         let (Ok(Answer::Attr(attr)) | Ok(Answer::Map { attr, .. })) = outcome else { return };
-        if kept.contains(&attr.inode) {
+        if leased.contains(&attr.inode) {
             let now = self.now;
-            self.edit(attr.inode, index, |known| known.learn_attr(attr, now));
+            self.edit(attr.inode, index, |cached| cached.insert_attr(attr, now));
         }
     }
 
-    // Changes of our own.
+    // Local changes.
 
-    /// A change is about to be sent: what it may change is dropped.
-    pub fn begin(&mut self, op: &Op) -> Changing {
+    /// Drops everything that `op` may change. Call this before sending it.
+    pub fn begin(&mut self, op: &Op) -> PendingChange {
         let mut touched = Vec::new();
         if !op.changes_nothing_cached() {
             touched.extend(op.changed_inodes().into_iter().flatten());
         }
-        let led_to: Vec<InodeId> =
-            op.names().into_iter().flatten().filter_map(|at| self.leads_to(at)).collect();
-        plant!("own-change-drops-nothing", self.doubt(op, &touched, &led_to), {});
-        touched.extend(led_to);
+        let children: Vec<InodeId> =
+            op.names().into_iter().flatten().filter_map(|at| self.resolve(at)).collect();
+        plant!("own-change-drops-nothing", self.invalidate(op, &touched, &children), {});
+        touched.extend(children);
         touched.sort_unstable();
         touched.dedup();
-        let sent = self.leases.begin(&touched);
-        Changing { sent, epoch: self.leases.epoch(), given_up: self.given_up, touched }
+        let ticket = self.leases.begin(&touched);
+        PendingChange { ticket, epoch: self.leases.epoch(), given_up: self.given_up, touched }
     }
 
-    /// What a name was last seen to lead to.
-    pub fn leads_to(&self, (parent, name): (InodeId, &Name)) -> Option<InodeId> {
-        match self.known(parent)?.directory.as_ref()?.find(name) {
-            Found::There(inode) => Some(inode),
-            Found::Absent | Found::Unknown => None,
+    /// The inode that a name last resolved to.
+    pub fn resolve(&self, (parent, name): (InodeId, &Name)) -> Option<InodeId> {
+        match self.cached(parent)?.directory.as_ref()?.find(name) {
+            NameState::Present(inode) => Some(inode),
+            NameState::Absent | NameState::Unknown => None,
         }
     }
 
-    fn doubt(&mut self, op: &Op, named: &[InodeId], led_to: &[InodeId]) {
+    fn invalidate(&mut self, op: &Op, named: &[InodeId], children: &[InodeId]) {
         for inode in named {
-            self.change(*inode, |known| known.doubt(op));
+            self.change(*inode, |cached| cached.invalidate(op));
         }
         for (parent, name) in op.names().into_iter().flatten() {
-            self.change(parent, |known| {
-                if let Some(directory) = &mut known.directory {
-                    directory.doubt(name);
+            self.change(parent, |cached| {
+                if let Some(directory) = &mut cached.directory {
+                    directory.invalidate(name);
                 }
             });
         }
-        // It may go with its name.
-        for inode in led_to {
+        // Removing the name may delete the inode.
+        for inode in children {
             self.remove(*inode);
         }
     }
 
-    /// It was answered.
-    pub fn changed(&mut self, changing: Changing, op: &Op, answered: &Answered, granted: &Granted) {
-        let Changing { sent, touched, .. } = changing;
-        let mut kept = self.kept(sent, granted, &touched);
-        // A lease that was held before is held still, unless it was recalled: then nothing is known.
+    /// Ends a change and caches its reply.
+    pub fn finish_change(
+        &mut self,
+        changing: PendingChange,
+        op: &Op,
+        answered: &Answered,
+        granted: &Granted,
+    ) {
+        let PendingChange { ticket, touched, .. } = changing;
+        let mut leased = self.valid_leases(ticket, granted, &touched);
+        // An existing lease is still held unless it was recalled, in which case its slot is gone.
         let held =
-            |inode: &InodeId| self.slots.contains_key(inode) && self.leases.is_undisturbed(sent, *inode, 1);
-        kept.extend(touched.iter().copied().filter(held));
-        self.leases.end(sent, &touched);
+            |inode: &InodeId| self.slots.contains_key(inode) && self.leases.is_race_free(ticket, *inode, 1);
+        leased.extend(touched.iter().copied().filter(held));
+        self.leases.end(ticket, &touched);
         let Answered { outcome: Ok(answer), index, .. } = answered else { return };
-        let leads_to = match answer {
+        let child = match answer {
             Answer::Attr(attr) => Some(attr.inode),
             _ => None,
         };
-        if let Some((parent, name, leads_to)) = entry_after(op, leads_to)
-            && kept.contains(&parent)
+        if let Some((parent, name, child)) = entry_after(op, child)
+            && leased.contains(&parent)
         {
-            self.edit(parent, *index, |known| known.directory().learn(name, leads_to));
+            self.edit(parent, *index, |cached| cached.directory().insert(name, child));
         }
-        self.learn_attr(&answered.outcome, *index, &kept);
+        self.insert_attr(&answered.outcome, *index, &leased);
         if !granted.attrs.is_empty() {
-            probe!("attributes come with the answer to a change");
+            probe!("attributes come with the reply to a change");
         }
-        self.learn_beside(granted, *index, &kept);
-        if let Some(made) = leads_to
-            && makes(op)
-            && kept.contains(&made)
+        self.insert_piggybacked(granted, *index, &leased);
+        if let Some(created) = child
+            && creates_inode(op)
+            && leased.contains(&created)
         {
-            self.edit(made, *index, |known| known.learn_made(op));
-            self.delegate(made, *index, granted, &kept);
+            self.edit(created, *index, |cached| cached.init_created(op));
+            self.delegate(created, *index, granted, &leased);
         }
     }
 
-    /// It was never sent.
-    pub fn not_sent(&mut self, changing: Changing) {
-        self.leases.end(changing.sent, &changing.touched);
+    /// Ends a change that was never sent.
+    pub fn not_sent(&mut self, changing: PendingChange) {
+        self.leases.end(changing.ticket, &changing.touched);
     }
 
-    /// Nobody waits for its answer any more, and it may take effect at any time.
-    pub fn change_given_up(&mut self, changing: Changing) -> Dropped {
-        self.leases.end(changing.sent, &changing.touched);
+    /// Ends a change without a reply. It may still take effect at any time.
+    pub fn abandon_change(&mut self, changing: PendingChange) -> Invalidation {
+        self.leases.end(changing.ticket, &changing.touched);
         if changing.touched.is_empty() {
-            return Dropped::These(Vec::new());
+            return Invalidation::Inodes(Vec::new());
         }
         self.given_up += 1;
-        self.forget()
+        self.reset()
     }
 
     // Leases.
 
-    /// What the next poll says.
+    /// Builds the next poll request.
     pub fn poll(&self, now: Instant) -> Poll {
         let claims = self.claims.as_ref().filter(|claims| now < claims.until);
         let overdue = self.recalled.iter().filter(|(_, recall)| now >= recall.at + RETURN_MAX);
@@ -493,41 +493,40 @@ impl Table {
             epoch: self.leases.epoch(),
             acknowledged: self.leases.acknowledged(),
             given_up: self.given_up,
-            told: self.told,
+            received: self.received,
             returned: self.returned.iter().chain(overdue).copied().collect(),
             claims: claims.map(|claims| claims.inodes.clone()),
         }
     }
 
-    /// The service answered a poll that was sent at `asked`, under this epoch. What was dropped is to be
-    /// forgotten elsewhere, too, before it is [dealt with](Self::dealt_with).
-    pub fn polled(&mut self, asked: Instant, now: Instant, epoch: u64, told: &Recalled) -> Dropped {
+    /// Handles the reply to a poll that was sent at `sent_at` under `epoch`. The caller must pass the result
+    /// to the listeners before it calls [`Self::acknowledge`].
+    pub fn on_poll(&mut self, sent_at: Instant, now: Instant, epoch: u64, reply: &PollReply) -> Invalidation {
         self.now = now;
         let until = self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until);
-        match self.leases.polled(asked, epoch, told) {
-            Polled::Nothing => Dropped::These(Vec::new()),
-            Polled::Renewed => self.claim(until, now),
-            Polled::Recalled => {
-                // What was returned before is named again only if it was granted again.
-                (self.told, self.returned) = (told.number, BTreeSet::new());
-                let mut dropped = told.inodes.clone();
-                dropped.extend(self.refused_claims(told.claims_granted, now));
+        match self.leases.on_poll(sent_at, epoch, reply) {
+            PollEffect::Nothing => Invalidation::Inodes(Vec::new()),
+            PollEffect::NewEpoch => self.claim(until, now),
+            PollEffect::Recalled => {
+                // A returned lease is recalled again only if it was granted again.
+                (self.received, self.returned) = (reply.number, BTreeSet::new());
+                let mut dropped = reply.inodes.clone();
+                dropped.extend(self.refused_claims(reply.claims_granted, now));
                 for inode in &dropped {
-                    probe!("cache drops what is recalled");
+                    probe!("cache drops a recalled inode");
                     plant!("read-lease-outlives-its-recall", self.read_leases.remove(inode), false);
                     if let Some(delegated_at) = self.delegated.remove(inode) {
                         self.recalled.insert(*inode, Recall { at: now, delegated_at });
                     }
                     plant!("recalled-lease-kept", self.remove(*inode), {});
                 }
-                Dropped::These(dropped)
+                Invalidation::Inodes(dropped)
             }
         }
     }
 
-    /// Another leader knows nothing of the leases that were held until a moment: the delegations are claimed, and
-    /// everything else is dropped.
-    fn claim(&mut self, until: Instant, now: Instant) -> Dropped {
+    /// Claims the delegations from a new leader and drops everything else. The old leases expire at `until`.
+    fn claim(&mut self, until: Instant, now: Instant) -> Invalidation {
         // A lease that was returned before the data were stored is not held any more.
         let recalled = self.recalled.iter().filter(|(_, recall)| now < recall.at + RETURN_MAX);
         let mut inodes: BTreeMap<InodeId, u64> =
@@ -538,17 +537,17 @@ impl Table {
         let recalled = std::mem::take(&mut self.recalled);
         self.clear();
         if now >= until || inodes.len() > CLAIMS_MAX {
-            self.tenure = self.leases.epoch();
-            return Dropped::Everything;
+            self.lease_generation = self.leases.epoch();
+            return Invalidation::Everything;
         }
-        let kept = delegated.keys().copied().collect();
+        let leased = delegated.keys().copied().collect();
         (self.delegated, self.recalled) = (delegated, recalled);
-        self.claims = Some(Claims { lapsed: inodes.is_empty(), inodes, until });
-        Dropped::AllBut(kept)
+        self.claims = Some(Claims { expired: inodes.is_empty(), inodes, until });
+        Invalidation::AllBut(leased)
     }
 
-    /// The leader has answered a poll with claims. They count if it did so before the old leases ran out: until then
-    /// no leader grants others anything against them.
+    /// Returns the inodes whose claims failed. A grant is valid only if it arrives before the old leases
+    /// expire: until then no leader grants conflicting leases.
     fn refused_claims(&mut self, granted: bool, now: Instant) -> Vec<InodeId> {
         let Some(claims) = self.claims.take() else { return Vec::new() };
         if granted && plant!("claims-outlive-their-leases", now < claims.until, true) {
@@ -556,9 +555,9 @@ impl Table {
             return Vec::new();
         }
         probe!("claimed leases refused");
-        self.tenure = self.leases.epoch();
+        self.lease_generation = self.leases.epoch();
         let claimed: Vec<InodeId> = claims.inodes.into_keys().collect();
-        // The next leader must not take it for granted that nobody has changed them.
+        // The next leader must not assume that these files are unchanged.
         for inode in &claimed {
             if let Some(delegated_at) = self.delegated.get_mut(inode) {
                 *delegated_at = u64::MAX;
@@ -570,12 +569,12 @@ impl Table {
         claimed
     }
 
-    /// The recalls that a poll under this epoch told are dealt with.
-    pub fn dealt_with(&mut self, epoch: u64, number: u64) {
-        self.leases.dealt_with(epoch, number);
+    /// Marks the recalls of `epoch` up to `number` as handled.
+    pub fn acknowledge(&mut self, epoch: u64, number: u64) {
+        self.leases.acknowledge(epoch, number);
     }
 
-    /// A recall that a poll under this epoch told is dealt with: all data written to the file are stored.
+    /// Marks one recall of `epoch` as handled: all data written to the file are stored.
     pub fn returned(&mut self, epoch: u64, inode: InodeId) {
         if epoch == self.leases.epoch() {
             self.returned.insert(inode);
@@ -583,43 +582,44 @@ impl Table {
         }
     }
 
-    /// Have the leases run out since this was asked last? Others may change from now on what the kernel has cached.
-    pub fn take_lapse(&mut self, now: Instant) -> bool {
-        let lapsed = self.leases.epoch() != 0 && self.leases.left(now).is_zero();
-        let before = std::mem::replace(&mut self.lapsed, lapsed);
+    /// Have leases expired since the last call? If so, other clients may now change data that the kernel
+    /// caches.
+    pub fn take_expiry(&mut self, now: Instant) -> bool {
+        let expired = self.leases.epoch() != 0 && self.leases.time_left(now).is_zero();
+        let before = std::mem::replace(&mut self.expired, expired);
         let claims = self.claims.as_mut().filter(|claims| now >= claims.until);
-        claims.is_some_and(|claims| !std::mem::replace(&mut claims.lapsed, true)) || lapsed && !before
+        claims.is_some_and(|claims| !std::mem::replace(&mut claims.expired, true)) || expired && !before
     }
 
-    /// When the first of them run out: claimed ones keep their old time until they are granted.
+    /// The earliest lease expiry. Claimed leases keep their old expiry until they are granted.
     pub fn until(&self) -> Instant {
-        let claims = self.claims.iter().filter(|claims| !claims.lapsed);
+        let claims = self.claims.iter().filter(|claims| !claims.expired);
         claims.map(|claims| claims.until).fold(self.leases.until(), Instant::min)
     }
 
-    /// The leader of this term does not know what is open here.
-    pub fn is_unknown_in(&mut self, term: u64) {
-        self.unknown_in = self.unknown_in.max(term);
+    /// Records that the leader of `term` does not know this client's open files.
+    pub fn set_unattached_term(&mut self, term: u64) {
+        self.unattached_term = self.unattached_term.max(term);
     }
 
-    /// See [`Self::is_unknown_in`].
-    pub fn unknown_in(&self) -> u64 {
-        self.unknown_in
+    /// See [`Self::set_unattached_term`].
+    pub fn unattached_term(&self) -> u64 {
+        self.unattached_term
     }
 
-    /// Everything is forgotten, and the leases are given up with it.
-    pub fn forget(&mut self) -> Dropped {
-        self.leases.forget();
+    /// Clears the cache and gives up all leases.
+    pub fn reset(&mut self) -> Invalidation {
+        self.leases.reset();
         self.clear();
-        Dropped::Everything
+        Invalidation::Everything
     }
 
-    /// Has so much been pushed out that leases are held for nothing?
-    pub fn is_worn(&self) -> bool {
-        self.slots.len() + self.pushed_out > self.config.leases_max
+    /// True if leases on evicted inodes push the total above the limit.
+    pub fn has_too_many_leases(&self) -> bool {
+        self.slots.len() + self.evicted > self.config.leases_max
     }
 
-    // Room.
+    // Eviction.
 
     fn clear(&mut self) {
         self.slots.clear();
@@ -627,10 +627,10 @@ impl Table {
         self.read_leases.clear();
         self.recalled.clear();
         self.returned.clear();
-        self.told = 0;
+        self.received = 0;
         self.claims = None;
         self.oldest.clear();
-        (self.bytes, self.pushed_out) = (0, 0);
+        (self.bytes, self.evicted) = (0, 0);
     }
 
     fn remove(&mut self, inode: InodeId) {
@@ -640,32 +640,32 @@ impl Table {
         }
     }
 
-    fn edit(&mut self, inode: InodeId, index: u64, edit: impl FnOnce(&mut Known)) {
+    fn edit(&mut self, inode: InodeId, index: u64, edit: impl FnOnce(&mut CachedInode)) {
         self.slots.entry(inode).or_insert_with(|| {
             self.stamp += 1;
             self.oldest.insert(self.stamp, inode);
-            Slot { known: Known::default(), bytes: 0, stamp: self.stamp, used: false }
+            Slot { cached: CachedInode::default(), bytes: 0, stamp: self.stamp, used: false }
         });
-        self.change(inode, |known| {
-            edit(known);
-            known.index = known.index.max(index);
+        self.change(inode, |cached| {
+            edit(cached);
+            cached.index = cached.index.max(index);
         });
-        self.make_room();
+        self.evict();
     }
 
-    fn change(&mut self, inode: InodeId, change: impl FnOnce(&mut Known)) {
+    fn change(&mut self, inode: InodeId, change: impl FnOnce(&mut CachedInode)) {
         let Some(slot) = self.slots.get_mut(&inode) else { return };
-        change(&mut slot.known);
-        let before = std::mem::replace(&mut slot.bytes, slot.known.bytes());
+        change(&mut slot.cached);
+        let before = std::mem::replace(&mut slot.bytes, slot.cached.bytes());
         self.bytes = self.bytes - before + slot.bytes;
         if slot.bytes > self.config.bytes_max / 4 {
             self.remove(inode);
-            self.pushed_out += 1;
+            self.evicted += 1;
         }
     }
 
-    /// The oldest goes first, unless it was of use since it was last passed over.
-    fn make_room(&mut self) {
+    /// Second-chance eviction: evicts the oldest inode, but skips it once if it had a hit.
+    fn evict(&mut self) {
         while self.bytes > self.config.bytes_max || self.slots.len() > self.config.inodes_max {
             let Some((_, inode)) = self.oldest.pop_first() else { return };
             let Some(slot) = self.slots.get_mut(&inode) else { continue };
@@ -677,29 +677,28 @@ impl Table {
             }
             probe!("cache full");
             self.remove(inode);
-            self.pushed_out += 1;
+            self.evicted += 1;
         }
     }
 }
 
-fn shown(outcome: &Outcome) -> Option<InodeId> {
+fn reply_inode(outcome: &Outcome) -> Option<InodeId> {
     match outcome {
         Ok(Answer::Attr(attr)) => Some(attr.inode),
         _ => None,
     }
 }
 
-/// Does the change make an inode?
-fn makes(op: &Op) -> bool {
+fn creates_inode(op: &Op) -> bool {
     matches!(op, Op::Mkdir { .. } | Op::Create { .. } | Op::Symlink { .. } | Op::Mknod { .. })
 }
 
-/// A name as it is after a change that was carried out, as far as that tells. Of a rename it does not: a name
-/// that is renamed to another of the same inode stays.
-fn entry_after(op: &Op, made: Option<InodeId>) -> Option<(InodeId, &Name, Option<InodeId>)> {
+/// The directory entry after a successful change, if the change determines it. A rename does not: renaming
+/// onto another link to the same inode keeps both names.
+fn entry_after(op: &Op, created: Option<InodeId>) -> Option<(InodeId, &Name, Option<InodeId>)> {
     let [Some((parent, name)), None] = op.names() else { return None };
     match op {
         Op::Unlink { .. } | Op::Rmdir { .. } => Some((parent, name, None)),
-        _ => made.map(|made| (parent, name, Some(made))),
+        _ => created.map(|created| (parent, name, Some(created))),
     }
 }

@@ -5,7 +5,7 @@
 
 use super::SliceRange;
 use bytes::Bytes;
-use mooseng_core::checksum::{leaves, sums_from_bytes};
+use mooseng_core::checksum::{decode_checksums, leaves};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::erasure::{Layout, Piece};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX, SliceInfo};
@@ -84,7 +84,7 @@ impl Batch {
 
     /// The ranges that arrived intact, each with its index.
     pub(super) fn verified(&self, reply: &ReadManyReply, mut body: Bytes) -> Vec<(usize, Bytes)> {
-        let all_sums = sums_from_bytes(&reply.sums);
+        let all_sums = decode_checksums(&reply.sums);
         let (mut sums_left, mut intact) = (&all_sums[..], Vec::with_capacity(self.reads.len()));
         for (read, length) in self.reads.iter().zip(&reply.lengths) {
             let Some(sums) = sums_left.split_off(..length.div_ceil(LEAF_BYTES) as usize) else { break };

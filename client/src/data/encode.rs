@@ -1,5 +1,4 @@
-//! A slice as the parts it is kept as, with their sums. Pure, and heavy enough to be computed off
-//! the reactor.
+//! Encodes a slice into parts with checksums. Pure, and expensive enough to run off the reactor.
 
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
@@ -14,8 +13,8 @@ pub(super) struct Encoded {
     pub(super) sums: Vec<u32>,
 }
 
-/// `class` is the class as which a slice of this length is stored. Copies and data parts share the
-/// slice's own bytes.
+/// `class` must be the effective class for a slice of this length. Copies and data parts share the slice's
+/// buffer.
 pub(super) fn encode(slice: SliceId, class: StorageClass, bytes: &Bytes) -> Vec<Encoded> {
     let layout = Layout::new(class, bytes.len() as u32);
     let data_part = |index: u8| {
@@ -29,8 +28,8 @@ pub(super) fn encode(slice: SliceId, class: StorageClass, bytes: &Bytes) -> Vec<
     };
     if !class.is_copies() {
         let mut parity = vec![vec![0; layout.part_bytes_max() as usize]; usize::from(class.parity())];
-        let seen = |part: &'_ Bytes| plant!("parity-from-stale-part", part.len(), part.len() / 2);
-        let data: Vec<&[u8]> = parts.iter().map(|part| &part[..seen(part)]).collect();
+        let length = |part: &'_ Bytes| plant!("parity-from-stale-part", part.len(), part.len() / 2);
+        let data: Vec<&[u8]> = parts.iter().map(|part| &part[..length(part)]).collect();
         codec(class.data(), class.parity()).encode(&data, &mut parity);
         parts.extend(parity.into_iter().map(Bytes::from));
     }
@@ -52,7 +51,7 @@ mod tests {
     use mooseng_core::id::Slot;
 
     #[test]
-    fn every_part_is_as_long_as_the_layout_says_and_verifies_as_itself() {
+    fn parts_have_the_layout_length_and_valid_checksums() {
         let slice = SliceId::new(0, Slot::default(), 3).unwrap();
         for (class, length) in
             [("copies=3", 0), ("copies=2", 5_000), ("ec=4+2", 300_000), ("ec=2+1", 131_072)]
@@ -65,7 +64,7 @@ mod tests {
             for (encoded, index) in parts.iter().zip(0..) {
                 assert_eq!(encoded.part, PartId { slice, index });
                 assert_eq!(encoded.bytes.len(), layout.part_bytes(index) as usize);
-                assert_eq!(checksum::leaf_bad_first(encoded.part, 0, &encoded.bytes, &encoded.sums), None);
+                assert_eq!(checksum::first_bad_leaf(encoded.part, 0, &encoded.bytes, &encoded.sums), None);
             }
         }
     }

@@ -1,10 +1,9 @@
-//! Reading one rectangle of a slice: which parts to ask for, what their answers are worth, when it
-//! is done, and what is made of what came. Pure: answers and the passing of time come in, requests
-//! come out.
+//! Reads one rectangle of a slice: chooses parts, verifies replies and assembles the result. A pure state
+//! machine: replies and timeouts go in, requests come out.
 //!
-//! Every leaf is verified by itself. A leaf is settled when it is there (or, of copies, one of it
-//! is), or when as many others as the slice has data parts are there in the same place. So several
-//! damaged parts bring a whole slice back as long as no place of it is damaged in too many.
+//! Each leaf is verified separately. A leaf is resolved when it has arrived intact (from any copy), or when
+//! enough other parts are intact at the same position to decode it. So a slice with several damaged parts is
+//! readable unless too many are damaged at the same position.
 
 use super::rectangle::{Rectangle, Strip};
 use bytes::Bytes;
@@ -15,72 +14,71 @@ use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;
 
-/// A request to a server.
+/// A request for a byte range of one part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Ask {
+pub(super) struct PartRead {
     pub(super) part: PartId,
     pub(super) server: ServerId,
     pub(super) offset: u32,
     pub(super) length: u32,
 }
 
-/// What a server sent.
+/// A server's reply to a read, not yet verified.
 #[derive(Clone, Debug)]
-pub(super) struct Sent {
+pub(super) struct PartData {
     pub(super) part_length: u32,
     pub(super) sums: Vec<u32>,
     pub(super) bytes: Bytes,
 }
 
-/// Why a part did not come.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Failure {
-    /// The server did not answer, or could not: it may, if it is asked again.
-    Silent,
+pub(super) enum ReadFailure {
+    /// The server did not reply, or could not serve the read. A retry may succeed.
+    Unavailable,
     /// The server has no such part, or knows it to be damaged.
     Gone,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum FetchStatus {
     Done,
-    /// Something is under way.
+    /// Reads are in flight.
     Waiting,
-    /// Nothing is under way and no part is left to ask for.
+    /// No read is in flight and no part is left to try.
     Stuck {
-        hope: Hope,
+        retry: RetryReason,
         what: String,
     },
 }
 
-/// What another round may bring.
+/// Why another round might succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Hope {
-    /// Some servers did not answer; they may if they are asked again.
-    Answers,
-    /// Everybody answered, but what came damaged may have been damaged on its way.
-    Luck,
+pub(super) enum RetryReason {
+    /// Some servers did not reply.
+    Unavailable,
+    /// All servers replied, but the data may have been corrupted in transit.
+    Corrupt,
     None,
 }
 
-/// How often what came damaged is asked for again, if nothing else is left.
-const LUCK_MAX: u32 = 2;
+/// Max retries for corrupt data when no other part is left.
+const CORRUPT_RETRIES_MAX: u32 = 2;
 
 #[derive(Debug)]
-enum State {
-    /// Nobody knows where it is, or it was never made.
-    Nowhere,
+enum PartState {
+    /// The part's location is unknown, or it was never written.
+    Unplaced,
     Untried,
-    /// It does not count any more as coming when it is slow; it may come all the same.
-    Asked {
+    /// A slow read no longer counts as expected, but its reply is still accepted.
+    InFlight {
         slow: bool,
     },
-    Here {
+    Received {
         first: u32,
         bytes: Bytes,
         bad: BTreeSet<u32>,
     },
-    Failed(Failure),
+    Failed(ReadFailure),
 }
 
 pub(super) struct Fetch {
@@ -88,15 +86,15 @@ pub(super) struct Fetch {
     layout: Layout,
     rectangle: Rectangle,
     servers: Vec<Option<ServerId>>,
-    states: Vec<State>,
+    states: Vec<PartState>,
     /// All parts, the best first.
     order: Vec<u8>,
-    /// How often it began anew.
+    /// Retries so far.
     rounds: u32,
 }
 
 impl Fetch {
-    /// `servers` has a place for each part of the layout's class; `order` names every part once.
+    /// `servers` has one entry per part of the layout's class; `order` lists every part once.
     pub(super) fn new(
         slice: SliceId,
         layout: Layout,
@@ -107,103 +105,105 @@ impl Fetch {
         assert_eq!(
             (servers.len(), order.len()),
             (parts_of(&layout), parts_of(&layout)),
-            "a place for each part"
+            "one entry per part"
         );
-        let state =
-            |server: &Option<ServerId>| if server.is_some() { State::Untried } else { State::Nowhere };
+        let state = |server: &Option<ServerId>| {
+            if server.is_some() { PartState::Untried } else { PartState::Unplaced }
+        };
         let states = servers.iter().map(state).collect();
         Self { slice, layout, rectangle, servers: servers.to_vec(), states, order, rounds: 0 }
     }
 
-    /// The parts to ask for now.
-    pub(super) fn asks(&mut self) -> Vec<Ask> {
-        let unsettled: Vec<u32> = self.unsettled().collect();
-        let (Some(first), Some(last)) = (unsettled.first().copied(), unsettled.last().copied()) else {
+    /// The reads to send now.
+    pub(super) fn next_reads(&mut self) -> Vec<PartRead> {
+        let unresolved: Vec<u32> = self.unresolved().collect();
+        let (Some(first), Some(last)) = (unresolved.first().copied(), unresolved.last().copied()) else {
             return Vec::new();
         };
         let mut chosen = Vec::new();
         if !self.layout.class().is_copies() {
             chosen.extend(self.rectangle.wanted.iter().copied().filter(|part| self.untried(*part, first)));
-            chosen.iter().for_each(|part| self.states[usize::from(*part)] = State::Asked { slow: false });
+            chosen
+                .iter()
+                .for_each(|part| self.states[usize::from(*part)] = PartState::InFlight { slow: false });
         }
-        if self.layout.class().is_copies() || !self.wanted_is_coming(&unsettled) {
+        if self.layout.class().is_copies() || !self.wanted_is_expected(&unresolved) {
             let mut rest = self.order.clone();
             rest.retain(|part| self.untried(*part, first));
             let mut rest = rest.into_iter();
-            while self.support(&unsettled) < usize::from(self.layout.class().data()) {
+            while self.expected_parts(&unresolved) < usize::from(self.layout.class().data()) {
                 let Some(part) = rest.next() else { break };
-                self.states[usize::from(part)] = State::Asked { slow: false };
+                self.states[usize::from(part)] = PartState::InFlight { slow: false };
                 chosen.push(part);
             }
         }
-        chosen.into_iter().filter_map(|part| self.ask(part, first, last + 1)).collect()
+        chosen.into_iter().filter_map(|part| self.part_read(part, first, last + 1)).collect()
     }
 
-    /// What is under way has taken longer than it should: others may be asked beside it.
-    pub(super) fn slow(&mut self) {
+    /// Marks the reads in flight as slow, which allows hedged reads of other parts.
+    pub(super) fn mark_slow(&mut self) {
         for state in &mut self.states {
-            if let State::Asked { slow } = state {
+            if let PartState::InFlight { slow } = state {
                 *slow = true;
             }
         }
     }
 
-    /// Takes an answer; gives the leaves that are not what they should be.
-    pub(super) fn answered(&mut self, ask: &Ask, answer: Result<Sent, Failure>) -> Vec<u32> {
-        let index = usize::from(ask.part.index);
-        let first = ask.offset / LEAF_BYTES;
-        match answer {
+    /// Records a reply. Returns the leaves that failed verification.
+    pub(super) fn on_reply(&mut self, read: &PartRead, reply: Result<PartData, ReadFailure>) -> Vec<u32> {
+        let index = usize::from(read.part.index);
+        let first = read.offset / LEAF_BYTES;
+        match reply {
             Err(failure) => {
-                self.states[index] = State::Failed(failure);
+                self.states[index] = PartState::Failed(failure);
                 Vec::new()
             }
-            Ok(sent) => {
+            Ok(data) => {
                 let bad =
-                    plant!("read-skips-checksum", bad_leaves(&self.layout, ask, &sent), BTreeSet::new());
-                let mut bytes = sent.bytes;
-                bytes.truncate(ask.length as usize);
+                    plant!("read-skips-checksum", bad_leaves(&self.layout, read, &data), BTreeSet::new());
+                let mut bytes = data.bytes;
+                bytes.truncate(read.length as usize);
                 let found = bad.iter().copied().collect();
-                self.states[index] = State::Here { first, bytes, bad };
+                self.states[index] = PartState::Received { first, bytes, bad };
                 found
             }
         }
     }
 
-    /// How it stands, after [`Fetch::asks`] had nothing more to ask for.
-    pub(super) fn verdict(&self) -> Verdict {
-        if self.unsettled().next().is_none() {
-            return Verdict::Done;
+    /// Only valid once [`Fetch::next_reads`] has returned all reads.
+    pub(super) fn status(&self) -> FetchStatus {
+        if self.unresolved().next().is_none() {
+            return FetchStatus::Done;
         }
-        if self.states.iter().any(|state| matches!(state, State::Asked { .. })) {
-            return Verdict::Waiting;
+        if self.states.iter().any(|state| matches!(state, PartState::InFlight { .. })) {
+            return FetchStatus::Waiting;
         }
-        let silent = |state: &State| matches!(state, State::Failed(Failure::Silent));
-        let damaged = |state: &State| matches!(state, State::Here { bad, .. } if !bad.is_empty());
-        let hope = if self.states.iter().any(silent) {
-            Hope::Answers
-        } else if self.rounds < LUCK_MAX && self.states.iter().any(damaged) {
-            Hope::Luck
+        let unavailable = |state: &PartState| matches!(state, PartState::Failed(ReadFailure::Unavailable));
+        let damaged = |state: &PartState| matches!(state, PartState::Received { bad, .. } if !bad.is_empty());
+        let retry = if self.states.iter().any(unavailable) {
+            RetryReason::Unavailable
+        } else if self.rounds < CORRUPT_RETRIES_MAX && self.states.iter().any(damaged) {
+            RetryReason::Corrupt
         } else {
-            Hope::None
+            RetryReason::None
         };
-        Verdict::Stuck { hope, what: self.describe() }
+        FetchStatus::Stuck { retry, what: self.describe() }
     }
 
-    /// Begins anew when it was stuck: whoever was silent may answer, and what came damaged may have
-    /// been damaged on its way. What came whole is asked for again too, since it may be only as much
-    /// as was missing then.
-    pub(super) fn again(&mut self) {
+    /// Starts a new round after getting stuck. Intact parts are read again too, because their earlier reads
+    /// may have covered only the leaves that were missing then.
+    pub(super) fn retry(&mut self) {
         self.rounds += 1;
         for state in &mut self.states {
-            if !matches!(state, State::Nowhere | State::Failed(Failure::Gone)) {
-                *state = State::Untried;
+            if !matches!(state, PartState::Unplaced | PartState::Failed(ReadFailure::Gone)) {
+                *state = PartState::Untried;
             }
         }
     }
 
-    /// Must parts be made from others, rather than just handed on?
-    pub(super) fn needs_work(&self) -> bool {
-        let whole = |part: &u8| self.leaves().all(|leaf| self.good(*part, leaf));
+    /// Must the result be rebuilt from several parts?
+    pub(super) fn needs_rebuild(&self) -> bool {
+        let whole = |part: &u8| self.leaves().all(|leaf| self.is_valid(*part, leaf));
         if self.layout.class().is_copies() {
             !(0..self.layout.class().parts()).any(|part| whole(&part))
         } else {
@@ -211,7 +211,7 @@ impl Fetch {
         }
     }
 
-    /// What was wanted, once it is done.
+    /// Returns the wanted data. The status must be `Done`.
     pub(super) fn finish(&self) -> Vec<Strip> {
         self.rectangle.wanted.iter().map(|part| self.strip(*part)).collect()
     }
@@ -221,7 +221,7 @@ impl Fetch {
         let sources =
             if self.layout.class().is_copies() { 0..self.layout.class().parts() } else { part..part + 1 };
         for source in sources {
-            if self.leaves().all(|leaf| self.good(source, leaf)) {
+            if self.leaves().all(|leaf| self.is_valid(source, leaf)) {
                 let length = self.length_of(part, first, self.rectangle.end);
                 let bytes = self.bytes(source, first).slice(..length);
                 return Strip { part, first, bytes };
@@ -234,50 +234,51 @@ impl Fetch {
             let end = (leaf + 1..self.rectangle.end)
                 .find(|next| self.sources(part, *next) != sources)
                 .unwrap_or(self.rectangle.end);
-            bytes.extend(self.made(part, &sources, leaf, end));
+            bytes.extend(self.rebuild(part, &sources, leaf, end));
             leaf = end;
         }
         Strip { part, first, bytes: bytes.into() }
     }
 
-    /// The parts that give a leaf of `part`: itself if it is there, or as many others as it takes.
+    /// The source parts for a leaf of `part`: the part itself if intact, else enough others to rebuild it.
     fn sources(&self, part: u8, leaf: u32) -> Vec<u8> {
-        if !self.layout.class().is_copies() && self.good(part, leaf) {
+        if !self.layout.class().is_copies() && self.is_valid(part, leaf) {
             return vec![part];
         }
         let needed = usize::from(self.layout.class().data());
-        let good = (0..self.layout.class().parts()).filter(|source| self.good(*source, leaf));
+        let good = (0..self.layout.class().parts()).filter(|source| self.is_valid(*source, leaf));
         let sources: Vec<u8> = good.take(needed).collect();
-        assert_eq!(sources.len(), needed, "leaf {leaf} of part {part} is not settled");
+        assert_eq!(sources.len(), needed, "leaf {leaf} of part {part} is unresolved");
         sources
     }
 
-    /// The leaves `first..end` of `part`, from `sources`, all of which are good there.
-    fn made(&self, part: u8, sources: &[u8], first: u32, end: u32) -> Vec<u8> {
+    /// Rebuilds leaves `first..end` of `part` from `sources`, which must be intact in that range.
+    fn rebuild(&self, part: u8, sources: &[u8], first: u32, end: u32) -> Vec<u8> {
         let length = self.length_of(part, first, end);
         if let [source] = sources {
             return self.bytes(*source, first)[..length].to_vec();
         }
-        probe!("part of a slice made from others");
+        probe!("a read decodes a part from other parts");
         let class = self.layout.class();
         let longest = ((end * LEAF_BYTES).min(self.layout.part_bytes_max()) - first * LEAF_BYTES) as usize;
         let mut parts = vec![None; parts_of(&self.layout)];
         for source in sources {
-            let there = self.length_of(*source, first, end);
-            let bytes = if there == 0 { Bytes::new() } else { self.bytes(*source, first).slice(..there) };
+            let available = self.length_of(*source, first, end);
+            let bytes =
+                if available == 0 { Bytes::new() } else { self.bytes(*source, first).slice(..available) };
             parts[usize::from(*source)] = Some(bytes.to_vec());
         }
-        let made = codec(class.data(), class.parity()).reconstruct(&mut parts, &[part], longest);
-        assert_eq!(made, Ok(()), "as many sources as the class has data parts");
+        let result = codec(class.data(), class.parity()).reconstruct(&mut parts, &[part], longest);
+        assert_eq!(result, Ok(()), "as many sources as the class has data parts");
         let mut bytes = parts[usize::from(part)].take().unwrap_or_default();
         bytes.truncate(length);
         bytes
     }
 
-    /// What is here of a part, from a leaf on.
+    /// The received bytes of a part, starting at `leaf`.
     fn bytes(&self, part: u8, leaf: u32) -> Bytes {
         match &self.states[usize::from(part)] {
-            State::Here { first, bytes, .. } => bytes.slice(((leaf - first) * LEAF_BYTES) as usize..),
+            PartState::Received { first, bytes, .. } => bytes.slice(((leaf - first) * LEAF_BYTES) as usize..),
             _ => Bytes::new(),
         }
     }
@@ -292,24 +293,24 @@ impl Fetch {
         self.rectangle.first..self.rectangle.end
     }
 
-    fn unsettled(&self) -> impl Iterator<Item = u32> + '_ {
-        self.leaves().filter(|leaf| !self.settled(*leaf))
+    fn unresolved(&self) -> impl Iterator<Item = u32> + '_ {
+        self.leaves().filter(|leaf| !self.is_resolved(*leaf))
     }
 
-    fn settled(&self, leaf: u32) -> bool {
+    fn is_resolved(&self, leaf: u32) -> bool {
         let class = self.layout.class();
-        let there = |part: &u8| self.good(*part, leaf);
-        let direct = !class.is_copies() && self.rectangle.wanted.iter().all(there);
-        direct || (0..class.parts()).filter(there).count() >= usize::from(class.data())
+        let available = |part: &u8| self.is_valid(*part, leaf);
+        let direct = !class.is_copies() && self.rectangle.wanted.iter().all(available);
+        direct || (0..class.parts()).filter(available).count() >= usize::from(class.data())
     }
 
-    /// Is this leaf here and verified? Behind the end of a short part there are zeros to know.
-    fn good(&self, part: u8, leaf: u32) -> bool {
+    /// Was this leaf received and verified? Leaves past the end of a short part are implicit zeros.
+    fn is_valid(&self, part: u8, leaf: u32) -> bool {
         if u64::from(leaf) * u64::from(LEAF_BYTES) >= u64::from(self.layout.part_bytes(part)) {
             return true;
         }
         match &self.states[usize::from(part)] {
-            State::Here { first, bytes, bad } => {
+            PartState::Received { first, bytes, bad } => {
                 let end = first + (bytes.len() as u32).div_ceil(LEAF_BYTES);
                 (*first..end).contains(&leaf) && !bad.contains(&leaf)
             }
@@ -319,32 +320,34 @@ impl Fetch {
 
     fn untried(&self, part: u8, first: u32) -> bool {
         let exists = u64::from(first) * u64::from(LEAF_BYTES) < u64::from(self.layout.part_bytes(part));
-        exists && matches!(self.states[usize::from(part)], State::Untried)
+        exists && matches!(self.states[usize::from(part)], PartState::Untried)
     }
 
-    /// Will each of these leaves of every wanted part be there if everybody answers?
-    fn wanted_is_coming(&self, unsettled: &[u32]) -> bool {
+    /// Will every wanted part have these leaves once the expected replies arrive?
+    fn wanted_is_expected(&self, unresolved: &[u32]) -> bool {
         self.rectangle
             .wanted
             .iter()
-            .all(|part| self.is_coming(*part) || unsettled.iter().all(|leaf| self.good(*part, *leaf)))
+            .all(|part| self.is_expected(*part) || unresolved.iter().all(|leaf| self.is_valid(*part, *leaf)))
     }
 
-    fn is_coming(&self, part: u8) -> bool {
-        matches!(self.states[usize::from(part)], State::Asked { slow: false })
+    fn is_expected(&self, part: u8) -> bool {
+        matches!(self.states[usize::from(part)], PartState::InFlight { slow: false })
     }
 
-    /// How many parts will be there if everybody answers, in the place where there are fewest.
-    fn support(&self, unsettled: &[u32]) -> usize {
+    /// The minimum, over these leaves, of the number of parts that are intact or expected.
+    fn expected_parts(&self, unresolved: &[u32]) -> usize {
         let parts = || 0..self.layout.class().parts();
-        let at = |leaf: &u32| parts().filter(|part| self.is_coming(*part) || self.good(*part, *leaf)).count();
-        unsettled.iter().map(at).min().unwrap_or(usize::MAX)
+        let at = |leaf: &u32| {
+            parts().filter(|part| self.is_expected(*part) || self.is_valid(*part, *leaf)).count()
+        };
+        unresolved.iter().map(at).min().unwrap_or(usize::MAX)
     }
 
-    fn ask(&self, index: u8, first: u32, end: u32) -> Option<Ask> {
+    fn part_read(&self, index: u8, first: u32, end: u32) -> Option<PartRead> {
         let server = self.servers[usize::from(index)]?;
         let part = PartId { slice: self.slice, index };
-        Some(Ask {
+        Some(PartRead {
             part,
             server,
             offset: first * LEAF_BYTES,
@@ -353,16 +356,16 @@ impl Fetch {
     }
 
     fn describe(&self) -> String {
-        let state = |(index, state): (usize, &State)| {
+        let state = |(index, state): (usize, &PartState)| {
             let server =
-                self.servers[index].map_or_else(|| "nowhere".to_owned(), |server| server.to_string());
+                self.servers[index].map_or_else(|| "no server".to_owned(), |server| server.to_string());
             let what = match state {
-                State::Nowhere => return Some(format!("part {index} is nowhere")),
-                State::Untried | State::Asked { .. } => return None,
-                State::Here { bad, .. } if bad.is_empty() => return None,
-                State::Here { bad, .. } => format!("has {} bad leaves", bad.len()),
-                State::Failed(Failure::Silent) => "does not answer".to_owned(),
-                State::Failed(Failure::Gone) => "is gone or damaged".to_owned(),
+                PartState::Unplaced => return Some(format!("part {index} has no location")),
+                PartState::Untried | PartState::InFlight { .. } => return None,
+                PartState::Received { bad, .. } if bad.is_empty() => return None,
+                PartState::Received { bad, .. } => format!("has {} bad leaves", bad.len()),
+                PartState::Failed(ReadFailure::Unavailable) => "is unavailable".to_owned(),
+                PartState::Failed(ReadFailure::Gone) => "is missing or damaged".to_owned(),
             };
             Some(format!("part {index} on {server} {what}"))
         };
@@ -374,21 +377,21 @@ fn parts_of(layout: &Layout) -> usize {
     usize::from(layout.class().parts())
 }
 
-/// The leaves of an answer that do not have the sum they should have, or did not come. A part that
-/// is not as long as it should be is another part.
-fn bad_leaves(layout: &Layout, ask: &Ask, sent: &Sent) -> BTreeSet<u32> {
-    let first = ask.offset / LEAF_BYTES;
-    let leaves = ask.length.div_ceil(LEAF_BYTES);
-    if sent.part_length != layout.part_bytes(ask.part.index) {
+/// The leaves of a reply that are missing or fail their checksum. If the part's length is wrong, it is a
+/// different part and all leaves are bad.
+fn bad_leaves(layout: &Layout, read: &PartRead, data: &PartData) -> BTreeSet<u32> {
+    let first = read.offset / LEAF_BYTES;
+    let leaves = read.length.div_ceil(LEAF_BYTES);
+    if data.part_length != layout.part_bytes(read.part.index) {
         return (first..first + leaves).collect();
     }
-    let part_length = sent.part_length;
+    let part_length = data.part_length;
     let bad = |leaf: &u32| {
         let from = ((leaf - first) * LEAF_BYTES) as usize;
         let length = (part_length - leaf * LEAF_BYTES).min(LEAF_BYTES) as usize;
-        let bytes = sent.bytes.get(from..from + length);
-        let sum = sent.sums.get((leaf - first) as usize);
-        let fits = |bytes| sum == Some(&checksum::leaf(ask.part, u64::from(*leaf), bytes));
+        let bytes = data.bytes.get(from..from + length);
+        let sum = data.sums.get((leaf - first) as usize);
+        let fits = |bytes| sum == Some(&checksum::leaf(read.part, u64::from(*leaf), bytes));
         !bytes.is_some_and(fits)
     };
     (first..first + leaves).filter(bad).collect()

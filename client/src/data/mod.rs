@@ -1,16 +1,15 @@
-//! Slices on their way to chunk servers and back. Knows nothing of files: who asks for a slice to
-//! be written has been granted its number, and who asks for one to be read has it from a map.
+//! Writes slices to chunk servers and reads them back. Independent of files: callers get slice ids from a
+//! grant (writes) or an extent map (reads).
 //!
-//! What is decided is decided by plain state machines: [`upload`] (which server gets which part),
-//! [`fetch`] (which parts to read, and what to make of them), [`table`] (whom to trust).
-//! [`servers`] makes the calls; this file lets them run side by side, and waits.
+//! Pure state machines make the decisions: [`upload`] (placement), [`fetch`] (choosing and decoding parts),
+//! [`table`] (server health). [`servers`] sends the RPCs, and this file runs them concurrently.
 
 mod batch;
-pub(crate) mod directory;
 mod encode;
 mod error;
 mod fetch;
 mod rectangle;
+pub(crate) mod server_source;
 mod servers;
 mod table;
 mod upload;
@@ -20,7 +19,7 @@ pub use table::ChunkServer;
 
 use crate::error::ClientError;
 use bytes::Bytes;
-use fetch::{Fetch, Hope};
+use fetch::{Fetch, FetchStatus, RetryReason};
 use futures::channel::mpsc;
 use futures::future::{Either, select};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
@@ -31,16 +30,16 @@ use mooseng_core::extent::{NewSlice, SliceInfo};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::backoff::BackoffConfig;
-use rectangle::{Rectangle, Strip, cut, join};
+use rectangle::{Rectangle, Strip, join, split};
 use servers::Servers;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use upload::Upload;
+use upload::{Upload, UploadStatus};
 
-/// Where the table of chunk servers comes from.
-pub trait Directory: Send + Sync + 'static {
+/// Provides the list of chunk servers.
+pub trait ServerSource: Send + Sync + 'static {
     fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ChunkServer>, ClientError>> + Send;
 }
 
@@ -49,23 +48,22 @@ pub struct StoreConfig {
     /// The rack this client is in: copies there are read first.
     pub rack: Arc<str>,
     pub channel: ChannelConfig,
-    /// The most bytes of one request; a multiple of 4,096.
+    /// Max bytes per put request; a multiple of 4,096.
     pub put_bytes_max: usize,
     /// How long one server may take for one request before another is tried.
     pub put_timeout: Duration,
     pub read_timeout: Duration,
-    /// How long writing a slice may take in all.
+    /// Total time limit for writing a slice.
     pub write_max: Duration,
-    /// How long a read goes on asking servers that do not answer, before it says so: whoever asks
-    /// may know of a newer map.
+    /// How long a read retries unavailable servers before it fails. The caller may then try a newer map.
     pub read_max: Duration,
-    /// The bounds of how long a read waits for a slow server before it asks others beside it.
-    pub hedge_least: Duration,
-    pub hedge_longest: Duration,
+    /// Bounds on the delay before a read sends hedged requests to other servers.
+    pub hedge_min: Duration,
+    pub hedge_max: Duration,
     pub backoff: BackoffConfig,
-    /// Rectangles of one read under way at once.
+    /// Max rectangles of one read in flight.
     pub reads_max: usize,
-    /// How old the table of servers grows.
+    /// Refresh interval of the server table.
     pub table_age: Duration,
 }
 
@@ -79,8 +77,8 @@ impl Default for StoreConfig {
             read_timeout: Duration::from_secs(1),
             write_max: Duration::from_secs(30),
             read_max: Duration::from_secs(3),
-            hedge_least: Duration::from_millis(5),
-            hedge_longest: Duration::from_millis(250),
+            hedge_min: Duration::from_millis(5),
+            hedge_max: Duration::from_millis(250),
             backoff: BackoffConfig::default(),
             reads_max: 8,
             table_age: Duration::from_secs(2),
@@ -88,7 +86,7 @@ impl Default for StoreConfig {
     }
 }
 
-/// Bytes of a slice.
+/// A byte range of a slice.
 #[derive(Clone, Copy, Debug)]
 pub struct SliceRange<'a> {
     pub info: &'a SliceInfo,
@@ -96,7 +94,7 @@ pub struct SliceRange<'a> {
     pub length: u32,
 }
 
-/// A handle; clones share the channels and what is known of the servers.
+/// Reads and writes slices. Clones share the channels and the server table.
 pub struct Store<E: Env> {
     servers: Arc<Servers<E>>,
 }
@@ -108,13 +106,16 @@ impl<E: Env> Clone for Store<E> {
 }
 
 impl<E: Env> Store<E> {
-    /// Learns from the directory who there is, now and from time to time until the last handle is
-    /// gone. Nobody is connected to before there is something to say.
-    pub fn new(env: &E, config: StoreConfig, directory: impl Directory) -> Self {
-        assert!(config.put_bytes_max > 0 && config.put_bytes_max.is_multiple_of(4_096), "whole leaves");
-        let (nudge, nudges) = mpsc::channel(0);
-        let servers = Arc::new(Servers::new(env, config, nudge));
-        env.spawn("table of chunk servers", follow(Arc::downgrade(&servers), directory, nudges));
+    /// Refreshes the server table from `source` now, then periodically until the last clone is dropped.
+    /// Connects to servers on first use.
+    pub fn new(env: &E, config: StoreConfig, source: impl ServerSource) -> Self {
+        assert!(
+            config.put_bytes_max > 0 && config.put_bytes_max.is_multiple_of(4_096),
+            "put_bytes_max must be a positive multiple of 4096"
+        );
+        let (refresh, refreshes) = mpsc::channel(0);
+        let servers = Arc::new(Servers::new(env, config, refresh));
+        env.spawn("table of chunk servers", refresh_table(Arc::downgrade(&servers), source, refreshes));
         Self { servers }
     }
 
@@ -122,13 +123,12 @@ impl<E: Env> Store<E> {
     pub fn is_full(&self, class: StorageClass) -> bool {
         let full = self.servers.with_table(|table, _, _, _| table.is_full(class.parts_to_commit().into()));
         if full {
-            self.servers.nudge();
+            self.servers.request_refresh();
         }
         full
     }
 
-    /// Writes a slice under a number that was never used before, not even for an attempt. When it
-    /// returns, the parts it names are durable.
+    /// Writes a slice. Its id must be unused, even by a failed attempt. The returned parts are durable.
     pub async fn write_slice(
         &self,
         slice: SliceId,
@@ -143,7 +143,7 @@ impl<E: Env> Store<E> {
         let parts = servers.env.compute(work, move || encode::encode(slice, class, &bytes)).await;
         let candidates =
             || servers.with_table(|table, _, now, _| (table.candidates(parts.len(), now), table.full()));
-        let end = servers.now() + servers.config.write_max;
+        let deadline = servers.now() + servers.config.write_max;
         let mut upload = Upload::new(slice, class, candidates());
         let mut sends = FuturesUnordered::new();
         let mut rounds = 0;
@@ -152,37 +152,35 @@ impl<E: Env> Store<E> {
                 let part = &parts[usize::from(index)];
                 sends.push(async move { (index, server, servers.put(server, part).await) });
             }
-            match upload.verdict(servers.now() >= end) {
-                upload::Verdict::Waiting => match sends.next().await {
-                    Some((index, server, Ok(()))) => upload.kept(index, server),
-                    Some((index, server, Err(why))) => upload.refused(index, server, why),
-                    None => unreachable!("what is waited for was sent"),
+            match upload.status(servers.now() >= deadline) {
+                UploadStatus::Waiting => match sends.next().await {
+                    Some((index, server, Ok(()))) => upload.stored(index, server),
+                    Some((index, server, Err(failure))) => upload.failed(index, server, failure),
+                    None => unreachable!("a put is in flight"),
                 },
-                upload::Verdict::Kept(parts) => return Ok(NewSlice::stored(slice, class, length, parts)),
-                upload::Verdict::Failed(error) => return Err(error),
-                upload::Verdict::Again => {
+                UploadStatus::Durable(parts) => return Ok(NewSlice::stored(slice, class, length, parts)),
+                UploadStatus::Failed(error) => return Err(error),
+                UploadStatus::Retry => {
                     rounds += 1;
-                    servers.nudge();
+                    servers.request_refresh();
                     sleep(&servers.env, servers.backoff(rounds)).await;
-                    upload.again(candidates());
+                    upload.retry(candidates());
                 }
             }
         }
     }
 
-    /// Reads bytes of a slice; fewer only where the slice ends. They are what was written, or there
-    /// is an error.
+    /// Reads and verifies a range of a slice. The result is short only at the end of the slice.
     pub async fn read(&self, info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, DataError> {
         if info.is_inline() {
             return read_inline(info, offset, length);
         }
         if !is_stored(info) {
-            let what =
-                format!("its map makes no sense: {} bytes in {} places", info.length, info.parts.len());
+            let what = format!("its map is invalid: {} bytes in {} parts", info.length, info.parts.len());
             return Err(DataError::Lost { slice: info.slice, what });
         }
         let layout = Layout::new(info.class, info.length);
-        let reads: Vec<_> = cut(&layout, offset, length)
+        let reads: Vec<_> = split(&layout, offset, length)
             .into_iter()
             .map(|rectangle| self.read_rectangle(info, layout, rectangle))
             .collect();
@@ -229,63 +227,63 @@ impl<E: Env> Store<E> {
         let order =
             servers.with_table(|table, salt, now, _| table.order(slice, &info.parts, &rack, salt, now));
         let mut fetch = Fetch::new(slice, layout, rectangle, &info.parts, order);
-        let end = servers.now() + servers.config.read_max;
+        let deadline = servers.now() + servers.config.read_max;
         let mut calls = FuturesUnordered::new();
         let at_once = servers.env.buggify("read hedged at once");
-        let mut hedge = if at_once { Duration::ZERO } else { self.hedge(&info.parts) };
-        let mut hedge_at = servers.now() + hedge;
+        let mut hedge_delay = if at_once { Duration::ZERO } else { self.hedge_delay(&info.parts) };
+        let mut hedge_at = servers.now() + hedge_delay;
         let mut rounds = 0;
         loop {
-            for ask in fetch.asks() {
-                calls.push(self.servers.get(ask));
+            for read in fetch.next_reads() {
+                calls.push(self.servers.get(read));
             }
-            match fetch.verdict() {
-                fetch::Verdict::Done => break,
-                fetch::Verdict::Waiting => {
-                    let alarm = pin!(servers.env.clock().sleep_until(hedge_at));
-                    match select(calls.next(), alarm).await {
-                        Either::Left((answer, _)) => {
-                            let (ask, answer) = answer.expect("what is waited for was asked for");
-                            if let [first, ..] = fetch.answered(&ask, answer)[..] {
-                                self.servers.report(&ask, first);
+            match fetch.status() {
+                FetchStatus::Done => break,
+                FetchStatus::Waiting => {
+                    let timer = pin!(servers.env.clock().sleep_until(hedge_at));
+                    match select(calls.next(), timer).await {
+                        Either::Left((reply, _)) => {
+                            let (read, reply) = reply.expect("a read is in flight");
+                            if let [first, ..] = fetch.on_reply(&read, reply)[..] {
+                                self.servers.report(&read, first);
                             }
                         }
                         Either::Right(_) => {
-                            fetch.slow();
-                            hedge = (hedge * 2).max(servers.config.hedge_least);
-                            hedge_at = servers.now() + hedge;
+                            fetch.mark_slow();
+                            hedge_delay = (hedge_delay * 2).max(servers.config.hedge_min);
+                            hedge_at = servers.now() + hedge_delay;
                         }
                     }
                 }
-                fetch::Verdict::Stuck { hope, what } => {
+                FetchStatus::Stuck { retry, what } => {
                     rounds += 1;
-                    servers.nudge();
-                    match hope {
-                        Hope::None => return Err(DataError::Lost { slice, what }),
-                        Hope::Answers if servers.now() >= end => {
+                    servers.request_refresh();
+                    match retry {
+                        RetryReason::None => return Err(DataError::Lost { slice, what }),
+                        RetryReason::Unavailable if servers.now() >= deadline => {
                             return Err(DataError::TimedOut { slice, what });
                         }
-                        Hope::Answers | Hope::Luck => {
+                        RetryReason::Unavailable | RetryReason::Corrupt => {
                             sleep(&servers.env, servers.backoff(rounds)).await;
-                            fetch.again();
+                            fetch.retry();
                         }
                     }
                 }
             }
         }
         drop(calls);
-        if !fetch.needs_work() {
+        if !fetch.needs_rebuild() {
             return Ok(fetch.finish());
         }
         let work = layout.part_bytes_max() as usize;
         Ok(servers.env.compute(work, move || fetch.finish()).await)
     }
 
-    fn hedge(&self, parts: &[Option<ServerId>]) -> Duration {
+    fn hedge_delay(&self, parts: &[Option<ServerId>]) -> Duration {
         let named: Vec<ServerId> = parts.iter().copied().flatten().collect();
         let config = &self.servers.config;
-        let (least, longest) = (config.hedge_least, config.hedge_longest);
-        self.servers.with_table(|table, _, _, _| table.patience(&named, least, longest))
+        let (min, max) = (config.hedge_min, config.hedge_max);
+        self.servers.with_table(|table, _, _, _| table.hedge_delay(&named, min, max))
     }
 }
 
@@ -294,7 +292,7 @@ fn is_stored(info: &SliceInfo) -> bool {
     info.parts.len() == usize::from(info.class.parts()) && info.length <= SLICE_BYTES_MAX
 }
 
-/// Bytes of an inline slice: they came with the map.
+/// Reads an inline slice, whose bytes came with the map.
 fn read_inline(info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, DataError> {
     if info.inline.len() != info.length as usize {
         let what = format!("its map has {} of its {} bytes", info.inline.len(), info.length);
@@ -304,27 +302,30 @@ fn read_inline(info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, Data
     Ok(info.inline.slice(from as usize..to as usize))
 }
 
-/// Keeps the table of servers fresh while there is a store; sooner if somebody asks for it, but
-/// not all the time.
-async fn follow<E: Env>(store: Weak<Servers<E>>, directory: impl Directory, mut nudges: mpsc::Receiver<()>) {
+/// Refreshes the server table until the store is dropped: periodically, and on request at a limited rate.
+async fn refresh_table<E: Env>(
+    store: Weak<Servers<E>>,
+    source: impl ServerSource,
+    mut refreshes: mpsc::Receiver<()>,
+) {
     loop {
         let Some(servers) = store.upgrade() else { return };
         let (env, config) = (servers.env.clone(), servers.config.clone());
-        // The store may go away while this waits; then there is nobody left to tell.
+        // Do not keep the store alive while waiting.
         drop(servers);
-        let known = directory.chunk_servers().await;
+        let list = source.chunk_servers().await;
         let Some(servers) = store.upgrade() else { return };
-        let rest = match known {
-            Ok(known) => {
-                servers.learn(known);
+        let interval = match list {
+            Ok(list) => {
+                servers.update(list);
                 config.table_age
             }
             Err(_) => servers.backoff(4),
         };
         drop(servers);
-        sleep(&env, config.backoff.max.min(rest)).await;
-        // It is over, early or not: the table is asked for again.
-        let _ = timeout(&env, rest, nudges.next()).await;
+        sleep(&env, config.backoff.max.min(interval)).await;
+        // Refresh on request or on timeout, whichever comes first.
+        let _ = timeout(&env, interval, refreshes.next()).await;
     }
 }
 

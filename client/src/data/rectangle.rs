@@ -1,21 +1,21 @@
-//! How a read of a slice is cut into what chunk servers are asked for. Pure; knows no server.
+//! Splits a read of a slice into requests for chunk servers. Pure.
 //!
 //! ```text
 //!            leaf   0        b        a        P
 //!   part 0          |        .        |########|     a read from the middle of one part to the
 //!   part 1          |########.########.########|     middle of another: rectangles of leaves in
-//!   part 2          |########.########.########|     the same place of several parts, because a
-//!   part 3          |########|        .        |     lost part is made from its neighbours there
+//!   part 2          |########.########.########|     the same position in several parts, because a
+//!   part 3          |########|        .        |     lost part is decoded from the others there
 //! ```
 
 use bytes::Bytes;
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::erasure::{Layout, Piece};
 
-/// The most leaves of a part that are asked for at once: 1 MiB.
+/// Max leaves of a part per request: 1 MiB.
 const LEAVES_MAX: u32 = 256;
 
-/// The leaves `first..end` of some data parts (of copies: of any one of them, named 0).
+/// The leaves `first..end` of some data parts. For copies, part 0 means any copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Rectangle {
     pub(super) first: u32,
@@ -23,8 +23,8 @@ pub(super) struct Rectangle {
     pub(super) wanted: Vec<u8>,
 }
 
-/// The rectangles that together hold a range of the slice.
-pub(super) fn cut(layout: &Layout, offset: u32, length: u32) -> Vec<Rectangle> {
+/// The rectangles that cover a range of the slice.
+pub(super) fn split(layout: &Layout, offset: u32, length: u32) -> Vec<Rectangle> {
     let spans: Vec<(u8, u32, u32)> = layout.locate(offset, length).iter().map(leaves_of).collect();
     let mut edges: Vec<u32> = spans.iter().flat_map(|(_, first, end)| [*first, *end]).collect();
     edges.sort_unstable();
@@ -56,7 +56,7 @@ pub(super) struct Strip {
     pub(super) bytes: Bytes,
 }
 
-/// Puts a range of the slice together from strips that cover it.
+/// Assembles a range of the slice from strips that cover it.
 pub(super) fn join(layout: &Layout, offset: u32, length: u32, strips: &[Strip]) -> Bytes {
     let end = offset.saturating_add(length).min(layout.length());
     let length = end.saturating_sub(offset) as usize;
@@ -76,7 +76,7 @@ pub(super) fn join(layout: &Layout, offset: u32, length: u32, strips: &[Strip]) 
             filled += target.len();
         }
     }
-    assert_eq!(filled, length, "strips cover what was asked for, once");
+    assert_eq!(filled, length, "strips must cover the range exactly once");
     joined.into()
 }
 
@@ -84,7 +84,7 @@ pub(super) fn join(layout: &Layout, offset: u32, length: u32, strips: &[Strip]) 
 mod tests {
     use super::*;
 
-    /// Whatever is read, what is asked for covers it once, in pieces that a server answers.
+    /// The rectangles cover the range exactly once, and none exceeds the request limit.
     #[test]
     fn any_range_is_covered_and_joined() {
         for (class, length) in [
@@ -100,7 +100,7 @@ mod tests {
             for offset in offsets.into_iter().filter(|offset| *offset < length) {
                 for wanted in [1, 100, 4096, 9_000, 20_000, 40_000, length] {
                     let mut strips = Vec::new();
-                    for rectangle in cut(&layout, offset, wanted) {
+                    for rectangle in split(&layout, offset, wanted) {
                         assert!(
                             rectangle.first < rectangle.end && rectangle.end - rectangle.first <= LEAVES_MAX
                         );
@@ -124,6 +124,6 @@ mod tests {
     #[test]
     fn a_whole_stripe_is_one_rectangle() {
         let layout = Layout::new("ec=4+2".parse().unwrap(), 65_536);
-        assert_eq!(cut(&layout, 0, 65_536), [Rectangle { first: 0, end: 4, wanted: vec![0, 1, 2, 3] }]);
+        assert_eq!(split(&layout, 0, 65_536), [Rectangle { first: 0, end: 4, wanted: vec![0, 1, 2, 3] }]);
     }
 }

@@ -1,21 +1,20 @@
-//! The chunk servers as a driver meets them: a channel to each, one call at a time. Knows nothing
-//! of what a slice is; what an answer means to it is said in the words of [`super::fetch`] and
-//! [`super::upload`].
+//! RPCs to chunk servers, over one channel per server. Translates replies into the types of [`super::fetch`]
+//! and [`super::upload`].
 
 use super::StoreConfig;
 use super::batch::Batch;
 use super::encode::Encoded;
-use super::fetch::{Ask, Failure, Sent};
-use super::table::{ChunkServer, Table};
-use super::upload::Refused;
+use super::fetch::{PartData, PartRead, ReadFailure};
+use super::table::{ChunkServer, ServerTable};
+use super::upload::PutFailure;
 use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::stream::{self, StreamExt};
-use mooseng_core::chance::Dice;
-use mooseng_core::checksum::{sums_from_bytes, sums_to_bytes};
+use mooseng_core::checksum::{decode_checksums, encode_checksums};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Address, Body, Clock, Env};
 use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
@@ -27,60 +26,63 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Bad parts that were reported and are not reported again, and parts of which a read was lost.
+/// Max entries in each of `reported` and `lost`.
 const REPORTED_MAX: usize = 1_024;
-/// Puts of one part under way at once.
+/// Max puts of one part in flight.
 const PUTS_MAX: usize = 4;
-/// A server is told the same part again once if it lost some of it, or its connection broke.
+/// A part is resent to the same server once if the server lost some of it or the connection broke.
 const TRIES_MAX: u32 = 2;
 
 pub(super) struct Servers<E: Env> {
     pub(super) env: E,
     pub(super) config: StoreConfig,
     inner: Mutex<Inner<E>>,
-    /// Asks for a newer table.
-    nudge: mpsc::Sender<()>,
+    /// Requests a refresh of the server table.
+    refresh: mpsc::Sender<()>,
 }
 
 struct Inner<E: Env> {
-    table: Table,
+    table: ServerTable,
     channels: BTreeMap<ServerId, Channel<E>>,
     reported: BTreeSet<PartId>,
-    /// Parts of which a read was lost with its connection, and when.
+    /// When a read of each part first failed with a lost connection.
     lost: BTreeMap<PartId, Instant>,
-    dice: ChaCha8Rng,
+    rng: ChaCha8Rng,
     /// Spreads clients over equal copies.
     salt: u64,
 }
 
 impl<E: Env> Servers<E> {
-    pub(super) fn new(env: &E, config: StoreConfig, nudge: mpsc::Sender<()>) -> Self {
-        let mut dice = env.rng("data store", env.clock().now().as_nanos());
-        let salt = dice.word();
+    pub(super) fn new(env: &E, config: StoreConfig, refresh: mpsc::Sender<()>) -> Self {
+        let mut rng = env.rng("data store", env.clock().now().as_nanos());
+        let salt = rng.word();
         let (table, channels, reported, lost) = Default::default();
-        let inner = Mutex::new(Inner { table, channels, reported, lost, dice, salt });
-        Self { env: env.clone(), config, inner, nudge }
+        let inner = Mutex::new(Inner { table, channels, reported, lost, rng, salt });
+        Self { env: env.clone(), config, inner, refresh }
     }
 
-    pub(super) fn learn(&self, servers: Vec<ChunkServer>) {
+    pub(super) fn update(&self, servers: Vec<ChunkServer>) {
         let mut inner = self.lock();
-        inner.table.learn(servers);
+        inner.table.update(servers);
         let Inner { table, channels, .. } = &mut *inner;
         channels.retain(|server, channel| table.address(*server) == Some(channel.address()));
     }
 
-    /// Asks for a newer table; it comes when it comes.
-    pub(super) fn nudge(&self) {
-        // A full queue says the same already.
-        let _ = self.nudge.clone().try_send(());
+    /// Requests a refresh of the server table without waiting for it.
+    pub(super) fn request_refresh(&self) {
+        // A full queue means that a refresh is already pending.
+        let _ = self.refresh.clone().try_send(());
     }
 
-    /// Looks at the table, with the time and the dice that go with it.
-    pub(super) fn with_table<T>(&self, look: impl FnOnce(&Table, u64, Instant, &mut ChaCha8Rng) -> T) -> T {
+    /// Calls `f` with the table, the salt, the current time and the RNG.
+    pub(super) fn with_table<T>(
+        &self,
+        f: impl FnOnce(&ServerTable, u64, Instant, &mut ChaCha8Rng) -> T,
+    ) -> T {
         let now = self.now();
         let mut inner = self.lock();
-        let Inner { table, dice, salt, .. } = &mut *inner;
-        look(table, *salt, now, dice)
+        let Inner { table, rng, salt, .. } = &mut *inner;
+        f(table, *salt, now, rng)
     }
 
     pub(super) fn now(&self) -> Instant {
@@ -88,9 +90,9 @@ impl<E: Env> Servers<E> {
     }
 
     /// Sends a part and returns when it is durable there.
-    pub(super) async fn put(&self, server: ServerId, encoded: &Encoded) -> Result<(), Refused> {
+    pub(super) async fn put(&self, server: ServerId, encoded: &Encoded) -> Result<(), PutFailure> {
         if self.env.buggify("chunk server passed over") {
-            return Err(Refused::Silent);
+            return Err(PutFailure::Unavailable);
         }
         for _ in 0..TRIES_MAX {
             match self.put_once(server, encoded).await {
@@ -98,18 +100,18 @@ impl<E: Env> Servers<E> {
                     self.lock().table.succeeded(server, None);
                     return Ok(());
                 }
-                Ok(PartOutcome::NoSpace) => return Err(Refused::Full),
-                // Damaged on its way, or forgotten by a restart.
+                Ok(PartOutcome::NoSpace) => return Err(PutFailure::Full),
+                // Corrupted in transit, or lost in a restart.
                 Ok(PartOutcome::Mismatch | PartOutcome::Incomplete) | Err(CallError::Lost(_)) => {}
                 Ok(_) | Err(_) => break,
             }
         }
         let now = self.now();
         self.lock().table.failed(server, now);
-        Err(Refused::Silent)
+        Err(PutFailure::Unavailable)
     }
 
-    /// The last run of bytes seals the part, when all others have arrived.
+    /// Sends a part in pieces. The last piece seals it, after all others have arrived.
     async fn put_once(&self, server: ServerId, encoded: &Encoded) -> Result<PartOutcome, CallError> {
         let client = self.client(server)?;
         let step = self.config.put_bytes_max;
@@ -120,9 +122,9 @@ impl<E: Env> Servers<E> {
         };
         let puts: Vec<_> =
             before.iter().map(|start| self.put_run(&client, server, encoded, *start, false)).collect();
-        let mut answers = stream::iter(puts).buffer_unordered(PUTS_MAX);
-        while let Some(answer) = answers.next().await {
-            let outcome = answer?.outcome();
+        let mut responses = stream::iter(puts).buffer_unordered(PUTS_MAX);
+        while let Some(response) = responses.next().await {
+            let outcome = response?.outcome();
             if outcome != PartOutcome::Done {
                 return Ok(outcome);
             }
@@ -147,45 +149,46 @@ impl<E: Env> Servers<E> {
             slice: encoded.part.slice.raw(),
             index: u32::from(encoded.part.index),
             offset: start as u32,
-            sums: sums_to_bytes(sums).into(),
+            sums: encode_checksums(sums).into(),
             seal,
             length: if seal { encoded.bytes.len() as u32 } else { 0 },
         };
-        let body = if start == end { Body::Empty } else { Body::Summed(encoded.bytes.slice(start..end)) };
+        let body =
+            if start == end { Body::Empty } else { Body::Checksummed(encoded.bytes.slice(start..end)) };
         client.put(&request, body, self.now() + self.config.put_timeout).await
     }
 
-    /// Asks for a range of a part; gives the request back with what came of it.
-    pub(super) async fn get(self: &Arc<Self>, ask: Ask) -> (Ask, Result<Sent, Failure>) {
-        let begun = self.now();
-        let answer = self.get_once(&ask).await;
+    /// Reads a range of a part. Returns the request with its result.
+    pub(super) async fn get(self: &Arc<Self>, read: PartRead) -> (PartRead, Result<PartData, ReadFailure>) {
+        let started = self.now();
+        let response = self.get_once(&read).await;
         let now = self.now();
-        if matches!(answer, Err(CallError::Lost(_))) && self.is_lost_again(ask.part, begun, now) {
-            self.report(&ask, ask.offset / LEAF_BYTES);
+        if matches!(response, Err(CallError::Lost(_))) && self.is_lost_again(read.part, started, now) {
+            self.report(&read, read.offset / LEAF_BYTES);
         }
-        let result = match answer {
-            Ok((reply, bytes)) => sent(&reply, bytes),
-            Err(_) => Err(Failure::Silent),
+        let result = match response {
+            Ok((reply, bytes)) => part_data(&reply, bytes),
+            Err(_) => Err(ReadFailure::Unavailable),
         };
         let table = &mut self.lock().table;
         match result {
-            Err(Failure::Silent) => table.failed(ask.server, now),
-            Ok(_) | Err(Failure::Gone) => table.succeeded(ask.server, Some(now.since(begun))),
+            Err(ReadFailure::Unavailable) => table.failed(read.server, now),
+            Ok(_) | Err(ReadFailure::Gone) => table.succeeded(read.server, Some(now.since(started))),
         }
-        (ask, result)
+        (read, result)
     }
 
     /// Reads a batch. Returns the ranges that arrived intact, each with its index.
     pub(super) async fn get_batch(&self, batch: &Batch) -> Vec<(usize, Bytes)> {
         let Ok(client) = self.client(batch.server) else { return Vec::new() };
         // The ordinary reads that follow avoid a slow server, so it gets no more time than before a hedged read.
-        match client.read_many(&batch.request(), self.now() + self.config.hedge_longest).await {
+        match client.read_many(&batch.request(), self.now() + self.config.hedge_max).await {
             Ok((reply, body)) => {
                 self.lock().table.succeeded(batch.server, None);
                 probe!("several ranges are read in one call");
                 batch.verified(&reply, body)
             }
-            // The server answered: it is busy, or older than this call.
+            // The server replied: it is busy, or too old to support this RPC.
             Err(CallError::Status(_)) => Vec::new(),
             Err(_) => {
                 let now = self.now();
@@ -195,30 +198,30 @@ impl<E: Env> Servers<E> {
         }
     }
 
-    async fn get_once(&self, ask: &Ask) -> Result<(ReadPartReply, Bytes), CallError> {
+    async fn get_once(&self, read: &PartRead) -> Result<(ReadPartReply, Bytes), CallError> {
         let request = ReadPartRequest {
-            slice: ask.part.slice.raw(),
-            index: u32::from(ask.part.index),
-            offset: ask.offset,
-            length: ask.length,
+            slice: read.part.slice.raw(),
+            index: u32::from(read.part.index),
+            offset: read.offset,
+            length: read.length,
         };
-        self.client(ask.server)?.read(&request, self.now() + self.config.read_timeout).await
+        self.client(read.server)?.read(&request, self.now() + self.config.read_timeout).await
     }
 
-    /// Was an earlier read of the part lost, too? A server that cannot read a sector sends the head of its
-    /// answer, and then ends the connection.
-    fn is_lost_again(&self, part: PartId, begun: Instant, now: Instant) -> bool {
+    /// Did an earlier read of the part lose its connection, too? A server that cannot read a sector sends the
+    /// reply header and then closes the connection.
+    fn is_lost_again(&self, part: PartId, started: Instant, now: Instant) -> bool {
         let lost = &mut self.lock().lost;
         if lost.len() >= REPORTED_MAX {
             lost.clear();
         }
-        // Reads that were under way together are lost together.
-        begun > *lost.entry(part).or_insert(now)
+        // Concurrent reads fail together, so they count once.
+        started > *lost.entry(part).or_insert(now)
     }
 
-    /// Tells a server, once, that a part is bad or cannot be read. It looks for itself; nobody waits for that.
-    pub(super) fn report(self: &Arc<Self>, ask: &Ask, leaf: u32) {
-        let (part, server) = (ask.part, ask.server);
+    /// Reports a corrupt or unreadable part to its server, once, in the background. The server verifies it.
+    pub(super) fn report(self: &Arc<Self>, read: &PartRead, leaf: u32) {
+        let (part, server) = (read.part, read.server);
         {
             let mut inner = self.lock();
             if inner.reported.len() >= REPORTED_MAX {
@@ -232,11 +235,11 @@ impl<E: Env> Servers<E> {
         self.env.spawn("report a bad part", async move {
             let request = ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf };
             let deadline = servers.now() + servers.config.put_timeout;
-            let told = match servers.client(server) {
+            let delivered = match servers.client(server) {
                 Ok(client) => client.report_bad(&request, deadline).await.is_ok(),
                 Err(_) => false,
             };
-            if !told {
+            if !delivered {
                 servers.lock().reported.remove(&part);
             }
         });
@@ -247,8 +250,8 @@ impl<E: Env> Servers<E> {
         let Inner { table, channels, .. } = &mut *inner;
         let Some(address) = table.address(server).cloned() else {
             drop(inner);
-            self.nudge();
-            return Err(CallError::Unreachable(format!("{server} is in no table")));
+            self.request_refresh();
+            return Err(CallError::Unreachable(format!("{server} is not a known chunk server")));
         };
         let channel = channels.entry(server).or_insert_with(|| self.channel(address)).clone();
         Ok(ChunkClient::new(channel))
@@ -259,23 +262,23 @@ impl<E: Env> Servers<E> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner<E>> {
-        // Nothing panics while it holds the lock; if something did, the maps are whole all the same.
+        // No code panics under this lock, and the maps would stay consistent anyway.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How long to wait before the `round`-th round.
     pub(super) fn backoff(&self, round: u32) -> Duration {
-        self.with_table(|_, _, _, dice| self.config.backoff.wait(round, dice))
+        self.with_table(|_, _, _, rng| self.config.backoff.wait(round, rng))
     }
 }
 
-/// What an answer to a read is worth.
-fn sent(reply: &ReadPartReply, bytes: Bytes) -> Result<Sent, Failure> {
+/// Converts a read reply into data or a failure.
+fn part_data(reply: &ReadPartReply, bytes: Bytes) -> Result<PartData, ReadFailure> {
     match reply.outcome() {
         PartOutcome::Done => {
-            Ok(Sent { part_length: reply.part_length, sums: sums_from_bytes(&reply.sums), bytes })
+            Ok(PartData { part_length: reply.part_length, sums: decode_checksums(&reply.sums), bytes })
         }
-        PartOutcome::Absent | PartOutcome::Damaged => Err(Failure::Gone),
-        _ => Err(Failure::Silent),
+        PartOutcome::Absent | PartOutcome::Damaged => Err(ReadFailure::Gone),
+        _ => Err(ReadFailure::Unavailable),
     }
 }

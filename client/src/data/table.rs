@@ -1,10 +1,10 @@
-//! What is known of the chunk servers: where they listen, how much room they have, and how they
-//! have behaved. Pure: what the metadata service says, how calls went and the time are arguments.
+//! The client's table of chunk servers: addresses, free space and health. Pure: server lists, call results
+//! and the time are arguments.
 
-use mooseng_core::chance::mix;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::placement::Candidate;
+use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,67 +16,66 @@ pub struct ChunkServer {
     pub server: ServerId,
     pub address: Address,
     pub rack: Arc<str>,
-    /// Bytes of its disk, and how many of them are free; a total of 0: nobody has said yet.
+    /// Disk capacity in bytes; 0 if not reported yet.
     pub total: u64,
     pub free: u64,
-    /// Which file system these are of; 0: of its own.
+    /// Identifies the file system that `total` and `free` describe; 0: not shared with another server.
     pub disk: u64,
     pub alive: bool,
 }
 
 impl ChunkServer {
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         self.total == 0 || self.free >= FREE_BYTES_MIN
     }
 }
 
-/// The least room that makes a server worth asking.
+/// A server with less free space gets no new parts.
 const FREE_BYTES_MIN: u64 = 64 << 20;
-/// How long a server that failed is asked last: doubles with every failure in a row.
-const SUSPECT_FIRST: Duration = Duration::from_millis(500);
-const SUSPECT_LONGEST: Duration = Duration::from_secs(16);
-/// A smoothed latency moves by one in so many parts of the difference.
+/// How long a failed server is tried last. Doubles with each consecutive failure.
+const SUSPECT_MIN: Duration = Duration::from_millis(500);
+const SUSPECT_MAX: Duration = Duration::from_secs(16);
+/// Each sample has a weight of 1/`SMOOTHING` in the moving average of the latency.
 const SMOOTHING: u32 = 8;
 
 #[derive(Clone, Debug, Default)]
-struct Manners {
+struct Health {
     failures: u32,
     suspect_until: Instant,
-    /// Of reads; zero while nothing was read.
+    /// Smoothed read latency; zero before the first read.
     latency: Duration,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(super) struct ServerTable {
     servers: BTreeMap<ServerId, ChunkServer>,
-    manners: BTreeMap<ServerId, Manners>,
+    health: BTreeMap<ServerId, Health>,
 }
 
-impl Table {
-    pub(super) fn learn(&mut self, servers: Vec<ChunkServer>) {
+impl ServerTable {
+    pub(super) fn update(&mut self, servers: Vec<ChunkServer>) {
         self.servers = servers.into_iter().map(|server| (server.server, server)).collect();
-        self.manners.retain(|server, _| self.servers.contains_key(server));
+        self.health.retain(|server, _| self.servers.contains_key(server));
     }
 
     pub(super) fn address(&self, server: ServerId) -> Option<&Address> {
-        self.servers.get(&server).map(|known| &known.address)
+        self.servers.get(&server).map(|info| &info.address)
     }
 
-    /// Who may be given `parts` parts. Servers that failed lately are among them only if there
-    /// would be too few without.
+    /// Placement candidates for `parts` parts. Unhealthy servers are usable only if there are too few others.
     pub(super) fn candidates(&self, parts: usize, now: Instant) -> Vec<Candidate> {
-        // Whose disk nobody knows weighs as much as the largest.
-        let heaviest = self.servers.values().map(|known| known.total).max().unwrap_or(0).max(1);
-        let candidate = |known: &ChunkServer| Candidate {
-            server: known.server,
-            rack: known.rack.clone(),
-            weight: if known.total == 0 { heaviest } else { known.total },
-            usable: known.alive && known.has_room() && !self.is_suspect(known.server, now),
+        // Unknown capacity counts as the largest.
+        let heaviest = self.servers.values().map(|info| info.total).max().unwrap_or(0).max(1);
+        let candidate = |info: &ChunkServer| Candidate {
+            server: info.server,
+            rack: info.rack.clone(),
+            weight: if info.total == 0 { heaviest } else { info.total },
+            usable: info.alive && info.has_space() && !self.is_suspect(info.server, now),
         };
         let mut candidates: Vec<Candidate> = self.servers.values().map(candidate).collect();
         if candidates.iter().filter(|candidate| candidate.usable).count() < parts {
             for candidate in &mut candidates {
-                candidate.usable = self.servers[&candidate.server].has_room();
+                candidate.usable = self.servers[&candidate.server].has_space();
             }
         }
         candidates
@@ -84,17 +83,17 @@ impl Table {
 
     /// Are so many servers full that fewer than `parts` are left?
     pub(super) fn is_full(&self, parts: usize) -> bool {
-        let with_space = self.servers.values().filter(|known| known.has_room()).take(parts).count();
+        let with_space = self.servers.values().filter(|info| info.has_space()).take(parts).count();
         with_space < parts.min(self.servers.len())
     }
 
-    /// How many servers have no room, and are not asked.
+    /// The number of full servers.
     pub(super) fn full(&self) -> usize {
-        self.servers.values().filter(|known| !known.has_room()).count()
+        self.servers.values().filter(|info| !info.has_space()).count()
     }
 
-    /// The parts of a slice in the order in which to read them: those of servers that behave, the
-    /// near ones among them, spread evenly by `salt` beyond that.
+    /// The order in which to read a slice's parts: healthy servers first, then by same rack. `salt` breaks
+    /// ties to spread the load.
     pub(super) fn order(
         &self,
         slice: SliceId,
@@ -105,10 +104,10 @@ impl Table {
     ) -> Vec<u8> {
         let key = |index: &u8| {
             let Some(server) = parts[usize::from(*index)] else { return (true, true, true, 0) };
-            let known = self.servers.get(&server);
-            let doubtful = !self.is_healthy(server, now);
-            let far = known.is_none_or(|known| &*known.rack != rack);
-            (false, doubtful, far, mix(slice.raw() ^ mix(server.0 ^ salt)))
+            let info = self.servers.get(&server);
+            let unhealthy = !self.is_healthy(server, now);
+            let far = info.is_none_or(|info| &*info.rack != rack);
+            (false, unhealthy, far, mix(slice.raw() ^ mix(server.0 ^ salt)))
         };
         let mut order: Vec<u8> = (0..parts.len() as u8).collect();
         order.sort_by_key(key);
@@ -116,36 +115,35 @@ impl Table {
     }
 
     pub(super) fn succeeded(&mut self, server: ServerId, read: Option<Duration>) {
-        let manners = self.manners.entry(server).or_default();
-        manners.failures = 0;
-        manners.suspect_until = Instant::ZERO;
+        let health = self.health.entry(server).or_default();
+        health.failures = 0;
+        health.suspect_until = Instant::ZERO;
         if let Some(took) = read {
-            let latency = if manners.latency.is_zero() { took } else { manners.latency };
-            manners.latency = latency - latency / SMOOTHING + took / SMOOTHING;
+            let latency = if health.latency.is_zero() { took } else { health.latency };
+            health.latency = latency - latency / SMOOTHING + took / SMOOTHING;
         }
     }
 
     pub(super) fn failed(&mut self, server: ServerId, now: Instant) {
-        let manners = self.manners.entry(server).or_default();
-        let wait = (SUSPECT_FIRST * (1 << manners.failures.min(8))).min(SUSPECT_LONGEST);
-        manners.failures = manners.failures.saturating_add(1);
-        manners.suspect_until = now + wait;
+        let health = self.health.entry(server).or_default();
+        let wait = (SUSPECT_MIN * (1 << health.failures.min(8))).min(SUSPECT_MAX);
+        health.failures = health.failures.saturating_add(1);
+        health.suspect_until = now + wait;
     }
 
-    /// How long to wait for these servers before others are asked beside them: four times as long
-    /// as the slowest of them usually takes, within bounds.
-    pub(super) fn patience(&self, servers: &[ServerId], least: Duration, longest: Duration) -> Duration {
-        let usual = servers.iter().filter_map(|server| self.manners.get(server)).map(|one| one.latency);
-        (usual.max().unwrap_or_default() * 4).clamp(least, longest)
+    /// The delay before a hedged read: four times the average latency of the slowest of `servers`, clamped.
+    pub(super) fn hedge_delay(&self, servers: &[ServerId], min: Duration, max: Duration) -> Duration {
+        let usual = servers.iter().filter_map(|server| self.health.get(server)).map(|entry| entry.latency);
+        (usual.max().unwrap_or_default() * 4).clamp(min, max)
     }
 
     /// Is the server alive, and has no call to it failed lately?
     pub(super) fn is_healthy(&self, server: ServerId, now: Instant) -> bool {
-        self.servers.get(&server).is_some_and(|known| known.alive) && !self.is_suspect(server, now)
+        self.servers.get(&server).is_some_and(|info| info.alive) && !self.is_suspect(server, now)
     }
 
     fn is_suspect(&self, server: ServerId, now: Instant) -> bool {
-        self.manners.get(&server).is_some_and(|manners| now < manners.suspect_until)
+        self.health.get(&server).is_some_and(|health| now < health.suspect_until)
     }
 }
 
@@ -166,15 +164,15 @@ mod tests {
         }
     }
 
-    fn table() -> Table {
-        let mut table = Table::default();
-        table.learn((1..=4).map(server).collect());
+    fn table() -> ServerTable {
+        let mut table = ServerTable::default();
+        table.update((1..=4).map(server).collect());
         table
     }
 
-    fn usable(table: &Table, parts: usize, now: Instant) -> Vec<u64> {
+    fn usable(table: &ServerTable, parts: usize, now: Instant) -> Vec<u64> {
         let candidates = table.candidates(parts, now);
-        candidates.iter().filter(|one| one.usable).map(|one| one.server.0).collect()
+        candidates.iter().filter(|entry| entry.usable).map(|entry| entry.server.0).collect()
     }
 
     fn at(millis: u64) -> Instant {
@@ -182,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn who_failed_lately_is_asked_only_if_there_is_nobody_else() {
+    fn a_recently_failed_server_is_a_last_resort() {
         let mut table = table();
         table.failed(ServerId(2), at(0));
         assert_eq!(usable(&table, 3, at(10)), [1, 3, 4]);
@@ -195,32 +193,32 @@ mod tests {
     }
 
     #[test]
-    fn a_full_server_is_never_asked() {
+    fn a_full_server_is_not_usable() {
         let mut servers: Vec<ChunkServer> = (1..=3).map(server).collect();
         servers[0].free = FREE_BYTES_MIN - 1;
-        let mut table = Table::default();
-        table.learn(servers);
+        let mut table = ServerTable::default();
+        table.update(servers);
         assert_eq!(usable(&table, 3, at(0)), [2, 3]);
     }
 
-    /// A leader that is new has not heard of any disk yet.
+    /// A new leader has no disk usage reports yet.
     #[test]
-    fn a_server_of_unknown_room_is_asked() {
+    fn a_server_of_unknown_capacity_is_usable() {
         let mut servers: Vec<ChunkServer> = (1..=3).map(server).collect();
         (servers[2].total, servers[2].free) = (0, 0);
-        let mut table = Table::default();
-        table.learn(servers);
+        let mut table = ServerTable::default();
+        table.update(servers);
         assert_eq!(usable(&table, 3, at(0)), [1, 2, 3]);
-        let weights: Vec<u64> = table.candidates(3, at(0)).iter().map(|one| one.weight).collect();
+        let weights: Vec<u64> = table.candidates(3, at(0)).iter().map(|entry| entry.weight).collect();
         assert_eq!(weights, [1 << 40; 3]);
     }
 
     #[test]
-    fn the_near_part_is_read_first_and_the_doubtful_one_last() {
+    fn reads_prefer_healthy_servers_in_the_same_rack() {
         let mut table = table();
         let parts = [None, Some(ServerId(1)), Some(ServerId(2)), Some(ServerId(3)), Some(ServerId(9))];
         let slice = SliceId::new(0, Slot::default(), 5).unwrap();
-        let order = |table: &Table, salt| table.order(slice, &parts, "rack 2", salt, at(0));
+        let order = |table: &ServerTable, salt| table.order(slice, &parts, "rack 2", salt, at(0));
         assert_eq!((order(&table, 1)[0], order(&table, 1)[3..].to_vec()), (2, vec![4, 0]));
         let firsts: Vec<u8> = (0..32).map(|salt| order(&table, salt)[1]).collect();
         assert!(firsts.contains(&1) && firsts.contains(&3), "clients spread over equal copies");
@@ -229,13 +227,13 @@ mod tests {
     }
 
     #[test]
-    fn patience_follows_the_slowest_server() {
+    fn hedge_delay_follows_the_slowest_server() {
         let mut table = table();
-        let (least, longest) = (Duration::from_millis(5), Duration::from_millis(200));
-        assert_eq!(table.patience(&[ServerId(1)], least, longest), least);
+        let (min, max) = (Duration::from_millis(5), Duration::from_millis(200));
+        assert_eq!(table.hedge_delay(&[ServerId(1)], min, max), min);
         table.succeeded(ServerId(1), Some(Duration::from_millis(10)));
         table.succeeded(ServerId(2), Some(Duration::from_millis(100)));
-        assert_eq!(table.patience(&[ServerId(1)], least, longest), Duration::from_millis(40));
-        assert_eq!(table.patience(&[ServerId(1), ServerId(2)], least, longest), longest);
+        assert_eq!(table.hedge_delay(&[ServerId(1)], min, max), Duration::from_millis(40));
+        assert_eq!(table.hedge_delay(&[ServerId(1), ServerId(2)], min, max), max);
     }
 }

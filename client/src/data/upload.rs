@@ -1,5 +1,5 @@
-//! Writing one slice: which server gets which part, who takes over from one that fails, and when
-//! what is kept is enough to be committed. Pure: outcomes come in, places come out.
+//! Writes one slice: places its parts, replaces failed servers, and decides when enough parts are durable to
+//! commit. Pure: results go in, placements come out.
 
 use super::error::DataError;
 use mooseng_core::class::StorageClass;
@@ -7,41 +7,40 @@ use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::placement::{Candidate, place};
 use mooseng_core::{plant, probe};
 
-/// Why a server did not keep a part.
+/// Why a server did not store a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Refused {
-    /// It did not answer, or could not.
-    Silent,
+pub(super) enum PutFailure {
+    /// The server did not reply, or could not serve the put.
+    Unavailable,
     Full,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
-    /// Parts are under way.
+pub(super) enum UploadStatus {
+    /// Puts are in flight.
     Waiting,
-    /// Enough are durable: the server of each, `None` where there is a deficit.
-    Kept(Vec<Option<ServerId>>),
-    /// Too few parts are durable and no server is left that could be asked, but somebody may come
-    /// back: begin another round.
-    Again,
+    /// Enough parts are durable. Holds each part's server, or `None` for a missing part.
+    Durable(Vec<Option<ServerId>>),
+    /// Too few parts are durable and no server is left to try. Start another round: a server may recover.
+    Retry,
     Failed(DataError),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
-    Nowhere,
-    Going(ServerId),
-    Kept(ServerId),
+enum Placement {
+    Unplaced,
+    InFlight(ServerId),
+    Durable(ServerId),
 }
 
 pub(super) struct Upload {
     slice: SliceId,
     class: StorageClass,
     candidates: Vec<Candidate>,
-    /// Servers without room, which are not asked.
+    /// The number of servers skipped because they are full.
     full: usize,
-    places: Vec<Place>,
-    refused: Vec<(ServerId, Refused)>,
+    placements: Vec<Placement>,
+    failed: Vec<(ServerId, PutFailure)>,
 }
 
 impl Upload {
@@ -50,99 +49,107 @@ impl Upload {
         class: StorageClass,
         (candidates, full): (Vec<Candidate>, usize),
     ) -> Self {
-        let places = vec![Place::Nowhere; usize::from(class.parts())];
-        Self { slice, class, candidates, full, places, refused: Vec::new() }
+        let placements = vec![Placement::Unplaced; usize::from(class.parts())];
+        Self { slice, class, candidates, full, placements, failed: Vec::new() }
     }
 
     /// The parts to send now, and where to.
     pub(super) fn sends(&mut self) -> Vec<(u8, ServerId)> {
-        let refused = &self.refused;
+        let failed = &self.failed;
         let left: Vec<Candidate> = self
             .candidates
             .iter()
-            .filter(|candidate| refused.iter().all(|(server, _)| *server != candidate.server))
+            .filter(|candidate| failed.iter().all(|(server, _)| *server != candidate.server))
             .cloned()
             .collect();
-        let taken: Vec<ServerId> = self.places.iter().filter_map(|place| place.server()).collect();
+        let taken: Vec<ServerId> = self.placements.iter().filter_map(|place| place.server()).collect();
         let taken = plant!("two-parts-on-one-server", taken, vec![ServerId(u64::MAX); taken.len()]);
         let placed = place(self.slice, self.class, &left, &taken);
         let mut servers = placed.servers.into_iter().flatten();
         let mut sends = Vec::new();
-        for (index, place) in self.places.iter_mut().enumerate() {
-            if *place == Place::Nowhere {
+        for (index, place) in self.placements.iter_mut().enumerate() {
+            if *place == Placement::Unplaced {
                 let Some(server) = servers.next() else { break };
-                *place = Place::Going(server);
+                *place = Placement::InFlight(server);
                 sends.push((index as u8, server));
             }
         }
-        if !self.refused.is_empty() && !sends.is_empty() {
+        if !self.failed.is_empty() && !sends.is_empty() {
             probe!("part of a slice sent to another server");
         }
         sends
     }
 
-    /// The part is durable there.
-    pub(super) fn kept(&mut self, index: u8, server: ServerId) {
-        assert_eq!(self.places[usize::from(index)], Place::Going(server), "part {index} was sent there");
-        self.places[usize::from(index)] = Place::Kept(server);
+    /// Records that the part is durable on `server`.
+    pub(super) fn stored(&mut self, index: u8, server: ServerId) {
+        assert_eq!(
+            self.placements[usize::from(index)],
+            Placement::InFlight(server),
+            "part {index} was sent there"
+        );
+        self.placements[usize::from(index)] = Placement::Durable(server);
     }
 
-    /// The part is not known to be durable there; another server gets it.
-    pub(super) fn refused(&mut self, index: u8, server: ServerId, why: Refused) {
-        assert_eq!(self.places[usize::from(index)], Place::Going(server), "part {index} was sent there");
-        self.places[usize::from(index)] = Place::Nowhere;
-        self.refused.push((server, why));
+    /// Records a failed put, so that the part goes to another server.
+    pub(super) fn failed(&mut self, index: u8, server: ServerId, failure: PutFailure) {
+        assert_eq!(
+            self.placements[usize::from(index)],
+            Placement::InFlight(server),
+            "part {index} was sent there"
+        );
+        self.placements[usize::from(index)] = Placement::Unplaced;
+        self.failed.push((server, failure));
     }
 
-    /// How it stands, after [`Upload::sends`] had nothing more to send. `late`: the time is up.
-    pub(super) fn verdict(&self, late: bool) -> Verdict {
-        if self.places.iter().any(|place| matches!(place, Place::Going(_))) {
-            return Verdict::Waiting;
+    /// Only valid once [`Upload::sends`] has returned all puts.
+    pub(super) fn status(&self, timed_out: bool) -> UploadStatus {
+        if self.placements.iter().any(|place| matches!(place, Placement::InFlight(_))) {
+            return UploadStatus::Waiting;
         }
-        let kept = self.places.iter().filter(|place| matches!(place, Place::Kept(_))).count();
+        let stored = self.placements.iter().filter(|place| matches!(place, Placement::Durable(_))).count();
         let needed = usize::from(self.class.parts_to_commit());
-        if kept >= needed {
-            if kept < self.places.len() {
-                probe!("slice committed with a deficit");
+        if stored >= needed {
+            if stored < self.placements.len() {
+                probe!("slice committed under-replicated");
             }
-            return Verdict::Kept(self.places.iter().map(|place| place.server()).collect());
+            return UploadStatus::Durable(self.placements.iter().map(|place| place.server()).collect());
         }
-        self.short(kept, needed, late)
+        self.retry_or_fail(stored, needed, timed_out)
     }
 
-    /// Full disks are told at once. That too few servers are there at all may be a matter of
-    /// moments; if it is not, then there is no space.
-    fn short(&self, kept: usize, needed: usize, late: bool) -> Verdict {
-        let count = |kind| self.refused.iter().filter(|(_, why)| *why == kind).count();
-        let (full, silent) = (self.full + count(Refused::Full), count(Refused::Silent));
-        if !late && (full == 0 || silent > 0) {
-            return Verdict::Again;
+    /// Handles too few durable parts. Full disks fail immediately. A shortage of servers may be brief, so it
+    /// counts as lack of space only after the timeout.
+    fn retry_or_fail(&self, stored: usize, needed: usize, timed_out: bool) -> UploadStatus {
+        let count = |kind| self.failed.iter().filter(|(_, failure)| *failure == kind).count();
+        let (full, unavailable) = (self.full + count(PutFailure::Full), count(PutFailure::Unavailable));
+        if !timed_out && (full == 0 || unavailable > 0) {
+            return UploadStatus::Retry;
         }
         let what = format!(
-            "{kept} of {} parts are durable and {needed} are needed; of {} servers {full} are full and {silent} do not answer",
-            self.places.len(),
+            "{stored} of {} parts are durable and {needed} are needed; of {} servers {full} are full and {unavailable} unavailable",
+            self.placements.len(),
             self.candidates.len(),
         );
         let slice = self.slice;
-        Verdict::Failed(if silent > 0 && kept + silent >= needed {
+        UploadStatus::Failed(if unavailable > 0 && stored + unavailable >= needed {
             DataError::TimedOut { slice, what }
         } else {
             DataError::NoSpace { slice, what }
         })
     }
 
-    /// Tries everybody again, those that have become known meanwhile too. What is durable stays.
-    pub(super) fn again(&mut self, (candidates, full): (Vec<Candidate>, usize)) {
-        self.refused.clear();
+    /// Starts a new round with fresh candidates, including those that failed. Keeps the durable parts.
+    pub(super) fn retry(&mut self, (candidates, full): (Vec<Candidate>, usize)) {
+        self.failed.clear();
         (self.candidates, self.full) = (candidates, full);
     }
 }
 
-impl Place {
+impl Placement {
     fn server(self) -> Option<ServerId> {
         match self {
-            Place::Nowhere => None,
-            Place::Going(server) | Place::Kept(server) => Some(server),
+            Placement::Unplaced => None,
+            Placement::InFlight(server) | Placement::Durable(server) => Some(server),
         }
     }
 }
@@ -171,10 +178,10 @@ mod tests {
         let servers: BTreeSet<ServerId> = sends.iter().map(|(_, server)| *server).collect();
         assert_eq!((sends.len(), servers.len()), (6, 6));
         assert_eq!(upload.sends(), []);
-        assert_eq!(upload.verdict(false), Verdict::Waiting);
-        sends.iter().for_each(|(index, server)| upload.kept(*index, *server));
-        let Verdict::Kept(places) = upload.verdict(false) else { panic!("all are durable") };
-        assert_eq!(places, sends.iter().map(|(_, server)| Some(*server)).collect::<Vec<_>>());
+        assert_eq!(upload.status(false), UploadStatus::Waiting);
+        sends.iter().for_each(|(index, server)| upload.stored(*index, *server));
+        let UploadStatus::Durable(placements) = upload.status(false) else { panic!("all are durable") };
+        assert_eq!(placements, sends.iter().map(|(_, server)| Some(*server)).collect::<Vec<_>>());
     }
 
     #[test]
@@ -182,28 +189,28 @@ mod tests {
         let mut upload = upload("copies=2", 4);
         let mut tried: BTreeSet<ServerId> = BTreeSet::new();
         let first = upload.sends();
-        upload.kept(first[1].0, first[1].1);
+        upload.stored(first[1].0, first[1].1);
         tried.extend(first.iter().map(|(_, server)| *server));
-        upload.refused(first[0].0, first[0].1, Refused::Silent);
+        upload.failed(first[0].0, first[0].1, PutFailure::Unavailable);
         for _ in 0..2 {
             let [(index, server)] = upload.sends()[..] else { panic!("one part is to be sent") };
             assert!(tried.insert(server), "{server} was tried before");
-            upload.refused(index, server, Refused::Full);
+            upload.failed(index, server, PutFailure::Full);
         }
         assert_eq!(upload.sends(), []);
-        assert_eq!(upload.verdict(false), Verdict::Again);
-        assert!(matches!(upload.verdict(true), Verdict::Failed(DataError::TimedOut { .. })));
-        // Another round finds somebody recovered, and does not send again what is durable.
+        assert_eq!(upload.status(false), UploadStatus::Retry);
+        assert!(matches!(upload.status(true), UploadStatus::Failed(DataError::TimedOut { .. })));
+        // The next round finds a recovered server and does not resend the durable part.
         let candidates = upload.candidates.clone();
-        upload.again((candidates, 0));
+        upload.retry((candidates, 0));
         let [(index, server)] = upload.sends()[..] else { panic!("one part is to be sent") };
         assert_ne!(server, first[1].1);
-        upload.kept(index, server);
-        assert!(matches!(upload.verdict(false), Verdict::Kept(_)));
+        upload.stored(index, server);
+        assert!(matches!(upload.status(false), UploadStatus::Durable(_)));
     }
 
     #[test]
-    fn a_loose_class_makes_do_with_a_deficit_and_a_strict_one_does_not() {
+    fn only_a_non_strict_class_commits_with_missing_parts() {
         for (class, servers, enough) in [
             ("copies=3", 2, true),
             ("copies=3,strict", 2, false),
@@ -215,38 +222,42 @@ mod tests {
         ] {
             let mut upload = upload(class, servers);
             for (index, server) in upload.sends() {
-                upload.kept(index, server);
+                upload.stored(index, server);
             }
             assert_eq!(upload.sends(), []);
-            let verdict = upload.verdict(false);
-            assert_eq!(matches!(verdict, Verdict::Kept(_)), enough, "{class} on {servers}: {verdict:?}");
-            let late = upload.verdict(true);
-            assert_eq!(matches!(late, Verdict::Failed(DataError::NoSpace { .. })), !enough);
+            let status = upload.status(false);
+            assert_eq!(
+                matches!(status, UploadStatus::Durable(_)),
+                enough,
+                "{class} on {servers}: {status:?}"
+            );
+            let timed_out = upload.status(true);
+            assert_eq!(matches!(timed_out, UploadStatus::Failed(DataError::NoSpace { .. })), !enough);
         }
     }
 
     #[test]
-    fn full_disks_are_told_at_once() {
+    fn puts_to_full_disks_fail_without_retry() {
         let mut upload = upload("copies=2", 2);
         for (index, server) in upload.sends() {
-            upload.refused(index, server, Refused::Full);
+            upload.failed(index, server, PutFailure::Full);
         }
         assert_eq!(upload.sends(), []);
-        assert!(matches!(upload.verdict(false), Verdict::Failed(DataError::NoSpace { .. })));
+        assert!(matches!(upload.status(false), UploadStatus::Failed(DataError::NoSpace { .. })));
     }
 
-    /// They announce that they have no room, so nobody asks them.
+    /// Servers that report being full get no puts.
     #[test]
-    fn disks_that_are_known_to_be_full_are_told_at_once() {
+    fn upload_fails_immediately_if_disks_are_known_to_be_full() {
         let mut upload = upload("copies=2", 2);
         let mut candidates = upload.candidates.clone();
         candidates.iter_mut().for_each(|candidate| candidate.usable = false);
         for (full, expected) in [(0, false), (2, true)] {
-            upload.again((candidates.clone(), full));
+            upload.retry((candidates.clone(), full));
             assert_eq!(upload.sends(), []);
-            let verdict = upload.verdict(false);
+            let status = upload.status(false);
             assert_eq!(
-                matches!(verdict, Verdict::Failed(DataError::NoSpace { .. })),
+                matches!(status, UploadStatus::Failed(DataError::NoSpace { .. })),
                 expected,
                 "{full} are full"
             );

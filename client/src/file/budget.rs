@@ -1,5 +1,4 @@
-//! A bound on bytes held, for everybody of a mount together: who wants more than is left waits its
-//! turn. Knows not what the bytes are.
+//! A memory budget in bytes, shared by all files of a mount. Tasks can wait for memory to be released.
 
 use futures::channel::oneshot;
 use std::collections::VecDeque;
@@ -12,43 +11,43 @@ pub(super) struct Budget {
 
 #[derive(Debug)]
 struct Inner {
-    left: usize,
+    available: usize,
     waiting: VecDeque<oneshot::Sender<()>>,
 }
 
-/// Bytes that are held until this is dropped.
+/// Bytes reserved from a budget. Dropping the permit releases them.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct Permit {
     budget: Arc<Budget>,
     bytes: usize,
 }
 
 impl Budget {
     pub(super) fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self { inner: Mutex::new(Inner { left: bytes, waiting: VecDeque::new() }) })
+        Arc::new(Self { inner: Mutex::new(Inner { available: bytes, waiting: VecDeque::new() }) })
     }
 
-    /// A share, if there is enough left.
-    pub(super) fn try_take(self: &Arc<Self>, bytes: usize) -> Option<Share> {
+    /// Reserves `bytes` if they are available.
+    pub(super) fn try_acquire(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
         let mut inner = self.lock();
-        inner.left = inner.left.checked_sub(bytes)?;
-        Some(Share { budget: self.clone(), bytes })
+        inner.available = inner.available.checked_sub(bytes)?;
+        Some(Permit { budget: self.clone(), bytes })
     }
 
-    pub(super) fn left(&self) -> usize {
-        self.lock().left
+    pub(super) fn available(&self) -> usize {
+        self.lock().available
     }
 
-    /// Resolves when something was given back.
-    pub(super) fn given_back(&self) -> oneshot::Receiver<()> {
-        let (wake, turn) = oneshot::channel();
+    /// Resolves when memory is released.
+    pub(super) fn released(&self) -> oneshot::Receiver<()> {
+        let (wake, receiver) = oneshot::channel();
         let mut inner = self.lock();
         inner.waiting.retain(|waiting| !waiting.is_canceled());
         inner.waiting.push_back(wake);
-        turn
+        receiver
     }
 
-    /// Wakes all tasks that wait in [`Self::given_back`].
+    /// Wakes all tasks that wait in [`Self::released`].
     pub(super) fn wake(&self) {
         let waiting = std::mem::take(&mut self.lock().waiting);
         for wake in waiting {
@@ -62,38 +61,38 @@ impl Budget {
     }
 }
 
-impl Share {
-    /// Keeps only so many bytes of it.
+impl Permit {
+    /// Releases all but `bytes`.
     pub(super) fn shrink(&mut self, bytes: usize) {
-        let given = self.bytes.saturating_sub(bytes);
-        self.bytes -= given;
-        self.give(given);
+        let excess = self.bytes.saturating_sub(bytes);
+        self.bytes -= excess;
+        self.release(excess);
     }
 
-    /// Adds another one to it.
-    pub(super) fn join(&mut self, mut other: Share) {
+    /// Merges another permit into this one.
+    pub(super) fn join(&mut self, mut other: Permit) {
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
-    /// Cuts a share off it.
-    pub(super) fn split(&mut self, bytes: usize) -> Share {
+    /// Moves up to `bytes` into a new permit.
+    pub(super) fn split(&mut self, bytes: usize) -> Permit {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        Share { budget: self.budget.clone(), bytes }
+        Permit { budget: self.budget.clone(), bytes }
     }
 
-    fn give(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         if bytes == 0 {
             return;
         }
-        self.budget.lock().left += bytes;
+        self.budget.lock().available += bytes;
         self.budget.wake();
     }
 }
 
-impl Drop for Share {
+impl Drop for Permit {
     fn drop(&mut self) {
-        self.give(self.bytes);
+        self.release(self.bytes);
     }
 }
 
@@ -103,18 +102,18 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn shares_come_back_whole_however_they_are_cut() {
+    fn split_and_joined_permits_release_all_their_bytes() {
         let budget = Budget::new(100);
-        let mut share = budget.try_take(80).unwrap();
-        assert!(budget.try_take(21).is_none());
-        let turn = budget.given_back();
-        share.shrink(50);
-        assert_eq!(turn.now_or_never(), Some(Ok(())));
-        let other = share.split(20);
-        share.join(budget.try_take(50).unwrap());
-        drop(share);
-        assert!(budget.try_take(81).is_none());
+        let mut permit = budget.try_acquire(80).unwrap();
+        assert!(budget.try_acquire(21).is_none());
+        let receiver = budget.released();
+        permit.shrink(50);
+        assert_eq!(receiver.now_or_never(), Some(Ok(())));
+        let other = permit.split(20);
+        permit.join(budget.try_acquire(50).unwrap());
+        drop(permit);
+        assert!(budget.try_acquire(81).is_none());
         drop(other);
-        assert!(budget.try_take(100).is_some());
+        assert!(budget.try_acquire(100).is_some());
     }
 }

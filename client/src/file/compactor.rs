@@ -1,13 +1,13 @@
-//! A worker that compacts files: it asks the leader for a job, copies what is live in slices that are mostly
-//! dead to new slices, and has the file refer to those. The old ones are deleted then. It also stores the inline slices
-//! of small writes, many of them in one slice.
+//! The compaction worker. It gets a job from the leader, copies the live data of mostly dead slices to new
+//! slices, and points the file at those. The old slices are then deleted. It also merges inline slices into
+//! slices on chunk servers.
 //!
-//! It works under a session of its own, as a mount does, so slices that it does not commit go with the session.
-//! Which data are worth copying the leader decides; what changed meanwhile the commit leaves as it is.
+//! The worker has its own session, so its uncommitted slices are freed when the session ends. The leader
+//! chooses the data to copy. The commit skips extents that changed in the meantime.
 
 mod session;
 
-pub use session::{Leader, NextJob, Reopening};
+pub use session::{Leader, NextJob, WorkerSession};
 
 use super::dirty::Run;
 use super::error::FileError;
@@ -25,36 +25,36 @@ use mooseng_core::namespace::{InlinePlace, Op};
 use mooseng_core::probe;
 use std::time::Duration;
 
-/// Up to the first of these shares of dead data, in thousandths, a worker works as little as it may: the longer a slice
-/// waits, the less of it has to be copied. From the second one on, it works as much as it may.
-const DEAD_PERMILLE_FEW: u64 = 250;
-const DEAD_PERMILLE_MANY: u64 = 333;
-/// Spans that are read side by side.
+/// Thresholds for the share of dead data. Up to the low one, a worker runs at its minimum duty cycle: the
+/// longer a slice waits, the less of it must be copied. From the high one on, it runs at its maximum.
+const DEAD_PERMILLE_LOW: u64 = 250;
+const DEAD_PERMILLE_HIGH: u64 = 333;
+/// Max spans read concurrently.
 const READS_MAX: usize = 4;
-/// After failures in a row it rests longer and longer, up to so many times as long.
+/// The pause doubles with each consecutive failure, at most this many times.
 const FAILURES_MAX: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactorConfig {
-    /// The share of its time that a worker works, in thousandths: while less than a quarter of all data is dead, and
-    /// when a third or more is. In between it grows evenly.
-    pub busy_permille_least: u32,
-    pub busy_permille_most: u32,
-    /// The shortest rest between two jobs.
-    pub rest_min: Duration,
-    /// How long it rests when there was nothing to do, or a job failed.
+    /// The worker's duty cycle in thousandths: the minimum up to a quarter of dead data, the maximum from a
+    /// third on, and linear in between.
+    pub busy_permille_min: u32,
+    pub busy_permille_max: u32,
+    /// The shortest pause between two jobs.
+    pub pause_min: Duration,
+    /// The pause when there is no job, or after a failed one.
     pub idle: Duration,
     pub slice_bytes_max: usize,
-    /// Extents of a slice are read together if no more than this lies between them.
+    /// Extents of a slice are read together if the gap between them is at most this.
     pub gap_bytes_max: u32,
 }
 
 impl Default for CompactorConfig {
     fn default() -> Self {
         Self {
-            busy_permille_least: 100,
-            busy_permille_most: 1_000,
-            rest_min: Duration::from_millis(1),
+            busy_permille_min: 100,
+            busy_permille_max: 1_000,
+            pause_min: Duration::from_millis(1),
             idle: Duration::from_secs(1),
             slice_bytes_max: 4 << 20,
             gap_bytes_max: 64 << 10,
@@ -63,22 +63,21 @@ impl Default for CompactorConfig {
 }
 
 impl CompactorConfig {
-    /// How long to rest after so much work, when so many of all bytes are dead.
-    fn rest(&self, worked: Duration, bytes: u64, dead: u64) -> Duration {
-        let (least, most) =
-            (self.busy_permille_least.clamp(1, 1_000), self.busy_permille_most.clamp(1, 1_000));
+    /// The pause after working for `worked`, when `dead` out of `bytes` bytes are dead.
+    fn pause(&self, worked: Duration, bytes: u64, dead: u64) -> Duration {
+        let (min, max) = (self.busy_permille_min.clamp(1, 1_000), self.busy_permille_max.clamp(1, 1_000));
         let above =
-            dead_permille(bytes, dead).clamp(DEAD_PERMILLE_FEW, DEAD_PERMILLE_MANY) - DEAD_PERMILLE_FEW;
-        let more = u64::from(most.saturating_sub(least)) * above / (DEAD_PERMILLE_MANY - DEAD_PERMILLE_FEW);
-        let busy = least + more as u32;
-        (worked * (1_000 - busy) / busy).max(self.rest_min)
+            dead_permille(bytes, dead).clamp(DEAD_PERMILLE_LOW, DEAD_PERMILLE_HIGH) - DEAD_PERMILLE_LOW;
+        let more = u64::from(max.saturating_sub(min)) * above / (DEAD_PERMILLE_HIGH - DEAD_PERMILLE_LOW);
+        let busy = min + more as u32;
+        (worked * (1_000 - busy) / busy).max(self.pause_min)
     }
 
-    /// How long to rest when the leader had no job. While much is dead, it is asked again at once until it has looked
-    /// at all files.
+    /// The pause when the leader has no job. With much dead data, the worker polls quickly until the leader
+    /// has scanned all files.
     fn idle_for(&self, next: &NextJob) -> Duration {
-        let is_urgent = dead_permille(next.bytes, next.bytes_dead) > DEAD_PERMILLE_FEW;
-        if next.looking && is_urgent { self.rest_min } else { self.idle }
+        let is_urgent = dead_permille(next.bytes, next.bytes_dead) > DEAD_PERMILLE_LOW;
+        if next.scanning && is_urgent { self.pause_min } else { self.idle }
     }
 }
 
@@ -86,34 +85,35 @@ fn dead_permille(bytes: u64, dead: u64) -> u64 {
     (u128::from(dead) * 1_000 / u128::from(bytes.max(1))) as u64
 }
 
-/// Works until it is dropped.
+/// Runs jobs until the future is dropped.
 pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Store<E>, leader: L) {
     let worker = Worker { config, store, leader };
     let (mut finished, mut failures) = (0, 0);
     loop {
-        let begun = env.clock().now();
+        let started = env.clock().now();
         let next = worker.leader.next_job(std::mem::take(&mut finished)).await;
-        let mut rest = next.as_ref().map_or(config.idle, |next| config.idle_for(next));
+        let mut pause = next.as_ref().map_or(config.idle, |next| config.idle_for(next));
         if let Ok(NextJob { job: Some(job), bytes, bytes_dead, .. }) = next {
             finished = job.number;
-            match worker.carry_out(&job).await {
+            match worker.execute(&job).await {
                 Ok(()) => {
                     probe!("a worker has compacted a file");
                     failures = 0;
-                    // Without inline slices clients would have stored these data themselves.
-                    let inline = job.is_of_inline().then_some(config.rest_min);
-                    let worked = env.clock().now().since(begun);
-                    rest = inline.unwrap_or_else(|| config.rest(worked, bytes, bytes_dead));
+                    // Inline jobs are not throttled: clients would otherwise have stored these data
+                    // themselves.
+                    let inline = job.stores_inline().then_some(config.pause_min);
+                    let worked = env.clock().now().since(started);
+                    pause = inline.unwrap_or_else(|| config.pause(worked, bytes, bytes_dead));
                 }
-                // The leader finds the same again if it is still worth copying.
+                // The leader plans the job again if it is still worthwhile.
                 Err(_) => {
                     probe!("a compaction failed");
-                    rest = config.idle * (1 << failures);
+                    pause = config.idle * (1 << failures);
                     failures = FAILURES_MAX.min(failures + 1);
                 }
             }
         }
-        sleep(&env, rest).await;
+        sleep(&env, pause).await;
     }
 }
 
@@ -124,34 +124,38 @@ struct Worker<E: Env, L> {
 }
 
 impl<E: Env, L: Leader> Worker<E, L> {
-    async fn carry_out(&self, job: &CompactionJob) -> Result<(), FileError> {
-        if job.is_of_inline() {
+    async fn execute(&self, job: &CompactionJob) -> Result<(), FileError> {
+        if job.stores_inline() {
             let granted = self.grant(job.inode, 1).await?;
-            let done = self.store_inline(job, granted[0]).await;
-            return self.end(granted, done).await;
+            let result = self.store_inline(job, granted[0]).await;
+            return self.release_on_error(granted, result).await;
         }
         let copied = self.read(job).await;
         if copied.is_empty() {
-            return Err(FileError::Io { what: "nothing of it can be read".to_owned() });
+            return Err(FileError::Io { what: "no extent of the job is readable".to_owned() });
         }
         let run = |(extent, bytes): &(FileExtent, Bytes)| Run { offset: extent.offset, bytes: bytes.clone() };
         let packed = pack(&copied.iter().map(run).collect::<Vec<_>>(), self.config.slice_bytes_max);
         let replaced: Vec<FileExtent> = copied.into_iter().map(|(extent, _)| extent).collect();
         let granted = self.grant(job.inode, packed.len()).await?;
-        let done = self.replace(job, replaced, &packed, &granted).await;
-        self.end(granted, done).await
+        let result = self.replace(job, replaced, &packed, &granted).await;
+        self.release_on_error(granted, result).await
     }
 
-    /// Gives slices back that are not used.
-    async fn end(&self, granted: Vec<SliceId>, done: Result<(), FileError>) -> Result<(), FileError> {
-        if done.as_ref().is_err_and(|error| *error != FileError::SessionLost) {
-            // If it does not arrive, the slices end with the session.
+    /// Releases the granted slice ids if the job failed.
+    async fn release_on_error(
+        &self,
+        granted: Vec<SliceId>,
+        result: Result<(), FileError>,
+    ) -> Result<(), FileError> {
+        if result.as_ref().is_err_and(|error| *error != FileError::SessionLost) {
+            // If this fails, the slices are freed when the session ends.
             let _ = self.leader.abandon(granted).await;
         }
-        done
+        result
     }
 
-    /// Stores inline slices one behind the other.
+    /// Concatenates the job's inline slices and stores them as one slice.
     async fn store_inline(&self, job: &CompactionJob, slice: SliceId) -> Result<(), FileError> {
         let (mut places, mut bytes) = (Vec::with_capacity(job.slices.len()), BytesMut::new());
         for info in &job.slices {
@@ -163,8 +167,8 @@ impl<E: Env, L: Leader> Worker<E, L> {
         self.leader.change(&Op::StoreInline { slice, places }).await?.map(|_| ()).map_err(FileError::from)
     }
 
-    /// What can be read of the extents, in their order. A slice that is lost does not keep others from
-    /// being compacted.
+    /// Reads the job's extents, sorted by offset. Skips unreadable ones, so a lost slice does not block the
+    /// rest.
     async fn read(&self, job: &CompactionJob) -> Vec<(FileExtent, Bytes)> {
         let spans = spans(&job.extents, self.config.gap_bytes_max);
         let reads = spans.iter().map(|span| self.read_span(job, span));
@@ -183,7 +187,7 @@ impl<E: Env, L: Leader> Worker<E, L> {
             return Vec::new();
         }
         // The rest of the span need not stay in memory.
-        let copy = |extent: &FileExtent| (*extent, Bytes::copy_from_slice(&bytes[span.place_of(extent)]));
+        let copy = |extent: &FileExtent| (*extent, Bytes::copy_from_slice(&bytes[span.range_of(extent)]));
         span.extents.iter().map(copy).collect()
     }
 
@@ -221,8 +225,7 @@ impl<E: Env, L: Leader> Worker<E, L> {
     }
 }
 
-/// Does the new slice have all its parts, or bear the loss of as many as the weakest of the old ones that can
-/// be read?
+/// Does the new slice have all its parts, or tolerate as many losses as the weakest readable old slice?
 fn is_as_safe(new: &NewSlice, old: &[SliceInfo]) -> bool {
     let spare =
         |info: &SliceInfo| info.parts.iter().flatten().count().checked_sub(usize::from(info.class.data()));
@@ -235,26 +238,27 @@ mod tests {
     use mooseng_core::id::ServerId;
 
     #[test]
-    fn the_more_is_dead_the_less_a_worker_rests() {
+    fn pause_shrinks_as_dead_data_grow() {
         let config = CompactorConfig::default();
-        let (second, least) = (Duration::from_secs(1), config.rest_min);
-        let rest = |dead| config.rest(second, 1_000, dead);
-        assert_eq!([rest(0), rest(250), rest(333), rest(900)], [second * 9, second * 9, least, least]);
-        assert!(rest(270) > rest(300) && rest(270) < rest(250));
+        let (second, min) = (Duration::from_secs(1), config.pause_min);
+        let pause = |dead| config.pause(second, 1_000, dead);
+        assert_eq!([pause(0), pause(250), pause(333), pause(900)], [second * 9, second * 9, min, min]);
+        assert!(pause(270) > pause(300) && pause(270) < pause(250));
         assert_eq!(
-            (config.rest(Duration::ZERO, 0, 0), config.rest(second, 0, 0)),
-            (config.rest_min, second * 9)
+            (config.pause(Duration::ZERO, 0, 0), config.pause(second, 0, 0)),
+            (config.pause_min, second * 9)
         );
     }
 
     #[test]
-    fn a_worker_asks_again_at_once_while_much_is_dead_and_the_leader_is_looking() {
+    fn a_worker_polls_quickly_during_a_scan_with_much_dead_data() {
         let config = CompactorConfig::default();
-        let idle =
-            |bytes_dead, looking| config.idle_for(&NextJob { job: None, bytes: 1_000, bytes_dead, looking });
+        let idle = |bytes_dead, scanning| {
+            config.idle_for(&NextJob { job: None, bytes: 1_000, bytes_dead, scanning })
+        };
         assert_eq!(
             [idle(300, true), idle(300, false), idle(100, true)],
-            [config.rest_min, config.idle, config.idle]
+            [config.pause_min, config.idle, config.idle]
         );
     }
 
@@ -272,7 +276,7 @@ mod tests {
         );
         assert!(!is_as_safe(&weak, std::slice::from_ref(&whole)));
         let (weaker, lost) = (info("copies=3", &[1, 0, 0]), info("copies=3", &[0, 0, 0]));
-        assert!(!is_as_safe(&weaker, &[weak, lost]), "what cannot be read is not copied");
-        assert!(is_as_safe(&info("copies=2", &[1, 2]), &[whole]), "as the file's class asks for");
+        assert!(!is_as_safe(&weaker, &[weak, lost]), "unreadable slices do not count");
+        assert!(is_as_safe(&info("copies=2", &[1, 2]), &[whole]), "complete for the file's class");
     }
 }

@@ -1,11 +1,11 @@
-//! The open write set of a file: runs of bytes by offset, none over another. Pure. A write that continues a
-//! run makes it longer, but no run crosses the border of a chunk if no write does.
+//! The open write set of a file: non-overlapping runs of bytes, by offset. Pure. A write that continues a run
+//! extends it, but a run crosses a chunk boundary only if a write does.
 
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
 use std::collections::BTreeMap;
 
-/// A run of a file's bytes.
+/// Contiguous bytes of a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Run {
     pub(super) offset: u64,
@@ -17,7 +17,7 @@ impl Run {
         self.offset + self.bytes.len() as u64
     }
 
-    /// The part of it that lies in a range, if any does.
+    /// The intersection with `from..to`, if any.
     pub(super) fn clipped(&self, from: u64, to: u64) -> Option<Self> {
         let (start, end) = (self.offset.max(from), self.end().min(to));
         let inside = |at: u64| (at - self.offset) as usize;
@@ -54,7 +54,7 @@ impl Dirty {
         self.runs.last_key_value().map_or(0, |(offset, run)| offset + run.len() as u64)
     }
 
-    /// Lays bytes over what is there.
+    /// Writes bytes, replacing any that they overlap.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let end = offset + bytes.len() as u64;
         if bytes.is_empty() {
@@ -64,17 +64,17 @@ impl Dirty {
             let inside = (offset - start) as usize;
             let next_chunk = inside == run.len() && offset.is_multiple_of(CHUNK_BYTES);
             if inside <= run.len() && !next_chunk {
-                let over = bytes.len().min(run.len() - inside);
-                run[inside..inside + over].copy_from_slice(&bytes[..over]);
-                if over < bytes.len() {
+                let overlap = bytes.len().min(run.len() - inside);
+                run[inside..inside + overlap].copy_from_slice(&bytes[..overlap]);
+                if overlap < bytes.len() {
                     let start = *start;
-                    self.cut(offset + over as u64, end);
-                    self.grow(start, &bytes[over..]);
+                    self.remove(offset + overlap as u64, end);
+                    self.grow(start, &bytes[overlap..]);
                 }
                 return;
             }
         }
-        self.cut(offset, end);
+        self.remove(offset, end);
         self.bytes += bytes.len();
         self.runs.insert(offset, bytes.to_vec());
     }
@@ -86,8 +86,8 @@ impl Dirty {
         }
     }
 
-    /// Forgets what lies in a range.
-    fn cut(&mut self, from: u64, to: u64) {
+    /// Removes the bytes in `from..to`.
+    fn remove(&mut self, from: u64, to: u64) {
         if let Some((start, run)) = self.runs.range_mut(..from).next_back() {
             let (start, end) = (*start, *start + run.len() as u64);
             if end > from {
@@ -112,8 +112,8 @@ impl Dirty {
         }
     }
 
-    /// Copies of what lies in a range.
-    pub(super) fn look(&self, from: u64, to: u64) -> Vec<Run> {
+    /// Copies the runs in `from..to`, clipped to that range.
+    pub(super) fn read(&self, from: u64, to: u64) -> Vec<Run> {
         let before = self.runs.range(..from).next_back();
         let copy = |(start, run): (&u64, &Vec<u8>)| {
             let end = start + run.len() as u64;
@@ -127,7 +127,7 @@ impl Dirty {
         before.into_iter().chain(self.runs.range(from..to)).filter_map(copy).collect()
     }
 
-    /// Takes everything, in the order of offsets.
+    /// Removes and returns all runs, sorted by offset.
     pub(super) fn take(&mut self) -> Vec<Run> {
         self.bytes = 0;
         let runs = std::mem::take(&mut self.runs);
@@ -156,54 +156,54 @@ pub(super) fn gaps(from: u64, to: u64, runs: &[Run]) -> Vec<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::chance::{Dice, stream};
+    use mooseng_core::random::{Rng, stream};
 
-    /// Against a plain array of bytes that may be unknown.
+    /// Compares with a model: an array of optional bytes.
     #[test]
-    fn it_holds_what_was_written_last() {
+    fn the_last_write_wins() {
         for seed in 0..200 {
-            let mut dice = stream(seed, "dirty", 0, 0);
+            let mut rng = stream(seed, "dirty", 0, 0);
             let mut dirty = Dirty::default();
-            let mut plain: [Option<u8>; 200] = [None; 200];
+            let mut model: [Option<u8>; 200] = [None; 200];
             for step in 0..60 {
-                let offset = dice.below(190) as usize;
-                let length = dice.between(0, 40).min(200 - offset as u64) as usize;
-                match dice.below(12) {
+                let offset = rng.below(190) as usize;
+                let length = rng.between(0, 40).min(200 - offset as u64) as usize;
+                match rng.below(12) {
                     0 => {
-                        dirty.cut(offset as u64, u64::MAX);
-                        plain[offset..].fill(None);
+                        dirty.remove(offset as u64, u64::MAX);
+                        model[offset..].fill(None);
                     }
                     _ => {
                         dirty.write(offset as u64, &vec![step; length]);
-                        plain[offset..offset + length].fill(Some(step));
+                        model[offset..offset + length].fill(Some(step));
                     }
                 }
-                assert_eq!(dirty.bytes(), plain.iter().flatten().count());
-                let end = plain.iter().rposition(Option::is_some).map_or(0, |last| last as u64 + 1);
+                assert_eq!(dirty.bytes(), model.iter().flatten().count());
+                let end = model.iter().rposition(Option::is_some).map_or(0, |last| last as u64 + 1);
                 assert_eq!(dirty.end(), end);
-                let (from, to) = (dice.below(100), dice.between(100, 200));
+                let (from, to) = (rng.below(100), rng.between(100, 200));
                 let mut seen = [None; 200];
-                let runs = dirty.look(from, to);
+                let runs = dirty.read(from, to);
                 for run in &runs {
                     for (at, byte) in (run.offset as usize..).zip(run.bytes.iter()) {
-                        assert_eq!(seen[at], None, "runs lie apart");
+                        assert_eq!(seen[at], None, "runs must not overlap");
                         seen[at] = Some(*byte);
                     }
                 }
                 let (from, to) = (from as usize, to as usize);
-                assert_eq!(seen[from..to], plain[from..to]);
+                assert_eq!(seen[from..to], model[from..to]);
                 let holes = gaps(from as u64, to as u64, &runs);
                 let in_holes: u64 = holes.iter().map(|(from, to)| to - from).sum();
-                assert_eq!(in_holes as usize, plain[from..to].iter().filter(|byte| byte.is_none()).count());
+                assert_eq!(in_holes as usize, model[from..to].iter().filter(|byte| byte.is_none()).count());
             }
             let taken: usize = dirty.take().iter().map(|run| run.bytes.len()).sum();
-            assert_eq!(taken, plain.iter().flatten().count());
+            assert_eq!(taken, model.iter().flatten().count());
             assert!(dirty.is_empty() && dirty.bytes() == 0);
         }
     }
 
     #[test]
-    fn writing_on_and_on_makes_one_run_in_each_chunk() {
+    fn sequential_writes_form_one_run_per_chunk() {
         let mut dirty = Dirty::default();
         let start = CHUNK_BYTES - 50 * 4_096;
         (0..100u64).for_each(|step| dirty.write(start + step * 4_096, &[7; 4_096]));

@@ -1,4 +1,4 @@
-//! Why an open file could not be read or written. Kinds that the edge turns into errno.
+//! Errors from reading or writing an open file. The FUSE layer maps them to errno.
 
 use crate::data::DataError;
 use crate::error::ClientError;
@@ -8,30 +8,27 @@ use mooseng_core::namespace::Refusal;
 pub enum FileError {
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Nobody answered in time. What was asked for may still take effect, once, or never.
-    #[error("the cluster did not answer in time: {what}")]
+    /// No reply arrived in time. The request may still take effect, at most once.
+    #[error("the request to the cluster timed out: {what}")]
     TimedOut { what: String },
-    /// What was written and not yet committed is gone with the session.
-    #[error("the session was lost, and with it what was not yet written")]
+    #[error("the session was lost; uncommitted writes were discarded")]
     SessionLost,
-    #[error(
-        "another client has changed the file while this one was cut off, and this one's data are dropped"
-    )]
-    Overtaken,
+    #[error("another client changed the file while this one was disconnected; buffered writes are lost")]
+    Fenced,
     #[error("no space: {what}")]
     NoSpace { what: String },
-    #[error("a file cannot be that long")]
+    #[error("the file would exceed the maximum size")]
     TooLarge,
-    /// The metadata service has not taken the bytes of a small write: they are to be stored on chunk servers.
-    #[error("the data belong on chunk servers")]
+    /// The metadata service refused an inline write.
+    #[error("inline write refused: store the data on chunk servers first")]
     StoreFirst,
-    /// The bytes are lost, or never made sense.
+    /// The data are lost or invalid.
     #[error("{what}")]
     Io { what: String },
 }
 
 impl FileError {
-    /// The task that was to answer ended with the mount.
+    /// The task that should have replied ended with the mount.
     pub(crate) fn shutting_down() -> Self {
         Self::Io { what: "the mount is shutting down".to_owned() }
     }

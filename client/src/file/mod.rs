@@ -1,12 +1,10 @@
-//! Open files: written bytes that wait to be sent, reads that see them, errors that stick. Knows
-//! nothing of names, permissions and handles' numbers ([`crate::mount`] does), nor of the chunk
-//! servers ([`crate::data`] does).
+//! Open files: buffered writes, reads that see them, and sticky errors. [`crate::mount`] handles names,
+//! permissions and handle numbers; [`crate::data`] talks to chunk servers.
 //!
-//! The decisions are plain: [`state`] (what is where, in which order), [`dirty`] (what was written),
-//! [`pack`] (runs to slices), [`map`] (what a file is made of), [`ahead`] (how far to read ahead),
-//! [`budget`] (who waits for memory). [`shared`], [`write_back`] and [`reading`] carry them out.
+//! The logic is in [`state`] (order of changes), [`dirty`] (buffered bytes), [`pack`] (runs to slices),
+//! [`map`] (extent map cache), [`read_ahead`] and [`budget`] (memory limits). [`shared`], [`write_back`] and
+//! [`reading`] do the I/O.
 
-mod ahead;
 mod budget;
 pub mod compactor;
 mod dirty;
@@ -17,6 +15,7 @@ mod map;
 mod open;
 mod pack;
 mod pieces;
+mod read_ahead;
 mod reading;
 mod service;
 mod session;
@@ -41,48 +40,47 @@ use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, without_set_id};
 use mooseng_core::plant;
-use shared::{Mounted, Shared};
-use state::Known;
+use shared::{MountContext, SharedFile};
+use state::CommittedSize;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct FileConfig {
-    /// What one commit may hold; the metadata service refuses more.
+    /// Size limits of one commit; the metadata service refuses larger ones.
     pub commit: CommitLimits,
-    /// So many dirty bytes of a file are written back without waiting for more.
+    /// Write-back starts when a file has this many dirty bytes.
     pub flush_bytes: usize,
-    /// How long less than that waits for more.
+    /// Write-back starts at the latest when dirty data are this old.
     pub dirty_age: Duration,
     pub slice_bytes_max: usize,
-    /// Write sets of one file that are uploaded at once.
+    /// Max write sets of one file that are uploaded concurrently.
     pub batches_max: usize,
-    /// Bytes dirty or on their way, of one file and of all: whoever writes more waits.
+    /// Max uncommitted bytes (dirty or in flight), per file and per mount. Writers block at the limit.
     pub file_unwritten_max: usize,
     pub unwritten_max: usize,
-    /// The farthest that is read ahead of a stream, and the bytes so held by all.
+    /// Max read-ahead window per stream, and max read-ahead memory per mount.
     pub ahead_bytes_max: u64,
     pub ahead_max: usize,
-    /// How long what was read ahead is of use, if nobody is known to have changed the file. Long, or a
-    /// slow reader has the same bytes read again and again.
+    /// How long prefetched data stay valid unless the file is known to have changed. If too short, a slow
+    /// reader prefetches the same bytes repeatedly.
     pub ahead_age: Duration,
-    /// How old a file's map may grow before it is asked for again.
+    /// Max age of a cached extent map.
     pub map_age: Duration,
-    /// A part of a file is copied by reference if it is at least so long. Shorter ones are read and written: a log
-    /// entry takes longer than that, and each would be an extent by itself.
+    /// Min length at which part of a file is copied by reference. Shorter ranges are read and written: that
+    /// is faster than a log entry, and avoids one extent per range.
     pub copy_bytes_min: u64,
-    /// A set of so many bytes is sent to the metadata service if somebody waits for it, and not to chunk servers; 0:
-    /// none is.
+    /// Max size of a write set that is committed inline if a caller waits for it. 0 disables inline writes.
     pub inline_bytes_max: usize,
-    /// Slices asked for at a time.
+    /// Slice ids requested per grant, initially.
     pub grant_batch: u32,
-    /// How long a read goes on when chunk servers do not answer.
+    /// How long reads and write-back retry before they fail.
     pub operation_timeout: Duration,
 }
 
 impl FileConfig {
-    /// So many bytes in one run fit a commit: a write that is no longer is seen whole or not at all.
+    /// The longest run that fits one commit. Writes up to this size become visible atomically.
     pub fn commit_bytes_max(&self) -> usize {
         self.slice_bytes_max.saturating_mul(self.commit.extents_max.min(self.commit.slices_max))
     }
@@ -110,73 +108,73 @@ impl Default for FileConfig {
     }
 }
 
-/// So many files are remembered that are open no more: what an answer says of one that was asked for before
-/// the last handle went is older than what was known then.
+/// Max closed files whose size and version are remembered. A reply to a query sent before the last close may
+/// be older than that version.
 const CLOSED_MAX: usize = 16_384;
 
 struct Entry<E: Env, S: FileService> {
-    file: Weak<Shared<E, S>>,
-    known: Known,
+    file: Weak<SharedFile<E, S>>,
+    committed: CommittedSize,
 }
 
-struct Open<E: Env, S: FileService> {
+struct FileTable<E: Env, S: FileService> {
     entries: BTreeMap<InodeId, Entry<E, S>>,
-    /// With so many, those that are open no more are forgotten.
-    full: usize,
+    /// Closed files are removed when there are this many entries.
+    prune_at: usize,
 }
 
-impl<E: Env, S: FileService> Default for Open<E, S> {
+impl<E: Env, S: FileService> Default for FileTable<E, S> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), full: CLOSED_MAX }
+        Self { entries: BTreeMap::new(), prune_at: CLOSED_MAX }
     }
 }
 
-impl<E: Env, S: FileService> Open<E, S> {
-    fn find(&self, inode: InodeId) -> Option<Arc<Shared<E, S>>> {
+impl<E: Env, S: FileService> FileTable<E, S> {
+    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E, S>>> {
         self.entries.get(&inode)?.file.upgrade()
     }
 
     fn add(
         &mut self,
-        mounted: &Arc<Mounted<E, S>>,
+        mount: &Arc<MountContext<E, S>>,
         inode: InodeId,
         class: StorageClass,
         size: Size,
-    ) -> Arc<Shared<E, S>> {
-        let known = self.entries.get(&inode).map(|entry| entry.known.size());
-        let size = known.filter(|known| known.version > size.version).unwrap_or(size);
-        if self.entries.len() >= self.full {
+    ) -> Arc<SharedFile<E, S>> {
+        let committed = self.entries.get(&inode).map(|entry| entry.committed.size());
+        let size = committed.filter(|committed| committed.version > size.version).unwrap_or(size);
+        if self.entries.len() >= self.prune_at {
             self.entries.retain(|_, entry| entry.file.strong_count() > 0);
-            self.full = (self.entries.len() * 2).max(CLOSED_MAX);
+            self.prune_at = (self.entries.len() * 2).max(CLOSED_MAX);
         }
-        let file = Arc::new(Shared::new(mounted.clone(), inode, class, size));
-        let known = file.with(|state| state.known());
-        self.entries.insert(inode, Entry { file: Arc::downgrade(&file), known });
+        let file = Arc::new(SharedFile::new(mount.clone(), inode, class, size));
+        let committed = file.with(|state| state.committed());
+        self.entries.insert(inode, Entry { file: Arc::downgrade(&file), committed });
         file
     }
 }
 
-/// The open files of a mount. A handle; clones share them.
+/// The open files of a mount. Clones share them.
 pub struct Files<E: Env, S: FileService> {
-    mounted: Arc<Mounted<E, S>>,
-    open: Arc<Mutex<Open<E, S>>>,
+    mount: Arc<MountContext<E, S>>,
+    open: Arc<Mutex<FileTable<E, S>>>,
 }
 
-/// The open files of a mount, as long as the mount is there.
+/// A weak reference to [`Files`].
 pub struct WeakFiles<E: Env, S: FileService> {
-    mounted: Weak<Mounted<E, S>>,
-    open: Weak<Mutex<Open<E, S>>>,
+    mount: Weak<MountContext<E, S>>,
+    open: Weak<Mutex<FileTable<E, S>>>,
 }
 
 impl<E: Env, S: FileService> WeakFiles<E, S> {
     pub fn upgrade(&self) -> Option<Files<E, S>> {
-        Some(Files { mounted: self.mounted.upgrade()?, open: self.open.upgrade()? })
+        Some(Files { mount: self.mount.upgrade()?, open: self.open.upgrade()? })
     }
 }
 
 impl<E: Env, S: FileService> Clone for Files<E, S> {
     fn clone(&self) -> Self {
-        Self { mounted: self.mounted.clone(), open: self.open.clone() }
+        Self { mount: self.mount.clone(), open: self.open.clone() }
     }
 }
 
@@ -184,75 +182,77 @@ impl<E: Env, S: FileService> Files<E, S> {
     pub fn new(env: &E, config: FileConfig, store: Store<E>, service: S) -> Self {
         assert!(
             config.flush_bytes <= config.file_unwritten_max.min(config.unwritten_max),
-            "room for a batch"
+            "flush_bytes must not exceed file_unwritten_max or unwritten_max"
         );
-        assert!(config.batches_max > 0 && config.slice_bytes_max > 0, "batches and slices hold something");
-        let mounted = Mounted {
+        assert!(
+            config.batches_max > 0 && config.slice_bytes_max > 0,
+            "batches_max and slice_bytes_max must be positive"
+        );
+        let mount = MountContext {
             env: env.clone(),
             store,
             service,
             grants: Grants::default(),
             unwritten: Budget::new(config.unwritten_max),
             ahead: Budget::new(config.ahead_max),
-            stored_first: Mutex::default(),
+            inline_backoff: Mutex::default(),
             config,
         };
-        Self { mounted: Arc::new(mounted), open: Arc::default() }
+        Self { mount: Arc::new(mount), open: Arc::default() }
     }
 
-    /// Opens a file whose attributes were just looked at: what was closed anywhere before that is
-    /// seen.
+    /// Opens a file with freshly fetched attributes. Reads see the data of every close that preceded the
+    /// fetch.
     pub fn open(&self, inode: InodeId, class: StorageClass, size: Size) -> OpenFile<E, S> {
         let file = {
             let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
             match open.find(inode) {
                 Some(file) => {
-                    file.learn(class, size);
+                    file.update(class, size);
                     file
                 }
-                None => open.add(&self.mounted, inode, class, size),
+                None => open.add(&self.mount, inode, class, size),
             }
         };
         OpenFile::new(self.clone(), file)
     }
 
-    /// Takes in a newer answer about a file, if it is open.
-    pub fn learn(&self, attr: &Attr) {
+    /// Applies newer attributes to a file, if it is open.
+    pub fn update(&self, attr: &Attr) {
         if let Some(file) = self.find(attr.inode) {
-            file.learn(attr.class, attr.into());
+            file.update(attr.class, attr.into());
         }
     }
 
-    /// How long an open file is to this mount, if it is open.
+    /// The size that this mount sees, if the file is open.
     pub fn size(&self, inode: InodeId) -> Option<u64> {
         Some(self.find(inode)?.with(|state| state.size()))
     }
 
-    /// What programs on this mount see of an open file whose attributes the metadata service has just reported.
-    pub fn shown(&self, told: &Attr) -> Option<Attr> {
-        self.find(told.inode)?.with(|state| {
+    /// The attributes that programs on this mount see for an open file: `reported`, plus uncommitted writes.
+    pub fn visible_attr(&self, reported: &Attr) -> Option<Attr> {
+        self.find(reported.inode)?.with(|state| {
             let mtime = plant!("unwritten-time-not-shown", state.unwritten_since(), None);
-            let mode = if state.clears_set_id() { without_set_id(told.mode) } else { told.mode };
+            let mode = if state.clears_set_id() { without_set_id(reported.mode) } else { reported.mode };
             Some(Attr {
-                size: state.size_told(told.into()),
-                mtime: mtime.unwrap_or(told.mtime),
-                ctime: mtime.map_or(told.ctime, |mtime| mtime.max(told.ctime)),
+                size: state.visible_size(reported.into()),
+                mtime: mtime.unwrap_or(reported.mtime),
+                ctime: mtime.map_or(reported.ctime, |mtime| mtime.max(reported.ctime)),
                 mode,
-                ..*told
+                ..*reported
             })
         })
     }
 
-    /// Is something newer known of the file than this? It was said before the last change of this mount was
-    /// answered, or what is known was said after it.
-    pub fn is_behind(&self, inode: InodeId, told: Size) -> bool {
+    /// Does this mount know a newer version than `reported`, from its own change or from a later reply?
+    pub fn is_stale(&self, inode: InodeId, reported: Size) -> bool {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.entries.get(&inode).is_some_and(|entry| entry.known.size().version > told.version)
+        open.entries.get(&inode).is_some_and(|entry| entry.committed.size().version > reported.version)
     }
 
     /// Waits until everything written to a file before now is committed, has failed, or waits for space.
     pub async fn flush(&self, inode: InodeId) {
-        // A failure is reported to whoever has the file open.
+        // Failures are reported through the file's open handles.
         let _ = self.try_flush(inode).await;
     }
 
@@ -262,30 +262,30 @@ impl<E: Env, S: FileService> Files<E, S> {
         file.flush().await
     }
 
-    /// Waits in the same way for what was written while the file was delegated, and for nothing else.
+    /// Like [`Self::flush`], but waits only for data written under a delegation.
     pub async fn flush_delegated(&self, inode: InodeId) {
         if let Some(file) = self.find(inode) {
             file.flush_delegated().await;
         }
     }
 
-    /// A change by this mount, other than a write, was answered with this.
-    pub fn changed_here(&self, inode: InodeId, size: Size) {
+    /// Records the result of a change by this mount other than a write.
+    pub fn on_local_change(&self, inode: InodeId, size: Size) {
         if let Some(file) = self.find(inode) {
-            file.changed_here(size);
+            file.on_local_change(size);
         }
     }
 
-    /// May data that are written to the file wait here until they are committed, or do some wait already?
-    pub fn is_written_back(&self, inode: InodeId) -> bool {
+    /// May writes to the file be buffered, or are some buffered already?
+    pub fn buffers_writes(&self, inode: InodeId) -> bool {
         let file = self.find(inode);
         file.is_some_and(|file| file.is_delegated() || file.with(|state| state.unwritten_bytes() > 0))
     }
 
-    /// What was taken in and is not yet committed, of all files together.
+    /// Uncommitted bytes of all files.
     pub fn unwritten_bytes(&self) -> u64 {
-        let Mounted { config, unwritten, .. } = &*self.mounted;
-        config.unwritten_max.saturating_sub(unwritten.left()) as u64
+        let MountContext { config, unwritten, .. } = &*self.mount;
+        config.unwritten_max.saturating_sub(unwritten.available()) as u64
     }
 
     /// Waits as [`Self::flush`] does, for every open file.
@@ -293,20 +293,20 @@ impl<E: Env, S: FileService> Files<E, S> {
         join_all(self.all().iter().map(|file| file.flush())).await;
     }
 
-    fn all(&self) -> Vec<Arc<Shared<E, S>>> {
+    fn all(&self) -> Vec<Arc<SharedFile<E, S>>> {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.entries.values().filter_map(|entry| entry.file.upgrade()).collect()
     }
 
     pub fn downgrade(&self) -> WeakFiles<E, S> {
-        WeakFiles { mounted: Arc::downgrade(&self.mounted), open: Arc::downgrade(&self.open) }
+        WeakFiles { mount: Arc::downgrade(&self.mount), open: Arc::downgrade(&self.open) }
     }
 
-    fn find(&self, inode: InodeId) -> Option<Arc<Shared<E, S>>> {
+    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E, S>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).find(inode)
     }
 
-    /// Writes back whatever is dirty in any file: a writer waits for memory. Fails if all of that memory belongs to
+    /// Starts write-back of all files because a writer needs memory. Fails if all of that memory belongs to
     /// files that wait for space.
     fn free_memory(&self) -> Result<(), FileError> {
         let (mut stuck, mut moving) = (Ok(()), false);
@@ -320,7 +320,7 @@ impl<E: Env, S: FileService> Files<E, S> {
         if moving { Ok(()) } else { stuck }
     }
 
-    /// The files that have data which are not committed, and how many bytes that is.
+    /// The files with uncommitted data, and their uncommitted bytes.
     pub fn unwritten(&self) -> Vec<(InodeId, usize)> {
         let files =
             self.all().into_iter().map(|file| (file.inode, file.with(|state| state.unwritten_bytes())));

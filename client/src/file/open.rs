@@ -1,12 +1,12 @@
-//! A handle on an open file: what an application reads and writes through.
+//! A handle through which an application reads and writes an open file.
 
 use super::Files;
-use super::ahead::Ahead;
-use super::budget::Share;
+use super::budget::Permit;
 use super::dirty::{Run, gaps};
 use super::error::FileError;
+use super::read_ahead::ReadAhead;
 use super::service::{FileService, RangeCopy, Size};
-use super::shared::{Full, Mounted, Piece, Shared, Taken};
+use super::shared::{Accepted, Blocked, MountContext, Piece, SharedFile};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
@@ -21,42 +21,42 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The most bytes taken in at once: a longer write lets others in between.
+/// Max bytes buffered in one step. Longer writes may interleave with others.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-/// How often a file is read again that is cut each time meanwhile.
+/// Max attempts of a read that races with truncations.
 const READS_MAX: u32 = 8;
-/// A handle that was not read for so long is idle.
+/// A handle is idle after this long without a read.
 const IDLE: Duration = Duration::from_secs(1);
 
 pub struct OpenFile<E: Env, S: FileService> {
     files: Files<E, S>,
-    file: Arc<Shared<E, S>>,
-    /// Failures that were there before it was opened are not its own.
+    file: Arc<SharedFile<E, S>>,
+    /// The file's error count at open. Earlier errors do not affect this handle.
     errors_seen: u64,
     stream: Arc<Mutex<Stream>>,
 }
 
-/// What is read ahead for this handle.
+/// The read-ahead state of a handle.
 #[derive(Default)]
 struct Stream {
-    ahead: Ahead,
+    ahead: ReadAhead,
     blocks: VecDeque<Block>,
     /// When the handle was read last.
     read_at: Instant,
     /// A task drops the blocks when the handle is idle.
-    watched: bool,
+    has_expiry_task: bool,
 }
 
 #[derive(Clone)]
 struct Block {
     from: u64,
     to: u64,
-    /// Of the file's map when it was asked for: committed bytes of another are another file's.
+    /// The map generation when the block was requested. Blocks of another generation are stale.
     generation: u64,
-    asked: Instant,
+    requested: Instant,
     bytes: SharedFuture<BoxFuture<'static, Result<Bytes, FileError>>>,
-    /// Held as long as the bytes may be.
-    _share: Arc<Share>,
+    /// Reserves memory for as long as the bytes may be held.
+    _permit: Arc<Permit>,
 }
 
 fn is_current(block: &Block, generation: u64) -> bool {
@@ -64,7 +64,7 @@ fn is_current(block: &Block, generation: u64) -> bool {
 }
 
 impl<E: Env, S: FileService> OpenFile<E, S> {
-    pub(super) fn new(files: Files<E, S>, file: Arc<Shared<E, S>>) -> Self {
+    pub(super) fn new(files: Files<E, S>, file: Arc<SharedFile<E, S>>) -> Self {
         let errors_seen = file.with(|state| state.errors());
         Self { files, file, errors_seen, stream: Arc::default() }
     }
@@ -73,42 +73,42 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         self.file.inode
     }
 
-    /// How long the file is, what was written here and is not yet committed included.
+    /// The file size, including this mount's uncommitted writes.
     pub fn size(&self) -> u64 {
         self.file.with(|state| state.size())
     }
 
     /// The newest version of the file that is known here.
     pub fn version(&self) -> u64 {
-        self.file.with(|state| state.known().size().version)
+        self.file.with(|state| state.committed().size().version)
     }
 
-    /// Takes a newer answer of the metadata service in.
-    pub fn learn(&self, size: Size) {
-        self.file.with(|state| state.learn(size));
+    /// Applies a size from the metadata service, unless it is stale.
+    pub fn update(&self, size: Size) {
+        self.file.with(|state| state.update(size));
     }
 
-    /// May the contents of the file be kept here, by this mount and by whoever caches what it reads?
+    /// May this mount, and caches above it, cache the file's contents?
     pub fn is_delegated(&self) -> bool {
         self.file.is_delegated()
     }
 
-    /// Up to `length` bytes; fewer only where the file ends.
+    /// Reads up to `length` bytes; fewer only at the end of the file.
     pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
         if plant!("read-skips-the-writer", !self.is_delegated(), false) {
-            probe!("a shared file is read by its newest map");
+            probe!("a read of a shared file fetches a fresh map");
             let from = offset.min(SIZE_MAX);
-            let border = (chunk_of(from) + 1).saturating_mul(CHUNK_BYTES);
-            self.file.fetch_map(from, from.saturating_add(length as u64).min(border)).await?;
+            let boundary = (chunk_of(from) + 1).saturating_mul(CHUNK_BYTES);
+            self.file.fetch_map(from, from.saturating_add(length as u64).min(boundary)).await?;
         }
         let mut tries = READS_MAX;
         loop {
-            let cuts = self.file.with(|state| state.cuts);
+            let truncations = self.file.with(|state| state.truncations);
             let bytes = self.read_once(offset, length).await?;
             tries -= 1;
-            // What was written behind a cut while this read was under way may lie over nothing that it saw.
-            let cut = self.file.with(|state| state.cuts) != cuts;
-            if tries == 0 || !plant!("read-keeps-old-length", cut, false) {
+            // After a concurrent truncation, the result could mix data from before it with later writes.
+            let truncated = self.file.with(|state| state.truncations) != truncations;
+            if tries == 0 || !plant!("read-keeps-old-length", truncated, false) {
                 return Ok(bytes);
             }
         }
@@ -119,7 +119,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         let (runs, size, generation) = self.file.with(|state| {
             let size = state.size();
             let end = wanted_end.min(size);
-            (state.over(offset.min(end), end), size, state.generation)
+            (state.overlay(offset.min(end), end), size, state.generation)
         });
         let end = wanted_end.min(size);
         if offset >= end {
@@ -129,20 +129,19 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         let mut committed = Vec::new();
         for (mut at, to) in gaps(offset, end, &runs) {
             while at < to {
-                let run = self.committed(at, to, generation).await?;
+                let run = self.read_committed(at, to, generation).await?;
                 at = run.end();
                 committed.push(run);
             }
         }
-        // The map may be newer than the length that was known here: what it does not have behind a new
-        // end was never there, and is no zeros.
+        // The map may have revealed a smaller size. Do not return zeros past the new end of the file.
         let size_now = self.file.with(|state| state.size());
         let end = plant!("read-keeps-old-length", end.min(size_now.max(offset)), end);
         if let ([run], []) = (&committed[..], &runs[..]) {
             return Ok(run.bytes.slice(..run.bytes.len().min((end - offset) as usize)));
         }
         let mut joined = vec![0; (end - offset) as usize];
-        // What lies over others comes later.
+        // Newer runs come later and overwrite older ones.
         for run in committed.iter().chain(&runs).filter_map(|run| run.clipped(offset, end)) {
             let at = (run.offset - offset) as usize;
             joined[at..at + run.bytes.len()].copy_from_slice(&run.bytes);
@@ -150,75 +149,76 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         Ok(joined.into())
     }
 
-    /// Committed bytes from `from` on: what was read ahead if that is there, or all of the range.
-    async fn committed(&self, from: u64, to: u64, generation: u64) -> Result<Run, FileError> {
-        let oldest = self.file.mounted.env.clock().now() - self.file.mounted.config.ahead_age;
+    /// Reads committed bytes starting at `from`, from a prefetched block if possible. May stop before `to`.
+    async fn read_committed(&self, from: u64, to: u64, generation: u64) -> Result<Run, FileError> {
+        let oldest = self.file.mount.env.clock().now() - self.file.mount.config.ahead_age;
         let block = {
             let stream = self.stream();
             let fits = |block: &&Block| {
-                let there = block.from <= from && from < block.to;
-                there && is_current(block, generation) && block.asked >= oldest
+                let covers = block.from <= from && from < block.to;
+                covers && is_current(block, generation) && block.requested >= oldest
             };
             stream.blocks.iter().find(fits).cloned()
         };
-        let read_here =
-            |to: u64| async move { Ok(Run { offset: from, bytes: self.file.committed(from, to).await? }) };
+        let read_direct = |to: u64| async move {
+            Ok(Run { offset: from, bytes: self.file.read_committed(from, to).await? })
+        };
         let Some(block) = block else {
-            // What another block begins with is not read twice.
+            // Stop at the next prefetched block, to avoid reading it twice.
             let next =
                 self.stream().blocks.iter().map(|block| block.from).filter(|start| *start > from).min();
-            return read_here(to.min(next.unwrap_or(to))).await;
+            return read_direct(to.min(next.unwrap_or(to))).await;
         };
         match block.bytes.await {
             Ok(bytes) => {
                 let run = Run { offset: block.from, bytes };
                 match run.clipped(from, to) {
                     Some(run) => Ok(run),
-                    None => read_here(to).await,
+                    None => read_direct(to).await,
                 }
             }
-            // Whoever reads it for itself finds out more.
-            Err(_) => read_here(to).await,
+            // The prefetch failed: a direct read succeeds or returns a current error.
+            Err(_) => read_direct(to).await,
         }
     }
 
     fn read_ahead(&self, offset: u64, length: u64, size: u64, generation: u64) {
-        let mounted = &self.file.mounted;
-        let now = mounted.env.clock().now();
-        let oldest = now - mounted.config.ahead_age;
+        let mount = &self.file.mount;
+        let now = mount.env.clock().now();
+        let oldest = now - mount.config.ahead_age;
         let mut stream = self.stream();
         stream.read_at = now;
         let before = stream.blocks.len();
-        stream.blocks.retain(|block| is_current(block, generation) && block.asked >= oldest);
+        stream.blocks.retain(|block| is_current(block, generation) && block.requested >= oldest);
         if stream.blocks.len() < before {
-            stream.ahead.forget();
+            stream.ahead.clear();
         }
-        let behind = stream.ahead.behind();
-        stream.blocks.retain(|block| block.to > behind);
-        for (from, to) in stream.ahead.read(offset, length, size, mounted.config.ahead_bytes_max) {
+        let keep_from = stream.ahead.keep_from();
+        stream.blocks.retain(|block| block.to > keep_from);
+        for (from, to) in stream.ahead.read(offset, length, size, mount.config.ahead_bytes_max) {
             // When memory is short, nothing is read ahead.
-            let Some(share) = mounted.ahead.try_take((to - from) as usize) else { break };
-            let share = Arc::new(share);
+            let Some(permit) = mount.ahead.try_acquire((to - from) as usize) else { break };
+            let permit = Arc::new(permit);
             let file = self.file.clone();
-            let held = share.clone();
+            let held = permit.clone();
             let read = async move {
-                let bytes = file.committed(from, to).await;
+                let bytes = file.read_committed(from, to).await;
                 drop(held);
                 bytes
             };
             let bytes = read.boxed().shared();
             let driven = bytes.clone();
-            mounted.env.spawn("read-ahead", async move { drop(driven.await) });
-            stream.blocks.push_back(Block { from, to, generation, asked: now, bytes, _share: share });
+            mount.env.spawn("read-ahead", async move { drop(driven.await) });
+            stream.blocks.push_back(Block { from, to, generation, requested: now, bytes, _permit: permit });
         }
-        if !stream.blocks.is_empty() && !std::mem::replace(&mut stream.watched, true) {
+        if !stream.blocks.is_empty() && !std::mem::replace(&mut stream.has_expiry_task, true) {
             self.drop_blocks_when_idle();
         }
     }
 
     /// Frees the read-ahead memory of an idle handle: after a second if memory is short, else when it has expired.
     fn drop_blocks_when_idle(&self) {
-        let Mounted { env, config, ahead, .. } = &*self.file.mounted;
+        let MountContext { env, config, ahead, .. } = &*self.file.mount;
         let (age, short) = (config.ahead_age, config.ahead_max / 2);
         let (stream, budget, timer) = (Arc::downgrade(&self.stream), ahead.clone(), env.clone());
         env.spawn("read-ahead expiry", async move {
@@ -226,11 +226,11 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
                 sleep(&timer, IDLE).await;
                 let Some(stream) = stream.upgrade() else { return };
                 let mut stream = stream.lock().unwrap_or_else(PoisonError::into_inner);
-                let idle_max = if budget.left() < short { IDLE } else { age };
+                let idle_max = if budget.available() < short { IDLE } else { age };
                 if timer.clock().now().since(stream.read_at) >= idle_max {
                     stream.blocks.clear();
-                    stream.ahead.forget();
-                    stream.watched = false;
+                    stream.ahead.clear();
+                    stream.has_expiry_task = false;
                     return;
                 }
             }
@@ -245,24 +245,24 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         self.write_as(offset, bytes, false).await
     }
 
-    /// Takes bytes in, waiting while too many are unwritten. Programs on this mount see them from now on,
-    /// others when they are committed. `clear_set_id`: an unprivileged process writes them.
+    /// Buffers a write, blocking while too many bytes are uncommitted. Programs on this mount see it
+    /// immediately, others after its commit. `clear_set_id`: the writer is unprivileged.
     pub async fn write_as(&self, offset: u64, bytes: &[u8], clear_set_id: bool) -> Result<(), FileError> {
-        self.check()?;
+        self.check_errors()?;
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > SIZE_MAX) {
             return Err(FileError::TooLarge);
         }
-        let step = self.step();
-        let begun = offset;
+        let step = self.piece_bytes_max();
+        let start = offset;
         let (first_set, mut write_through) = (self.file.with(|state| state.number_next()), false);
         let (mut offset, mut rest) = (offset, bytes);
         while !rest.is_empty() {
             // Each piece lies within one chunk, so that it is one run.
-            let to_border = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
-            let (bytes, behind) = rest.split_at(rest.len().min(step).min(to_border));
-            let piece = Piece { offset, bytes, clear_set_id, continues: offset > begun, append: false };
-            write_through |= self.write_piece(piece).await?.is_some_and(|taken| !taken.delegated);
-            (offset, rest) = (offset + bytes.len() as u64, behind);
+            let to_boundary = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
+            let (bytes, tail) = rest.split_at(rest.len().min(step).min(to_boundary));
+            let piece = Piece { offset, bytes, clear_set_id, continues: offset > start, append: false };
+            write_through |= self.write_piece(piece).await?.is_some_and(|accepted| !accepted.delegated);
+            (offset, rest) = (offset + bytes.len() as u64, tail);
         }
         // Other clients that have the file open see the data when this returns.
         if plant!("shared-write-waits-in-memory", write_through || !self.is_delegated(), false) {
@@ -277,25 +277,25 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         Ok(())
     }
 
-    /// Appends bytes behind the end of the file. Returns the offset at which they are.
+    /// Appends bytes to the file. Returns their offset.
     pub async fn append(&self, bytes: &[u8], clear_set_id: bool) -> Result<u64, FileError> {
-        self.check()?;
-        let step = self.step();
+        self.check_errors()?;
+        let step = self.piece_bytes_max();
         let (mut start, mut rest) = (None, bytes);
         while !rest.is_empty() {
             let bytes = &rest[..rest.len().min(step)];
             let piece = Piece { offset: 0, bytes, clear_set_id, continues: start.is_some(), append: true };
-            let (offset, taken) = match self.write_piece(piece).await? {
-                Some(taken) => (taken.offset, taken.bytes),
+            let (offset, accepted) = match self.write_piece(piece).await? {
+                Some(accepted) => (accepted.offset, accepted.bytes),
                 None => {
-                    // All of it is committed in one place, so it is one slice.
-                    let bytes = &bytes[..bytes.len().min(self.file.mounted.config.slice_bytes_max)];
+                    // The bytes are committed contiguously, so they must fit one slice.
+                    let bytes = &bytes[..bytes.len().min(self.file.mount.config.slice_bytes_max)];
                     let end = self.file.append(Piece { bytes, continues: false, ..piece }).await?;
                     (end.saturating_sub(bytes.len() as u64), bytes.len())
                 }
             };
             start = start.or(Some(offset));
-            rest = &rest[taken..];
+            rest = &rest[accepted..];
         }
         if plant!("shared-write-waits-in-memory", !self.is_delegated(), false) {
             self.fsync().await?;
@@ -303,41 +303,41 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         Ok(start.unwrap_or_else(|| self.size()))
     }
 
-    /// The most bytes taken in at once.
-    fn step(&self) -> usize {
-        let config = &self.file.mounted.config;
+    /// Max bytes buffered in one step.
+    fn piece_bytes_max(&self) -> usize {
+        let config = &self.file.mount.config;
         let limits = [config.file_unwritten_max, config.unwritten_max, config.commit_bytes_max()];
         limits.into_iter().fold(WRITE_BYTES_MAX, usize::min)
     }
 
-    /// Takes a piece in when there is memory for it. `None` if it is an append, and
-    /// only the metadata service knows where the file ends.
-    async fn write_piece(&self, piece: Piece<'_>) -> Result<Option<Taken>, FileError> {
-        let mut given_back = None;
+    /// Buffers a piece, waiting for memory if needed. `None` for an append if only the metadata service knows
+    /// where the file ends.
+    async fn write_piece(&self, piece: Piece<'_>) -> Result<Option<Accepted>, FileError> {
+        let mut released = None;
         loop {
             match self.file.try_write(piece) {
-                Ok(taken) => return Ok(Some(taken)),
-                Err(Full::EndUnknown) => return Ok(None),
-                Err(Full::File) => self.file.start_write_back(),
-                Err(Full::Mount) => self.files.free_memory()?,
-                Err(Full::Cluster(error)) => return Err(error),
+                Ok(accepted) => return Ok(Some(accepted)),
+                Err(Blocked::EndUnknown) => return Ok(None),
+                Err(Blocked::FileLimit) => self.file.start_write_back(),
+                Err(Blocked::MountLimit) => self.files.free_memory()?,
+                Err(Blocked::Cluster(error)) => return Err(error),
             }
-            // Asks to be woken and then looks again, so that nothing is missed.
-            match given_back.take() {
-                None => given_back = Some(self.file.mounted.unwritten.given_back()),
-                Some(given_back) => {
-                    let _ = given_back.await;
-                    self.check()?;
+            // Register for a wakeup, then check again, so that no wakeup is missed.
+            match released.take() {
+                None => released = Some(self.file.mount.unwritten.released()),
+                Some(released) => {
+                    let _ = released.await;
+                    self.check_errors()?;
                 }
             }
         }
     }
 
-    /// Waits until everything written to the file before now is committed, by whichever handle. As
-    /// close(2) and fsync(2) want it: what failed since this handle was opened is told every time.
+    /// Waits until all earlier writes to the file, through any handle, are committed. Every call reports
+    /// failures since this handle was opened, as close(2) and fsync(2) require.
     pub async fn fsync(&self) -> Result<(), FileError> {
         self.file.flush_grouped().await?;
-        self.check()
+        self.check_errors()
     }
 
     /// Returns a loss that no fsync(2) has reported yet, even one from before this handle was opened. PostgreSQL
@@ -346,55 +346,55 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         self.file.with(|state| state.report_error())
     }
 
-    /// As [`OpenFile::fsync`]: a file that is closed is on its servers.
+    /// Like [`OpenFile::fsync`]: closing a file makes its data durable.
     pub async fn flush(&self) -> Result<(), FileError> {
         plant!("close-does-not-wait", self.fsync().await, {
             self.file.start_write_back();
-            self.check()
+            self.check_errors()
         })
     }
 
-    /// Cuts or lengthens the file.
+    /// Sets the file size.
     pub async fn truncate(&self, size: u64) -> Result<(), FileError> {
-        self.check()?;
+        self.check_errors()?;
         if size > SIZE_MAX {
             return Err(FileError::TooLarge);
         }
         self.file.truncate(size).await
     }
 
-    /// Makes the file at least so long. Nothing is removed, also if another client has made it longer meanwhile.
+    /// Extends the file to at least `size`. Never shrinks it, even if another client has extended it further.
     pub async fn lengthen(&self, size: u64) -> Result<(), FileError> {
-        self.check()?;
+        self.check_errors()?;
         if size > SIZE_MAX {
             return Err(FileError::TooLarge);
         }
-        // Behind data that wait for space it would wait, too.
+        // Fail instead of queuing behind data that wait for space.
         self.file.flush().await?;
         self.file.lengthen(size).await
     }
 
-    /// Copies up to `length` bytes from `offset` on by reference: to another file, or elsewhere in this one. Returns
-    /// how many were copied; 0: the file ends before.
+    /// Copies up to `length` bytes at `offset` by reference, to another file or within this one. Returns the
+    /// number of bytes copied; 0 at the end of the file.
     ///
-    /// [`Refusal::Unsupported`]: nothing has changed, and the bytes are to be read and written.
+    /// On [`Refusal::Unsupported`] nothing has changed, and the caller must read and write instead.
     pub async fn copy_range(
         &self,
         offset: u64,
         (target, target_offset): (&Self, u64),
         length: u64,
     ) -> Result<u64, FileError> {
-        target.check()?;
+        target.check_errors()?;
         let (source, unsupported) = (self.inode(), FileError::Refused(Refusal::Unsupported));
-        let is_short = length < self.file.mounted.config.copy_bytes_min;
+        let is_short = length < self.file.mount.config.copy_bytes_min;
         if is_short && (offset > 0 || length < self.size()) {
             return Err(unsupported);
         }
-        // Unwritten data have no slice yet. What was written to the target comes before the copy.
+        // Uncommitted source data have no slice yet. Earlier writes to the target must precede the copy.
         plant!("copy-misses-unwritten-data", self.file.flush().await?, ());
         target.file.flush().await?;
-        // One change copies as much as one answer tells of.
-        let map = self.file.mounted.service.map(source, offset, length).await?;
+        // One change copies at most the range that one map reply covers.
+        let map = self.file.mount.service.map(source, offset, length).await?;
         let length = map.end.min(map.size.bytes).saturating_sub(offset);
         if length == 0 {
             return Ok(0);
@@ -402,8 +402,8 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         let copy = RangeCopy { source, source_offset: offset, offset: target_offset, length };
         match target.file.copy_range(copy).await {
             Ok(()) => Ok(length),
-            // The source has changed meanwhile, the servers have no room for more extents, or they are older than
-            // this change.
+            // The source has changed, the servers are at their extent limit, or they are too old for this
+            // operation.
             Err(FileError::Refused(Refusal::Conflict) | FileError::NoSpace { .. } | FileError::Io { .. }) => {
                 Err(unsupported)
             }
@@ -411,7 +411,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         }
     }
 
-    fn check(&self) -> Result<(), FileError> {
+    fn check_errors(&self) -> Result<(), FileError> {
         self.file.with(|state| state.error_since(self.errors_seen))
     }
 }

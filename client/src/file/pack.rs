@@ -1,5 +1,5 @@
-//! How runs of written bytes become slices. Pure. Scattered runs share a slice, also runs of different
-//! chunks: 1,024 random pages are one upload. Each extent lies within one chunk.
+//! Packs runs of written bytes into slices. Pure. Scattered runs share a slice, even across chunks: 1,024
+//! random pages are one upload. Each extent lies within one chunk.
 
 use super::dirty::Run;
 use bytes::{Bytes, BytesMut};
@@ -31,10 +31,9 @@ impl Packed {
     }
 }
 
-/// Packs runs, which are in the order of their offsets, none over another, into slices of at most
-/// `slice_bytes_max`.
+/// Packs sorted, non-overlapping runs into slices of at most `slice_bytes_max`.
 pub(super) fn pack(runs: &[Run], slice_bytes_max: usize) -> Vec<Packed> {
-    assert!(slice_bytes_max > 0, "a slice holds something");
+    assert!(slice_bytes_max > 0, "slice_bytes_max must be positive");
     let mut packed = Vec::new();
     let mut open: Vec<Run> = Vec::new();
     let mut open_bytes = 0;
@@ -45,8 +44,8 @@ pub(super) fn pack(runs: &[Run], slice_bytes_max: usize) -> Vec<Packed> {
                 packed.push(close(&mut open));
                 open_bytes = 0;
             }
-            let to_border = (CHUNK_BYTES - rest.offset % CHUNK_BYTES) as usize;
-            let length = rest.bytes.len().min(to_border).min(slice_bytes_max - open_bytes);
+            let to_boundary = (CHUNK_BYTES - rest.offset % CHUNK_BYTES) as usize;
+            let length = rest.bytes.len().min(to_boundary).min(slice_bytes_max - open_bytes);
             let bytes = rest.bytes.split_to(length);
             open.push(Run { offset: rest.offset, bytes });
             rest.offset += length as u64;
@@ -91,29 +90,29 @@ fn close(open: &mut Vec<Run>) -> Packed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::chance::{Dice, stream};
     use mooseng_core::id::Slot;
+    use mooseng_core::random::{Rng, stream};
 
     #[test]
-    fn every_byte_is_in_one_slice_at_its_place() {
+    fn packing_preserves_every_byte_and_its_offset() {
         let slice = SliceId::new(0, Slot::default(), 1).unwrap();
         for seed in 0..300 {
-            let mut dice = stream(seed, "pack", 0, 0);
-            let mut at = CHUNK_BYTES * dice.below(2) + CHUNK_BYTES - 3_000;
+            let mut rng = stream(seed, "pack", 0, 0);
+            let mut at = CHUNK_BYTES * rng.below(2) + CHUNK_BYTES - 3_000;
             let mut runs = Vec::new();
-            for _ in 0..dice.between(1, 12) {
-                at += dice.below(600);
-                let length = dice.between(1, 900) as usize;
-                let bytes: Vec<u8> = (0..length).map(|_| dice.word() as u8).collect();
+            for _ in 0..rng.between(1, 12) {
+                at += rng.below(600);
+                let length = rng.between(1, 900) as usize;
+                let bytes: Vec<u8> = (0..length).map(|_| rng.word() as u8).collect();
                 runs.push(Run { offset: at, bytes: bytes.into() });
                 at += length as u64;
             }
-            let most = dice.between(1, 2_000) as usize;
+            let bytes_max = rng.between(1, 2_000) as usize;
             let mut extents: Vec<(FileExtent, Bytes)> = Vec::new();
-            for packed in pack(&runs, most) {
-                assert!(packed.bytes.len() <= most && !packed.bytes.is_empty());
+            for packed in pack(&runs, bytes_max) {
+                assert!(packed.bytes.len() <= bytes_max && !packed.bytes.is_empty());
                 for extent in packed.extents(slice) {
-                    assert!(extent.is_possible(), "{extent:?}");
+                    assert!(extent.is_valid(), "{extent:?}");
                     let from = extent.slice_offset as usize;
                     extents.push((extent, packed.bytes.slice(from..from + extent.length as usize)));
                 }

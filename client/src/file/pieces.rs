@@ -1,12 +1,12 @@
-//! A map that takes several answers, between which the file may change. Pure.
+//! An extent map that spans several replies, between which the file may change. Pure.
 
 use super::service::{RangeMap, Size};
 
-/// Answers for adjacent ranges, in the order of their offsets.
+/// Replies for adjacent ranges, sorted by offset.
 pub(super) struct Pieces(pub(super) Vec<RangeMap>);
 
 impl Pieces {
-    pub(super) fn are_of_one_version(&self) -> bool {
+    pub(super) fn have_same_version(&self) -> bool {
         self.0.windows(2).all(|pair| pair[0].size == pair[1].size)
     }
 
@@ -16,15 +16,16 @@ impl Pieces {
         ends.map(|end| (std::mem::replace(&mut from, end), end)).collect()
     }
 
-    /// Do later answers for `ranges` show that all pieces are true of the newest version among them?
+    /// Do later replies for `ranges` confirm that all pieces are valid for the newest version among them?
     ///
-    /// Every write makes a new slice. So a piece that is the same before and after that version was not overwritten.
+    /// Every write creates a new slice. So a piece that is the same before and after that version was not
+    /// overwritten.
     pub(super) fn are_confirmed_by(&self, ranges: &[(u64, u64)], later: &[Vec<RangeMap>]) -> bool {
         assert!(ranges.len() == self.0.len() && later.len() == self.0.len(), "one of each per piece");
         let newest = self.newest();
         self.0.iter().zip(ranges).zip(later).all(|((piece, &(from, to)), later)| {
             let before = piece.extents.iter().filter_map(|extent| extent.clipped(from, to));
-            let after = later.iter().flat_map(|answer| &answer.extents).copied();
+            let after = later.iter().flat_map(|reply| &reply.extents).copied();
             piece.size == newest || (piece.size.bytes.min(to) == newest.bytes.min(to) && before.eq(after))
         })
     }

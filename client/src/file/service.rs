@@ -1,4 +1,4 @@
-//! What an open file asks of the metadata service, in the file's own words.
+//! The interface that open files need from the metadata service.
 
 use super::error::FileError;
 use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
@@ -7,7 +7,7 @@ use mooseng_core::namespace::{Attr, CommitTerms};
 use mooseng_core::time::WallTime;
 use std::future::Future;
 
-/// How long a file is, and the version of its inode that says so.
+/// A file's size at a version of its inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Size {
     pub bytes: u64,
@@ -20,8 +20,7 @@ impl From<&Attr> for Size {
     }
 }
 
-/// What a range of a file is made of: extents in order, none over another; what none covers reads
-/// as zeros. It speaks for the range up to `end`.
+/// The extent map of a file range up to `end`. Extents are sorted and do not overlap; gaps read as zeros.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeMap {
     pub size: Size,
@@ -39,7 +38,7 @@ pub struct Commit {
     pub terms: CommitTerms,
 }
 
-/// Bytes of `source` that a file is to show from `offset` on.
+/// A range of `source` to copy to `offset` in the target file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RangeCopy {
     pub source: InodeId,
@@ -48,7 +47,7 @@ pub struct RangeCopy {
     pub length: u64,
 }
 
-/// Why the contents of an open file may be kept here, and data written to it committed later.
+/// The basis on which a client may cache a file's contents and buffer writes to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delegation {
     /// The file was delegated at this index of the metadata service's log.
@@ -57,22 +56,22 @@ pub enum Delegation {
     CloseToOpen(u64),
 }
 
-/// The permission for all this was asked for when the file was opened.
+/// Metadata operations on an open file. Permissions were checked at open.
 pub trait FileService: Send + Sync + 'static {
-    /// Up to `count` numbers of slices, at least one, for this file and others of its slot.
+    /// Grants 1 to `count` slice ids, usable by any file in this file's slot.
     fn grant(
         &self,
         inode: InodeId,
         count: u32,
     ) -> impl Future<Output = Result<Vec<SliceId>, FileError>> + Send;
 
-    /// Gives slices back that were not committed and never will be.
+    /// Releases slices that will never be committed.
     fn abandon(&self, slices: Vec<SliceId>) -> impl Future<Output = Result<(), FileError>> + Send;
 
     fn commit(&self, inode: InodeId, commit: Commit) -> impl Future<Output = Result<Size, FileError>> + Send;
 
-    /// May the contents of an open file be kept here? Otherwise a write is committed before it returns, and a
-    /// read asks what the file is made of.
+    /// The file's current delegation. Without one, each write commits before it returns, and each read
+    /// fetches the map.
     fn delegation(&self, inode: InodeId) -> Option<Delegation>;
 
     fn map(
@@ -84,10 +83,10 @@ pub trait FileService: Send + Sync + 'static {
 
     fn truncate(&self, inode: InodeId, size: u64) -> impl Future<Output = Result<Size, FileError>> + Send;
 
-    /// The file is at least so long afterwards.
+    /// Extends the file to at least `size`.
     fn lengthen(&self, inode: InodeId, size: u64) -> impl Future<Output = Result<Size, FileError>> + Send;
 
-    /// Both files refer to the same slices afterwards.
+    /// Copies by reference: both files share the slices afterwards.
     fn copy_range(
         &self,
         inode: InodeId,

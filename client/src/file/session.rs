@@ -1,5 +1,5 @@
-//! The metadata service as an open file sees it, through a session or whatever else asks it. The permission was asked for
-//! when the file was opened, so what is asked here is asked in nobody's name.
+//! Implements [`FileService`] over a session or another metadata client. Permissions were checked at open, so
+//! these requests carry no caller identity.
 
 use super::error::FileError;
 use super::service::{Commit, Delegation, FileService, RangeCopy, RangeMap, Size};
@@ -9,7 +9,7 @@ use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, AttrChange, Op, Outcome, Query};
 use std::future::Future;
 
-/// Whoever asks the metadata service in an open file's name.
+/// Sends changes and queries to the metadata service on behalf of open files.
 pub trait Metadata: Send + Sync + 'static {
     fn change(&self, op: &Op) -> impl Future<Output = Result<Outcome, ClientError>> + Send;
 
@@ -28,7 +28,7 @@ impl<E: Env> Metadata for Session<E> {
         Ok(self.query(query).await?.outcome)
     }
 
-    /// Whoever uses a session without a mount writes back at close, and looks again at open.
+    /// A session without a mount has close-to-open consistency.
     fn delegation(&self, _: InodeId) -> Option<Delegation> {
         Some(Delegation::CloseToOpen(u64::from(self.is_lost())))
     }
@@ -40,7 +40,7 @@ impl<M: Metadata> FileService for M {
             Answer::Slices { first, count } => {
                 Ok((0..u64::from(count)).filter_map(|at| first.plus(at)).collect())
             }
-            other => Err(surprise(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -62,7 +62,7 @@ impl<M: Metadata> FileService for M {
             Answer::Map { attr, extents, slices, end } => {
                 Ok(RangeMap { size: (&attr).into(), extents, slices, end })
             }
-            other => Err(surprise(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -85,11 +85,11 @@ impl<M: Metadata> FileService for M {
 fn size(answer: Answer) -> Result<Size, FileError> {
     match answer {
         Answer::Attr(attr) => Ok((&attr).into()),
-        other => Err(surprise(&other)),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
-/// The service may be of another version, or broken: that is no reason to panic.
-fn surprise(answer: &Answer) -> FileError {
-    FileError::Io { what: format!("the metadata service answered something else: {answer:?}") }
+/// An error, not a panic: the service may run another version, or be faulty.
+fn unexpected_reply(answer: &Answer) -> FileError {
+    FileError::Io { what: format!("unexpected reply from the metadata service: {answer:?}") }
 }

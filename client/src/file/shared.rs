@@ -1,13 +1,13 @@
-//! One file that is open on this mount, shared by all its handles: takes writes in, and keeps account of the
-//! memory that they take until they are committed.
+//! An open file, shared by all its handles on this mount. Buffers writes and accounts for their memory until
+//! they are committed.
 
 use super::FileConfig;
-use super::budget::{Budget, Share};
+use super::budget::{Budget, Permit};
 use super::dirty::Run;
 use super::error::FileError;
 use super::grants::Grants;
 use super::service::{FileService, RangeCopy, Size};
-use super::state::State;
+use super::state::FileState;
 use crate::data::Store;
 use futures::channel::oneshot;
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
@@ -19,11 +19,11 @@ use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// With so many sets of a file in flight, further small synchronous writes share one set.
+/// With this many sets of a file in flight, further small synchronous writes share one set.
 const GROUP_COMMIT_UPLOADS: usize = 2;
 
-/// What all files of a mount share.
-pub(super) struct Mounted<E: Env, S> {
+/// Resources shared by all files of a mount.
+pub(super) struct MountContext<E: Env, S> {
     pub(super) env: E,
     pub(super) config: FileConfig,
     pub(super) store: Store<E>,
@@ -31,32 +31,32 @@ pub(super) struct Mounted<E: Env, S> {
     pub(super) grants: Grants,
     pub(super) unwritten: Arc<Budget>,
     pub(super) ahead: Arc<Budget>,
-    /// Until then small writes of a storage class go to chunk servers first: the metadata service has refused them.
-    pub(super) stored_first: Mutex<BTreeMap<StorageClass, Instant>>,
+    /// Per storage class: until when inline writes are suspended after the metadata service refused one.
+    pub(super) inline_backoff: Mutex<BTreeMap<StorageClass, Instant>>,
 }
 
-pub(super) struct Shared<E: Env, S> {
-    pub(super) mounted: Arc<Mounted<E, S>>,
+pub(super) struct SharedFile<E: Env, S> {
+    pub(super) mount: Arc<MountContext<E, S>>,
     pub(super) inode: InodeId,
     inner: Mutex<Inner>,
 }
 
 struct Inner {
-    state: State,
+    state: FileState,
     class: StorageClass,
     /// Memory of the open write set, and of each sealed one.
-    share: Option<Share>,
-    shares: BTreeMap<u64, Share>,
-    /// A task will seal the open set when it has become old.
+    permit: Option<Permit>,
+    permits: BTreeMap<u64, Permit>,
+    /// A timer task will seal the open set after `dirty_age`.
     timer: bool,
 }
 
 impl Inner {
     fn seal(&mut self) {
         let Some((number, bytes)) = self.state.seal() else { return };
-        if let Some(share) = &mut self.share {
-            let share = share.split(bytes);
-            self.shares.insert(number, share);
+        if let Some(permit) = &mut self.permit {
+            let permit = permit.split(bytes);
+            self.permits.insert(number, permit);
         }
     }
 }
@@ -70,12 +70,12 @@ pub(super) struct Piece<'a> {
     pub(super) clear_set_id: bool,
     /// It is not the first piece of its call.
     pub(super) continues: bool,
-    /// It belongs behind the end of the file, whatever the offset says.
+    /// Write at the end of the file and ignore `offset`.
     pub(super) append: bool,
 }
 
-/// The bytes of a piece that are in a write set now.
-pub(super) struct Taken {
+/// The range of a piece that was added to a write set.
+pub(super) struct Accepted {
     pub(super) offset: u64,
     pub(super) bytes: usize,
     /// False: the writer has to wait for their commit.
@@ -84,48 +84,53 @@ pub(super) struct Taken {
 
 /// Why a write has to wait, or fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Full {
-    File,
-    Mount,
+pub(super) enum Blocked {
+    FileLimit,
+    MountLimit,
     Cluster(FileError),
     /// Other clients have the file open: only the metadata service knows where it ends.
     EndUnknown,
 }
 
-impl<E: Env, S: FileService> Shared<E, S> {
-    pub(super) fn new(mounted: Arc<Mounted<E, S>>, inode: InodeId, class: StorageClass, size: Size) -> Self {
-        let state = State::new(size);
-        let (share, shares, timer) = (None, BTreeMap::new(), false);
-        Self { mounted, inode, inner: Mutex::new(Inner { state, class, share, shares, timer }) }
+impl<E: Env, S: FileService> SharedFile<E, S> {
+    pub(super) fn new(
+        mount: Arc<MountContext<E, S>>,
+        inode: InodeId,
+        class: StorageClass,
+        size: Size,
+    ) -> Self {
+        let state = FileState::new(size);
+        let (permit, permits, timer) = (None, BTreeMap::new(), false);
+        Self { mount, inode, inner: Mutex::new(Inner { state, class, permit, permits, timer }) }
     }
 
-    pub(super) fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
-        look(&mut self.lock().state)
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut FileState) -> T) -> T {
+        f(&mut self.lock().state)
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes in what an answer says of the file, if it is newer.
-    pub(super) fn learn(&self, class: StorageClass, size: Size) {
+    /// Applies attributes from the metadata service. A stale size is ignored.
+    pub(super) fn update(&self, class: StorageClass, size: Size) {
         let mut inner = self.lock();
         inner.class = class;
-        inner.state.learn(size);
+        inner.state.update(size);
     }
 
-    /// Waits until `look` finds something.
-    pub(super) async fn wait_for<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
+    /// Waits until `f` returns `Some`.
+    pub(super) async fn wait_for<T>(&self, mut f: impl FnMut(&mut FileState) -> Option<T>) -> T {
         loop {
-            let turn = {
+            let receiver = {
                 let state = &mut self.lock().state;
-                if let Some(found) = look(state) {
+                if let Some(found) = f(state) {
                     return found;
                 }
                 state.wait()
             };
-            // An error means that the waker was dropped with its place: look again either way.
-            let _ = turn.await;
+            // An error means that the sender was dropped. Check again either way.
+            let _ = receiver.await;
         }
     }
 
@@ -134,51 +139,56 @@ impl<E: Env, S: FileService> Shared<E, S> {
         self.wait_for(|state| state.is_first(number).then_some(())).await;
     }
 
-    /// Takes a piece of a write in, if there is memory for it. An append is taken up to the border of a chunk, so
-    /// that it is one run.
-    pub(super) fn try_write(self: &Arc<Self>, mut piece: Piece<'_>) -> Result<Taken, Full> {
-        let Mounted { config, service, .. } = &*self.mounted;
+    /// Buffers a piece of a write if memory is available. An append stops at a chunk boundary, so that it is
+    /// one run.
+    pub(super) fn try_write(self: &Arc<Self>, mut piece: Piece<'_>) -> Result<Accepted, Blocked> {
+        let MountContext { config, service, .. } = &*self.mount;
         let mut guard = self.lock();
         let inner = &mut *guard;
-        // Looked at under the lock: whoever ends the delegation then finds these bytes among the unwritten ones.
+        // Checked under the lock, so that the task that ends the delegation sees these bytes and flushes
+        // them.
         let delegation = service.delegation(self.inode);
         if piece.append {
             let is_end_known = delegation.is_some() && !inner.state.has_queued_append();
             if !plant!("append-at-the-known-end", is_end_known, true) {
-                return Err(Full::EndUnknown);
+                return Err(Blocked::EndUnknown);
             }
             piece.offset = inner.state.size();
-            let to_border = CHUNK_BYTES - piece.offset % CHUNK_BYTES;
-            piece.bytes = &piece.bytes[..piece.bytes.len().min(to_border as usize)];
+            let to_boundary = CHUNK_BYTES - piece.offset % CHUNK_BYTES;
+            piece.bytes = &piece.bytes[..piece.bytes.len().min(to_boundary as usize)];
             if piece.offset + piece.bytes.len() as u64 > SIZE_MAX {
-                return Err(Full::Cluster(FileError::TooLarge));
+                return Err(Blocked::Cluster(FileError::TooLarge));
             }
         }
         let bytes = piece.bytes.len();
-        inner.state.has_space().map_err(Full::Cluster)?;
-        if inner.state.dirty_bytes() == 0 && self.mounted.store.is_full(inner.class) {
-            return Err(Full::Cluster(FileError::NoSpace { what: "the chunk servers are full".to_owned() }));
+        inner.state.has_space().map_err(Blocked::Cluster)?;
+        if inner.state.dirty_bytes() == 0 && self.mount.store.is_full(inner.class) {
+            return Err(Blocked::Cluster(FileError::NoSpace {
+                what: "the chunk servers are full".to_owned(),
+            }));
         }
         if inner.state.unwritten_bytes() + bytes > config.file_unwritten_max
             || inner.state.has_too_many_sets()
         {
-            return Err(Full::File);
+            return Err(Blocked::FileLimit);
         }
-        let Some(mut share) = self.mounted.unwritten.try_take(bytes) else { return Err(Full::Mount) };
-        let fits = inner.state.has_room(bytes, &config.commit, config.slice_bytes_max);
-        if !fits || inner.state.differs(delegation) {
+        let Some(mut permit) = self.mount.unwritten.try_acquire(bytes) else {
+            return Err(Blocked::MountLimit);
+        };
+        let fits = inner.state.fits_commit(bytes, &config.commit, config.slice_bytes_max);
+        if !fits || inner.state.delegation_differs(delegation) {
             inner.seal();
         }
         let grown = inner.state.write(piece, delegation);
-        inner.state.written = self.mounted.env.clock().wall();
-        share.shrink(grown);
-        match &mut inner.share {
-            Some(all) => all.join(share),
-            None => inner.share = Some(share),
+        inner.state.written = self.mount.env.clock().wall();
+        permit.shrink(grown);
+        match &mut inner.permit {
+            Some(all) => all.join(permit),
+            None => inner.permit = Some(permit),
         }
         let due = inner.state.dirty_bytes() >= config.flush_bytes
             || inner.state.is_set_full(&config.commit)
-            || self.mounted.env.buggify("write-back at once");
+            || self.mount.env.buggify("write-back at once");
         if due && inner.state.uploads() < config.batches_max {
             inner.seal();
         }
@@ -189,25 +199,25 @@ impl<E: Env, S: FileService> Shared<E, S> {
         if wants_timer {
             self.seal_later();
         }
-        Ok(Taken { offset: piece.offset, bytes, delegated: delegation.is_some() })
+        Ok(Accepted { offset: piece.offset, bytes, delegated: delegation.is_some() })
     }
 
     fn seal_later(self: &Arc<Self>) {
-        let (file, wait) = (self.clone(), self.mounted.config.dirty_age);
-        self.mounted.env.spawn("write-back timer", async move {
-            sleep(&file.mounted.env, wait).await;
+        let (file, wait) = (self.clone(), self.mount.config.dirty_age);
+        self.mount.env.spawn("write-back timer", async move {
+            sleep(&file.mount.env, wait).await;
             file.lock().timer = false;
             file.start_write_back();
         });
     }
 
-    /// Seals the open set and uploads it as soon as it may be.
+    /// Seals the open set and uploads it as soon as the upload limit allows.
     pub(super) fn start_write_back(self: &Arc<Self>) {
         self.lock().seal();
         self.start_uploads();
     }
 
-    /// The same for a caller that waits: small sets go inside their commits.
+    /// Starts write-back for a caller that waits, so small sets are committed inline.
     fn start_flush(self: &Arc<Self>) {
         {
             let mut inner = self.lock();
@@ -219,26 +229,26 @@ impl<E: Env, S: FileService> Shared<E, S> {
 
     pub(super) fn next_upload(&self) -> Option<(u64, StorageClass, Vec<Run>)> {
         let mut inner = self.lock();
-        let (number, runs) = inner.state.next_upload(self.mounted.config.batches_max)?;
+        let (number, runs) = inner.state.next_upload(self.mount.config.batches_max)?;
         Some((number, inner.class, runs))
     }
 
-    /// The first change in the queue is committed, or has failed for good.
+    /// Records that the first queued change was committed or failed permanently.
     pub(super) fn finished(self: &Arc<Self>, number: u64, outcome: Result<Option<Size>, FileError>) {
-        let share = {
+        let permit = {
             let mut inner = self.lock();
             inner.state.finished(number, outcome);
-            if inner.state.dirty_bytes() >= self.mounted.config.flush_bytes {
+            if inner.state.dirty_bytes() >= self.mount.config.flush_bytes {
                 inner.seal();
             }
-            inner.shares.remove(&number)
+            inner.permits.remove(&number)
         };
-        drop(share);
+        drop(permit);
         self.start_uploads();
     }
 
-    /// Waits until everything written to the file before now is committed, or has failed. Fails at once while
-    /// there is no free space: the data stay here and are committed when there is.
+    /// Waits until all earlier writes are committed or have failed. Fails immediately if there is no free
+    /// space: the data stay buffered and are committed later.
     pub(super) async fn flush(self: &Arc<Self>) -> Result<(), FileError> {
         self.start_flush();
         self.wait_for_commits(self.with(|state| state.number_next())).await
@@ -246,7 +256,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
 
     /// Flushes with group commit: a small set stays open for other writers while it would only wait for its turn.
     pub(super) async fn flush_grouped(self: &Arc<Self>) -> Result<(), FileError> {
-        let stays_open = |state: &State| {
+        let stays_open = |state: &FileState| {
             let is_small = (1..INLINE_BYTES_MAX as usize).contains(&state.dirty_bytes());
             is_small && state.uploads() >= GROUP_COMMIT_UPLOADS && state.has_space().is_ok()
         };
@@ -260,20 +270,20 @@ impl<E: Env, S: FileService> Shared<E, S> {
         if is_sealed.await { self.wait_for_commits(set + 1).await } else { self.flush().await }
     }
 
-    /// See [`State::wait_for_space`]. Seals writes that have not returned, so that they are refused, too.
-    pub(super) fn wait_for_space(&self, number: u64, why: FileError) {
+    /// See [`FileState::wait_for_space`]. Seals writes that have not returned, so that they are refused, too.
+    pub(super) fn wait_for_space(&self, number: u64, error: FileError) {
         let mut inner = self.lock();
-        if !inner.state.differs(None) {
+        if !inner.state.delegation_differs(None) {
             inner.seal();
         }
-        inner.state.wait_for_space(number, why);
+        inner.state.wait_for_space(number, error);
     }
 
-    /// Waits until all changes before this one are over. Fails while there is no free space.
+    /// Waits until all changes before this one have finished. Fails while there is no free space.
     async fn wait_for_commits(&self, number: u64) -> Result<(), FileError> {
-        self.wait_for(
-            |state| if state.is_over(number) { Some(Ok(())) } else { state.has_space().err().map(Err) },
-        )
+        self.wait_for(|state| {
+            if state.is_done_before(number) { Some(Ok(())) } else { state.has_space().err().map(Err) }
+        })
         .await
     }
 
@@ -282,62 +292,64 @@ impl<E: Env, S: FileService> Shared<E, S> {
     pub(super) async fn flush_delegated(self: &Arc<Self>) {
         self.start_flush();
         if let Some(last) = self.with(|state| state.delegated_last()) {
-            self.wait_for(|state| (state.is_over(last + 1) || state.has_space().is_err()).then_some(()))
-                .await;
+            self.wait_for(|state| {
+                (state.is_done_before(last + 1) || state.has_space().is_err()).then_some(())
+            })
+            .await;
         }
     }
 
-    /// Appends bytes wherever the file ends when they are committed, all of them in one place. Returns the size
-    /// of the file behind them.
+    /// Appends bytes contiguously at the end of the file as of their commit. Returns the size after the
+    /// append.
     pub(super) async fn append(self: &Arc<Self>, piece: Piece<'_>) -> Result<u64, FileError> {
         let (report, reported) = oneshot::channel();
         {
             let mut inner = self.lock();
             inner.state.has_space()?;
             inner.seal();
-            inner.state.written = self.mounted.env.clock().wall();
+            inner.state.written = self.mount.env.clock().wall();
             inner.state.queue_append(piece, report);
         }
         self.start_uploads();
         reported.await.unwrap_or_else(|_| Err(FileError::shutting_down())).map(|size| size.bytes)
     }
 
-    /// A change by this mount, other than a write, was answered with this.
-    pub(super) fn changed_here(&self, size: Size) {
-        let delegation = self.mounted.service.delegation(self.inode);
-        self.with(|state| state.changed_here(size, delegation));
+    /// Records the result of a change by this mount other than a write.
+    pub(super) fn on_local_change(&self, size: Size) {
+        let delegation = self.mount.service.delegation(self.inode);
+        self.with(|state| state.on_local_change(size, delegation));
     }
 
     pub(super) fn is_delegated(&self) -> bool {
-        self.mounted.service.delegation(self.inode).is_some()
+        self.mount.service.delegation(self.inode).is_some()
     }
 
-    /// Truncates or lengthens the file, behind everything that was written before. It takes its turn even if
-    /// the caller stops waiting: later changes stand behind it.
+    /// Sets the file size after all earlier writes. Runs even if the caller stops waiting, because later
+    /// changes queue behind it.
     pub(super) async fn truncate(self: &Arc<Self>, size: u64) -> Result<(), FileError> {
-        // Behind data that wait for space it would wait, too, and the kernel would let no process remove the file.
+        // Fail instead of queuing behind data that wait for space: meanwhile the kernel would block removing
+        // the file.
         if self.with(|state| state.has_unwritten_below(size)) {
-            plant!("cut-leaves-what-is-dirty", self.flush().await?, ());
+            plant!("truncate-skips-dirty-data", self.flush().await?, ());
         }
         let number = {
             let mut inner = self.lock();
-            plant!("cut-leaves-what-is-dirty", inner.seal(), ());
-            inner.state.queue_cut(size)
+            plant!("truncate-skips-dirty-data", inner.seal(), ());
+            inner.state.queue_truncation(size)
         };
         let truncate =
-            async move |file: Arc<Self>| file.mounted.service.truncate(file.inode, size).await.map(Some);
+            async move |file: Arc<Self>| file.mount.service.truncate(file.inode, size).await.map(Some);
         self.resize(number, truncate).await
     }
 
-    /// Makes the file at least so long, in its turn as a truncation. It removes nothing, whatever other clients have
-    /// written.
+    /// Extends the file to at least `size`, queued like a truncation. Never removes other clients' data.
     pub(super) async fn lengthen(self: &Arc<Self>, size: u64) -> Result<(), FileError> {
-        self.grow(async move |file: Arc<Self>| file.mounted.service.lengthen(file.inode, size).await).await
+        self.grow(async move |file: Arc<Self>| file.mount.service.lengthen(file.inode, size).await).await
     }
 
-    /// Shows bytes of another file, in its turn as a truncation.
+    /// Copies a range into this file by reference, queued like a truncation.
     pub(super) async fn copy_range(self: &Arc<Self>, copy: RangeCopy) -> Result<(), FileError> {
-        self.grow(async move |file: Arc<Self>| file.mounted.service.copy_range(file.inode, copy).await).await
+        self.grow(async move |file: Arc<Self>| file.mount.service.copy_range(file.inode, copy).await).await
     }
 
     /// Queues a change that never shortens the file, and waits for it.
@@ -356,14 +368,14 @@ impl<E: Env, S: FileService> Shared<E, S> {
         };
         let grow = move |file: Arc<Self>| async move {
             let size = change(file.clone()).await?;
-            // The answer may include another client's changes: what is unwritten here was not written over those.
-            file.changed_here(size);
+            // The reply may include another client's changes, so it must not simply become the base version.
+            file.on_local_change(size);
             Ok(None)
         };
         self.resize(number, grow).await
     }
 
-    /// Changes the size in its turn. The outcome is that of [`State::finished`].
+    /// Changes the size in its turn. The outcome is that of [`FileState::finished`].
     async fn resize<F>(
         self: &Arc<Self>,
         number: u64,
@@ -375,7 +387,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
         self.start_uploads();
         let (report, reported) = oneshot::channel();
         let file = self.clone();
-        self.mounted.env.spawn("resize", async move {
+        self.mount.env.spawn("resize", async move {
             file.wait_for_turn(number).await;
             let outcome = change(file.clone()).await;
             file.finished(number, outcome.clone());

@@ -1,4 +1,4 @@
-//! Which parts of slices are read to get at extents. Pure. Reading a little too much costs less than one more
+//! Merges nearby extents of a slice into spans to read. Pure. Reading a small gap costs less than another
 //! request.
 
 use mooseng_core::extent::FileExtent;
@@ -15,8 +15,8 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Where one of its extents lies in its bytes.
-    pub(super) fn place_of(&self, extent: &FileExtent) -> Range<usize> {
+    /// The position of one of the span's extents within its bytes.
+    pub(super) fn range_of(&self, extent: &FileExtent) -> Range<usize> {
         let start = (extent.slice_offset - self.from) as usize;
         start..start + extent.length as usize
     }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn extents_that_lie_close_together_in_a_slice_are_read_at_once() {
+    fn nearby_extents_of_a_slice_share_a_span() {
         let slice = |number| SliceId::from_raw(number).unwrap();
         let extent = |offset, length, number, slice_offset| FileExtent {
             offset,

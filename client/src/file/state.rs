@@ -1,20 +1,20 @@
-//! What a mount knows of one open file: what is dirty, what is being written back and in which order, what
-//! failed, how long the file is. Pure; the drivers beside it carry it out.
+//! A mount's state of one open file: dirty data, the write-back queue, errors and size. Pure; sibling modules
+//! do the I/O.
 //!
 //! ```text
 //!   write -> open write set -> set 7 (waits for an upload)
 //!                              set 6 \
-//!                              set 5  > uploaded side by side, committed in this order
+//!                              set 5  > uploaded concurrently, committed in this order
 //!                              set 4 /
 //!            a read shows the committed bytes, over them sets 4 to 7, over them the open set
 //! ```
 //!
-//! The open set is sealed before it could exceed what one commit may hold. A set holds everything that was
-//! written after the set before it, so nobody ever sees a later write without the earlier ones.
+//! The open set is sealed before it could exceed the commit limits. A set holds all writes since the previous
+//! set, so no reader sees a later write without the earlier ones.
 
 use super::dirty::{Dirty, Run};
 use super::error::FileError;
-use super::map::Maps;
+use super::map::MapCache;
 use super::service::{Delegation, Size};
 use super::shared::Piece;
 use bytes::Bytes;
@@ -26,10 +26,10 @@ use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Sealed sets of one file that wait at most: many tiny writes make sets of few bytes.
+/// Max queued sets per file. A byte limit is not enough: tiny writes produce many small sets.
 const SETS_MAX: usize = 256;
 
-/// What one commit may hold.
+/// Size limits of one commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CommitLimits {
     pub extents_max: usize,
@@ -43,58 +43,57 @@ impl Default for CommitLimits {
 }
 
 impl CommitLimits {
-    /// Do so many runs and bytes fit? Each run is an extent, and one more wherever a slice ends within a run.
-    fn hold(&self, runs: usize, bytes: usize, slice_bytes_max: usize) -> bool {
+    /// Do this many runs and bytes fit? Each run is an extent, and one more wherever a slice ends within a run.
+    fn allows(&self, runs: usize, bytes: usize, slice_bytes_max: usize) -> bool {
         let slices = bytes.div_ceil(slice_bytes_max);
         slices <= self.slices_max && runs + slices.saturating_sub(1) <= self.extents_max
     }
 }
 
-/// What takes its turn among the changes of one file: a sealed write set, or a truncation.
+/// An entry in a file's queue of changes: a sealed write set, or a size change.
 #[derive(Debug)]
 struct Change {
     number: u64,
-    /// Of a write set.
+    /// Empty unless this is a write set.
     runs: Vec<Run>,
     bytes: usize,
     clear_set_id: bool,
-    /// Of a set that was written while the file was delegated, by calls that did not wait for its commit.
+    /// The delegation under which the set was written, if any. Such writes do not wait for their commit.
     delegation: Option<Delegation>,
-    /// It begins with the rest of a write whose first part is in the set before.
+    /// The set continues a write that began in the previous set.
     continues: bool,
     uploading: bool,
     /// Its writers got this error while an earlier set waited for space, so it must not be committed.
     refused: Option<FileError>,
-    /// Of a truncation: the new size. Of a lengthening and a copy, which cut nothing off: `u64::MAX`.
-    cut: Option<u64>,
-    /// Of an append, whose bytes belong wherever the file ends when they are committed.
+    /// A truncation's new size. `u64::MAX` for a lengthening or a copy, which remove nothing.
+    truncate_to: Option<u64>,
+    /// Set for an append, whose offset is the end of the file as of its commit.
     append: Option<Append>,
 }
 
 impl Change {
     /// Is it a write set whose writes return only when it is committed?
     fn is_write_through(&self) -> bool {
-        self.cut.is_none() && self.delegation.is_none()
+        self.truncate_to.is_none() && self.delegation.is_none()
     }
 }
 
-/// Who waits for the outcome of an append.
-type Report = oneshot::Sender<Result<Size, FileError>>;
+/// Sends the outcome of an append to its caller.
+type AppendSender = oneshot::Sender<Result<Size, FileError>>;
 
 #[derive(Debug)]
 struct Append {
     /// `None`: the append was refused before its turn, and its caller has the error.
-    report: Option<Report>,
-    /// How many failures there were when it was queued.
+    report: Option<AppendSender>,
+    /// The file's error count when the append was queued.
     errors: u64,
 }
 
-/// The size that was committed last, as far as this mount knows, and the version that said so; also when
-/// the file is closed.
+/// The latest committed size and version known to this mount. Outlives the open file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known(Arc<Mutex<Size>>);
+pub(super) struct CommittedSize(Arc<Mutex<Size>>);
 
-impl Known {
+impl CommittedSize {
     fn new(size: Size) -> Self {
         Self(Arc::new(Mutex::new(size)))
     }
@@ -109,28 +108,28 @@ impl Known {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct FileState {
     open: Dirty,
     /// The delegation under which the open set is written.
     open_delegation: Option<Delegation>,
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
-    /// It begins in the midst of a write.
+    /// The open set continues a write that began in the previous set.
     open_continues: bool,
     changes: VecDeque<Change>,
     change_next: u64,
-    /// Somebody waits for the changes before this one.
+    /// A caller waits for all changes with lower numbers.
     awaited: u64,
-    known: Known,
-    /// The version of the file over which unwritten data were written.
-    base: u64,
-    /// When the newest write was taken in.
+    committed: CommittedSize,
+    /// The file version on which the uncommitted writes are based.
+    base_version: u64,
+    /// The time of the latest write.
     pub(super) written: WallTime,
-    /// Grows whenever known maps, and what was read by them, become invalid.
+    /// Incremented whenever cached maps, and data read through them, become invalid.
     pub(super) generation: u64,
-    /// How often the file was truncated, here or elsewhere, as far as is known here.
-    pub(super) cuts: u64,
-    pub(super) maps: Maps,
+    /// The number of local and remote truncations that this mount has seen.
+    pub(super) truncations: u64,
+    pub(super) maps: MapCache,
     errors: u64,
     /// How many of the errors an fsync has reported.
     errors_reported: u64,
@@ -139,37 +138,37 @@ pub(super) struct State {
     pub(super) refused_last: Option<u64>,
     /// The change that failed last.
     failed_last: Option<u64>,
-    /// Where the data begin that were discarded because a truncation behind them removes them.
+    /// The lowest offset of data that were discarded because a queued truncation removes them.
     discarded_from: Option<u64>,
     /// Why write-back waits for free space, while it does.
     no_space: Option<FileError>,
     waiting: Vec<oneshot::Sender<()>>,
 }
 
-impl State {
+impl FileState {
     pub(super) fn new(size: Size) -> Self {
-        Self { known: Known::new(size), ..Self::default() }
+        Self { committed: CommittedSize::new(size), ..Self::default() }
     }
 
-    /// The known size, which outlives this.
-    pub(super) fn known(&self) -> Known {
-        self.known.clone()
+    pub(super) fn committed(&self) -> CommittedSize {
+        self.committed.clone()
     }
 
-    /// How long the file is to programs on this mount.
+    /// The size that programs on this mount see.
     pub(super) fn size(&self) -> u64 {
-        self.known.size().bytes.max(self.unwritten_end())
+        self.committed.size().bytes.max(self.unwritten_end())
     }
 
-    /// The same by an answer of the metadata service that is not taken in: others may have truncated the file.
-    pub(super) fn size_told(&self, told: Size) -> u64 {
-        let known = self.known.size();
-        let committed = if told.version >= known.version { told } else { known };
-        let bytes = plant!("open-learns-what-is-shown-here", committed.bytes, told.bytes.max(known.bytes));
+    /// Like [`Self::size`], given a reported size, which is not stored. Another client may have truncated the
+    /// file.
+    pub(super) fn visible_size(&self, reported: Size) -> u64 {
+        let known = self.committed.size();
+        let committed = if reported.version >= known.version { reported } else { known };
+        let bytes = plant!("open-trusts-local-size", committed.bytes, reported.bytes.max(known.bytes));
         bytes.max(self.unwritten_end())
     }
 
-    /// When it was last written to, if not all of that is committed.
+    /// The time of the latest write, if any data are uncommitted.
     pub(super) fn unwritten_since(&self) -> Option<WallTime> {
         (self.unwritten_bytes() > 0).then_some(self.written)
     }
@@ -180,33 +179,32 @@ impl State {
         open.max(sealed.unwrap_or(0))
     }
 
-    /// The metadata service said how long the file is.
-    pub(super) fn learn(&mut self, size: Size) {
-        let known = self.known.size();
+    /// Applies a size from the metadata service, unless it is stale.
+    pub(super) fn update(&mut self, size: Size) {
+        let known = self.committed.size();
         if size.version < known.version {
             return;
         }
         if size.version > known.version {
-            plant!("open-keeps-old-map", self.void(), ());
+            plant!("open-keeps-old-map", self.invalidate_maps(), ());
         }
         let bytes = plant!("length-never-shrinks", size.bytes, size.bytes.max(known.bytes));
-        self.cuts += u64::from(bytes < known.bytes);
-        self.known.set(Size { bytes, ..size });
+        self.truncations += u64::from(bytes < known.bytes);
+        self.committed.set(Size { bytes, ..size });
     }
 
-    /// What was known of the file's map is no longer true.
-    pub(super) fn void(&mut self) {
+    pub(super) fn invalidate_maps(&mut self) {
         self.generation += 1;
-        self.maps.forget();
+        self.maps.clear();
     }
 
-    /// Would the open set still fit one commit with another write of so many bytes?
-    pub(super) fn has_room(&self, bytes: usize, limits: &CommitLimits, slice_bytes_max: usize) -> bool {
-        let fits = limits.hold(self.open.runs() + 1, self.open.bytes() + bytes, slice_bytes_max);
+    /// Would the open set still fit one commit with another write of `bytes`?
+    pub(super) fn fits_commit(&self, bytes: usize, limits: &CommitLimits, slice_bytes_max: usize) -> bool {
+        let fits = limits.allows(self.open.runs() + 1, self.open.bytes() + bytes, slice_bytes_max);
         plant!("set-larger-than-a-commit", self.open.is_empty() || fits, true)
     }
 
-    /// Does the open set fill a commit, so that nothing is won by waiting for more?
+    /// Does the open set fill a commit, so that waiting for more gains nothing?
     pub(super) fn is_set_full(&self, limits: &CommitLimits) -> bool {
         self.open.runs() >= limits.extents_max
     }
@@ -215,12 +213,12 @@ impl State {
         self.changes.len() >= SETS_MAX
     }
 
-    /// Is the open set of another delegation than a write that is made now?
-    pub(super) fn differs(&self, delegation: Option<Delegation>) -> bool {
+    /// Does the open set hold data written under a different delegation?
+    pub(super) fn delegation_differs(&self, delegation: Option<Delegation>) -> bool {
         !self.open.is_empty() && self.open_delegation != delegation
     }
 
-    /// Takes a write into the open set. Returns by how many bytes that grew.
+    /// Adds a write to the open set. Returns how many bytes the set grew by.
     pub(super) fn write(&mut self, piece: Piece<'_>, delegation: Option<Delegation>) -> usize {
         self.set_base();
         let before = self.open.bytes();
@@ -233,22 +231,24 @@ impl State {
         self.open.bytes() - before
     }
 
-    /// Does the commit of what is unwritten clear the set-user-id and set-group-id bits?
+    /// Will committing the buffered writes clear the set-user-id and set-group-id bits?
     pub(super) fn clears_set_id(&self) -> bool {
         self.open_clears_set_id || self.changes.iter().any(|change| change.clear_set_id)
     }
 
-    /// Under which terms the first set is committed. Nobody waits any more for what was written while the file was
-    /// delegated: if the delegation has ended since, another client may have changed the file, and what that client
-    /// wrote stays. Other writes are still under way, so they may come after those of others.
+    /// The conditions for committing the first set.
     ///
-    /// Only the metadata service knows whether a delegation has ended: it has not while its lease is being recalled. Then
-    /// another version of the file means nothing, as this mount may have renamed it.
-    pub(super) fn terms(&self, now: Option<Delegation>) -> CommitTerms {
+    /// Writes under a delegation have already returned. If the delegation has ended since, they must not
+    /// overwrite another client's changes. Other writes are still in flight, so they may be ordered after
+    /// those changes.
+    ///
+    /// Only the metadata service knows whether a delegation has ended: it is still valid during a recall.
+    /// While it is valid, a different version proves nothing, as this mount may have renamed the file.
+    pub(super) fn terms(&self, current: Option<Delegation>) -> CommitTerms {
         let first = self.changes.front();
         let delegation = first.and_then(|change| change.delegation);
-        let ended = delegation != now;
-        let (delegated_since, in_doubt) = match delegation {
+        let ended = delegation != current;
+        let (delegated_since, check_version) = match delegation {
             Some(Delegation::Leased(index)) => {
                 (plant!("recalled-delegation-not-named", index, if ended { 0 } else { index }), true)
             }
@@ -256,37 +256,39 @@ impl State {
             None => (0, false),
         };
         CommitTerms {
-            version: in_doubt.then_some(self.base),
+            version: check_version.then_some(self.base_version),
             delegated_since,
             append: self.first_appends(),
             clear_set_id: first.is_some_and(|change| change.clear_set_id),
         }
     }
 
-    /// Another change of this mount was answered with this. That is no reason to give up unwritten data, unless another
-    /// client may have changed the file before.
-    pub(super) fn changed_here(&mut self, size: Size, now: Option<Delegation>) {
-        if self.base + 1 == size.version || self.is_still_delegated(now) {
-            self.base = self.base.max(size.version);
+    /// Records the result of another change by this mount. Advances the base version so that buffered writes
+    /// stay valid, unless another client may have changed the file first.
+    pub(super) fn on_local_change(&mut self, size: Size, current: Option<Delegation>) {
+        if self.base_version + 1 == size.version || self.is_still_delegated(current) {
+            self.base_version = self.base_version.max(size.version);
         }
-        self.learn(size);
+        self.update(size);
     }
 
-    /// The first set was committed before its session was lost, and the file is so long now. Other clients may have changed
-    /// the file since: what was written here while it was delegated lies over what that commit made, not over theirs.
-    pub(super) fn found(&mut self, size: Size) -> Size {
-        self.learn(size);
+    /// Records that the first set was committed before its session was lost. `size` is current and may
+    /// include other clients' later changes. For a delegated set, returns the version of that commit, since
+    /// later sets are based on it.
+    pub(super) fn commit_recovered(&mut self, size: Size) -> Size {
+        self.update(size);
         let is_delegated = self.changes.front().is_some_and(|change| change.delegation.is_some());
-        let version = if is_delegated { size.version.min(self.base + 1) } else { size.version };
+        let version = if is_delegated { size.version.min(self.base_version + 1) } else { size.version };
         Size { version, ..size }
     }
 
-    /// Is the file delegated as it was when everything was written that is not committed yet? Then no other client has
-    /// changed it since.
-    fn is_still_delegated(&self, now: Option<Delegation>) -> bool {
-        let sets = self.changes.iter().filter(|change| change.cut.is_none()).map(|change| change.delegation);
+    /// Were all uncommitted data written under the current lease? Then no other client has changed the file
+    /// since.
+    fn is_still_delegated(&self, current: Option<Delegation>) -> bool {
+        let sets =
+            self.changes.iter().filter(|change| change.truncate_to.is_none()).map(|change| change.delegation);
         let open = (!self.open.is_empty()).then_some(self.open_delegation);
-        matches!(now, Some(Delegation::Leased(_))) && sets.chain(open).all(|written| written == now)
+        matches!(current, Some(Delegation::Leased(_))) && sets.chain(open).all(|written| written == current)
     }
 
     pub(super) fn dirty_bytes(&self) -> usize {
@@ -303,12 +305,12 @@ impl State {
         self.changes.iter().filter(|change| change.uploading).count()
     }
 
-    /// What lies over the committed bytes in a range, the oldest first.
-    pub(super) fn over(&self, from: u64, to: u64) -> Vec<Run> {
+    /// The uncommitted runs in a range, oldest first.
+    pub(super) fn overlay(&self, from: u64, to: u64) -> Vec<Run> {
         let sealed = self.sealed().flatten();
         let mut runs: Vec<Run> = sealed.filter_map(|run| run.clipped(from, to)).collect();
         if !self.is_open_set_lost() {
-            runs.extend(self.open.look(from, to));
+            runs.extend(self.open.read(from, to));
         }
         runs
     }
@@ -322,42 +324,45 @@ impl State {
         Some(self.queue(runs, None))
     }
 
-    /// Queues a truncation behind everything that was written before.
-    pub(super) fn queue_cut(&mut self, size: u64) -> u64 {
-        assert!(self.open.is_empty() || plant!("cut-leaves-what-is-dirty", false, true), "sealed before");
-        self.cuts += 1;
+    /// Queues a truncation after all earlier writes.
+    pub(super) fn queue_truncation(&mut self, size: u64) -> u64 {
+        assert!(
+            self.open.is_empty() || plant!("truncate-skips-dirty-data", false, true),
+            "seal the open set first"
+        );
+        self.truncations += 1;
         self.queue(Vec::new(), Some(size)).0
     }
 
-    /// Queues a lengthening, or a copy to this file, behind everything that was written before.
+    /// Queues a lengthening, or a copy to this file, after all earlier writes.
     pub(super) fn queue_lengthening(&mut self) -> u64 {
-        assert!(self.open.is_empty(), "sealed before");
+        assert!(self.open.is_empty(), "seal the open set first");
         self.queue(Vec::new(), Some(u64::MAX)).0
     }
 
-    fn queue(&mut self, runs: Vec<Run>, cut: Option<u64>) -> (u64, usize) {
+    fn queue(&mut self, runs: Vec<Run>, truncate_to: Option<u64>) -> (u64, usize) {
         let number = self.change_next;
         self.change_next += 1;
         let bytes = runs.iter().map(|run| run.bytes.len()).sum();
-        let of_set = cut.is_none();
+        let is_set = truncate_to.is_none();
         self.changes.push_back(Change {
             number,
             runs,
             bytes,
-            clear_set_id: of_set && std::mem::take(&mut self.open_clears_set_id),
-            delegation: if of_set { self.open_delegation.take() } else { None },
-            continues: of_set && std::mem::take(&mut self.open_continues),
+            clear_set_id: is_set && std::mem::take(&mut self.open_clears_set_id),
+            delegation: if is_set { self.open_delegation.take() } else { None },
+            continues: is_set && std::mem::take(&mut self.open_continues),
             uploading: false,
             refused: None,
-            cut,
+            truncate_to,
             append: None,
         });
         (number, bytes)
     }
 
-    /// Queues bytes that belong behind the end of the file, behind everything that was written before.
-    pub(super) fn queue_append(&mut self, piece: Piece<'_>, report: Report) {
-        assert!(self.open.is_empty(), "sealed before");
+    /// Queues an append after all earlier writes.
+    pub(super) fn queue_append(&mut self, piece: Piece<'_>, report: AppendSender) {
+        assert!(self.open.is_empty(), "seal the open set first");
         self.set_base();
         self.open_clears_set_id |= piece.clear_set_id;
         self.queue(vec![Run { offset: 0, bytes: Bytes::copy_from_slice(piece.bytes) }], None);
@@ -375,13 +380,13 @@ impl State {
         self.changes.front().is_some_and(|change| change.append.is_some())
     }
 
-    /// The runs of write sets that will be committed, and whose places in the file are known.
+    /// The runs of write sets that will be committed, and whose offsets are known.
     fn sealed(&self) -> impl Iterator<Item = &[Run]> {
-        let there = self.changes.iter().skip(plant!("reads-show-rest-of-failed-write", self.sets_lost(), 0));
-        there.filter(|change| change.append.is_none()).map(|change| &change.runs[..])
+        let live = self.changes.iter().skip(plant!("reads-show-rest-of-failed-write", self.sets_lost(), 0));
+        live.filter(|change| change.append.is_none()).map(|change| &change.runs[..])
     }
 
-    /// How many sets at the beginning of the queue go on with a write whose first part failed. None of them will be
+    /// How many sets at the front of the queue continue a write whose first part failed. None of them will be
     /// committed: see [`Self::reason_to_drop`].
     fn sets_lost(&self) -> usize {
         let next = self.changes.front().map_or(self.change_next, |first| first.number);
@@ -397,21 +402,22 @@ impl State {
 
     fn set_base(&mut self) {
         if self.unwritten_bytes() == 0 {
-            self.base = self.known.size().version;
+            self.base_version = self.committed.size().version;
         }
     }
 
-    /// The next set to upload, if fewer than so many are being uploaded.
+    /// The next set to upload, if fewer than `uploads_max` are being uploaded.
     pub(super) fn next_upload(&mut self, uploads_max: usize) -> Option<(u64, Vec<Run>)> {
         if self.uploads() >= uploads_max {
             return None;
         }
-        let next = self.changes.iter_mut().find(|change| !change.uploading && change.cut.is_none())?;
+        let next =
+            self.changes.iter_mut().find(|change| !change.uploading && change.truncate_to.is_none())?;
         next.uploading = true;
         Some((next.number, next.runs.clone()))
     }
 
-    /// Somebody waits for everything that is sealed.
+    /// Records that a caller waits for all sealed sets.
     pub(super) fn await_sealed(&mut self) {
         self.awaited = self.change_next;
     }
@@ -422,16 +428,16 @@ impl State {
         self.change_next
     }
 
-    /// Does somebody wait for this set, and has it at most so many bytes? Not an append: if the session is lost, its
-    /// place in the file is not known, so it has to be found by its slice.
+    /// Does a caller wait for this set, and is it at most `bytes_max`? False for an append: after a session
+    /// loss its offset is unknown, so it must be found by its slice id.
     pub(super) fn is_awaited(&self, number: u64, bytes_max: usize) -> bool {
         let set = self.changes.iter().find(|change| change.number == number);
         number < self.awaited && set.is_some_and(|set| set.append.is_none() && set.bytes <= bytes_max)
     }
 
-    /// Why a set whose turn it is must not be committed. No write is committed without its first part, which may be in
-    /// the set before. No append is committed if something before it has failed: its caller gets that error, and its
-    /// bytes would be where the lost ones belong.
+    /// Why the first set must not be committed, if so. A write is never committed without its first part,
+    /// which may be in the previous set. An append is never committed after an earlier change failed: its
+    /// caller gets that error, and its bytes would take the place of the lost ones.
     pub(super) fn reason_to_drop(&self, number: u64) -> Option<FileError> {
         let first = self.changes.front().filter(|first| first.number == number)?;
         if first.refused.is_some() {
@@ -455,13 +461,13 @@ impl State {
         sealed.chain(self.open.start()).any(|start| start < offset)
     }
 
-    /// Is it this one's turn to be committed?
+    /// Is this change the next to be committed?
     pub(super) fn is_first(&self, number: u64) -> bool {
         self.changes.front().is_some_and(|first| first.number == number)
     }
 
-    /// Has everything before this one been committed, or failed?
-    pub(super) fn is_over(&self, number: u64) -> bool {
+    /// Have all changes before `number` been committed or failed?
+    pub(super) fn is_done_before(&self, number: u64) -> bool {
         self.changes.front().is_none_or(|first| first.number >= number)
     }
 
@@ -475,16 +481,16 @@ impl State {
         self.change_next
     }
 
-    /// Discards a set if a truncation that waits behind it removes all of it. Returns whether it did.
-    pub(super) fn discard_cut_off(&mut self, number: u64) -> bool {
+    /// Discards a set if a later queued truncation removes all of it. Returns whether it did.
+    pub(super) fn discard_if_truncated(&mut self, number: u64) -> bool {
         let set = self.changes.iter().find(|change| change.number == number);
         let Some(start) = set.and_then(|set| set.runs.first()).map(|run| run.offset) else { return false };
         let later = self.changes.iter().filter(|change| change.number > number);
-        let cut_off = later.filter_map(|change| change.cut).any(|size| size <= start);
-        if cut_off {
+        let is_removed = later.filter_map(|change| change.truncate_to).any(|size| size <= start);
+        if is_removed {
             self.discarded_from = Some(self.discarded_from.map_or(start, |from| from.min(start)));
         }
-        cut_off
+        is_removed
     }
 
     /// The outcome of a truncation. Only its caller gets the error, unless written data were discarded for it.
@@ -497,17 +503,17 @@ impl State {
         if plant!("failed-truncate-drops-tail", discarded, false) { outcome } else { outcome.or(Ok(None)) }
     }
 
-    /// The first change is committed, or has failed for good. `Ok(None)`: nothing was changed.
+    /// Records that the first change was committed or failed permanently. `Ok(None)`: nothing changed.
     pub(super) fn finished(&mut self, number: u64, mut outcome: Result<Option<Size>, FileError>) {
         let first = self.changes.pop_front();
-        assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes end in their order");
+        assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes finish in order");
         let is_write_through = first.as_ref().is_some_and(Change::is_write_through);
-        let (cut, append) = first.map_or((None, None), |first| (first.cut, first.append));
-        if let Some(size) = cut {
+        let (truncate_to, append) = first.map_or((None, None), |first| (first.truncate_to, first.append));
+        if let Some(size) = truncate_to {
             outcome = self.truncated(size, outcome);
         }
         if let Some(Append { report, .. }) = append {
-            let appended = outcome.clone().map(|size| size.unwrap_or(self.known.size()));
+            let appended = outcome.clone().map(|size| size.unwrap_or(self.committed.size()));
             // Only the call that appended gets the error, unless it was interrupted.
             if report.is_none_or(|report| report.send(appended).is_ok()) && outcome.is_err() {
                 outcome = Ok(None);
@@ -515,8 +521,8 @@ impl State {
         }
         match outcome {
             Ok(Some(size)) => {
-                self.base = self.base.max(size.version);
-                self.learn(size);
+                self.base_version = self.base_version.max(size.version);
+                self.update(size);
             }
             Ok(None) => {}
             Err(error @ FileError::NoSpace { .. }) if is_write_through => {
@@ -529,8 +535,8 @@ impl State {
             }
         }
         self.no_space = None;
-        // Between here and there the map has changed, whatever the answer said.
-        self.void();
+        // The map may have changed, whatever the outcome.
+        self.invalidate_maps();
         self.wake();
     }
 
@@ -540,12 +546,12 @@ impl State {
         self.error_last = Some(error);
     }
 
-    /// How many failures there were: a handle that is opened now does not report them.
+    /// The error count. A handle opened now does not report these errors.
     pub(super) fn errors(&self) -> u64 {
         self.errors
     }
 
-    /// What failed since `seen`, if anything did.
+    /// Returns the latest error if the error count exceeds `seen`.
     pub(super) fn error_since(&self, seen: u64) -> Result<(), FileError> {
         match &self.error_last {
             Some(error) if self.errors > seen => Err(error.clone()),
@@ -559,19 +565,19 @@ impl State {
         self.error_since(reported)
     }
 
-    /// This set waits until there is free space. Writers are refused meanwhile; what was accepted stays.
-    pub(super) fn wait_for_space(&mut self, number: u64, why: FileError) {
+    /// Records that this set waits for free space. New writes fail meanwhile; accepted ones stay buffered.
+    pub(super) fn wait_for_space(&mut self, number: u64, error: FileError) {
         probe!("write-back waits for free space");
         for change in self.changes.iter_mut().filter(|change| change.is_write_through()) {
-            change.refused = Some(why.clone());
+            change.refused = Some(error.clone());
             // An append before this set does not wait for it, and its commit may be in flight.
             if change.number > number
                 && let Some(report) = change.append.as_mut().and_then(|append| append.report.take())
             {
-                let _ = report.send(Err(why.clone()));
+                let _ = report.send(Err(error.clone()));
             }
         }
-        self.no_space = Some(why);
+        self.no_space = Some(error);
         self.wake();
     }
 
@@ -579,7 +585,7 @@ impl State {
         self.no_space.clone().map_or(Ok(()), Err)
     }
 
-    /// Something changed that a task may wait for.
+    /// Wakes all tasks that wait for a state change.
     pub(super) fn wake(&mut self) {
         for waiting in self.waiting.drain(..) {
             let _ = waiting.send(());
@@ -587,10 +593,10 @@ impl State {
     }
 
     pub(super) fn wait(&mut self) -> oneshot::Receiver<()> {
-        let (wake, turn) = oneshot::channel();
+        let (wake, receiver) = oneshot::channel();
         self.waiting.retain(|waiting| !waiting.is_canceled());
         self.waiting.push(wake);
-        turn
+        receiver
     }
 }
 

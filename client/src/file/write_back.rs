@@ -1,12 +1,12 @@
-//! How a sealed write set gets to the cluster: uploaded as slices, then committed in its turn. Retries as long
-//! as the mount is patient, for ever on a hard one.
+//! Write-back of a sealed write set: uploads it as slices, then commits it in order. Retries until the
+//! operation timeout, or forever on a hard mount.
 
 use super::dirty::Run;
 use super::error::FileError;
 use super::inline;
 use super::pack::{Packed, pack};
 use super::service::{Commit, FileService, Size};
-use super::shared::{Mounted, Shared};
+use super::shared::{MountContext, SharedFile};
 use futures::future::try_join_all;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Clock, Env, sleep};
@@ -19,35 +19,35 @@ use mooseng_core::{plant, probe};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two attempts.
+/// Delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_FOR_SPACE: Duration = Duration::from_secs(1);
-/// So many extents are looked for to find out whether a commit took effect.
-const EXTENTS_SOUGHT_MAX: usize = 16;
+/// Max extents checked to find out whether a commit took effect.
+const EXTENTS_CHECKED_MAX: usize = 16;
 
-/// Slices whose parts are durable, or whose bytes come with the commit, and where in the file they belong.
-pub(super) type Stored = (Vec<NewSlice>, Vec<FileExtent>);
+/// The slices (durable or inline) and extents of a set that is ready to commit.
+pub(super) type PreparedSet = (Vec<NewSlice>, Vec<FileExtent>);
 
-impl<E: Env, S: FileService> Shared<E, S> {
-    /// Uploads sealed sets, as many side by side as may be.
+impl<E: Env, S: FileService> SharedFile<E, S> {
+    /// Starts uploading sealed sets, up to the concurrency limit.
     pub(super) fn start_uploads(self: &Arc<Self>) {
         while let Some((number, class, runs)) = self.next_upload() {
             let file = self.clone();
-            self.mounted.env.spawn("write-back", async move {
-                let begun = file.mounted.env.clock().now();
-                let outcome = file.write_back(number, class, &runs, begun).await;
+            self.mount.env.spawn("write-back", async move {
+                let started = file.mount.env.clock().now();
+                let outcome = file.write_back(number, class, &runs, started).await;
                 file.wait_for_turn(number).await;
-                file.finish(number, begun, outcome);
+                file.finish(number, started, outcome);
             });
         }
     }
 
-    fn finish(self: &Arc<Self>, number: u64, begun: Instant, outcome: Result<Option<Size>, FileError>) {
+    fn finish(self: &Arc<Self>, number: u64, started: Instant, outcome: Result<Option<Size>, FileError>) {
         if let Err(error) = &outcome {
-            let env = &self.mounted.env;
+            let env = &self.mount.env;
             let is_loss =
                 self.with(|state| !state.is_write_through(number) && state.reason_to_drop(number).is_none());
-            let loss = is_loss.then(|| loss_cause(error, env.clock().now().since(begun)));
+            let loss = is_loss.then(|| loss_cause(error, env.clock().now().since(started)));
             env.note(Event::WriteBackFailed { file: self.inode, loss, why: error.to_string() });
         }
         self.finished(number, outcome);
@@ -59,24 +59,24 @@ impl<E: Env, S: FileService> Shared<E, S> {
         number: u64,
         class: StorageClass,
         runs: &[Run],
-        begun: Instant,
+        started: Instant,
     ) -> Result<Option<Size>, FileError> {
-        let packed = pack(runs, self.mounted.config.slice_bytes_max);
-        let mut stored = self.prepare(number, class, &packed).await;
+        let packed = pack(runs, self.mount.config.slice_bytes_max);
+        let mut prepared = self.prepare(number, class, &packed).await;
         let mut in_turn = false;
         loop {
-            let error = match stored {
+            let error = match prepared {
                 Ok(set) => {
                     plant!("sets-committed-out-of-order", self.wait_for_turn(number).await, ());
                     in_turn = true;
                     if let Some(error) = self.with(|state| state.reason_to_drop(number)) {
-                        self.give_back(set.0.iter().map(|slice| slice.slice).collect(), &error).await;
+                        self.release(set.0.iter().map(|slice| slice.slice).collect(), &error).await;
                         return Err(error);
                     }
                     match self.commit(number, set).await {
                         Ok(size) => return Ok(Some(size)),
                         Err(FileError::StoreFirst) => {
-                            stored = self.store(class, &packed).await;
+                            prepared = self.store(class, &packed).await;
                             continue;
                         }
                         Err(error) => error,
@@ -84,37 +84,37 @@ impl<E: Env, S: FileService> Shared<E, S> {
                 }
                 Err(error) => error,
             };
-            if !self.is_worth_retrying(number, &error, begun) {
+            if !self.is_worth_retrying(number, &error, started) {
                 return Err(error);
             }
             self.pause(number, &error).await;
-            // A truncation behind it removes what there is no space for: it must not wait for that.
-            if self.with(|state| state.discard_cut_off(number)) {
+            // A later truncation that removes these data must not wait until there is space for them.
+            if self.with(|state| state.discard_if_truncated(number)) {
                 return Ok(None);
             }
             probe!("a write set is stored again");
-            assert!(!in_turn || self.with(|state| state.is_first(number)), "a turn lasts until its end");
-            stored = self.prepare(number, class, &packed).await;
+            assert!(!in_turn || self.with(|state| state.is_first(number)), "a set stays first until done");
+            prepared = self.prepare(number, class, &packed).await;
         }
     }
 
-    /// Stores a set on chunk servers, unless its bytes may come with the commit.
+    /// Stores a set on chunk servers, unless it may be committed inline.
     async fn prepare(
         &self,
         number: u64,
         class: StorageClass,
         packed: &[Packed],
-    ) -> Result<Stored, FileError> {
+    ) -> Result<PreparedSet, FileError> {
         match self.may_be_inline(number, class) {
-            true => self.keep_inline(class, packed).await,
+            true => self.prepare_inline(class, packed).await,
             false => self.store(class, packed).await,
         }
     }
 
-    /// What may be different next time. A soft mount gives up when its time is over.
-    fn is_worth_retrying(&self, number: u64, error: &FileError, begun: Instant) -> bool {
-        let Mounted { env, config, .. } = &*self.mounted;
-        let lasting = match error {
+    /// Is the error transient? A soft mount also gives up after its timeout.
+    fn is_worth_retrying(&self, number: u64, error: &FileError, started: Instant) -> bool {
+        let MountContext { env, config, .. } = &*self.mount;
+        let is_permanent = match error {
             FileError::TimedOut { .. } | FileError::StoreFirst => false,
             // Its writer gets the error. Committed later, it could overwrite what other clients wrote since.
             FileError::NoSpace { .. } => self.with(|state| state.is_write_through(number)),
@@ -122,71 +122,72 @@ impl<E: Env, S: FileService> Shared<E, S> {
                 plant!("session-loss-drops-dirty-data", false, true)
             }
             FileError::Refused(refusal) => *refusal != Refusal::TooManyPending,
-            FileError::Overtaken | FileError::TooLarge | FileError::Io { .. } => true,
+            FileError::Fenced | FileError::TooLarge | FileError::Io { .. } => true,
         };
-        let patient = env.clock().now() < begun + config.operation_timeout;
-        !lasting && plant!("upload-gives-up-on-hard-mount", patient, false)
+        let has_time = env.clock().now() < started + config.operation_timeout;
+        !is_permanent && plant!("upload-gives-up-on-hard-mount", has_time, false)
     }
 
     async fn pause(&self, number: u64, error: &FileError) {
-        let env = &self.mounted.env;
+        let env = &self.mount.env;
         if matches!(error, FileError::NoSpace { .. }) {
             self.wait_for_space(number, error.clone());
             // Writers that wait for memory get the error, too.
-            self.mounted.unwritten.wake();
+            self.mount.unwritten.wake();
             return sleep(env, PAUSE_FOR_SPACE).await;
         }
         sleep(env, PAUSE).await;
     }
 
-    /// Numbers for so many slices.
-    pub(super) async fn numbers(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
-        let Mounted { service, grants, config, .. } = &*self.mounted;
-        let numbers = grants.take(service, self.inode, count, config.grant_batch).await;
-        if numbers == Err(FileError::SessionLost) {
-            grants.forget(service).await;
+    /// Takes `count` granted slice ids.
+    pub(super) async fn slice_ids(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
+        let MountContext { service, grants, config, .. } = &*self.mount;
+        let slice_ids = grants.take(service, self.inode, count, config.grant_batch).await;
+        if slice_ids == Err(FileError::SessionLost) {
+            grants.clear(service).await;
         }
-        numbers
+        slice_ids
     }
 
-    /// Writes slices side by side, each under a number of its own.
-    async fn store(&self, class: StorageClass, packed: &[Packed]) -> Result<Stored, FileError> {
-        let store = &self.mounted.store;
-        let numbers = self.numbers(packed.len()).await?;
-        let writes = numbers.iter().zip(packed).map(|(slice, packed)| {
+    /// Writes slices concurrently, each under a new id.
+    async fn store(&self, class: StorageClass, packed: &[Packed]) -> Result<PreparedSet, FileError> {
+        let store = &self.mount.store;
+        let slice_ids = self.slice_ids(packed.len()).await?;
+        let writes = slice_ids.iter().zip(packed).map(|(slice, packed)| {
             let (store, bytes) = (store.clone(), packed.bytes.clone());
             async move { store.write_slice(*slice, class, bytes).await }
         });
-        let extents = numbers.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect();
+        let extents =
+            slice_ids.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect();
         match try_join_all(writes).await {
             Ok(slices) => Ok((slices, extents)),
             Err(error) => {
                 let error = FileError::from(error);
-                self.give_back(numbers.clone(), &error).await;
+                self.release(slice_ids.clone(), &error).await;
                 Err(error)
             }
         }
     }
 
-    /// Commits what is stored. After a delegation that has ended, only if the file is still what the data were written
-    /// over.
-    async fn commit(&self, number: u64, (slices, extents): Stored) -> Result<Size, FileError> {
-        let service = &self.mounted.service;
+    /// Commits a prepared set. If its delegation has ended, this succeeds only if the file still has the base
+    /// version.
+    async fn commit(&self, number: u64, (slices, extents): PreparedSet) -> Result<Size, FileError> {
+        let service = &self.mount.service;
         let (terms, mtime) = self.with(|state| (state.terms(service.delegation(self.inode)), state.written));
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Commit { slices, extents: extents.clone(), mtime, terms };
-        let before = self.with(|state| state.known().size());
+        let before = self.with(|state| state.committed().size());
         match service.commit(self.inode, commit).await {
             Err(FileError::SessionLost) => {
-                self.give_back(granted, &FileError::SessionLost).await;
+                self.release(granted, &FileError::SessionLost).await;
                 // It may have taken effect before the session was lost, and the leader does not remember.
                 let found = match inline.is_empty() {
                     true => self.find_committed(&extents, terms.append.then_some(before.bytes)).await,
                     false => self.find_bytes(&inline).await,
                 };
                 if let Ok(Some(size)) = found {
-                    return Ok(self.with(|state| state.found(size)));
+                    return Ok(self.with(|state| state.commit_recovered(size)));
                 }
                 // The retry of a delegated set names a version, so it fails if this commit was applied.
                 if self.with(|state| state.is_write_through(number)) {
@@ -194,18 +195,18 @@ impl<E: Env, S: FileService> Shared<E, S> {
                 }
                 found.and(Err(FileError::SessionLost))
             }
-            // An older metadata server does not know what to do with the bytes.
+            // An older metadata server refuses inline data as invalid.
             Err(FileError::StoreFirst | FileError::Refused(Refusal::Invalid)) if !inline.is_empty() => {
-                self.store_first(class.unwrap_or_default(), granted).await;
+                self.on_inline_refused(class.unwrap_or_default(), granted).await;
                 Err(FileError::StoreFirst)
             }
             Err(FileError::Refused(Refusal::Conflict)) => {
                 probe!("another client changed the file after the delegation had ended");
-                self.give_back(granted, &FileError::Overtaken).await;
-                Err(FileError::Overtaken)
+                self.release(granted, &FileError::Fenced).await;
+                Err(FileError::Fenced)
             }
             Err(error) => {
-                self.give_back(granted, &error).await;
+                self.release(granted, &error).await;
                 Err(error)
             }
             Ok(size) => Ok(size),
@@ -217,7 +218,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
     /// Missing data prove nothing: they may have been overwritten or compacted. A retry would then bring old data
     /// back, or append twice.
     async fn check_unchanged(&self, before: Size) -> Result<(), FileError> {
-        match self.mounted.service.map(self.inode, 0, 1).await {
+        match self.mount.service.map(self.inode, 0, 1).await {
             Ok(map) if map.size == before => Ok(()),
             _ => Err(FileError::Io {
                 what: "the session expired, and the outcome of a write is unknown".to_owned(),
@@ -225,19 +226,19 @@ impl<E: Env, S: FileService> Shared<E, S> {
         }
     }
 
-    /// Does the file refer to any of these new extents? They are committed all or none. An append is looked for from
-    /// `append_from` on.
+    /// Does the file refer to any of these new extents? They are committed atomically. The search for an
+    /// append starts at `append_from`.
     async fn find_committed(
         &self,
         extents: &[FileExtent],
         append_from: Option<u64>,
     ) -> Result<Option<Size>, FileError> {
-        for extent in extents.iter().take(EXTENTS_SOUGHT_MAX) {
+        for extent in extents.iter().take(EXTENTS_CHECKED_MAX) {
             let (offset, length) = match append_from {
                 Some(from) => (from, SIZE_MAX - from),
                 None => (extent.offset, u64::from(extent.length)),
             };
-            let map = self.mounted.service.map(self.inode, offset, length).await?;
+            let map = self.mount.service.map(self.inode, offset, length).await?;
             let Some(found) = map.extents.iter().find(|found| found.slice == extent.slice) else { continue };
             probe!("a commit took effect though its session was lost");
             let written: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
@@ -246,19 +247,19 @@ impl<E: Env, S: FileService> Shared<E, S> {
                 return Ok(Some(map.size));
             }
             // The caller computes its offset from the size right after the append, which is of an earlier version.
-            self.with(|state| state.learn(map.size));
+            self.with(|state| state.update(map.size));
             return Ok(Some(Size { bytes: end, version: map.size.version.saturating_sub(1) }));
         }
         Ok(None)
     }
 
-    async fn give_back(&self, slices: Vec<SliceId>, why: &FileError) {
-        let Mounted { service, grants, .. } = &*self.mounted;
+    async fn release(&self, slices: Vec<SliceId>, error: &FileError) {
+        let MountContext { service, grants, .. } = &*self.mount;
         // A slice that is not pending for this session was granted to an earlier one.
-        if matches!(why, FileError::SessionLost | FileError::Refused(Refusal::NotPending)) {
-            grants.forget(service).await;
+        if matches!(error, FileError::SessionLost | FileError::Refused(Refusal::NotPending)) {
+            grants.clear(service).await;
         } else {
-            // If it does not arrive, the slices end with the session.
+            // If this fails, the slices are freed when the session ends.
             let _ = service.abandon(slices).await;
         }
     }
@@ -266,7 +267,7 @@ impl<E: Env, S: FileService> Shared<E, S> {
 
 fn loss_cause(error: &FileError, retried_for: Duration) -> LossCause {
     match error {
-        FileError::Overtaken => LossCause::Fenced,
+        FileError::Fenced => LossCause::Fenced,
         FileError::Refused(Refusal::Stale) => LossCause::Removed,
         FileError::TimedOut { .. }
         | FileError::NoSpace { .. }

@@ -1,8 +1,8 @@
-//! Access times (`st_atime`) of what is read through this mount.
+//! Access times (`st_atime`) of reads through this mount.
 //!
-//! A read notes its time here and waits for nobody. A task reports the times to the metadata service every few seconds,
-//! many in one change. Programs on this mount see them at once. What cannot be reported is dropped: the next read notes
-//! another time.
+//! A read records its time here without blocking. A task reports the times to the metadata service in batches
+//! every few seconds. Local programs see them immediately. Times that cannot be reported are dropped; the
+//! next read records a new one.
 //!
 //! ```text
 //!   read ──> fresh ──(delay)──> reported ──(delay)──> known to the cache
@@ -20,10 +20,10 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-/// Times that wait to be reported: reads of further inodes note none.
+/// Max unreported times. Reads of further inodes record none.
 const FRESH_MAX: usize = 16_384;
-/// So many are reported without waiting for more.
-const FRESH_MANY: usize = FRESH_MAX / 4;
+/// This many unreported times trigger an early report.
+const REPORT_THRESHOLD: usize = FRESH_MAX / 4;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -67,8 +67,8 @@ impl Default for AtimeConfig {
 
 type Times = BTreeMap<InodeId, AccessTime>;
 
-/// The attributes once these times are in force.
-fn after(times: &Times, attr: Attr) -> Attr {
+/// Applies `times` to the attributes.
+fn with_atime(times: &Times, attr: Attr) -> Attr {
     match times.get(&attr.inode) {
         Some(time) if time.replaces(attr.version, attr.atime) => Attr { atime: time.atime, ..attr },
         _ => attr,
@@ -76,33 +76,37 @@ fn after(times: &Times, attr: Attr) -> Attr {
 }
 
 #[derive(Debug, Default)]
-struct Noted {
+struct PendingTimes {
     /// Not reported yet.
     fresh: Times,
-    /// Reported in the last round. The cache does not know them yet: it may still get attributes that were asked for
-    /// before.
+    /// Reported in the last round. Not yet applied to the cache, which may still receive replies to earlier
+    /// queries.
     reported: Times,
-    /// A task reports them.
+    /// The reporting task is running.
     has_task: bool,
-    /// Wakes that task before its time.
+    /// Wakes that task early.
     wake: Option<oneshot::Sender<()>>,
 }
 
-impl Noted {
-    /// Notes a read. `told` is what the service said of the inode; `here` also has what was written here and is not
-    /// committed yet. True if a task has to be started that reports the time.
-    fn read(&mut self, mode: AtimeMode, told: &Attr, here: &Attr, at: WallTime) -> bool {
-        // What the service knows when it hears of this read.
-        let seen = after(&self.reported, *told);
-        let atime = after(&self.fresh, seen).atime;
-        let is_full = self.fresh.len() >= FRESH_MAX && !self.fresh.contains_key(&told.inode);
-        if is_full || !mode.changes(&Attr { atime, ..*here }, at) {
+impl PendingTimes {
+    /// Records a read. `committed` comes from the service; `local` also reflects uncommitted writes. Returns
+    /// true if the caller must start the reporting task.
+    fn read(&mut self, mode: AtimeMode, committed: &Attr, local: &Attr, at: WallTime) -> bool {
+        // The attributes that the service will have when this report arrives.
+        let seen = with_atime(&self.reported, *committed);
+        let atime = with_atime(&self.fresh, seen).atime;
+        let is_full = self.fresh.len() >= FRESH_MAX && !self.fresh.contains_key(&committed.inode);
+        if is_full || !mode.changes(&Attr { atime, ..*local }, at) {
             return false;
         }
-        let time =
-            AccessTime { inode: told.inode, atime: at, seen_version: seen.version, seen_atime: seen.atime };
-        self.fresh.insert(told.inode, time);
-        if self.fresh.len() >= FRESH_MANY
+        let time = AccessTime {
+            inode: committed.inode,
+            atime: at,
+            seen_version: seen.version,
+            seen_atime: seen.atime,
+        };
+        self.fresh.insert(committed.inode, time);
+        if self.fresh.len() >= REPORT_THRESHOLD
             && let Some(wake) = self.wake.take()
         {
             let _ = wake.send(());
@@ -110,125 +114,126 @@ impl Noted {
         !std::mem::replace(&mut self.has_task, true)
     }
 
-    fn shown(&self, attr: Attr) -> Attr {
-        after(&self.fresh, after(&self.reported, attr))
+    fn visible(&self, attr: Attr) -> Attr {
+        with_atime(&self.fresh, with_atime(&self.reported, attr))
     }
 
-    /// True if the time may be on its way to the service.
+    /// Discards an inode's time. Returns true if its report may be in flight.
     fn forget(&mut self, inode: InodeId) -> bool {
         self.fresh.remove(&inode);
         self.reported.remove(&inode).is_some()
     }
 
-    /// All fresh times are reported from now on. Gives those of the round before, which the service knows.
+    /// Moves the fresh times to `reported`. Returns those of the previous round, which the service has
+    /// applied.
     fn next_round(&mut self) -> Vec<AccessTime> {
         let fresh = std::mem::take(&mut self.fresh);
         std::mem::replace(&mut self.reported, fresh).into_values().collect()
     }
 
-    /// What is reported together, behind this inode.
-    fn batch(&self, behind: Option<InodeId>) -> Vec<AccessTime> {
-        let from = behind.map_or(Bound::Unbounded, Bound::Excluded);
+    /// The next batch to report, starting after the given inode.
+    fn batch(&self, after: Option<InodeId>) -> Vec<AccessTime> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.reported.range((from, Bound::Unbounded)).map(|(_, time)| *time).take(ACCESS_TIMES_MAX).collect()
     }
 
-    /// The times from this inode on could not be reported.
+    /// Drops the times from `first` on, after a failed report.
     fn drop_from(&mut self, first: InodeId) {
         drop(self.reported.split_off(&first));
     }
 
-    /// The task that reports them waits. It is woken early if there are many.
+    /// Returns the signal that wakes the reporting task early.
     fn wait(&mut self) -> oneshot::Receiver<()> {
         let (wake, woken) = oneshot::channel();
         self.wake = Some(wake);
         woken
     }
 
-    /// Is there nothing left to do? Then the task ends, and the next read starts another one.
-    fn is_over(&mut self) -> bool {
+    /// Returns true if the task has no work left and must end. The next read starts a new one.
+    fn stop_if_idle(&mut self) -> bool {
         self.has_task = !(self.fresh.is_empty() && self.reported.is_empty());
         !self.has_task
     }
 }
 
-/// The access times of a mount that are not known everywhere yet.
+/// A mount's access times that have not yet reached both the service and the cache.
 pub(super) struct AccessTimes<E: Env> {
     env: E,
     config: AtimeConfig,
     sessions: Arc<Sessions<E>>,
-    noted: Mutex<Noted>,
-    /// Held while times are on their way to the service.
+    pending: Mutex<PendingTimes>,
+    /// Held while a report is in flight.
     reporting: futures::lock::Mutex<()>,
 }
 
 impl<E: Env> AccessTimes<E> {
     pub(super) fn new(env: &E, config: AtimeConfig, sessions: Arc<Sessions<E>>) -> Arc<Self> {
-        let (noted, reporting) = (Mutex::default(), futures::lock::Mutex::default());
-        Arc::new(Self { env: env.clone(), config, sessions, noted, reporting })
+        let (pending, reporting) = (Mutex::default(), futures::lock::Mutex::default());
+        Arc::new(Self { env: env.clone(), config, sessions, pending, reporting })
     }
 
-    fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, PendingTimes> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn is_off(&self) -> bool {
         self.config.mode == AtimeMode::Never
     }
 
-    /// Something was read: see [`Noted::read`].
-    pub(super) fn read(self: &Arc<Self>, told: &Attr, here: &Attr, at: WallTime) {
-        let starts = self.noted().read(self.config.mode, told, here, at);
+    /// Records a read: see [`PendingTimes::read`].
+    pub(super) fn read(self: &Arc<Self>, committed: &Attr, local: &Attr, at: WallTime) {
+        let starts = self.pending().read(self.config.mode, committed, local, at);
         if starts {
             self.env.spawn("access times", report_in_rounds(Arc::downgrade(self)));
         }
     }
 
     /// The attributes as programs on this mount see them.
-    pub(super) fn shown(&self, attr: Attr) -> Attr {
-        if self.is_off() { attr } else { self.noted().shown(attr) }
+    pub(super) fn visible(&self, attr: Attr) -> Attr {
+        if self.is_off() { attr } else { self.pending().visible(attr) }
     }
 
-    /// A program sets the access time: reads before that change it no more.
+    /// Call before setting the access time explicitly, so that earlier reads cannot overwrite it.
     pub(super) async fn forget(&self, inode: InodeId) {
-        let is_on_its_way = !self.is_off() && self.noted().forget(inode);
-        if is_on_its_way {
+        let in_flight = !self.is_off() && self.pending().forget(inode);
+        if in_flight {
             drop(self.reporting.lock().await);
         }
     }
 
-    /// Reports all that is noted.
+    /// Reports all recorded times.
     pub(super) async fn report(&self) {
         let _reporting = self.reporting.lock().await;
-        let known = self.noted().next_round();
+        let applied = self.pending().next_round();
         if let Some(cache) = self.sessions.cache() {
-            cache.were_read(&known);
+            cache.update_atimes(&applied);
         }
-        let mut behind = None;
+        let mut after = None;
         loop {
-            let times = self.noted().batch(behind);
+            let times = self.pending().batch(after);
             let (Some(first), Some(last)) = (times.first(), times.last()) else { return };
             let first = first.inode;
-            behind = Some(last.inode);
+            after = Some(last.inode);
             let reported = self.sessions.change(&Caller::ROOT, &Op::SetAccessTimes { times }).await;
             if reported.is_err() {
-                return self.noted().drop_from(first);
+                return self.pending().drop_from(first);
             }
         }
     }
 }
 
-/// Reports access times as long as something is read, and the mount is there.
+/// Reports access times until none are pending or the mount is dropped.
 async fn report_in_rounds<E: Env>(times: Weak<AccessTimes<E>>) {
     loop {
         let Some(this) = times.upgrade() else { return };
-        let (env, delay, woken) = (this.env.clone(), this.config.delay, this.noted().wait());
+        let (env, delay, woken) = (this.env.clone(), this.config.delay, this.pending().wait());
         drop(this);
         // An error means that the time has passed, or that the mount is gone.
         let _ = timeout(&env, delay, woken).await;
         let Some(this) = times.upgrade() else { return };
         this.report().await;
-        let is_over = this.noted().is_over();
-        if is_over {
+        let is_idle = this.pending().stop_if_idle();
+        if is_idle {
             return;
         }
     }
@@ -247,7 +252,7 @@ mod tests {
         InodeId::new(0, IdKind::File, Slot::default(), counter).unwrap()
     }
 
-    /// A file that was made at 0, changed last at `changed`, and read last at `atime`.
+    /// A file last changed at `changed` and last read at `atime`.
     fn attr(counter: u64, atime: i64, changed: i64) -> Attr {
         let (atime, changed) = (WallTime(atime), WallTime(changed));
         Attr {
@@ -268,12 +273,12 @@ mod tests {
         }
     }
 
-    fn read(noted: &mut Noted, told: &Attr, at: i64) -> bool {
-        noted.read(AtimeMode::Relative, told, told, WallTime(at))
+    fn read(pending: &mut PendingTimes, committed: &Attr, at: i64) -> bool {
+        pending.read(AtimeMode::Relative, committed, committed, WallTime(at))
     }
 
     #[test]
-    fn relatime_changes_what_was_not_read_since_its_last_change_or_for_a_day() {
+    fn relatime_updates_after_a_change_or_a_day() {
         let changes = |atime, changed, at| {
             let attr = attr(1, atime, changed);
             let modes = [AtimeMode::Never, AtimeMode::Relative, AtimeMode::Strict];
@@ -290,69 +295,72 @@ mod tests {
 
     #[test]
     fn a_read_is_shown_at_once_and_reported_once() {
-        let (mut noted, told) = (Noted::default(), attr(1, 5, 5));
-        assert!(read(&mut noted, &told, 10), "a task is started");
-        assert!(!read(&mut noted, &told, 11), "it is read already");
-        assert!(!read(&mut noted, &attr(2, 5, 5), 12), "the task is there");
-        assert_eq!(noted.shown(told), Attr { atime: WallTime(10), ..told });
-        assert!(noted.next_round().is_empty());
-        let batch = noted.batch(None);
+        let (mut pending, committed) = (PendingTimes::default(), attr(1, 5, 5));
+        assert!(read(&mut pending, &committed, 10), "a task is started");
+        assert!(!read(&mut pending, &committed, 11), "it is read already");
+        assert!(!read(&mut pending, &attr(2, 5, 5), 12), "the task is running");
+        assert_eq!(pending.visible(committed), Attr { atime: WallTime(10), ..committed });
+        assert!(pending.next_round().is_empty());
+        let batch = pending.batch(None);
         assert_eq!(batch.iter().map(|time| time.atime).collect::<Vec<_>>(), [WallTime(10), WallTime(12)]);
-        assert_eq!((noted.batch(Some(file(1))), noted.batch(Some(file(2)))), (batch[1..].to_vec(), vec![]));
-        assert_eq!(noted.shown(told).atime, WallTime(10), "the answer to an earlier question");
-        assert!(!noted.is_over());
-        assert_eq!(noted.next_round(), batch, "the cache knows from now on");
-        assert!(noted.is_over());
-        assert!(read(&mut noted, &attr(3, 5, 5), 20), "another task is started");
+        assert_eq!(
+            (pending.batch(Some(file(1))), pending.batch(Some(file(2)))),
+            (batch[1..].to_vec(), vec![])
+        );
+        assert_eq!(pending.visible(committed).atime, WallTime(10), "also applied to a late reply");
+        assert!(!pending.stop_if_idle());
+        assert_eq!(pending.next_round(), batch, "the cache knows from now on");
+        assert!(pending.stop_if_idle());
+        assert!(read(&mut pending, &attr(3, 5, 5), 20), "another task is started");
     }
 
     /// The file is written to between two reads, and the write is committed before the second read is reported.
     #[test]
     fn each_report_is_based_on_the_one_before() {
-        let (mut noted, told) = (Noted::default(), attr(1, 5, 5));
-        read(&mut noted, &told, 10);
-        noted.next_round();
-        let here = Attr { mtime: WallTime(15), ctime: WallTime(15), ..told };
-        noted.read(AtimeMode::Relative, &told, &here, WallTime(20));
-        noted.next_round();
-        let time = noted.batch(None)[0];
+        let (mut pending, committed) = (PendingTimes::default(), attr(1, 5, 5));
+        read(&mut pending, &committed, 10);
+        pending.next_round();
+        let local = Attr { mtime: WallTime(15), ctime: WallTime(15), ..committed };
+        pending.read(AtimeMode::Relative, &committed, &local, WallTime(20));
+        pending.next_round();
+        let time = pending.batch(None)[0];
         assert_eq!((time.atime, time.seen_atime), (WallTime(20), WallTime(10)));
-        assert!(time.replaces(told.version + 1, WallTime(10)));
+        assert!(time.replaces(committed.version + 1, WallTime(10)));
     }
 
     #[test]
     fn a_time_that_a_program_sets_is_not_undone() {
-        let (mut noted, told) = (Noted::default(), attr(1, 5, 5));
-        read(&mut noted, &told, 10);
-        assert!(!noted.forget(told.inode), "it was not reported");
-        assert_eq!(noted.shown(told), told);
-        read(&mut noted, &told, 20);
-        noted.next_round();
-        assert!(noted.forget(told.inode), "it may be on its way");
-        assert_eq!((noted.shown(told), noted.batch(None)), (told, vec![]));
+        let (mut pending, committed) = (PendingTimes::default(), attr(1, 5, 5));
+        read(&mut pending, &committed, 10);
+        assert!(!pending.forget(committed.inode), "it was not reported");
+        assert_eq!(pending.visible(committed), committed);
+        read(&mut pending, &committed, 20);
+        pending.next_round();
+        assert!(pending.forget(committed.inode), "the report may be in flight");
+        assert_eq!((pending.visible(committed), pending.batch(None)), (committed, vec![]));
     }
 
     #[test]
-    fn what_cannot_be_reported_is_dropped() {
-        let mut noted = Noted::default();
-        (1..=3).for_each(|counter| _ = read(&mut noted, &attr(counter, 5, 5), 10));
-        noted.next_round();
-        noted.drop_from(file(2));
-        let shown = |counter| noted.shown(attr(counter, 5, 5)).atime.0;
-        assert_eq!([shown(1), shown(2), shown(3)], [10, 5, 5]);
+    fn a_failed_report_drops_the_remaining_times() {
+        let mut pending = PendingTimes::default();
+        (1..=3).for_each(|counter| _ = read(&mut pending, &attr(counter, 5, 5), 10));
+        pending.next_round();
+        pending.drop_from(file(2));
+        let visible = |counter| pending.visible(attr(counter, 5, 5)).atime.0;
+        assert_eq!([visible(1), visible(2), visible(3)], [10, 5, 5]);
     }
 
     #[test]
-    fn there_is_room_for_so_many() {
-        let mut noted = Noted::default();
-        let mut woken = noted.wait();
+    fn pending_times_are_bounded() {
+        let mut pending = PendingTimes::default();
+        let mut woken = pending.wait();
         for counter in 1..=FRESH_MAX as u64 {
-            read(&mut noted, &attr(counter, 5, 5), 10);
+            read(&mut pending, &attr(counter, 5, 5), 10);
             let is_woken = matches!(woken.try_recv(), Ok(Some(())));
-            assert_eq!(is_woken, counter == FRESH_MANY as u64, "{counter}");
+            assert_eq!(is_woken, counter == REPORT_THRESHOLD as u64, "{counter}");
         }
         let late = attr(FRESH_MAX as u64 + 1, 5, 5);
-        read(&mut noted, &late, 10);
-        assert_eq!((noted.fresh.len(), noted.shown(late)), (FRESH_MAX, late));
+        read(&mut pending, &late, 10);
+        assert_eq!((pending.fresh.len(), pending.visible(late)), (FRESH_MAX, late));
     }
 }

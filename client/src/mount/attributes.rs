@@ -1,6 +1,6 @@
-//! What an inode says of itself.
+//! Inode attributes, access checks and symlink targets.
 
-use super::{FsError, Handle, Mount, surprise};
+use super::{FsError, HandleId, Mount, unexpected_reply};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Query, Target};
@@ -11,17 +11,17 @@ impl<E: Env> Mount<E> {
         // The kernel ends a read at this size.
         if plant!("size-answered-before-flush", self.may_miss_writes(inode), false) {
             let (attr, _) = self.open_again(inode).await?;
-            return Ok(self.newest(attr).await);
+            return Ok(self.current_attr(attr).await);
         }
-        self.ask_attr(caller, &Query::GetAttr { inode }).await
+        self.query_attr(caller, &Query::GetAttr { inode }).await
     }
 
-    /// `through`: the file that the change is asked through, if there is one (ftruncate, futimens).
+    /// `through`: the file handle, for ftruncate and futimens.
     pub async fn setattr(
         &self,
         caller: &Caller,
         inode: InodeId,
-        through: Option<Handle>,
+        through: Option<HandleId>,
         change: AttrChange,
     ) -> Result<Attr, FsError> {
         let file = through.and_then(|handle| self.files.get(handle).ok()).filter(|file| file.mode.write);
@@ -30,17 +30,16 @@ impl<E: Env> Mount<E> {
             self.access_times.forget(inode).await;
         }
         if change.mtime.is_some() || change.mode.is_some() || change.size.is_none() {
-            // What was written before must neither change the time when it is committed, nor clear new bits, nor
-            // find another version of the file after an outage.
-            let flushed =
-                plant!("time-set-before-what-was-written", self.open_files.try_flush(inode).await, Ok(()));
+            // Flush earlier writes. A later commit could overwrite the time, clear new mode bits, or hit a
+            // version conflict after an outage.
+            let flushed = plant!("mtime-set-before-flush", self.open_files.try_flush(inode).await, Ok(()));
             // Data that wait for space would replace the time later. A truncation removes them, or fails itself.
             if change.mtime.is_some() && change.size.is_none() {
                 flushed?;
             }
         }
         let Some(size) = change.size else { return self.set(caller, inode, change).await };
-        // In order with what is being written to the file here.
+        // Order the truncation with local writes to the file.
         match file {
             Some(file) => file.open.truncate(size).await?,
             None if plant!("resize-overtakes-writes", self.open_files.size(inode).is_some(), false) => {
@@ -62,20 +61,20 @@ impl<E: Env> Mount<E> {
         self.change_attr(caller, &Op::SetAttr { inode, change }).await
     }
 
-    /// May the caller do all this?
+    /// Checks the caller's permissions, as access(2) does.
     pub async fn access(&self, caller: &Caller, inode: InodeId, access: Access) -> Result<(), FsError> {
-        self.ask_attr(caller, &Query::Access { inode, access }).await.map(|_| ())
+        self.query_attr(caller, &Query::Access { inode, access }).await.map(|_| ())
     }
 
     pub async fn readlink(&self, caller: &Caller, inode: InodeId) -> Result<Target, FsError> {
         let at = self.env.clock().wall();
-        let target = match self.sessions.ask(caller, &Query::ReadLink { inode }).await? {
+        let target = match self.sessions.query(caller, &Query::ReadLink { inode }).await? {
             Answer::Target(target) => target,
-            other => return Err(surprise(&other)),
+            other => return Err(unexpected_reply(&other)),
         };
-        // Whoever follows a link has looked it up before.
-        if let Some(told) = self.cache().and_then(|cache| cache.attr(inode)) {
-            self.was_read(told, at);
+        // The caller has looked up the link before, so its attributes are normally cached.
+        if let Some(committed) = self.cache().and_then(|cache| cache.attr(inode)) {
+            self.record_read(committed, at);
         }
         Ok(target)
     }

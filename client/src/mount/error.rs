@@ -1,4 +1,4 @@
-//! Why an operation of a mount has no result. Kinds, not numbers: errno is the edge's word.
+//! Errors of mount operations. The FUSE layer maps them to errno values.
 
 use crate::ClientError;
 use crate::file::FileError;
@@ -6,30 +6,28 @@ use mooseng_core::namespace::Refusal;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FsError {
-    /// Nothing has changed, and asking again gives the same until something else changes.
+    /// Nothing changed. A retry gives the same result until the file system changes.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Nobody answered in time. A change may still take effect, once, or never.
+    /// No server replied in time. A change may still take effect, at most once.
     #[error("the cluster did not answer in time; the last failure was: {last}")]
     TimedOut { last: String },
-    /// What the session held is gone. The mount goes on under another one.
-    #[error("the session was lost, and with it what this change or file depended on")]
+    /// The session and its resources are gone. The mount continues under a new one.
+    #[error("the session that this change or file depended on was lost")]
     SessionLost,
-    /// The caller names a handle that is not open, or not open for this.
-    #[error("no such open file, or it is not open for that")]
+    #[error("the file handle is closed or has the wrong access mode")]
     BadHandle,
-    /// The mount holds all the handles it may hold.
     #[error("too many open files on this mount")]
     TooManyHandles,
     #[error("not supported")]
     Unsupported,
     #[error(
-        "another client has changed the file while this one was cut off, and this one's data are dropped"
+        "another client changed the file while this one was disconnected; uncommitted writes were discarded"
     )]
-    Overtaken,
+    Fenced,
     #[error("no space: {what}")]
     NoSpace { what: String },
-    #[error("a file cannot be that long")]
+    #[error("file too large")]
     TooLarge,
     #[error("{what}")]
     Io { what: String },
@@ -42,7 +40,7 @@ impl From<ClientError> for FsError {
             ClientError::NoSpace { what } => FsError::NoSpace { what },
             ClientError::SessionLost => FsError::SessionLost,
             ClientError::TooManyOpen => FsError::TooManyHandles,
-            // Whoever commits has dealt with it.
+            // Not expected here: the commit path handles this error.
             refused @ ClientError::StoreFirst => FsError::Io { what: refused.to_string() },
             ClientError::Refused { what } => FsError::Io { what },
         }
@@ -55,7 +53,7 @@ impl From<FileError> for FsError {
             FileError::Refused(refusal) => FsError::Refused(refusal),
             FileError::TimedOut { what } => FsError::TimedOut { last: what },
             FileError::SessionLost => FsError::SessionLost,
-            FileError::Overtaken => FsError::Overtaken,
+            FileError::Fenced => FsError::Fenced,
             FileError::NoSpace { what } => FsError::NoSpace { what },
             FileError::TooLarge => FsError::TooLarge,
             refused @ FileError::StoreFirst => FsError::Io { what: refused.to_string() },

@@ -1,9 +1,9 @@
-//! Open files: their handles, and what is asked of them by handle.
+//! Opening files, and operations on file handles.
 
 use super::locks::Lockers;
-use super::service::Service;
+use super::service::MountService;
 use super::sharing::LeaseRequest;
-use super::{FsError, Handle, Mount, attr};
+use super::{FsError, HandleId, Mount, attr};
 use crate::Hold;
 use crate::file::{FileError, OpenFile};
 use bytes::Bytes;
@@ -16,13 +16,13 @@ use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::sync::{Mutex, PoisonError};
 
-/// How often making a file that others make and remove is tried.
+/// Max attempts to create a file that other clients keep creating and removing.
 const CREATE_TRIES: usize = 16;
 
-/// How often a shared file is read again because another leader leads.
+/// Max attempts to read a shared file across leader changes.
 pub(super) const READ_TRIES: u32 = 8;
 
-/// What a file is opened for.
+/// The access mode of an open file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OpenMode {
     pub read: bool,
@@ -40,22 +40,22 @@ impl OpenMode {
     }
 }
 
-/// A file that was opened.
+/// The result of opening a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Opened {
-    pub handle: Handle,
-    /// What the caller has of its bytes is what is there.
-    pub keeps_bytes: bool,
+    pub handle: HandleId,
+    /// The caller's cached pages of the file are still valid.
+    pub keep_cache: bool,
     /// Another client may write to the file, so cached pages would not last.
     pub has_other_writer: bool,
 }
 
-/// How bytes are written.
+/// Flags of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WriteMode {
-    /// Behind the end of the file, whatever offset is given.
+    /// Write at the end of the file and ignore the offset.
     pub append: bool,
-    /// The writer may not keep a set-id bit.
+    /// The write clears the set-id bits.
     pub drops_privileges: bool,
     /// The write is committed before it returns (O_SYNC, O_DSYNC).
     pub sync: bool,
@@ -63,11 +63,11 @@ pub struct WriteMode {
 
 pub(super) struct File<E: Env> {
     pub(super) mode: OpenMode,
-    pub(super) open: OpenFile<E, Service<E>>,
-    /// What the leader said of it last when it was opened, or asked whether the contents may be kept.
-    pub(super) told: Mutex<Attr>,
-    pub(super) asked: Mutex<LeaseRequest>,
-    /// As long as it is here, so is the file, with a name or without. Taken out once.
+    pub(super) open: OpenFile<E, MountService<E>>,
+    /// The leader's attributes as of the open or the last lease request.
+    pub(super) committed: Mutex<Attr>,
+    pub(super) last_request: Mutex<LeaseRequest>,
+    /// Keeps the file alive even if it is unlinked. Taken on release.
     hold: Mutex<Option<Hold<E>>>,
     pub(super) lockers: Lockers,
 }
@@ -79,16 +79,16 @@ impl<E: Env> Mount<E> {
         inode: InodeId,
         mode: OpenMode,
     ) -> Result<Opened, FsError> {
-        let (asked, at) = (self.lease_request(), self.env.clock().wall());
+        let (last_request, at) = (self.lease_request(), self.env.clock().wall());
         let (attr, hold) = self.hold(caller, inode, mode).await?;
         let has_other_writer = hold.has_other_writer;
-        let handle = self.add_file(&attr, mode, hold, asked)?;
-        let keeps_bytes = self.sessions.pages().opened(inode, attr.version);
-        // Who has the bytes reads them without asking for them.
-        if keeps_bytes && (mode.read || mode.execute) && !mode.keeps_atime {
-            self.was_read(attr, at);
+        let handle = self.add_file(&attr, mode, hold, last_request)?;
+        let keep_cache = self.sessions.pages().opened(inode, attr.version);
+        // Reads from the page cache never reach the mount, so count the open as a read.
+        if keep_cache && (mode.read || mode.execute) && !mode.keeps_atime {
+            self.record_read(attr, at);
         }
-        Ok(Opened { handle, keeps_bytes, has_other_writer })
+        Ok(Opened { handle, keep_cache, has_other_writer })
     }
 
     pub(super) async fn hold(
@@ -97,32 +97,32 @@ impl<E: Env> Mount<E> {
         inode: InodeId,
         mode: OpenMode,
     ) -> Result<(Attr, Hold<E>), FsError> {
-        let learn = |attr: &Attr| self.open_files.learn(attr);
-        let (answer, hold) = self.sessions.hold(caller, inode, (mode.access(), mode.write), learn).await?;
-        let told = attr(answer)?;
-        // Open files take in what the service said, never what is shown here.
-        let told = plant!("open-learns-what-is-shown-here", told, {
-            let size = self.open_files.size(inode).map_or(told.size, |here| here.max(told.size));
-            Attr { size, ..told }
+        let on_attr = |attr: &Attr| self.open_files.update(attr);
+        let (answer, hold) = self.sessions.hold(caller, inode, (mode.access(), mode.write), on_attr).await?;
+        let committed = attr(answer)?;
+        // Open files must get the service's attributes, never the locally adjusted ones.
+        let committed = plant!("open-trusts-local-size", committed, {
+            let size = self.open_files.size(inode).map_or(committed.size, |local| local.max(committed.size));
+            Attr { size, ..committed }
         });
-        Ok((told, hold))
+        Ok((committed, hold))
     }
 
-    /// Makes a file that is open, mostly from the start. `None`: somebody has removed it before it was.
-    async fn make_open(
+    /// Creates and opens a file, usually in one request. `None`: it was removed before it could be opened.
+    async fn create_open(
         &self,
         caller: &Caller,
         op: &Op,
         writes: bool,
     ) -> Result<Option<(Attr, Hold<E>)>, FsError> {
-        let (answer, hold) = self.sessions.make_open(caller, op).await?;
-        let made = attr(answer)?;
+        let (answer, hold) = self.sessions.create_open(caller, op).await?;
+        let created = attr(answer)?;
         let held = match hold {
-            Some(hold) => return Ok(Some((made, hold))),
-            // Who makes a file may do with it what it was opened for, whatever its permissions say.
+            Some(hold) => return Ok(Some((created, hold))),
+            // The creator gets the requested access regardless of the file's permissions.
             None => {
                 let mode = OpenMode { write: writes, ..OpenMode::default() };
-                self.hold(&Caller::ROOT, made.inode, mode).await
+                self.hold(&Caller::ROOT, created.inode, mode).await
             }
         };
         match held {
@@ -132,25 +132,26 @@ impl<E: Env> Mount<E> {
         }
     }
 
-    /// `asked`: from before the leader was told that the file is open.
+    /// `last_request` must be taken before the open is sent to the leader.
     fn add_file(
         &self,
         attr: &Attr,
         mode: OpenMode,
         hold: Hold<E>,
-        mut asked: LeaseRequest,
-    ) -> Result<Handle, FsError> {
+        mut last_request: LeaseRequest,
+    ) -> Result<HandleId, FsError> {
         if attr.kind == FileKind::Directory {
             return Err(FsError::Refused(Refusal::IsDirectory));
         }
         let open = self.open_files.open(attr.inode, attr.class, attr.into());
-        asked.met_other_writer = hold.has_other_writer;
-        let (told, asked, hold) = (Mutex::new(*attr), Mutex::new(asked), Mutex::new(Some(hold)));
-        self.files.add(File { mode, open, told, asked, hold, lockers: Lockers::default() })
+        last_request.met_other_writer = hold.has_other_writer;
+        let (committed, last_request, hold) =
+            (Mutex::new(*attr), Mutex::new(last_request), Mutex::new(Some(hold)));
+        self.files.add(File { mode, open, committed, last_request, hold, lockers: Lockers::default() })
     }
 
-    /// Makes a file and opens it. `exclusive`: refused if the name is taken; else what has the name is
-    /// opened, if its permissions allow that.
+    /// Creates and opens a file. If the name exists, fails when `exclusive` is set, and otherwise opens the
+    /// existing file subject to its permissions.
     pub async fn create(
         &self,
         caller: &Caller,
@@ -158,21 +159,21 @@ impl<E: Env> Mount<E> {
         permissions: u16,
         mode: OpenMode,
         exclusive: bool,
-    ) -> Result<(Attr, Handle), FsError> {
+    ) -> Result<(Attr, HandleId), FsError> {
         let Caller { uid, gid, .. } = *caller;
         for _ in 0..CREATE_TRIES {
-            let asked = self.lease_request();
+            let last_request = self.lease_request();
             let op = Op::Create { parent, name: name.clone(), mode: permissions, uid, gid };
-            match self.make_open(caller, &op, mode.write).await {
+            match self.create_open(caller, &op, mode.write).await {
                 Ok(Some((attr, hold))) => {
                     self.sessions.pages().opened(attr.inode, attr.version);
-                    let handle = self.add_file(&attr, mode, hold, asked)?;
-                    return Ok((self.as_here(attr), handle));
+                    let handle = self.add_file(&attr, mode, hold, last_request)?;
+                    return Ok((self.local_attr(attr), handle));
                 }
                 Ok(None) => continue,
-                // What is gone is the directory: it does not come back.
+                // `Stale` means that the parent directory is gone, so a retry cannot succeed.
                 Err(FsError::Refused(Refusal::Stale))
-                    if plant!("gone-directory-tried-again", false, true) =>
+                    if plant!("create-retried-in-removed-directory", false, true) =>
                 {
                     continue;
                 }
@@ -188,24 +189,26 @@ impl<E: Env> Mount<E> {
                 Err(error) => return Err(error),
             }
         }
-        Err(FsError::Io { what: format!("{name:?} was made and removed again and again") })
+        Err(FsError::Io {
+            what: format!("cannot create {name:?}: other clients keep creating and removing it"),
+        })
     }
 
     /// Up to `length` bytes; fewer only where the file ends.
-    pub async fn read(&self, handle: Handle, offset: u64, length: usize) -> Result<Bytes, FsError> {
+    pub async fn read(&self, handle: HandleId, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let (file, at) = (self.files.get(handle)?, self.env.clock().wall());
         let bytes = self.read_file(&file, offset, length).await?;
         // The read may have waited for longer than its lock lasted.
         self.check_locks(file.open.inode(), &file.lockers)?;
-        self.file_was_read(&file, at);
+        self.record_file_read(&file, at);
         Ok(bytes)
     }
 
-    /// An open file was read at this time.
-    pub(super) fn file_was_read(&self, file: &File<E>, at: WallTime) {
+    /// Updates the access time, unless the file was opened with O_NOATIME.
+    pub(super) fn record_file_read(&self, file: &File<E>, at: WallTime) {
         if !file.mode.keeps_atime {
-            let told = *file.told.lock().unwrap_or_else(PoisonError::into_inner);
-            self.was_read(told, at);
+            let committed = *file.committed.lock().unwrap_or_else(PoisonError::into_inner);
+            self.record_read(committed, at);
         }
     }
 
@@ -213,17 +216,17 @@ impl<E: Env> Mount<E> {
         let inode = file.open.inode();
         self.check_locks(inode, &file.lockers)?;
         self.sessions.pages().read_begins(inode);
-        let _reading = Reading { mount: self, inode };
+        let _reading = ReadGuard { mount: self, inode };
         for _ in 1..READ_TRIES {
             if file.open.is_delegated() {
                 return Ok(file.open.read(offset, length).await?);
             }
             self.prepare_access(file).await?;
-            let standing = self.sessions.standing();
+            let sharing_epoch = self.sessions.sharing_epoch();
             let read = file.open.read(offset, length).await;
             // A leader that did not know that the file is open here may have delegated it to another client, whose
             // data it does not have.
-            if self.sessions.standing() == standing {
+            if self.sessions.sharing_epoch() == sharing_epoch {
                 return Ok(read?);
             }
             probe!("a shared file is read again after a change of leader");
@@ -231,10 +234,10 @@ impl<E: Env> Mount<E> {
         Ok(file.open.read(offset, length).await?)
     }
 
-    /// Takes bytes in. Returns where they are in the file.
+    /// Writes bytes and returns the offset at which they were written.
     pub async fn write(
         &self,
-        handle: Handle,
+        handle: HandleId,
         offset: u64,
         bytes: &[u8],
         mode: WriteMode,
@@ -250,71 +253,71 @@ impl<E: Env> Mount<E> {
             false => file.open.write_as(offset, bytes, mode.drops_privileges).await.map(|()| offset)?,
         };
         if mode.sync {
-            self.kept(&file, file.open.fsync().await)?;
+            self.check_flush(&file, file.open.fsync().await)?;
         }
         Ok(offset)
     }
 
-    /// Set-id bits fall when anybody but root has changed the contents.
+    /// Clears the set-id bits after a non-root user has changed the contents.
     pub(super) async fn drop_privileges(&self, inode: InodeId) -> Result<(), FsError> {
-        let held = self.ask_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.mode;
-        let kept = without_set_id(held);
-        if kept != held {
-            let change = AttrChange { mode: Some(kept), ..AttrChange::default() };
+        let old_mode = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.mode;
+        let new_mode = without_set_id(old_mode);
+        if new_mode != old_mode {
+            let change = AttrChange { mode: Some(new_mode), ..AttrChange::default() };
             self.change_attr(&Caller::ROOT, &Op::SetAttr { inode, change }).await?;
         }
         Ok(())
     }
 
-    /// Waits until what was written is on its servers; as close(2) wants it.
-    pub async fn flush(&self, handle: Handle) -> Result<(), FsError> {
+    /// Waits until written data are stored on the servers, for close(2).
+    pub async fn flush(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
-        // Nobody waits at close for what others write.
-        if file.mode.write { self.kept(&file, file.open.flush().await) } else { Ok(()) }
+        // Closing a read-only handle does not wait for other handles' writes.
+        if file.mode.write { self.check_flush(&file, file.open.flush().await) } else { Ok(()) }
     }
 
-    /// What was to be kept was, or what is cached of it elsewhere is not what is there.
-    fn kept(&self, file: &File<E>, kept: Result<(), FileError>) -> Result<(), FsError> {
-        if kept.is_err() {
-            self.sessions.pages().doubt(file.open.inode());
+    /// Invalidates the cached pages if a flush failed, because they no longer match the file.
+    fn check_flush(&self, file: &File<E>, flushed: Result<(), FileError>) -> Result<(), FsError> {
+        if flushed.is_err() {
+            self.sessions.pages().invalidate(file.open.inode());
         }
-        Ok(kept?)
+        Ok(flushed?)
     }
 
-    pub async fn fsync(&self, handle: Handle) -> Result<(), FsError> {
+    pub async fn fsync(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         let synced = file.open.fsync().await;
-        self.kept(&file, file.open.report_loss().and(synced))
+        self.check_flush(&file, file.open.report_loss().and(synced))
     }
 
-    /// Forgets the handle. What was written through a mapping after the last close goes on its way; nobody
-    /// is left to be told how that went.
-    pub async fn release(&self, handle: Handle) -> Result<(), FsError> {
+    /// Releases the handle. Flushes data written through a mapping after the last close; no program can see
+    /// errors from that.
+    pub async fn release(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.remove(handle)?;
         let flushed = if file.mode.write { file.open.flush().await } else { Ok(()) };
-        let flushed = self.kept(&file, flushed);
+        let flushed = self.check_flush(&file, flushed);
         plant!("lock-outlives-its-handle", self.unlock_all(file.open.inode(), &file.lockers).await, ());
         let hold = file.hold.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(hold) = hold {
-            self.sessions.let_go(hold).await;
+            self.sessions.release(hold).await;
         }
         flushed
     }
 
-    /// Sets the size of a file that is open here, by its name.
+    /// Truncates by path a file that is also open on this mount.
     pub(super) async fn resize(&self, caller: &Caller, inode: InodeId, to: u64) -> Result<(), FsError> {
-        let attr = attr(self.sessions.ask(caller, &Query::Access { inode, access: Access::WRITE }).await?)?;
+        let attr = attr(self.sessions.query(caller, &Query::Access { inode, access: Access::WRITE }).await?)?;
         Ok(self.open_files.open(inode, attr.class, (&attr).into()).truncate(to).await?)
     }
 }
 
-/// A read on its way.
-struct Reading<'a, E: Env> {
+/// Tracks a read in flight.
+struct ReadGuard<'a, E: Env> {
     mount: &'a Mount<E>,
     inode: InodeId,
 }
 
-impl<E: Env> Drop for Reading<'_, E> {
+impl<E: Env> Drop for ReadGuard<'_, E> {
     fn drop(&mut self) {
         self.mount.sessions.pages().read_ends(self.inode);
     }

@@ -1,42 +1,41 @@
-//! What is open: numbers that lead to things until they are released. A number is never given twice,
-//! so that a late request cannot meet somebody else's file.
+//! The table of open handles. Numbers are never reused, so a late request cannot reach the wrong file.
 
 use super::FsError;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The name of something open.
+/// Identifies an open file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Handle(pub u64);
+pub struct HandleId(pub u64);
 
 pub(super) struct Handles<T> {
-    table: Mutex<Table<T>>,
+    table: Mutex<HandleTable<T>>,
     open_max: usize,
 }
 
-struct Table<T> {
+struct HandleTable<T> {
     next: u64,
     open: BTreeMap<u64, Arc<T>>,
 }
 
 impl<T> Handles<T> {
     pub(super) fn new(open_max: usize) -> Self {
-        Self { table: Mutex::new(Table { next: 1, open: BTreeMap::new() }), open_max }
+        Self { table: Mutex::new(HandleTable { next: 1, open: BTreeMap::new() }), open_max }
     }
 
-    pub(super) fn add(&self, thing: T) -> Result<Handle, FsError> {
+    pub(super) fn add(&self, value: T) -> Result<HandleId, FsError> {
         self.with(|table| {
             if table.open.len() >= self.open_max {
                 return Err(FsError::TooManyHandles);
             }
             let number = table.next;
             table.next += 1;
-            table.open.insert(number, Arc::new(thing));
-            Ok(Handle(number))
+            table.open.insert(number, Arc::new(value));
+            Ok(HandleId(number))
         })
     }
 
-    pub(super) fn get(&self, handle: Handle) -> Result<Arc<T>, FsError> {
+    pub(super) fn get(&self, handle: HandleId) -> Result<Arc<T>, FsError> {
         self.with(|table| table.open.get(&handle.0).cloned()).ok_or(FsError::BadHandle)
     }
 
@@ -45,7 +44,7 @@ impl<T> Handles<T> {
         self.with(|table| table.open.values().rfind(|open| matches(open)).cloned())
     }
 
-    pub(super) fn remove(&self, handle: Handle) -> Result<Arc<T>, FsError> {
+    pub(super) fn remove(&self, handle: HandleId) -> Result<Arc<T>, FsError> {
         self.with(|table| table.open.remove(&handle.0)).ok_or(FsError::BadHandle)
     }
 
@@ -53,8 +52,8 @@ impl<T> Handles<T> {
         self.with(|table| table.open.len() as u64)
     }
 
-    fn with<R>(&self, work: impl FnOnce(&mut Table<T>) -> R) -> R {
-        // Nothing panics while it holds the lock; if something did, the table is whole all the same.
+    fn with<R>(&self, work: impl FnOnce(&mut HandleTable<T>) -> R) -> R {
+        // No code panics under this lock, and the table would remain consistent if it did.
         work(&mut self.table.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_never_given_twice() {
+    fn handle_numbers_are_not_reused() {
         let handles = Handles::new(2);
         let first = handles.add("a").unwrap();
         assert_eq!(*handles.remove(first).unwrap(), "a");

@@ -1,7 +1,6 @@
-//! A directory as a listing shows it: `.` and `..` first, then what the service tells, page by page.
-//! Pure.
+//! The readdir cursor: `.` and `..` first, then the service's entries, page by page. Pure.
 //!
-//! An offset says after which line to go on. The service's cookies fill 63 bits and are never 0:
+//! An offset names the entry after which to continue. The service's cookies use 63 bits and are never 0:
 //!
 //! ```text
 //! offset   0 | 1         | 2           | 3 …
@@ -16,16 +15,16 @@ use std::collections::VecDeque;
 const AFTER_SELF: u64 = 1;
 const AFTER_PARENT: u64 = 2;
 
-/// One line of a listing. `offset` continues after it.
+/// One entry of a listing. Reading from `offset` continues after it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Line {
+pub struct ListEntry {
     pub offset: u64,
     pub name: Bytes,
     pub inode: InodeId,
     pub kind: FileKind,
 }
 
-impl Line {
+impl ListEntry {
     /// `.` or `..`.
     pub(super) fn is_dot(&self) -> bool {
         self.offset <= AFTER_PARENT
@@ -42,17 +41,17 @@ pub(super) fn shows_parent(offset: u64) -> bool {
     offset < AFTER_PARENT
 }
 
-/// The cookie after which the service goes on for an offset; `None` while `.` or `..` are due.
+/// Converts an offset to the service's cookie. `None` if `.` or `..` comes next.
 fn cookie_after(offset: u64) -> Option<u64> {
     (offset >= AFTER_PARENT).then(|| offset - AFTER_PARENT)
 }
 
 fn offset_after(cookie: u64) -> u64 {
-    // Cookies have 63 bits: there is room.
+    // Cookies have 63 bits, so this never saturates.
     cookie.saturating_add(AFTER_PARENT)
 }
 
-/// The last page of a listing that the service has told, and where it begins.
+/// The last page fetched from the service, and its position.
 #[derive(Debug)]
 pub(super) struct Listing {
     directory: InodeId,
@@ -63,12 +62,12 @@ pub(super) struct Listing {
     end: bool,
 }
 
-/// What to do for a reader at an offset.
+/// The next step of a readdir.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Step {
-    /// Show these.
-    Lines(Vec<Line>),
-    /// Ask the service for what follows this cookie, and come back.
+    /// Return these entries.
+    Entries(Vec<ListEntry>),
+    /// Fetch the page after this cookie, then try again.
     Fetch { cookie: u64 },
 }
 
@@ -81,14 +80,14 @@ impl Listing {
         self.directory
     }
 
-    /// What follows `offset`, at most `lines_max` lines of it; no line at all is the end.
-    pub(super) fn step(&mut self, offset: u64, lines_max: usize) -> Step {
+    /// Returns up to `entries_max` entries after `offset`. An empty result marks the end.
+    pub(super) fn step(&mut self, offset: u64, entries_max: usize) -> Step {
         let Some(cookie) = cookie_after(offset) else {
-            // A listing that begins anew shows what is there now.
+            // A rewind must show the current contents.
             *self = Self::new(self.directory);
             let dots = [(AFTER_SELF, &b"."[..]), (AFTER_PARENT, b"..")];
             let due = dots.into_iter().filter(|(after, _)| *after > offset);
-            return Step::Lines(due.map(|(after, name)| self.dot(after, name)).collect());
+            return Step::Entries(due.map(|(after, name)| self.dot(after, name)).collect());
         };
         while self.at != cookie
             && let Some(passed) = self.entries.pop_front()
@@ -96,26 +95,26 @@ impl Listing {
             self.at = passed.cookie;
         }
         if self.at == cookie && (self.end || !self.entries.is_empty()) {
-            return Step::Lines(self.entries.iter().take(lines_max).map(line).collect());
+            return Step::Entries(self.entries.iter().take(entries_max).map(list_entry).collect());
         }
         Step::Fetch { cookie }
     }
 
-    /// What the service told for `cookie`.
-    pub(super) fn take(&mut self, cookie: u64, entries: Vec<DirEntry>, end: bool) {
-        // A page that is empty and not the last would be asked for again and again.
+    /// Stores the page fetched for `cookie`.
+    pub(super) fn set_page(&mut self, cookie: u64, entries: Vec<DirEntry>, end: bool) {
+        // Treat an empty page as the last one; otherwise it would be fetched forever.
         let end = end || entries.is_empty();
         *self = Self { directory: self.directory, at: cookie, entries: entries.into(), end };
     }
 
     /// `..` has the directory's own number until the parent's is known.
-    fn dot(&self, offset: u64, name: &'static [u8]) -> Line {
-        Line { offset, name: Bytes::from_static(name), inode: self.directory, kind: FileKind::Directory }
+    fn dot(&self, offset: u64, name: &'static [u8]) -> ListEntry {
+        ListEntry { offset, name: Bytes::from_static(name), inode: self.directory, kind: FileKind::Directory }
     }
 }
 
-fn line(entry: &DirEntry) -> Line {
-    Line {
+fn list_entry(entry: &DirEntry) -> ListEntry {
+    ListEntry {
         offset: offset_after(entry.cookie),
         name: entry.name.clone().into_bytes(),
         inode: entry.inode,
@@ -131,7 +130,7 @@ mod tests {
 
     const COOKIES: [u64; 5] = [1, 2, 7, 1 << 40, u64::MAX >> 1];
 
-    /// A service that tells two entries at a time.
+    /// A fake service with two entries per page.
     fn page(cookie: u64) -> (Vec<DirEntry>, bool) {
         let inode = InodeId::new(0, IdKind::File, Slot::default(), 9).unwrap();
         let entry = |cookie: u64| DirEntry {
@@ -144,36 +143,36 @@ mod tests {
         (after().take(2).map(entry).collect(), after().count() <= 2)
     }
 
-    fn names(listing: &mut Listing, mut offset: u64, lines_max: usize) -> Vec<String> {
+    fn names(listing: &mut Listing, mut offset: u64, entries_max: usize) -> Vec<String> {
         let mut names = Vec::new();
         loop {
-            match listing.step(offset, lines_max) {
-                Step::Lines(lines) if lines.is_empty() => return names,
-                Step::Lines(lines) => {
-                    offset = lines.last().unwrap().offset;
-                    names.extend(lines.iter().map(|line| String::from_utf8_lossy(&line.name).into_owned()));
+            match listing.step(offset, entries_max) {
+                Step::Entries(batch) if batch.is_empty() => return names,
+                Step::Entries(batch) => {
+                    offset = batch.last().unwrap().offset;
+                    names.extend(batch.iter().map(|entry| String::from_utf8_lossy(&entry.name).into_owned()));
                 }
                 Step::Fetch { cookie } => {
                     let (entries, end) = page(cookie);
-                    listing.take(cookie, entries, end);
+                    listing.set_page(cookie, entries, end);
                 }
             }
         }
     }
 
     #[test]
-    fn everything_is_shown_once_however_little_is_taken_at_a_time() {
-        for lines_max in [1, 2, 3, 100] {
+    fn each_entry_is_listed_once_for_any_batch_size() {
+        for entries_max in [1, 2, 3, 100] {
             let mut listing = Listing::new(InodeId::ROOT);
-            let shown = names(&mut listing, 0, lines_max);
-            let wanted: Vec<String> =
+            let shown = names(&mut listing, 0, entries_max);
+            let expected: Vec<String> =
                 [".", ".."].map(str::to_owned).into_iter().chain(COOKIES.map(|c| c.to_string())).collect();
-            assert_eq!(shown, wanted, "{lines_max} at a time");
+            assert_eq!(shown, expected, "{entries_max} at a time");
         }
     }
 
     #[test]
-    fn a_listing_goes_on_from_any_offset_and_begins_anew() {
+    fn a_listing_resumes_from_any_offset_and_rewinds() {
         let mut listing = Listing::new(InodeId::ROOT);
         let all = names(&mut listing, 0, 100);
         for (index, cookie) in COOKIES.into_iter().enumerate() {
@@ -188,7 +187,7 @@ mod tests {
     fn a_page_without_entries_is_the_end() {
         let mut listing = Listing::new(InodeId::ROOT);
         assert_eq!(listing.step(AFTER_PARENT, 9), Step::Fetch { cookie: 0 });
-        listing.take(0, Vec::new(), false);
-        assert_eq!(listing.step(AFTER_PARENT, 9), Step::Lines(Vec::new()));
+        listing.set_page(0, Vec::new(), false);
+        assert_eq!(listing.step(AFTER_PARENT, 9), Step::Entries(Vec::new()));
     }
 }

@@ -1,15 +1,14 @@
-//! File locks: taking, releasing and testing them, and what this mount knows of those it holds.
+//! File locks: acquiring, releasing and testing them, and the table of locks held by this mount.
 //!
-//! A change of locks that was asked for is followed to its answer, also if its caller is interrupted
-//! meanwhile: nobody else could release a lock that was granted to nobody. Changes of one owner in one file go
-//! one after the other, so none of them can arrive behind a later one.
+//! A lock request runs to completion even if its caller is interrupted; otherwise a granted lock could never
+//! be released. Requests of one owner for one file are serialized, so they cannot be reordered.
 //!
-//! What was written under a lock is committed before the lock is released. Who takes a lock is told what the
-//! file is like at that time, so that it sees what the last owner has written.
+//! Writes under a lock are committed before it is released. A grant returns the file's current attributes, so
+//! the new owner sees the previous owner's writes.
 
-use super::service::Service;
+use super::service::MountService;
 use super::sessions::Sessions;
-use super::{FsError, Handle, Mount, attr, surprise};
+use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use crate::file::{FileError, Files};
 use crate::{ClientError, Session};
 use futures::channel::oneshot;
@@ -26,46 +25,46 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Key = (InodeId, LockOwner);
 
-/// What one owner has locked in one file.
-struct Held<E: Env> {
-    /// Whoever changes something has it until the change is answered.
-    turn: futures::lock::Mutex<()>,
-    known: Mutex<Known<E>>,
+/// One owner's locks on one file.
+struct OwnerLocks<E: Env> {
+    /// Serializes changes. Held until the reply arrives.
+    serial: futures::lock::Mutex<()>,
+    state: Mutex<LockState<E>>,
 }
 
-struct Known<E: Env> {
+struct LockState<E: Env> {
     ranges: Vec<HeldRange>,
-    /// The session that holds them: when it is lost, so are they.
+    /// The locks end with this session.
     session: Option<Session<E>>,
 }
 
-impl<E: Env> Held<E> {
-    fn known(&self) -> MutexGuard<'_, Known<E>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+impl<E: Env> OwnerLocks<E> {
+    fn state(&self) -> MutexGuard<'_, LockState<E>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn learn(&self, range: LockRange, to: Option<HeldRange>) {
-        let mut known = self.known();
-        known.ranges = set_range(&known.ranges, range, to);
+    fn update(&self, range: LockRange, to: Option<HeldRange>) {
+        let mut state = self.state();
+        state.ranges = set_range(&state.ranges, range, to);
     }
 
-    /// Were locks lost with their session, and does the owner not know yet?
+    /// True if locks were lost with their session and the owner has not released them yet.
     fn is_lost(&self) -> bool {
-        let known = self.known();
-        !known.ranges.is_empty() && known.session.as_ref().is_some_and(Session::is_lost)
+        let state = self.state();
+        !state.ranges.is_empty() && state.session.as_ref().is_some_and(Session::is_lost)
     }
 }
 
-/// A wanted change: `to` is how the range is to be locked, `None` not at all.
+/// A lock or unlock request. `to` is the range's new state; `None` unlocks it.
 #[derive(Clone, Copy)]
-struct Change {
+struct LockChange {
     inode: InodeId,
     owner: LockOwner,
     range: LockRange,
     to: Option<HeldRange>,
 }
 
-impl Change {
+impl LockChange {
     fn op(&self) -> Op {
         let Self { inode, owner, range, to } = *self;
         match to {
@@ -75,8 +74,8 @@ impl Change {
     }
 }
 
-/// What each owner on this mount has locked.
-pub(super) struct LockTable<E: Env>(Mutex<BTreeMap<Key, Arc<Held<E>>>>);
+/// The locks on this mount, by file and owner.
+pub(super) struct LockTable<E: Env>(Mutex<BTreeMap<Key, Arc<OwnerLocks<E>>>>);
 
 impl<E: Env> Default for LockTable<E> {
     fn default() -> Self {
@@ -85,7 +84,7 @@ impl<E: Env> Default for LockTable<E> {
 }
 
 impl<E: Env> LockTable<E> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Held<E>>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks<E>>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,13 +95,13 @@ impl<E: Env> LockTable<E> {
         owners.any(|(_, held)| held.is_lost())
     }
 
-    /// For each exclusive lock of a session, the query for another owner's lock in its place.
+    /// For each exclusive lock of a session, a query for a conflicting lock of another owner.
     pub(super) fn takeover_queries(&self, session: SessionId) -> Vec<Query> {
         let mut queries = Vec::new();
         for (&(inode, owner), held) in self.lock().iter() {
-            let known = held.known();
-            if known.session.as_ref().is_some_and(|holder| holder.id() == session) {
-                let exclusive = known.ranges.iter().filter(|held| held.exclusive);
+            let state = held.state();
+            if state.session.as_ref().is_some_and(|holder| holder.id() == session) {
+                let exclusive = state.ranges.iter().filter(|held| held.exclusive);
                 queries.extend(exclusive.map(|&held| Query::GetLock {
                     inode,
                     session,
@@ -118,17 +117,17 @@ impl<E: Env> LockTable<E> {
 pub(super) struct Locks<E: Env> {
     env: E,
     sessions: Arc<Sessions<E>>,
-    files: Files<E, Service<E>>,
-    /// Tells waits apart.
+    files: Files<E, MountService<E>>,
+    /// The last number assigned to a lock wait.
     wait_last: AtomicU64,
 }
 
 impl<E: Env> Locks<E> {
-    pub(super) fn new(env: &E, sessions: Arc<Sessions<E>>, files: Files<E, Service<E>>) -> Arc<Self> {
+    pub(super) fn new(env: &E, sessions: Arc<Sessions<E>>, files: Files<E, MountService<E>>) -> Arc<Self> {
         Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0) })
     }
 
-    fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<Held<E>>>> {
+    fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks<E>>>> {
         self.sessions.locks.lock()
     }
 
@@ -142,87 +141,87 @@ impl<E: Env> Locks<E> {
         owners.iter().filter_map(|owner| table.get(&(inode, *owner))).any(|held| held.is_lost())
     }
 
-    fn enter(&self, key: Key) -> Arc<Held<E>> {
+    fn enter(&self, key: Key) -> Arc<OwnerLocks<E>> {
         let new = || {
-            let known = Mutex::new(Known { ranges: Vec::new(), session: None });
-            Arc::new(Held { turn: futures::lock::Mutex::new(()), known })
+            let state = Mutex::new(LockState { ranges: Vec::new(), session: None });
+            Arc::new(OwnerLocks { serial: futures::lock::Mutex::new(()), state })
         };
         self.table().entry(key).or_insert_with(new).clone()
     }
 
     /// Forgets an owner that holds nothing any more.
-    fn leave(&self, key: Key, held: Arc<Held<E>>) {
+    fn leave(&self, key: Key, held: Arc<OwnerLocks<E>>) {
         let mut table = self.table();
-        // The table has one, this task has the other.
-        if Arc::strong_count(&held) <= 2 && held.known().ranges.is_empty() {
+        // The table and this task each hold one reference.
+        if Arc::strong_count(&held) <= 2 && held.state().ranges.is_empty() {
             table.remove(&key);
         }
     }
 
-    /// Starts a change, which is carried out to its end whatever becomes of the caller. A lock that is granted when
-    /// the caller is gone is given back.
+    /// Starts a change that completes even if the caller is cancelled. A lock granted after cancellation is
+    /// released.
     fn change(
         self: &Arc<Self>,
-        change: Change,
+        change: LockChange,
     ) -> impl Future<Output = Result<Option<Attr>, FsError>> + use<E> {
-        let (tell, told) = oneshot::channel();
-        let (take, taken) = oneshot::channel();
+        let (result_sender, result) = oneshot::channel();
+        let (ack_sender, ack) = oneshot::channel();
         let locks = self.clone();
         self.env.spawn("file lock", async move {
             let key = (change.inode, change.owner);
             let held = locks.enter(key);
-            let turn = held.turn.lock().await;
+            let serial = held.serial.lock().await;
             if change.to.is_none() {
-                // Its next owner reads what was written under it.
+                // The next owner must see the writes made under the lock.
                 locks.files.flush(change.inode).await;
             }
-            let before = held.known().ranges.clone();
+            let before = held.state().ranges.clone();
             let done = loop {
-                match locks.carry_out(&held, change).await {
+                match locks.execute(&held, change).await {
                     // The owner had no lock to lose, and a lock that was granted has ended with the session.
                     Err(FsError::SessionLost) if before.is_empty() => {}
                     done => break done,
                 }
             };
             let granted = done.is_ok() && change.to.is_some();
-            let heard = tell.send(done).is_ok() && taken.await.is_ok();
-            if granted && !heard {
-                probe!("a lock is granted when nobody waits for it any more");
+            let delivered = result_sender.send(done).is_ok() && ack.await.is_ok();
+            if granted && !delivered {
+                probe!("a lock is granted after its caller was cancelled");
                 plant!("cancelled-wait-keeps-lock", locks.undo(&held, change, &before).await, ());
             }
-            drop(turn);
+            drop(serial);
             locks.leave(key, held);
         });
         async move {
-            let done = told.await;
-            let _ = take.send(());
+            let done = result.await;
+            let _ = ack_sender.send(());
             done.unwrap_or_else(|_| Err(FileError::shutting_down().into()))
         }
     }
 
-    async fn undo(&self, held: &Held<E>, change: Change, before: &[HeldRange]) {
+    async fn undo(&self, held: &OwnerLocks<E>, change: LockChange, before: &[HeldRange]) {
         for (range, to) in held_in(before, change.range) {
-            // To share again what is locked alone is never refused.
-            let _ = self.carry_out(held, Change { range, to, ..change }).await;
+            // A downgrade from exclusive to shared is never refused.
+            let _ = self.execute(held, LockChange { range, to, ..change }).await;
         }
     }
 
-    /// Asks until there is an answer, or the session is lost.
-    async fn carry_out(&self, held: &Held<E>, change: Change) -> Result<Option<Attr>, FsError> {
-        let Change { range, to, .. } = change;
+    /// Retries until a reply arrives or the session is lost.
+    async fn execute(&self, held: &OwnerLocks<E>, change: LockChange) -> Result<Option<Attr>, FsError> {
+        let LockChange { range, to, .. } = change;
         if held.is_lost() {
             if to.is_some() {
                 return Err(FsError::SessionLost);
             }
             return self.forget_lost(held, range).await;
         }
-        if to.is_none() && !held.known().ranges.iter().any(|held| held.range.overlaps(range)) {
+        if to.is_none() && !held.state().ranges.iter().any(|held| held.range.overlaps(range)) {
             return Ok(None);
         }
         let session = self.sessions.current().await?;
         let outcome = loop {
             match session.begin().await {
-                Ok(request) => break request.without_limit().carry_out(&change.op()).await,
+                Ok(request) => break request.without_limit().execute(&change.op()).await,
                 Err(ClientError::NotReached { .. }) => {}
                 Err(error) => break Err(error),
             }
@@ -234,8 +233,8 @@ impl<E: Env> Locks<E> {
         };
         // The locks of a file that is gone are gone as well.
         if answer.is_ok() || answer == Err(Refusal::Stale) {
-            held.learn(range, to.filter(|_| answer.is_ok()));
-            held.known().session = Some(session);
+            held.update(range, to.filter(|_| answer.is_ok()));
+            held.state().session = Some(session);
         }
         match answer? {
             Answer::Done => Ok(None),
@@ -243,10 +242,11 @@ impl<E: Env> Locks<E> {
         }
     }
 
-    /// Unlocks what was lost with a session. The next session first checks whether another client has taken it over.
-    async fn forget_lost(&self, held: &Held<E>, range: LockRange) -> Result<Option<Attr>, FsError> {
+    /// Unlocks a range that was lost with a session. The next session first checks whether another client has
+    /// taken it over.
+    async fn forget_lost(&self, held: &OwnerLocks<E>, range: LockRange) -> Result<Option<Attr>, FsError> {
         let _ = self.sessions.current().await;
-        held.learn(range, None);
+        held.update(range, None);
         Ok(None)
     }
 
@@ -260,10 +260,10 @@ impl<E: Env> Locks<E> {
     }
 }
 
-/// Who has taken locks through an open file: those that are left go with it.
+/// The owners that took locks through a handle. Their remaining locks are released with the handle.
 #[derive(Default)]
 pub(super) struct Lockers {
-    /// Mostly there are none, and reads and writes look at nothing else.
+    /// Fast path for reads and writes: usually there are no owners.
     any: AtomicBool,
     owners: Mutex<BTreeSet<LockOwner>>,
 }
@@ -280,25 +280,24 @@ impl Lockers {
 }
 
 impl<E: Env> Mount<E> {
-    /// Locks bytes of an open file. `waits`: until they are free, without a time limit; else a lock that is held
-    /// by another owner is refused as [`Refusal::Locked`]. False: what the caller has cached of the file's bytes
-    /// may be older than the lock.
-    pub async fn lock(&self, handle: Handle, lock: FileLock, waits: bool) -> Result<bool, FsError> {
+    /// Locks a range of an open file. On a conflict, blocks without a timeout if `waits` is set, and
+    /// otherwise fails with [`Refusal::Locked`]. Returns false if the caller's cached pages may be stale.
+    pub async fn lock(&self, handle: HandleId, lock: FileLock, waits: bool) -> Result<bool, FsError> {
         let file = self.files.get(handle)?;
         let (inode, owner) = (file.open.inode(), lock.owner);
-        let change = Change { inode, owner, range: lock.held.range, to: Some(lock.held) };
+        let change = LockChange { inode, owner, range: lock.held.range, to: Some(lock.held) };
         file.lockers.add(owner);
         let number = self.locks.wait_last.fetch_add(1, Ordering::Relaxed) + 1;
         let attr = loop {
-            let locked = self.in_time(waits, self.locks.change(change)).await;
+            let locked = self.with_timeout(waits, self.locks.change(change)).await;
             if locked != Err(FsError::Refused(Refusal::Locked)) {
                 break locked?;
             }
-            // flock(2) gives the old lock up before it takes the new one: two owners who share a lock, and both
-            // want to have it alone, would wait for each other.
+            // flock(2) releases the old lock before taking the new one. Otherwise two owners upgrading a
+            // shared lock would deadlock.
             if owner.kind == LockKind::Flock && self.locks.holds((inode, owner)) {
-                let unlock = Change { range: LockRange::ALL, to: None, ..change };
-                self.in_time(waits, self.locks.change(unlock)).await?;
+                let unlock = LockChange { range: LockRange::ALL, to: None, ..change };
+                self.with_timeout(waits, self.locks.change(unlock)).await?;
             }
             if !waits {
                 return Err(FsError::Refused(Refusal::Locked));
@@ -306,11 +305,11 @@ impl<E: Env> Mount<E> {
             self.locks.wait(number, inode, &lock).await?;
         };
         let Some(attr) = attr else { return Ok(false) };
-        file.open.learn((&attr).into());
+        file.open.update((&attr).into());
         Ok(self.sessions.pages().opened(inode, attr.version))
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         waits: bool,
         work: impl Future<Output = Result<T, FsError>>,
@@ -318,12 +317,12 @@ impl<E: Env> Mount<E> {
         if waits {
             return work.await;
         }
-        let late = || FsError::TimedOut { last: "nobody answered for a file lock".to_owned() };
-        timeout(&self.env, self.operation_timeout, work).await.unwrap_or_else(|_| Err(late()))
+        let timed_out = || FsError::TimedOut { last: "no reply to a file lock request".to_owned() };
+        timeout(&self.env, self.operation_timeout, work).await.unwrap_or_else(|_| Err(timed_out()))
     }
 
-    /// Releases what an owner has locked of these bytes; what was written before is committed first.
-    pub async fn unlock(&self, handle: Handle, owner: LockOwner, range: LockRange) -> Result<(), FsError> {
+    /// Commits earlier writes, then releases the owner's locks in the range.
+    pub async fn unlock(&self, handle: HandleId, owner: LockOwner, range: LockRange) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         self.unlock_inode(file.open.inode(), owner, range).await
     }
@@ -332,67 +331,70 @@ impl<E: Env> Mount<E> {
         if !self.locks.holds((inode, owner)) {
             return Ok(());
         }
-        self.unlocked(self.locks.change(Change { inode, owner, range, to: None })).await
+        self.await_unlock(self.locks.change(LockChange { inode, owner, range, to: None })).await
     }
 
-    /// Waits for the answer to an unlock that was started.
-    async fn unlocked(
+    /// Waits for an unlock in flight.
+    async fn await_unlock(
         &self,
         unlock: impl Future<Output = Result<Option<Attr>, FsError>>,
     ) -> Result<(), FsError> {
-        match self.in_time(false, unlock).await {
+        match self.with_timeout(false, unlock).await {
             Ok(_) | Err(FsError::Refused(Refusal::Stale)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// The kind of the locks that this owner has taken through this file before, if it is known.
-    pub fn lock_kind(&self, handle: Handle, number: u64) -> Option<LockKind> {
+    pub fn lock_kind(&self, handle: HandleId, number: u64) -> Option<LockKind> {
         let file = self.files.get(handle).ok()?;
         let owners = file.lockers.owners();
         owners.iter().find(|owner| owner.number == number).map(|owner| owner.kind)
     }
 
-    /// The first lock of another owner that stands in the way of this one (F_GETLK).
-    pub async fn lock_in_the_way(&self, handle: Handle, lock: FileLock) -> Result<Option<FileLock>, FsError> {
+    /// The first conflicting lock of another owner (F_GETLK).
+    pub async fn conflicting_lock(
+        &self,
+        handle: HandleId,
+        lock: FileLock,
+    ) -> Result<Option<FileLock>, FsError> {
         let inode = self.files.get(handle)?.open.inode();
         let session = self.sessions.current().await?.id();
-        match self.sessions.ask(&Caller::ROOT, &Query::GetLock { inode, session, lock }).await? {
+        match self.sessions.query(&Caller::ROOT, &Query::GetLock { inode, session, lock }).await? {
             Answer::Lock(found) => Ok(found),
-            other => Err(surprise(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
-    /// A process closes a descriptor of the file: what was written is committed, and all fcntl locks that the
-    /// process has on the file are released, through whichever descriptor it took them.
-    pub async fn close_descriptor(&self, handle: Handle, process: u64) -> Result<(), FsError> {
+    /// Handles close(2): commits written data and releases all of the process's fcntl locks on the file,
+    /// whichever descriptor took them.
+    pub async fn close_descriptor(&self, handle: HandleId, process: u64) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         let (inode, owner) = (file.open.inode(), LockOwner { kind: LockKind::Fcntl, number: process });
         // The kernel may release this handle much later, when the process holds new locks through another one.
         plant!("late-release-drops-new-lock", file.lockers.owners().remove(&owner), false);
         let holds = plant!("close-keeps-fcntl-lock", self.locks.holds((inode, owner)), false);
         // The unlock starts first, and flushes by itself: this call is dropped soon if the process is killed.
-        let unlock = Change { inode, owner, range: LockRange::ALL, to: None };
+        let unlock = LockChange { inode, owner, range: LockRange::ALL, to: None };
         let unlock = holds.then(|| self.locks.change(unlock));
         let flushed = self.flush(handle).await;
         if let Some(unlock) = unlock {
-            self.unlocked(unlock).await?;
+            self.await_unlock(unlock).await?;
         }
         flushed
     }
 
-    /// The file is closed everywhere on this mount: releases the locks that were taken through it and are left,
-    /// as those of flock(2) are.
+    /// Releases the remaining locks taken through a handle, such as flock(2) locks, after its last close.
     pub(super) async fn unlock_all(&self, inode: InodeId, lockers: &Lockers) {
         let owners = std::mem::take(&mut *lockers.owners());
         for owner in owners {
-            // If it does not arrive in time it goes on by itself.
+            // After a timeout the unlock continues in the background.
             let _ = self.unlock_inode(inode, owner, LockRange::ALL).await;
         }
     }
 
-    /// Locks that were taken through this file were lost with their session: others may have changed it since.
-    /// It is of no use before its owner has released them.
+    /// Fails if locks taken through this handle were lost with their session, because other clients may have
+    /// changed the file. The handle is unusable until the owner releases them.
     pub(super) fn check_locks(&self, inode: InodeId, lockers: &Lockers) -> Result<(), FsError> {
         if !lockers.any.load(Ordering::Relaxed) || !self.locks.is_lost(inode, &lockers.owners()) {
             return Ok(());

@@ -1,9 +1,8 @@
-//! What a mount does, without FUSE: names, attributes, open files and directories, in terms of
-//! inodes and handles. Errors are values ([`FsError`]); errno, file descriptors and the kernel's
-//! caches are the business of the edge.
+//! File system operations on inodes and handles, independent of FUSE. Errors are [`FsError`] values; the FUSE
+//! layer handles errno, file descriptors and the kernel's caches.
 //!
-//! Every operation ends in bounded time ([`SessionConfig::operation_timeout`]) and may be dropped at
-//! any moment: a change that was being asked for then takes effect once, or never.
+//! Every operation ends in bounded time ([`SessionConfig::operation_timeout`]) and may be cancelled at any
+//! point. A cancelled change takes effect at most once.
 
 mod access_times;
 mod attributes;
@@ -26,19 +25,19 @@ mod xattrs;
 pub use access_times::{AtimeConfig, AtimeMode};
 pub use error::FsError;
 pub use files::{OpenMode, Opened, WriteMode};
-pub use handles::Handle;
-pub use listing::Line;
+pub use handles::HandleId;
+pub use listing::ListEntry;
 pub use names::NewInode;
 pub use ranges::{Reserve, Seek};
-pub use space::{Figures, Inodes, Space};
-pub use xattrs::xattr_there;
+pub use space::{FsSpace, Inodes, MountStats};
+pub use xattrs::xattr_lookup_name;
 
 use crate::cache::{Cache, CacheConfig};
 use crate::data::{Store, StoreConfig};
 use crate::file::{FileConfig, Files};
 use crate::{ClientError, SessionConfig};
 use access_times::AccessTimes;
-use directories::Directory;
+use directories::OpenDir;
 use files::File;
 use handles::Handles;
 use locks::Locks;
@@ -47,19 +46,19 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use service::Service;
+use service::MountService;
 use sessions::Sessions;
 use std::sync::Arc;
 use std::time::Duration;
 use write_back::WriteBack;
 
-/// How often attributes are asked for again because what they say is older than what is known.
-const BEHIND_MAX: u32 = 8;
-/// How late attributes are looked at where a run wants that to be late.
-const LATE: Duration = Duration::from_millis(100);
-/// How often the end of a mount checks whether data that wait for space are stored.
+/// Max refetches of attributes that are older than an open file's state.
+const REFRESHES_MAX: u32 = 8;
+/// Buggify delay before attributes are checked.
+const BUGGIFY_DELAY: Duration = Duration::from_millis(100);
+/// How often an unmount checks whether data that wait for space are stored.
 const FLUSH_POLL: Duration = Duration::from_millis(100);
-/// How long the end of a mount waits for its last access times.
+/// Max time an unmount waits to report its last access times.
 const REPORT_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug)]
@@ -78,7 +77,7 @@ impl MountConfig {
         let session = SessionConfig { cache: Some(CacheConfig::default()), ..session };
         let file = FileConfig { operation_timeout, ..FileConfig::default() };
         let store = StoreConfig::default();
-        // Who writes back tries again; what one attempt meets is told in time.
+        // Write-back retries, so each attempt must report its error within the timeout.
         let store = StoreConfig { write_max: store.write_max.min(operation_timeout), ..store };
         Self { session, store, file, atime: AtimeConfig::default(), handles_max: 1 << 20 }
     }
@@ -88,10 +87,10 @@ impl MountConfig {
 pub struct Mount<E: Env> {
     env: E,
     sessions: Arc<Sessions<E>>,
-    /// What is open of each file, whoever opened it.
-    open_files: Files<E, Service<E>>,
+    /// Per-inode state, shared by all handles of a file.
+    open_files: Files<E, MountService<E>>,
     files: Handles<File<E>>,
-    directories: Handles<Directory>,
+    directories: Handles<OpenDir>,
     locks: Arc<Locks<E>>,
     access_times: Arc<AccessTimes<E>>,
     operation_timeout: Duration,
@@ -101,8 +100,8 @@ impl<E: Env> Mount<E> {
     pub async fn open(env: &E, config: MountConfig) -> Result<Self, ClientError> {
         let operation_timeout = config.session.operation_timeout;
         let sessions = Arc::new(Sessions::open(env, config.session).await?);
-        let store = Store::new(env, config.store, Service(sessions.clone()));
-        let open_files = Files::new(env, config.file, store, Service(sessions.clone()));
+        let store = Store::new(env, config.store, MountService(sessions.clone()));
+        let open_files = Files::new(env, config.file, store, MountService(sessions.clone()));
         if let Some(cache) = sessions.cache() {
             cache.write_back_through(Arc::new(WriteBack(open_files.downgrade())));
         }
@@ -118,8 +117,8 @@ impl<E: Env> Mount<E> {
         })
     }
 
-    /// Stores what is unwritten, and waits for space if there is none. Returns the files that still have unwritten
-    /// data after `limit`, and how many bytes.
+    /// Flushes all files, waiting for space if necessary. Returns the files that still have unwritten data
+    /// after `limit`, with byte counts.
     pub async fn flush_all(&self, limit: Duration) -> Vec<(InodeId, usize)> {
         let flush = async {
             self.open_files.flush_all().await;
@@ -131,7 +130,7 @@ impl<E: Env> Mount<E> {
         self.open_files.unwritten()
     }
 
-    /// Reports the last access times, and ends the session; what it held is released at once.
+    /// Reports the last access times and ends the session, which releases its resources immediately.
     pub async fn close(&self) -> Result<(), ClientError> {
         let _ = timeout(&self.env, REPORT_MAX, self.access_times.report()).await;
         self.sessions.current().await?.close().await
@@ -142,36 +141,36 @@ impl<E: Env> Mount<E> {
         self.operation_timeout
     }
 
-    /// What it was told and keeps, if it does.
+    /// The metadata cache, if enabled.
     pub fn cache(&self) -> Option<&Cache> {
         self.sessions.cache()
     }
 
-    /// Changes when the mount's leases have run out; `None` if it has none.
-    pub fn tenure(&self) -> Option<u64> {
-        self.cache()?.tenure(self.env.clock().now())
+    /// Changes when the mount's leases expire; `None` if it has none.
+    pub fn lease_generation(&self) -> Option<u64> {
+        self.cache()?.lease_generation(self.env.clock().now())
     }
 
     /// For how long the kernel may cache these attributes. They may include buffered writes: the kernel drops them at
     /// its next write, and the commit invalidates them.
-    pub fn attributes_true_for(&self, attr: &Attr) -> Duration {
+    pub fn attr_ttl(&self, attr: &Attr) -> Duration {
         let Some(cache) = self.cache().filter(|_| !self.may_miss_writes(attr.inode)) else {
             return Duration::ZERO;
         };
-        let committed = cache.attr(attr.inode).filter(|committed| self.as_here(*committed) == *attr);
-        cache.confirm_attr(&committed.unwrap_or(*attr), self.env.clock().now())
+        let committed = cache.attr(attr.inode).filter(|committed| self.local_attr(*committed) == *attr);
+        cache.attr_ttl(&committed.unwrap_or(*attr), self.env.clock().now())
     }
 
-    /// For how long a name leads there, or nowhere, as far as is known here.
-    pub fn name_true_for(&self, parent: InodeId, name: &Name, leads_to: Option<InodeId>) -> Duration {
+    /// For how long the kernel may cache a positive or negative lookup result.
+    pub fn entry_ttl(&self, parent: InodeId, name: &Name, child: Option<InodeId>) -> Duration {
         let now = self.env.clock().now();
-        self.cache().map_or(Duration::ZERO, |cache| cache.confirm_name(parent, name, leads_to, now))
+        self.cache().map_or(Duration::ZERO, |cache| cache.entry_ttl(parent, name, child, now))
     }
 
     async fn change_attr(&self, caller: &Caller, op: &Op) -> Result<Attr, FsError> {
         let changed = attr(self.sessions.change(caller, op).await?)?;
-        self.open_files.changed_here(changed.inode, (&changed).into());
-        Ok(self.newest(changed).await)
+        self.open_files.on_local_change(changed.inode, (&changed).into());
+        Ok(self.current_attr(changed).await)
     }
 
     async fn change_done(&self, caller: &Caller, op: &Op) -> Result<(), FsError> {
@@ -179,21 +178,22 @@ impl<E: Env> Mount<E> {
         for (parent, name) in op.names().into_iter().flatten() {
             written.extend(self.inode_to_flush(parent, name).await?);
         }
-        written.retain(|inode| self.open_files.is_written_back(*inode));
+        written.retain(|inode| self.open_files.buffers_writes(*inode));
         // After an outage this change could overtake a commit, which would then take it for another client's.
         for inode in &written {
             self.open_files.flush(*inode).await;
         }
         match self.sessions.change(caller, op).await? {
             Answer::Done => {}
-            other => return Err(surprise(&other)),
+            other => return Err(unexpected_reply(&other)),
         }
-        // The change made a new version of these files, which mostly came with the answer, so that nobody is asked. Should
-        // the mount be cut off, data written to them are committed over that version, and not dropped as if another
-        // client had made it.
+        // The change created new versions of these files, usually already cached from the reply. Record them
+        // as local, so that after a disconnect buffered writes are committed instead of discarded as
+        // conflicting.
         for inode in written {
-            if let Ok(Answer::Attr(now)) = self.sessions.ask(&Caller::ROOT, &Query::GetAttr { inode }).await {
-                self.open_files.changed_here(inode, (&now).into());
+            if let Ok(Answer::Attr(now)) = self.sessions.query(&Caller::ROOT, &Query::GetAttr { inode }).await
+            {
+                self.open_files.on_local_change(inode, (&now).into());
             }
         }
         Ok(())
@@ -201,68 +201,72 @@ impl<E: Env> Mount<E> {
 
     /// Resolves a name that is about to change. Asks the leader only if this mount has unwritten data.
     async fn inode_to_flush(&self, parent: InodeId, name: &Name) -> Result<Option<InodeId>, FsError> {
-        let cached = self.cache().and_then(|cache| cache.leads_to(parent, name));
+        let cached = self.cache().and_then(|cache| cache.resolve(parent, name));
         if cached.is_some() || self.open_files.unwritten_bytes() == 0 {
             return Ok(cached);
         }
-        match self.sessions.ask(&Caller::ROOT, &Query::Lookup { parent, name: name.clone() }).await {
+        match self.sessions.query(&Caller::ROOT, &Query::Lookup { parent, name: name.clone() }).await {
             Err(FsError::Refused(_)) => Ok(None),
             answer => Ok(Some(attr(answer?)?.inode)),
         }
     }
 
-    async fn ask_attr(&self, caller: &Caller, query: &Query) -> Result<Attr, FsError> {
-        Ok(self.newest(attr(self.sessions.ask(caller, query).await?)?).await)
+    async fn query_attr(&self, caller: &Caller, query: &Query) -> Result<Attr, FsError> {
+        Ok(self.current_attr(attr(self.sessions.query(caller, query).await?)?).await)
     }
 
-    async fn newest(&self, told: Attr) -> Attr {
-        self.as_here(self.newest_told(told).await)
+    async fn current_attr(&self, committed: Attr) -> Attr {
+        self.local_attr(self.refresh_if_stale(committed).await)
     }
 
-    /// What was written here may have been committed since the service said so: then nothing shows that it
-    /// was written, save what the service says now.
-    async fn newest_told(&self, mut told: Attr) -> Attr {
+    /// Refetches attributes that predate a local commit. The committed writes have left the buffer, so only
+    /// fresh attributes reflect them.
+    async fn refresh_if_stale(&self, mut committed: Attr) -> Attr {
         if self.env.buggify("attributes looked at late") {
-            sleep(&self.env, LATE).await;
+            sleep(&self.env, BUGGIFY_DELAY).await;
         }
-        for _ in 0..BEHIND_MAX {
-            let behind = self.open_files.is_behind(told.inode, (&told).into());
-            if !plant!("answer-behind-a-commit", behind, false) {
+        for _ in 0..REFRESHES_MAX {
+            let stale = self.open_files.is_stale(committed.inode, (&committed).into());
+            if !plant!("attributes-older-than-commit", stale, false) {
                 break;
             }
-            probe!("an answer is older than what is known of the file");
-            let now = self.sessions.ask(&Caller::ROOT, &Query::GetAttr { inode: told.inode }).await;
+            probe!("received attributes are older than the open file");
+            let now = self.sessions.query(&Caller::ROOT, &Query::GetAttr { inode: committed.inode }).await;
             let Ok(Answer::Attr(now)) = now else { break };
-            told = now;
+            committed = now;
         }
-        told
+        committed
     }
 
-    /// What was written here and is not yet committed is part of a file to whoever looks from here, and so is
-    /// the time of a read. Open files take in what the service said as it is, never this.
-    fn as_here(&self, attr: Attr) -> Attr {
-        self.access_times.shown(self.open_files.shown(&attr).unwrap_or(attr))
+    /// Adds uncommitted writes and pending access times to the attributes. Never pass the result to an open
+    /// file, which needs the service's attributes.
+    fn local_attr(&self, attr: Attr) -> Attr {
+        self.access_times.visible(self.open_files.visible_attr(&attr).unwrap_or(attr))
     }
 
-    /// Something was read at this time, of which the service said `told` some time before.
-    fn was_read(&self, told: Attr, at: WallTime) {
+    /// Records a read at time `at`. `committed`: attributes received from the service earlier.
+    fn record_read(&self, committed: Attr, at: WallTime) {
         if self.access_times.is_off() {
             return;
         }
-        let known = self.cache().and_then(|cache| cache.attr(told.inode));
-        let told = known.filter(|known| known.version >= told.version).unwrap_or(told);
-        self.access_times.read(&told, &self.open_files.shown(&told).unwrap_or(told), at);
+        let cached = self.cache().and_then(|cache| cache.attr(committed.inode));
+        let committed = cached.filter(|cached| cached.version >= committed.version).unwrap_or(committed);
+        self.access_times.read(
+            &committed,
+            &self.open_files.visible_attr(&committed).unwrap_or(committed),
+            at,
+        );
     }
 }
 
 fn attr(answer: Answer) -> Result<Attr, FsError> {
     match answer {
         Answer::Attr(attr) => Ok(attr),
-        other => Err(surprise(&other)),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
-/// The service may be of another version, or broken: that is no reason to panic.
-fn surprise(answer: &Answer) -> FsError {
-    FsError::Io { what: format!("the metadata service answered something else: {answer:?}") }
+/// An error rather than a panic, because the service may be faulty or run another version.
+fn unexpected_reply(answer: &Answer) -> FsError {
+    FsError::Io { what: format!("unexpected reply from the metadata service: {answer:?}") }
 }

@@ -1,6 +1,6 @@
-//! Names: what makes, moves and removes them.
+//! Namespace operations: lookup, create, link, rename and remove.
 
-use super::{FsError, Mount, surprise};
+use super::{FsError, Mount, unexpected_reply};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, Refusal, RenameMode, Target};
@@ -8,22 +8,22 @@ use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, R
 /// How many moves of a directory are followed while its parent is looked up.
 const MOVES_MAX: u32 = 8;
 
-/// What [`Mount::mknod`] makes.
+/// The inode that [`Mount::mknod`] creates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewInode {
     pub kind: FileKind,
     pub mode: u16,
-    /// Of a device its number, else 0.
+    /// The device number, or 0.
     pub rdev: u32,
 }
 
 impl<E: Env> Mount<E> {
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<Attr, FsError> {
-        self.ask_attr(caller, &Query::Lookup { parent, name }).await
+        self.query_attr(caller, &Query::Lookup { parent, name }).await
     }
 
-    /// Looks up an inode by its number alone, as a file handle holds it. Without a name it is gone: a kernel that
-    /// has it open does not ask.
+    /// Looks up an inode by number, for an exported file handle. An unlinked inode counts as stale: a kernel
+    /// that has it open does not look it up.
     pub async fn lookup_inode(&self, caller: &Caller, inode: InodeId) -> Result<Attr, FsError> {
         match self.getattr(caller, inode).await? {
             Attr { links: 0, .. } => Err(FsError::Refused(Refusal::Stale)),
@@ -46,9 +46,9 @@ impl<E: Env> Mount<E> {
 
     /// The number of a directory's parent.
     pub(super) async fn parent_of(&self, caller: &Caller, directory: InodeId) -> Result<InodeId, FsError> {
-        match self.sessions.ask(caller, &Query::Parent { directory }).await? {
+        match self.sessions.query(caller, &Query::Parent { directory }).await? {
             Answer::Parent(parent) => Ok(parent),
-            other => Err(surprise(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 

@@ -7,8 +7,8 @@
 //! client holds a lock that was lost here, the mount fences every file that it has open for writing.
 
 use super::locks::LockTable;
-use super::pages::Pages;
-use super::{FsError, surprise};
+use super::pages::PageVersions;
+use super::{FsError, unexpected_reply};
 use crate::cache::Cache;
 use crate::file::Delegation;
 use crate::holds::Holds;
@@ -23,9 +23,9 @@ use mooseng_net::proto::cluster::ChunkServersReply;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 
-/// How many files it is remembered of which version of theirs is cached elsewhere.
+/// Max files whose page cache version is remembered.
 const PAGES_MAX: usize = 65_536;
-/// Set in a standing that is no epoch of leases: there are none.
+/// Set in a sharing epoch when the mount holds no leases.
 const WITHOUT_LEASES: u64 = 1 << 63;
 
 struct Current<E: Env> {
@@ -41,14 +41,14 @@ pub(super) struct Sessions<E: Env> {
     lost: AtomicU64,
     cache: Option<Cache>,
     holds: Arc<std::sync::Mutex<Holds>>,
-    pages: std::sync::Mutex<Pages>,
+    pages: std::sync::Mutex<PageVersions>,
     pub(super) locks: LockTable<E>,
 }
 
 impl<E: Env> Sessions<E> {
     pub(super) async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
         let session = Session::open(env, config).await?;
-        let (cache, pages) = (session.cache().cloned(), std::sync::Mutex::new(Pages::new(PAGES_MAX)));
+        let (cache, pages) = (session.cache().cloned(), std::sync::Mutex::new(PageVersions::new(PAGES_MAX)));
         Ok(Self {
             env: env.clone(),
             holds: session.holds(),
@@ -60,16 +60,16 @@ impl<E: Env> Sessions<E> {
         })
     }
 
-    /// One cache for all of them.
+    /// The cache that all sessions share.
     pub(super) fn cache(&self) -> Option<&Cache> {
         self.cache.as_ref()
     }
 
-    pub(super) fn pages(&self) -> std::sync::MutexGuard<'_, Pages> {
+    pub(super) fn pages(&self) -> std::sync::MutexGuard<'_, PageVersions> {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The session of now, a fresh one if the last was lost.
+    /// Returns the current session. Opens a new one if the last was lost.
     pub(super) async fn current(&self) -> Result<Session<E>, ClientError> {
         let Current { session, takeover_queries } = &mut *self.current.lock().await;
         loop {
@@ -78,7 +78,7 @@ impl<E: Env> Sessions<E> {
                 if takeover_queries.is_empty() {
                     *takeover_queries = self.locks.takeover_queries(session.id());
                 }
-                *session = session.succeed().await?;
+                *session = session.open_successor().await?;
                 self.lost.fetch_add(1, Ordering::Relaxed);
             }
             let Some(query) = takeover_queries.last() else { return Ok(session.clone()) };
@@ -122,12 +122,12 @@ impl<E: Env> Sessions<E> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes whenever another client may have been granted a delegation on what is open here: leases have run out, or a
-    /// leader did not know what is open here.
-    pub(super) fn standing(&self) -> (u64, u64) {
-        let epoch = self.cache.as_ref().and_then(|cache| cache.tenure(self.env.clock().now()));
+    /// Changes whenever a file open here may have been delegated to another client: leases expired, or a
+    /// leader did not know this client's open files.
+    pub(super) fn sharing_epoch(&self) -> (u64, u64) {
+        let epoch = self.cache.as_ref().and_then(|cache| cache.lease_generation(self.env.clock().now()));
         let epoch = epoch.unwrap_or_else(|| WITHOUT_LEASES | self.lost.load(Ordering::Relaxed));
-        (epoch, self.cache.as_ref().map_or(0, Cache::unknown_in))
+        (epoch, self.cache.as_ref().map_or(0, Cache::unattached_term))
     }
 
     /// See [`crate::file::FileService::delegation`].
@@ -144,7 +144,7 @@ impl<E: Env> Sessions<E> {
         Ok(self.mutate(caller, op, false).await?.0?)
     }
 
-    /// Applies a change once, under as many sessions as that takes. `opens`: the file that it makes is to be open.
+    /// Applies a change once, under as many sessions as that takes. `opens`: also open the created file.
     pub(super) async fn mutate(
         &self,
         caller: &Caller,
@@ -155,14 +155,14 @@ impl<E: Env> Sessions<E> {
             let mut change = self.current().await?.begin().await?;
             self.check_fence(op)?;
             let result = match opens {
-                true => change.make_open_as(caller, op).await,
-                false => change.carry_out_as(caller, op).await.map(|answered| (answered, None)),
+                true => change.create_open_as(caller, op).await,
+                false => change.execute_as(caller, op).await.map(|answered| (answered, None)),
             };
             if !matches!(result, Err(ClientError::SessionLost)) {
                 break result.map(|(answered, hold)| (answered.outcome, hold))?;
             }
             let Some(request) = change.unanswered() else { continue };
-            match self.repeat(|session| async move { session.find_answer(request).await }).await? {
+            match self.retry(|session| async move { session.find_answer(request).await }).await? {
                 RequestFate::Applied { outcome, .. } => break (outcome, None),
                 RequestFate::NeverApplied => {}
                 RequestFate::Unknown => return Err(ClientError::SessionLost),
@@ -172,8 +172,8 @@ impl<E: Env> Sessions<E> {
         Ok((outcome, hold))
     }
 
-    /// Makes a call that is safe to repeat; again under the next session if its session is lost.
-    pub(super) async fn repeat<T, F>(&self, call: impl Fn(Session<E>) -> F) -> Result<T, ClientError>
+    /// Runs an idempotent call, and retries it under the next session if its session is lost.
+    pub(super) async fn retry<T, F>(&self, call: impl Fn(Session<E>) -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -186,11 +186,11 @@ impl<E: Env> Sessions<E> {
     }
 
     pub(super) async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
-        self.repeat(|session| async move { session.chunk_servers().await }).await
+        self.retry(|session| async move { session.chunk_servers().await }).await
     }
 
-    /// Makes a file that is open, or has to be opened without a hold.
-    pub(super) async fn make_open(
+    /// Creates and opens a file. If no hold is returned, the caller must open the file separately.
+    pub(super) async fn create_open(
         &self,
         caller: &Caller,
         op: &Op,
@@ -199,44 +199,44 @@ impl<E: Env> Sessions<E> {
         Ok((outcome?, hold))
     }
 
-    /// A change was answered.
+    /// Updates the page cache versions after a change.
     fn changed(&self, op: &Op, outcome: &Outcome) {
         match (op, outcome) {
-            // What was cached of the target while it was copied to is of the version before.
-            (Op::CopyRange { inode, .. }, _) => self.pages().doubt(*inode),
+            // Pages of the target cached during the copy belong to the previous version.
+            (Op::CopyRange { inode, .. }, _) => self.pages().invalidate(*inode),
             (_, Ok(Answer::Attr(attr))) => self.pages().changed(attr.inode, attr.version),
             _ => {}
         }
     }
 
-    pub(super) async fn ask(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
-        outcome(self.repeat(|session| async move { session.query_as(caller, query).await }).await)
+    pub(super) async fn query(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
+        outcome(self.retry(|session| async move { session.query_as(caller, query).await }).await)
     }
 
-    /// Asks for a part of a listing; mostly it is known then what the entries are like, too.
+    /// Fetches a page of a listing, which usually caches the entries' attributes, too.
     pub(super) async fn list(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
-        outcome(self.repeat(|session| async move { session.list_as(caller, query).await }).await)
+        outcome(self.retry(|session| async move { session.list_as(caller, query).await }).await)
     }
 
-    /// Opens an inode: it is there as long as the hold is, and the session.
+    /// Opens an inode. It exists as long as both the hold and the session do.
     pub(super) async fn hold(
         &self,
         caller: &Caller,
         inode: InodeId,
         mode: (Access, bool),
-        learn: impl Fn(&Attr) + Copy,
+        on_attr: impl Fn(&Attr) + Copy,
     ) -> Result<(Answer, Hold<E>), FsError> {
         let open =
-            |session: Session<E>| async move { session.open_inode_with(caller, inode, mode, learn).await };
-        let (answer, hold) = self.repeat(open).await?;
+            |session: Session<E>| async move { session.open_inode_with(caller, inode, mode, on_attr).await };
+        let (answer, hold) = self.retry(open).await?;
         let answer = answer.outcome?;
-        let hold = hold.ok_or_else(|| surprise(&answer))?;
+        let hold = hold.ok_or_else(|| unexpected_reply(&answer))?;
         Ok((answer, hold))
     }
 
-    /// Gives it back; nobody waits for that.
-    pub(super) async fn let_go(&self, hold: Hold<E>) {
-        self.current.lock().await.session.let_go(hold);
+    /// Releases a hold without waiting for the leader.
+    pub(super) async fn release(&self, hold: Hold<E>) {
+        self.current.lock().await.session.release(hold);
     }
 }
 

@@ -9,7 +9,7 @@
 //! The mount asks by opening the file once more. The leader first recalls the leases that conflict.
 
 use super::files::File;
-use super::{FsError, Handle, Mount, OpenMode};
+use super::{FsError, HandleId, Mount, OpenMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller};
@@ -28,24 +28,24 @@ const LEASE_TRIES: u32 = 3;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LeaseRequest {
     time: Instant,
-    /// See [`super::sessions::Sessions::standing`].
-    standing: (u64, u64),
+    /// See [`super::sessions::Sessions::sharing_epoch`].
+    sharing_epoch: (u64, u64),
     pub(super) met_other_writer: bool,
 }
 
 impl<E: Env> Mount<E> {
     /// May writes to an open file be buffered?
-    pub fn is_delegated(&self, handle: Handle) -> bool {
+    pub fn is_delegated(&self, handle: HandleId) -> bool {
         self.files.get(handle).is_ok_and(|file| file.open.is_delegated())
     }
 
-    /// May a page cache keep what it reads or writes from now on? [`crate::cache::Beyond::forget`] ends that.
+    /// May a page cache keep what it reads or writes from now on? [`crate::cache::CacheListener::invalidate`] ends that.
     pub fn may_cache(&self, inode: InodeId) -> bool {
         self.cache().is_some_and(|cache| cache.may_cache(inode, self.env.clock().now()))
     }
 
     /// Asks for a lease on behalf of a page cache, if there is none. The leader may refuse: see [`Self::may_cache`].
-    pub async fn lease_pages(&self, handle: Handle) -> Result<(), FsError> {
+    pub async fn lease_pages(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         for _ in 0..LEASE_TRIES {
             if self.may_cache(file.open.inode()) {
@@ -66,9 +66,10 @@ impl<E: Env> Mount<E> {
         if file.open.is_delegated() {
             return Ok(());
         }
-        let (last, now) = (*file.asked.lock().unwrap_or_else(PoisonError::into_inner), self.lease_request());
-        // With another standing, the leader may not know that the file is open here.
-        let is_recent = now.time < last.time + DELEGATION_PAUSE && now.standing == last.standing;
+        let (last, now) =
+            (*file.last_request.lock().unwrap_or_else(PoisonError::into_inner), self.lease_request());
+        // If the sharing epoch changed, the leader may not know that the file is open here.
+        let is_recent = now.time < last.time + DELEGATION_PAUSE && now.sharing_epoch == last.sharing_epoch;
         let is_shared = is_recent && (last.met_other_writer || self.cache().is_none());
         if is_shared && !plant!("reader-does-not-recall", self.may_miss_writes(file.open.inode()), false) {
             return Ok(());
@@ -80,7 +81,7 @@ impl<E: Env> Mount<E> {
     pub(super) fn lease_request(&self) -> LeaseRequest {
         LeaseRequest {
             time: self.env.clock().now(),
-            standing: self.sessions.standing(),
+            sharing_epoch: self.sessions.sharing_epoch(),
             met_other_writer: false,
         }
     }
@@ -88,8 +89,8 @@ impl<E: Env> Mount<E> {
     async fn request_lease(&self, file: &File<E>) -> Result<(), FsError> {
         let request = self.lease_request();
         let (attr, met_other_writer) = self.open_again(file.open.inode()).await?;
-        *file.told.lock().unwrap_or_else(PoisonError::into_inner) = attr;
-        *file.asked.lock().unwrap_or_else(PoisonError::into_inner) =
+        *file.committed.lock().unwrap_or_else(PoisonError::into_inner) = attr;
+        *file.last_request.lock().unwrap_or_else(PoisonError::into_inner) =
             LeaseRequest { met_other_writer, ..request };
         Ok(())
     }
@@ -101,7 +102,7 @@ impl<E: Env> Mount<E> {
         if has_other_writer && self.may_cache(inode) {
             probe!("a read lease is granted beside a writer");
         }
-        self.sessions.let_go(hold).await;
+        self.sessions.release(hold).await;
         Ok((attr, has_other_writer))
     }
 }

@@ -1,59 +1,59 @@
-//! How much room there is, and what the mount holds open.
+//! Capacity, free space and mount statistics.
 
 use super::{FsError, Mount};
-use crate::data::{ChunkServer, directory};
+use crate::data::{ChunkServer, server_source};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Query};
 use std::collections::BTreeMap;
 
-/// Bytes of files, as far as the chunk servers that are heard of have room for their parts.
+/// Capacity of the live chunk servers in file bytes, that is, excluding redundancy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Space {
+pub struct FsSpace {
     pub total: u64,
     pub free: u64,
 }
 
-/// Files, directories and all else in the tree: how many there are, and for about how many more there is room.
+/// Inodes in use, and an estimate of how many more fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Inodes {
     pub used: u64,
     pub free: u64,
 }
 
-/// What a mount holds now.
+/// The mount's current resource usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct MountStats {
     pub open_files: u64,
     pub open_directories: u64,
-    /// Taken in by `write` and not yet committed.
+    /// Accepted by `write` and not yet committed.
     pub unwritten_bytes: u64,
 }
 
 impl<E: Env> Mount<E> {
-    /// What files of the class of `inode` find room for, and how many there are in the tree.
-    pub async fn space(&self, inode: InodeId) -> Result<(Space, Inodes), FsError> {
-        let class = self.ask_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.class;
-        let told = self.sessions.chunk_servers().await?;
-        let inodes = Inodes { used: told.inodes, free: told.inodes_free };
-        Ok((space(&directory::known(told), class), inodes))
+    /// Returns the capacity for the storage class of `inode`, and the inode counts.
+    pub async fn space(&self, inode: InodeId) -> Result<(FsSpace, Inodes), FsError> {
+        let class = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.class;
+        let reply = self.sessions.chunk_servers().await?;
+        let inodes = Inodes { used: reply.inodes, free: reply.inodes_free };
+        Ok((space(&server_source::addressable(reply), class), inodes))
     }
 
-    /// Fails if files of this class certainly find no space for so many bytes.
+    /// Fails if `bytes` of this storage class certainly do not fit.
     pub(super) async fn check_space(&self, class: StorageClass, bytes: u64) -> Result<(), FsError> {
-        // Only `write` finds out if nobody can tell now.
-        let Ok(told) = self.sessions.chunk_servers().await else { return Ok(()) };
-        match free_at_most(&directory::known(told), class) {
+        // If free space is unknown, leave the error to `write`.
+        let Ok(reply) = self.sessions.chunk_servers().await else { return Ok(()) };
+        match free_at_most(&server_source::addressable(reply), class) {
             Some(free) if free < bytes => {
-                Err(FsError::NoSpace { what: format!("{bytes} bytes are wanted, and {free} are free") })
+                Err(FsError::NoSpace { what: format!("{bytes} bytes requested, {free} free") })
             }
             _ => Ok(()),
         }
     }
 
-    pub fn figures(&self) -> Figures {
-        Figures {
+    pub fn stats(&self) -> MountStats {
+        MountStats {
             open_files: self.files.count(),
             open_directories: self.directories.count(),
             unwritten_bytes: self.open_files.unwritten_bytes(),
@@ -61,39 +61,40 @@ impl<E: Env> Mount<E> {
     }
 }
 
-/// Of what disks hold, so much is bytes of files as a class has data parts among its parts.
-fn space(servers: &[ChunkServer], class: StorageClass) -> Space {
+/// Converts disk bytes to file bytes by the class's ratio of data parts to all parts.
+fn space(servers: &[ChunkServer], class: StorageClass) -> FsSpace {
     let disks = disks(servers);
-    let sum = |bytes: fn(&Space) -> u64| {
+    let sum = |bytes: fn(&FsSpace) -> u64| {
         let disks: u128 = disks.iter().map(|disk| u128::from(bytes(disk))).sum();
         let files = disks * u128::from(class.data()) / u128::from(class.parts());
         u64::try_from(files).unwrap_or(u64::MAX)
     };
-    Space { total: sum(|disk| disk.total), free: sum(|disk| disk.free) }
+    FsSpace { total: sum(|disk| disk.total), free: sum(|disk| disk.free) }
 }
 
-/// The bytes of files that find space when every chunk server is back. `None`: one of them has not said what it has.
+/// Free file bytes if every chunk server were alive. `None` if one has not reported its capacity.
 fn free_at_most(servers: &[ChunkServer], class: StorageClass) -> Option<u64> {
     let all_known = !servers.is_empty() && servers.iter().all(|server| server.total > 0);
-    let back: Vec<_> = servers.iter().map(|server| ChunkServer { alive: true, ..server.clone() }).collect();
-    all_known.then(|| space(&back, class).free)
+    let all_alive: Vec<_> =
+        servers.iter().map(|server| ChunkServer { alive: true, ..server.clone() }).collect();
+    all_known.then(|| space(&all_alive, class).free)
 }
 
-/// What is under the servers that are heard of, each disk once however many share it. They looked at different
-/// moments, and may keep different amounts of it free: what the most careful of them found is there.
-fn disks(servers: &[ChunkServer]) -> Vec<Space> {
-    let (mut alone, mut shared) = (Vec::new(), BTreeMap::new());
+/// The disks of the live servers, counting a shared disk once. Its servers measure at different times and may
+/// reserve different amounts, so the lowest values count.
+fn disks(servers: &[ChunkServer]) -> Vec<FsSpace> {
+    let (mut unshared, mut shared) = (Vec::new(), BTreeMap::new());
     for server in servers.iter().filter(|server| server.alive && server.total > 0) {
-        let found = Space { total: server.total, free: server.free };
+        let reported = FsSpace { total: server.total, free: server.free };
         if server.disk == 0 {
-            alone.push(found);
+            unshared.push(reported);
             continue;
         }
-        let disk = shared.entry(server.disk).or_insert(found);
-        *disk = Space { total: disk.total.min(found.total), free: disk.free.min(found.free) };
+        let disk = shared.entry(server.disk).or_insert(reported);
+        *disk = FsSpace { total: disk.total.min(reported.total), free: disk.free.min(reported.free) };
     }
-    alone.extend(shared.into_values());
-    alone
+    unshared.extend(shared.into_values());
+    unshared
 }
 
 #[cfg(test)]
@@ -103,7 +104,7 @@ mod tests {
     use mooseng_core::id::ServerId;
 
     #[test]
-    fn room_is_counted_in_bytes_of_files() {
+    fn space_is_counted_in_file_bytes() {
         let server = |number, total, free, alive| ChunkServer {
             server: ServerId(number),
             address: Address::new("c:1"),
@@ -115,16 +116,19 @@ mod tests {
         };
         let servers = [server(1, 900, 600, true), server(2, 600, 300, true), server(3, 9_000, 9_000, false)];
         let of = |class: &str| space(&servers, class.parse().unwrap());
-        assert_eq!(of("copies=1"), Space { total: 1_500, free: 900 });
-        assert_eq!(of("copies=3"), Space { total: 500, free: 300 });
-        assert_eq!(of("ec=4+2"), Space { total: 1_000, free: 600 });
+        assert_eq!(of("copies=1"), FsSpace { total: 1_500, free: 900 });
+        assert_eq!(of("copies=3"), FsSpace { total: 500, free: 300 });
+        assert_eq!(of("ec=4+2"), FsSpace { total: 1_000, free: 600 });
         let vast = [server(1, u64::MAX, u64::MAX, true), server(2, u64::MAX, 0, true)];
-        assert_eq!(space(&vast, StorageClass::copies(1).unwrap()), Space { total: u64::MAX, free: u64::MAX });
-        assert_eq!(space(&[], StorageClass::default()), Space::default());
+        assert_eq!(
+            space(&vast, StorageClass::copies(1).unwrap()),
+            FsSpace { total: u64::MAX, free: u64::MAX }
+        );
+        assert_eq!(space(&[], StorageClass::default()), FsSpace::default());
     }
 
     #[test]
-    fn a_disk_that_servers_share_is_there_once() {
+    fn a_shared_disk_is_counted_once() {
         let server = |number, disk, total, free| ChunkServer {
             server: ServerId(number),
             address: Address::new("c:1"),
@@ -137,12 +141,12 @@ mod tests {
         let servers =
             [server(1, 7, 900, 600), server(2, 7, 900, 590), server(3, 8, 90, 60), server(4, 0, 90, 60)];
         let once = StorageClass::copies(1).unwrap();
-        assert_eq!(space(&servers, once), Space { total: 900 + 90 + 90, free: 590 + 60 + 60 });
-        let silent = ChunkServer { alive: false, free: 0, ..server(5, 7, 900, 0) };
-        assert_eq!(space(&[servers[0].clone(), silent], once), Space { total: 900, free: 600 });
-        let silent = ChunkServer { alive: false, ..server(6, 9, 90, 60) };
-        assert_eq!(free_at_most(&[servers[0].clone(), silent.clone()], once), Some(660));
-        let unknown = ChunkServer { total: 0, free: 0, ..silent };
+        assert_eq!(space(&servers, once), FsSpace { total: 900 + 90 + 90, free: 590 + 60 + 60 });
+        let offline = ChunkServer { alive: false, free: 0, ..server(5, 7, 900, 0) };
+        assert_eq!(space(&[servers[0].clone(), offline], once), FsSpace { total: 900, free: 600 });
+        let offline = ChunkServer { alive: false, ..server(6, 9, 90, 60) };
+        assert_eq!(free_at_most(&[servers[0].clone(), offline.clone()], once), Some(660));
+        let unknown = ChunkServer { total: 0, free: 0, ..offline };
         assert_eq!(free_at_most(&[servers[0].clone(), unknown], once), None);
         assert_eq!(free_at_most(&[], once), None);
     }

@@ -1,6 +1,6 @@
 //! Extended attributes.
 
-use super::{FsError, Mount, surprise};
+use super::{FsError, Mount, unexpected_reply};
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
@@ -23,26 +23,26 @@ impl<E: Env> Mount<E> {
     }
 
     pub async fn getxattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {
-        match self.sessions.ask(caller, &Query::GetXattr { inode, name }).await? {
+        match self.sessions.query(caller, &Query::GetXattr { inode, name }).await? {
             Answer::Value(value) => Ok(value),
-            other => Err(surprise(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
-    /// The names, each with a NUL behind it, as listxattr(2) has them.
+    /// Returns the NUL-terminated names, as listxattr(2) does.
     pub async fn listxattr(&self, caller: &Caller, inode: InodeId) -> Result<Bytes, FsError> {
-        match self.sessions.ask(caller, &Query::ListXattr { inode }).await? {
+        match self.sessions.query(caller, &Query::ListXattr { inode }).await? {
             Answer::XattrNames(names) => {
                 Ok(names.iter().flat_map(|name| [name.as_bytes(), b"\0"].concat()).collect())
             }
-            other => Err(surprise(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 }
 
-/// The name of an attribute to be read or taken away. What can never be there is found missing
-/// without asking anybody: the kernel asks for `security.capability` time and again.
-pub fn xattr_there(name: &[u8]) -> Result<XattrName, FsError> {
+/// Parses the name of an attribute to read or remove. Fails locally for names that cannot exist, because the
+/// kernel queries `security.capability` constantly.
+pub fn xattr_lookup_name(name: &[u8]) -> Result<XattrName, FsError> {
     if name == b"security.capability" {
         return Err(FsError::Refused(Refusal::NoAttribute));
     }

@@ -1,9 +1,9 @@
-//! A session that keeps what it was told: asking the cache first, telling it what was answered, and waiting
-//! for recalls. What may be kept, and for how long, [`crate::cache`] decides.
+//! Connects a session to its cache: checks the cache first, inserts replies, and polls for recalls.
+//! [`crate::cache`] decides what is cached and for how long.
 
-use super::holding::Wanted;
-use super::{Answered, Attempt, Shared, answered, judge};
-use crate::cache::{Changing, Granted, Recalled, Tenant};
+use super::holding::AttachReason;
+use super::{Answered, Attempt, SessionShared, answered, classify};
+use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
 use crate::error::ClientError;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
@@ -20,34 +20,33 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Longer than a service that has nothing to tell lets anybody wait, and about as long as it takes until
-/// another leader stands in the place of one that hangs: it waits for whoever may hold leases.
-const PATIENCE: Duration = Duration::from_millis(500);
-/// A service that has not answered us yet has no reason to let us wait: at first we give it this long, and
-/// twice as long with every few that say nothing.
-const PATIENCE_FIRST: Duration = Duration::from_millis(100);
-const SILENT_FEW: u32 = 4;
-/// How long a client stores data for others before it asks again: it then returns the leases on files that are stored,
-/// and renews the rest. A short lease is renewed after half of its time.
+/// Longer than an idle leader holds a poll. About as long as replacing a hung leader takes, because the new
+/// leader waits for all possible lease holders.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Initial timeout for a server that has not replied yet, and so has no reason to hold the poll. Doubles
+/// after every few timeouts.
+const POLL_TIMEOUT_FIRST: Duration = Duration::from_millis(100);
+const TIMEOUTS_PER_DOUBLING: u32 = 4;
+/// Max write-back time between polls. The next poll returns the leases on flushed files and renews the rest.
+/// A short lease is renewed after half its duration.
 const WRITE_BACK_MAX: Duration = Duration::from_millis(100);
-/// How long to wait before the next poll when one was of no use.
-const WAIT: Duration = Duration::from_millis(10);
-/// How long to wait when the service knows no leases.
-const WAIT_WITHOUT: Duration = Duration::from_secs(5);
-/// How late recalls are asked for and dealt with where a run wants that to be late; answers a fifth of it.
-const LATE: Duration = Duration::from_millis(700);
+/// Pause after an empty or failed poll.
+const POLL_PAUSE: Duration = Duration::from_millis(10);
+/// Pause if the service does not support leases.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(5);
+/// Buggify delay for polls and recalls. Replies are delayed by a fifth of it.
+const BUGGIFY_DELAY: Duration = Duration::from_millis(700);
 
-/// Is it worth while to keep its answer?
-pub(super) fn is_kept(query: &Query) -> bool {
+pub(super) fn is_cacheable(query: &Query) -> bool {
     !matches!(query, Query::Map { .. } | Query::GetLock { .. })
 }
 
-/// How much of an answer is to be kept.
+/// How much of a reply to cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Keeping {
+pub(super) enum CacheMode {
     Nothing,
     Answer,
-    /// And with a listing what the entries are like.
+    /// The reply and, for a listing, the entries' attributes.
     Attributes,
 }
 
@@ -57,19 +56,20 @@ pub(super) fn granted(epoch: u64, leased: Vec<u64>, attrs: Vec<namespace::Attr>)
     Granted { epoch, inodes, attrs, delegation: None }
 }
 
-/// A change on its way, and what it may touch. Dropped before it was answered, it may yet take effect.
-pub(super) struct Touching<E: Env> {
-    shared: Arc<Shared<E>>,
-    changing: Option<Changing>,
+/// Tracks a change in flight for the cache. Dropping it before the reply abandons the change, which may still
+/// take effect.
+pub(super) struct ChangeGuard<E: Env> {
+    shared: Arc<SessionShared<E>>,
+    changing: Option<PendingChange>,
 }
 
-impl<E: Env> Touching<E> {
-    pub(super) fn begin(shared: &Arc<Shared<E>>, op: &Op) -> Self {
-        let changing = shared.tenant.as_ref().and_then(|tenant| tenant.begin(op));
+impl<E: Env> ChangeGuard<E> {
+    pub(super) fn begin(shared: &Arc<SessionShared<E>>, op: &Op) -> Self {
+        let changing = shared.cache_owner.as_ref().and_then(|cache_owner| cache_owner.begin(op));
         Self { shared: shared.clone(), changing }
     }
 
-    /// Says in the request what the cache has dropped.
+    /// Adds the lease epoch and the invalidated inodes to the request.
     pub(super) fn describe(&self, request: &mut wire::MutateRequest) {
         if let Some(changing) = &self.changing {
             request.lease_epoch = changing.epoch;
@@ -78,29 +78,29 @@ impl<E: Env> Touching<E> {
         }
     }
 
-    fn take(&mut self) -> Option<(&Tenant, Changing)> {
-        Some((self.shared.tenant.as_ref()?, self.changing.take()?))
+    fn take(&mut self) -> Option<(&CacheOwner, PendingChange)> {
+        Some((self.shared.cache_owner.as_ref()?, self.changing.take()?))
     }
 
-    pub(super) fn changed(&mut self, op: &Op, answered: &Answered, granted: &Granted) {
-        if let Some((tenant, changing)) = self.take() {
-            tenant.changed(changing, op, answered, granted);
+    pub(super) fn finish_change(&mut self, op: &Op, answered: &Answered, granted: &Granted) {
+        if let Some((cache_owner, changing)) = self.take() {
+            cache_owner.finish_change(changing, op, answered, granted);
         }
     }
 
     pub(super) fn not_sent(&mut self) {
-        if let Some((tenant, changing)) = self.take() {
-            tenant.not_sent(changing);
+        if let Some((cache_owner, changing)) = self.take() {
+            cache_owner.not_sent(changing);
         }
     }
 }
 
-impl<E: Env> Drop for Touching<E> {
+impl<E: Env> Drop for ChangeGuard<E> {
     fn drop(&mut self) {
-        if let Some((tenant, changing)) = self.take() {
-            probe!("a change that was given up ends an epoch");
-            let forgotten = tenant.change_given_up(changing);
-            self.shared.env.spawn("session forgets", forgotten);
+        if let Some((cache_owner, changing)) = self.take() {
+            probe!("an abandoned change ends an epoch");
+            let invalidated = cache_owner.abandon_change(changing);
+            self.shared.env.spawn("session forgets", invalidated);
         }
     }
 }
@@ -117,66 +117,65 @@ fn recalls_request(session: SessionId, poll: Poll) -> wire::RecallsRequest {
         claiming,
         claims,
         claims_since,
-        told: poll.told,
+        received: poll.received,
         returned: poll.returned.into_iter().map(InodeId::raw).collect(),
     }
 }
 
-/// What came of a poll.
-enum Told {
-    Something,
-    Nothing,
-    /// The service knows no leases.
-    Unknown,
+enum PollResult {
+    PollAgain,
+    Idle,
+    /// The service does not support leases.
+    Unsupported,
     SessionLost,
 }
 
-/// Who answered the last poll, and how many have said nothing since.
+/// The server that replied to the last poll, and the number of timeouts since the last reply.
 #[derive(Default)]
-struct Heard {
+struct PollHistory {
     server: Option<Address>,
-    silent: u32,
+    timeouts: u32,
 }
 
-impl Heard {
-    fn patience(&self, server: &Address) -> Duration {
+impl PollHistory {
+    fn timeout(&self, server: &Address) -> Duration {
         if self.server.as_ref() == Some(server) {
-            return PATIENCE;
+            return POLL_TIMEOUT;
         }
-        PATIENCE.min(PATIENCE_FIRST * (1 << (self.silent / SILENT_FEW).min(8)))
+        POLL_TIMEOUT.min(POLL_TIMEOUT_FIRST * (1 << (self.timeouts / TIMEOUTS_PER_DOUBLING).min(8)))
     }
 }
 
-/// Waits for recalls as long as the session has handles and the cache is its own.
-pub(super) async fn wait_for_recalls<E: Env>(session: Weak<Shared<E>>) {
-    let mut heard = Heard::default();
+/// Polls for recalls while the session has handles and owns the cache.
+pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>) {
+    let mut history = PollHistory::default();
     loop {
         let Some(shared) = session.upgrade() else { return };
-        let Some(tenant) = shared.tenant.clone() else { return };
+        let Some(cache_owner) = shared.cache_owner.clone() else { return };
         let env = shared.env.clone();
         if env.buggify("recalls asked for late") {
-            sleep(&env, LATE).await;
+            sleep(&env, BUGGIFY_DELAY).await;
         }
-        let asked = env.clock().now();
-        let told = shared.poll(&tenant, &mut heard).await;
+        let sent_at = env.clock().now();
+        let result = shared.poll(&cache_owner, &mut history).await;
         drop(shared);
-        let wait = match told {
-            Told::SessionLost => return,
-            Told::Unknown => WAIT_WITHOUT,
-            // A service that answers at once, and says nothing, is not asked all the time.
-            Told::Nothing if env.clock().now().since(asked) < WAIT => WAIT,
-            Told::Something | Told::Nothing => continue,
+        let wait = match result {
+            PollResult::SessionLost => return,
+            PollResult::Unsupported => UNSUPPORTED_PAUSE,
+            // Avoid a busy loop if the service returns empty replies immediately.
+            PollResult::Idle if env.clock().now().since(sent_at) < POLL_PAUSE => POLL_PAUSE,
+            PollResult::PollAgain | PollResult::Idle => continue,
         };
         sleep(&env, wait).await;
     }
 }
 
-impl<E: Env> Shared<E> {
+impl<E: Env> SessionShared<E> {
     pub(super) async fn query(
         shared: &Arc<Self>,
         caller: &Caller,
         query: &Query,
-        keeping: Keeping,
+        cache_mode: CacheMode,
     ) -> Result<(Answered, Granted), ClientError> {
         let request = wire::QueryRequest {
             session: shared.id.0,
@@ -184,69 +183,71 @@ impl<E: Env> Shared<E> {
             slot_table_version: 0,
             query: Some(query.into()),
             caller: write_caller(caller),
-            lease_wanted: keeping != Keeping::Nothing,
-            attrs_wanted: keeping == Keeping::Attributes,
+            lease_wanted: cache_mode != CacheMode::Nothing,
+            attrs_wanted: cache_mode == CacheMode::Attributes,
         };
-        let ask = shared.ask(|client, deadline| {
+        let call = shared.call(|client, deadline| {
             let request = request.clone();
             async move { client.query(&request, deadline).await }
         });
-        let reply = ask.await?.reply;
+        let reply = call.await?.reply;
         if reply.attach_wanted {
-            Self::catch_up(shared, Some(Wanted::ByTerm(reply.attach_term)));
+            Self::sync_holds(shared, Some(AttachReason::Requested(reply.attach_term)));
         }
         Ok((answered(reply.outcome, reply.index)?, granted(reply.lease_epoch, reply.leased, reply.attrs)))
     }
 
-    pub(super) async fn query_through(
+    pub(super) async fn query_cached(
         self: &Arc<Self>,
-        tenant: &Tenant,
+        cache_owner: &CacheOwner,
         caller: &Caller,
         query: &Query,
-        keeping: Keeping,
+        cache_mode: CacheMode,
     ) -> Result<Answered, ClientError> {
-        let known = tenant.answer(caller, query, self.env.clock().now());
-        if let Some(known) = known
+        let cached = cache_owner.answer(caller, query, self.env.clock().now());
+        if let Some(cached) = cached
             && !self.env.buggify("known answer asked for again")
         {
-            return Ok(known);
+            return Ok(cached);
         }
-        let asking = tenant.ask();
-        let (answered, granted) = Self::query(self, caller, query, keeping).await?;
+        let pending = cache_owner.begin_query();
+        let (answered, granted) = Self::query(self, caller, query, cache_mode).await?;
         if self.env.buggify("answer kept late") {
-            sleep(&self.env, LATE / 5).await;
+            sleep(&self.env, BUGGIFY_DELAY / 5).await;
         }
-        asking.learn(caller, query, &answered, &granted);
+        pending.insert(caller, query, &answered, &granted);
         Ok(answered)
     }
 
-    /// Asks once what is to be given back, and gives it back. The next poll tells the service so.
-    async fn poll(self: &Arc<Self>, tenant: &Tenant, heard: &mut Heard) -> Told {
-        let Some((mut poll, worn)) = tenant.poll(self.env.clock().now()) else { return Told::SessionLost };
-        if worn {
+    /// Polls once and handles the recalls. The next poll acknowledges them.
+    async fn poll(self: &Arc<Self>, cache_owner: &CacheOwner, history: &mut PollHistory) -> PollResult {
+        let Some((mut poll, too_many_leases)) = cache_owner.poll(self.env.clock().now()) else {
+            return PollResult::SessionLost;
+        };
+        if too_many_leases {
             probe!("leases given up for new ones");
-            tenant.forget().await;
+            cache_owner.reset().await;
             (poll.epoch, poll.claims) = (0, None);
         }
         let epoch = poll.epoch;
-        let Ok((server, client)) = self.client() else { return Told::SessionLost };
+        let Ok((server, client)) = self.client() else { return PollResult::SessionLost };
         let request = recalls_request(self.id, poll);
-        let asked = self.env.clock().now();
+        let sent_at = self.env.clock().now();
         let rerouted = self.rerouted();
-        // A leader that has been replaced may let us wait while its successor waits for us.
-        let deadline = asked + heard.patience(&server);
-        let lapse = tenant.until().filter(|until| *until > asked);
-        let deadline = lapse.map_or(deadline, |until| deadline.min(until));
+        // A deposed leader may hold the poll while its successor waits for this client.
+        let deadline = sent_at + history.timeout(&server);
+        let expiry = cache_owner.until().filter(|until| *until > sent_at);
+        let deadline = expiry.map_or(deadline, |until| deadline.min(until));
         let call = match select(pin!(client.recalls(&request, deadline)), rerouted).await {
             Either::Left((call, _)) => call,
-            Either::Right(_) => return Told::Something,
+            Either::Right(_) => return PollResult::PollAgain,
         };
-        match judge(call) {
+        match classify(call) {
             Attempt::Answered(reply) => {
                 self.lock().route.hit();
-                *heard = Heard { server: Some(server), silent: 0 };
-                let nothing = reply.inodes.is_empty() && reply.epoch == epoch;
-                let told = Recalled {
+                *history = PollHistory { server: Some(server), timeouts: 0 };
+                let is_idle = reply.inodes.is_empty() && reply.epoch == epoch;
+                let recalls = PollReply {
                     epoch: reply.epoch,
                     claims_granted: reply.claims_granted,
                     number: reply.number,
@@ -254,49 +255,49 @@ impl<E: Env> Shared<E> {
                     lease: Duration::from_millis(reply.lease_ms),
                 };
                 if self.env.buggify("recall dealt with late") {
-                    sleep(&self.env, LATE).await;
+                    sleep(&self.env, BUGGIFY_DELAY).await;
                 }
                 if reply.attach_term != 0 {
-                    Self::catch_up(self, Some(Wanted::ByTerm(reply.attach_term)));
+                    Self::sync_holds(self, Some(AttachReason::Requested(reply.attach_term)));
                 }
-                let forgotten = tenant.polled(asked, self.env.clock().now(), epoch, &told);
-                let renewal = (told.lease / 2).clamp(WAIT, WRITE_BACK_MAX);
-                if told.epoch != epoch {
-                    // The leader waits no longer for leases of before.
-                    let _ = timeout(&self.env, told.lease, forgotten).await;
-                } else if timeout(&self.env, renewal, forgotten).await.is_err() {
+                let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls);
+                let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
+                if recalls.epoch != epoch {
+                    // The leader waits at most one lease duration for old leases.
+                    let _ = timeout(&self.env, recalls.lease, invalidated).await;
+                } else if timeout(&self.env, renewal, invalidated).await.is_err() {
                     // The next poll renews the leases, and names the recalls again.
                     probe!("write-back for another client takes long");
-                    return Told::Something;
+                    return PollResult::PollAgain;
                 }
-                tenant.dealt_with(told.epoch, told.number);
-                if nothing { Told::Nothing } else { Told::Something }
+                cache_owner.acknowledge(recalls.epoch, recalls.number);
+                if is_idle { PollResult::Idle } else { PollResult::PollAgain }
             }
-            Attempt::Over(ClientError::SessionLost) => {
-                self.lose(self.env.clock().now()).await;
-                Told::SessionLost
+            Attempt::Fatal(ClientError::SessionLost) => {
+                self.mark_lost(self.env.clock().now()).await;
+                PollResult::SessionLost
             }
-            Attempt::Over(_) | Attempt::Full(_) => Told::Unknown,
+            Attempt::Fatal(_) | Attempt::NoSpace(_) => PollResult::Unsupported,
             Attempt::Missed { miss, .. } => {
-                heard.server = None;
-                heard.silent += u32::from(matches!(miss, Miss::Silent));
-                // One at a time, and no work for anybody: it costs no retry.
-                let wait = self.reroute(|inner| inner.route.miss(&server, miss, &mut inner.dice));
+                history.server = None;
+                history.timeouts += u32::from(matches!(miss, Miss::Silent));
+                // Polls are cheap and sent one at a time, so they do not use the retry budget.
+                let wait = self.reroute(|inner| inner.route.miss(&server, miss, &mut inner.rng));
                 // The kernel has to drop its pages when the leases end, also during the pause.
-                let next = self.env.clock().now() + wait.max(WAIT);
-                self.env.clock().sleep_until(lapse.map_or(next, |until| until.min(next))).await;
-                tenant.lapse(self.env.clock().now()).await;
-                Told::Something
+                let next = self.env.clock().now() + wait.max(POLL_PAUSE);
+                self.env.clock().sleep_until(expiry.map_or(next, |until| until.min(next))).await;
+                cache_owner.check_expiry(self.env.clock().now()).await;
+                PollResult::PollAgain
             }
         }
     }
 
-    /// Resolves when another server is asked than before, or the session is lost.
+    /// Resolves when the route switches to another server or the session is lost.
     pub(super) fn rerouted(&self) -> oneshot::Receiver<()> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut inner = self.lock();
         inner.rerouted.retain(|waiting| !waiting.is_canceled());
-        inner.rerouted.push(tell);
-        told
+        inner.rerouted.push(sender);
+        receiver
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out what became of a change whose session expired before the answer came.
+//! Finds the outcome of a change whose session expired before the reply arrived.
 
 use super::{Answered, Change, Session, answered};
 use crate::error::ClientError;
@@ -9,16 +9,16 @@ use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
 impl<E: Env> Change<E> {
     /// Ends a change that failed with [`ClientError::SessionLost`]. `None`: it certainly was not applied.
     pub(crate) fn unanswered(self) -> Option<FindAnswerRequest> {
-        self.in_doubt.then_some(FindAnswerRequest { session: self.shared.id.0, sequence: self.sequence })
+        self.uncertain.then_some(FindAnswerRequest { session: self.shared.id.0, sequence: self.sequence })
     }
 }
 
 impl<E: Env> Session<E> {
-    /// Asks what became of a change of an earlier session.
+    /// Queries the outcome of a change from an earlier session.
     pub(crate) async fn find_answer(&self, request: FindAnswerRequest) -> Result<RequestFate, ClientError> {
-        let ask =
-            self.shared.ask(|client, deadline| async move { client.find_answer(&request, deadline).await });
-        match ask.await.map(|asked| asked.reply) {
+        let call =
+            self.shared.call(|client, deadline| async move { client.find_answer(&request, deadline).await });
+        match call.await.map(|asked| asked.reply) {
             // An older server refuses the call.
             Ok(FindAnswerReply { known: false, .. }) | Err(ClientError::Refused { .. }) => {
                 Ok(RequestFate::Unknown)

@@ -1,12 +1,12 @@
-//! What a session has open: telling the leader, and telling it again when it has forgotten.
+//! Reports a session's open files to the leader, and reports them all again when the leader has lost the
+//! list.
 //!
-//! Nothing is told in a destructor. What is let go there, and whatever was not told to the end, is
-//! told by a task of its own, which begins when somebody next has a reason to, at the latest when
-//! the session is kept alive.
+//! Destructors send nothing. A background task sends their releases and any unconfirmed ones. It starts on
+//! demand, at the latest with the next keep-alive.
 
 use super::caching::granted;
-use super::{Answered, Session, Shared, answered};
-use crate::cache::{Granted, Tenant};
+use super::{Answered, Session, SessionShared, answered};
+use crate::cache::{CacheOwner, Granted};
 use crate::error::ClientError;
 use crate::holds::{Holds, Released};
 use mooseng_core::env::{Env, sleep};
@@ -18,27 +18,27 @@ use mooseng_net::proto::namespace as proto;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// How often in a row a leader is told what is open.
+/// Max consecutive rounds of updates to the leader.
 const ATTACH_TRIES_MAX: u32 = 8;
-/// How long what is open no more waits for company.
-const GATHER_WAIT: Duration = Duration::from_millis(20);
+/// How long a release waits to be batched with others.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// Why a leader is told all that is open.
+/// Why the client sends the full list of open files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wanted {
-    /// The leader of this term asked; 0 where it did not say in which.
-    ByTerm(u64),
-    /// It was open before the session began.
-    Unasked,
+pub(super) enum AttachReason {
+    /// The leader of this term requested it; 0 if the term is unknown.
+    Requested(u64),
+    /// The files were opened under an earlier session.
+    Unsolicited,
 }
 
-/// An inode that is open once more than without it: as long as this lives, and the session, the
-/// inode is there, whatever becomes of its names.
+/// One open reference to an inode. While the hold and its session live, the inode exists even if it is
+/// unlinked.
 pub struct Hold<E: Env> {
-    shared: Arc<Shared<E>>,
+    shared: Arc<SessionShared<E>>,
     inode: InodeId,
-    /// Whether the leader may have heard of it without anybody knowing.
-    doubtful: bool,
+    /// The leader may have granted the open, but no reply has arrived.
+    uncertain: bool,
     /// Another client may have had the file open for writing when the leader answered.
     pub(crate) has_other_writer: bool,
 }
@@ -51,82 +51,82 @@ impl<E: Env> Hold<E> {
 
 impl<E: Env> Drop for Hold<E> {
     fn drop(&mut self) {
-        let over = self.shared.holds().close(self.inode, self.doubtful);
-        if let Some(tenant) = self.shared.tenant.as_ref().filter(|_| over) {
-            tenant.closed(self.inode);
+        let is_last = self.shared.holds().close(self.inode, self.uncertain);
+        if let Some(cache_owner) = self.shared.cache_owner.as_ref().filter(|_| is_last) {
+            cache_owner.closed(self.inode);
         }
     }
 }
 
-/// A number that an answer is waited for.
-struct Said<'a, E: Env> {
-    shared: &'a Shared<E>,
+/// Keeps an update number in flight until dropped.
+struct UpdateGuard<'a, E: Env> {
+    shared: &'a SessionShared<E>,
     number: u64,
 }
 
-impl<E: Env> Drop for Said<'_, E> {
+impl<E: Env> Drop for UpdateGuard<'_, E> {
     fn drop(&mut self) {
-        self.shared.holds().heard(self.number);
+        self.shared.holds().end_update(self.number);
     }
 }
 
-/// What the leader was not told to the end.
-struct Untold<'a, E: Env> {
-    shared: &'a Shared<E>,
+/// Queues an unconfirmed release again when dropped.
+struct ReleaseGuard<'a, E: Env> {
+    shared: &'a SessionShared<E>,
     released: Released,
 }
 
-impl<E: Env> Drop for Untold<'_, E> {
+impl<E: Env> Drop for ReleaseGuard<'_, E> {
     fn drop(&mut self) {
-        self.shared.holds().untold(&self.released);
+        self.shared.holds().requeue(&self.released);
     }
 }
 
-/// A file on its way into being, open from then on. Dropped before its answer is here, it may be made and open
-/// all the same: the leader is told that it is not.
-pub(super) struct Making<E: Env> {
-    shared: Arc<Shared<E>>,
+/// A create-and-open in flight. If it is dropped before the reply, the file may still be created and open, so
+/// a release is queued.
+pub(super) struct PendingCreate<E: Env> {
+    shared: Arc<SessionShared<E>>,
     number: u64,
-    /// Nothing is known of what became of it.
+    /// The outcome is still unknown.
     pending: bool,
 }
 
-impl<E: Env> Making<E> {
-    pub(super) fn begin(shared: &Arc<Shared<E>>) -> Self {
-        let number = shared.holds().make();
+impl<E: Env> PendingCreate<E> {
+    pub(super) fn begin(shared: &Arc<SessionShared<E>>) -> Self {
+        let number = shared.holds().begin_create();
         Self { shared: shared.clone(), number, pending: true }
     }
 
-    /// Its number, and the lowest whose answer is waited for.
+    /// Its update number, and the lowest one in flight.
     pub(super) fn numbers(&self) -> (u64, u64) {
         (self.number, self.shared.holds().low_water())
     }
 
-    /// It was made, and the leader knows that it is open. `None`: it has to be opened all the same.
-    pub(super) fn made(mut self, inode: InodeId) -> Option<Hold<E>> {
+    /// Handles a successful create-and-open. `None`: the file must be opened again.
+    pub(super) fn created(mut self, inode: InodeId) -> Option<Hold<E>> {
         self.pending = false;
-        let open = self.shared.holds().made(inode, self.number);
-        open.then(|| Hold { shared: self.shared.clone(), inode, doubtful: false, has_other_writer: false })
+        let open = self.shared.holds().created(inode, self.number);
+        open.then(|| Hold { shared: self.shared.clone(), inode, uncertain: false, has_other_writer: false })
     }
 
-    /// It was not made, and never will be.
-    pub(super) fn not_made(mut self) {
+    /// The file was not created and never will be.
+    pub(super) fn create_failed(mut self) {
         self.pending = false;
-        self.shared.holds().not_made(self.number, false);
+        self.shared.holds().create_failed(self.number, false);
     }
 }
 
-impl<E: Env> Drop for Making<E> {
+impl<E: Env> Drop for PendingCreate<E> {
     fn drop(&mut self) {
         if self.pending {
-            self.shared.holds().not_made(self.number, true);
+            self.shared.holds().create_failed(self.number, true);
         }
     }
 }
 
 impl<E: Env> Session<E> {
-    /// Opens an inode, if the caller may do all this with it. Answered with its attributes, and with
-    /// a hold if there is one. `writes`: it may be written to.
+    /// Opens an inode if the caller has `access`. On success, returns its attributes and a hold. `writes`:
+    /// open for writing.
     pub async fn open_inode_as(
         &self,
         caller: &Caller,
@@ -137,23 +137,25 @@ impl<E: Env> Session<E> {
         self.open_inode_with(caller, inode, (access, writes), |_| {}).await
     }
 
-    /// The same. `learn` gets the attributes before any other task can see a lease that comes with them.
+    /// Like [`Self::open_inode_as`]. `on_attr` gets the attributes before any other task can see a lease that
+    /// comes with them.
     pub(crate) async fn open_inode_with(
         &self,
         caller: &Caller,
         inode: InodeId,
         (access, writes): (Access, bool),
-        learn: impl Fn(&Attr),
+        on_attr: impl Fn(&Attr),
     ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
         let number = self.shared.holds().open(inode, writes).ok_or(ClientError::TooManyOpen)?;
-        let mut hold = Hold { shared: self.shared.clone(), inode, doubtful: true, has_other_writer: false };
+        let mut hold = Hold { shared: self.shared.clone(), inode, uncertain: true, has_other_writer: false };
         // A delegation covers all handles of the file, and the leader may not know the others.
         let writes = writes || !self.shared.holds().is_read_only(inode);
         let open = wire::HoldOpen { inode: inode.raw(), access: u32::from(access.bits()), writes };
-        let asking = self.shared.tenant.as_ref().map(Tenant::ask);
-        let (answer, mut granted) = self.shared.tell(number, What::Open(open), write_caller(caller)).await?;
+        let pending = self.shared.cache_owner.as_ref().map(CacheOwner::begin_query);
+        let (answer, mut granted) =
+            self.shared.send_update(number, What::Open(open), write_caller(caller)).await?;
         if let Ok(Answer::Attr(attr)) = &answer.outcome {
-            learn(attr);
+            on_attr(attr);
         }
         {
             let mut holds = self.shared.holds();
@@ -164,11 +166,11 @@ impl<E: Env> Session<E> {
                 // An open for writing has overtaken this answer, whose delegation is a reader's.
                 granted.delegation = None;
             }
-            if let Some(asking) = asking {
-                asking.learn(caller, &Query::GetAttr { inode }, &answer, &granted);
+            if let Some(pending) = pending {
+                pending.insert(caller, &Query::GetAttr { inode }, &answer, &granted);
             }
         }
-        (hold.doubtful, hold.has_other_writer) = (false, granted.delegation == Some(false));
+        (hold.uncertain, hold.has_other_writer) = (false, granted.delegation == Some(false));
         if answer.outcome.is_err() {
             return Ok((answer, None));
         }
@@ -176,11 +178,10 @@ impl<E: Env> Session<E> {
         Ok((answer, Some(hold)))
     }
 
-    /// Gives an open inode back, and tells the leader of everything that is open no more, without
-    /// waiting for that.
-    pub fn let_go(&self, hold: Hold<E>) {
+    /// Releases a hold, and reports all closed files to the leader in the background.
+    pub fn release(&self, hold: Hold<E>) {
         drop(hold);
-        Shared::catch_up(&self.shared, None);
+        SessionShared::sync_holds(&self.shared, None);
     }
 
     /// The table of open inodes, which later sessions share.
@@ -188,100 +189,103 @@ impl<E: Env> Session<E> {
         self.shared.holds.clone()
     }
 
-    /// The session after one that was lost. What was open under that one is open under this one, as
-    /// far as it is still there.
-    pub async fn succeed(&self) -> Result<Self, ClientError> {
-        let Shared { env, config, holds, .. } = &*self.shared;
+    /// Opens a session to replace this lost one. Open files carry over if they still exist.
+    pub async fn open_successor(&self) -> Result<Self, ClientError> {
+        let SessionShared { env, config, holds, .. } = &*self.shared;
         let cache = self.cache().cloned();
         let session = Self::open_with(env, config.clone(), holds.clone(), cache).await?;
         if !holds.lock().unwrap_or_else(std::sync::PoisonError::into_inner).is_empty() {
-            Shared::catch_up(&session.shared, Some(Wanted::Unasked));
+            SessionShared::sync_holds(&session.shared, Some(AttachReason::Unsolicited));
         }
         Ok(session)
     }
 }
 
-impl<E: Env> Shared<E> {
-    async fn tell(
+impl<E: Env> SessionShared<E> {
+    async fn send_update(
         &self,
         number: u64,
         what: What,
         caller: Option<proto::Caller>,
     ) -> Result<(Answered, Granted), ClientError> {
-        let said = Said { shared: self, number };
+        let guard = UpdateGuard { shared: self, number };
         let mut request =
             wire::HoldRequest { session: self.id.0, number, low_water: 0, what: Some(what), caller };
-        let ask = self.ask(|client, deadline| {
+        let call = self.call(|client, deadline| {
             request.low_water = self.holds().low_water();
             let request = request.clone();
             async move { client.hold(&request, deadline).await }
         });
-        let reply = ask.await?.reply;
-        drop(said);
+        let reply = call.await?.reply;
+        drop(guard);
         let mut granted = granted(reply.lease_epoch, reply.leased, Vec::new());
         granted.delegation = Some(reply.delegated);
         Ok((answered(reply.outcome, reply.index)?, granted))
     }
 
-    /// Tells the leader what it does not know, all of it if it has forgotten. One task does at a time.
-    pub(super) fn catch_up(shared: &Arc<Self>, attach_wanted: Option<Wanted>) {
-        if let (Some(Wanted::ByTerm(term)), Some(tenant)) = (attach_wanted, &shared.tenant) {
-            tenant.is_unknown_in(term);
+    /// Starts the task that sends pending releases and, if needed, the list of open files. At most one runs
+    /// at a time.
+    pub(super) fn sync_holds(shared: &Arc<Self>, attach_wanted: Option<AttachReason>) {
+        if let (Some(AttachReason::Requested(term)), Some(cache_owner)) = (attach_wanted, &shared.cache_owner)
+        {
+            cache_owner.set_unattached_term(term);
         }
         {
             let inner = &mut *shared.lock();
             inner.attach_wanted = attach_wanted.or(inner.attach_wanted);
-            if inner.catching_up || !(inner.attach_wanted.is_some() || shared.holds().is_doubtful()) {
+            if inner.syncing_holds || !(inner.attach_wanted.is_some() || shared.holds().has_pending_release())
+            {
                 return;
             }
-            inner.catching_up = true;
+            inner.syncing_holds = true;
         }
         let shared = shared.clone();
         let env = shared.env.clone();
         env.spawn("session catches up", async move {
             if attach_wanted.is_none() {
-                // Who closes files one after the other has them told together.
-                sleep(&shared.env, GATHER_WAIT).await;
+                // Batch consecutive closes.
+                sleep(&shared.env, BATCH_DELAY).await;
             }
             for _ in 0..ATTACH_TRIES_MAX {
-                if !shared.catch_up_once().await {
+                if !shared.sync_holds_once().await {
                     break;
                 }
             }
-            shared.lock().catching_up = false;
+            shared.lock().syncing_holds = false;
         });
     }
 
-    /// Is there anything left that may as well be told at once?
-    async fn catch_up_once(&self) -> bool {
+    /// Sends one round of updates. Returns true if it succeeded and more are pending.
+    async fn sync_holds_once(&self) -> bool {
         let attach = std::mem::take(&mut self.lock().attach_wanted);
-        let mut told = true;
-        if let Some(wanted) = attach {
+        let mut succeeded = true;
+        if let Some(reason) = attach {
             let (number, inodes, writes) = self.holds().attach();
             let raw = |inodes: Vec<InodeId>| inodes.into_iter().map(InodeId::raw).collect();
             let (inodes, writes) = (raw(inodes), raw(writes));
-            let (term, unasked) = match wanted {
-                Wanted::ByTerm(term) => (term, false),
-                Wanted::Unasked => (0, true),
+            let (term, unsolicited) = match reason {
+                AttachReason::Requested(term) => (term, false),
+                AttachReason::Unsolicited => (0, true),
             };
-            let attach = wire::HoldAttach { inodes, term, unasked, writes };
-            let answer = self.tell(number, What::Attach(attach), None).await;
+            let attach = wire::HoldAttach { inodes, term, unsolicited, writes };
+            let answer = self.send_update(number, What::Attach(attach), None).await;
             if matches!(&answer, Ok((answer, _)) if answer.outcome == Err(Refusal::Conflict)) {
-                self.lock().attach_wanted.get_or_insert(wanted);
+                self.lock().attach_wanted.get_or_insert(reason);
             }
-            told &= answer.is_ok();
+            succeeded &= answer.is_ok();
         }
         let released = self.holds().release();
         if let Some(released) = released {
-            let (number, made) = (released.number, released.made.clone());
+            let (number, made) = (released.number, released.created.clone());
             let inodes = released.inodes.iter().map(|inode| inode.raw()).collect();
-            let mut untold = Untold { shared: self, released };
-            let answer = self.tell(number, What::Release(wire::HoldRelease { inodes, made }), None).await;
+            let mut guard = ReleaseGuard { shared: self, released };
+            let answer =
+                self.send_update(number, What::Release(wire::HoldRelease { inodes, made }), None).await;
             if answer.is_ok() {
-                untold.released = Released::default();
+                guard.released = Released::default();
             }
-            told &= answer.is_ok();
+            succeeded &= answer.is_ok();
         }
-        told && (self.lock().attach_wanted.is_some() || self.holds().is_doubtful())
+        succeeded && (self.lock().attach_wanted.is_some() || self.holds().has_pending_release())
     }
 }

@@ -1,132 +1,132 @@
-//! Access times between mounts and the metadata servers, with the usual delay of five seconds.
+//! Access time updates from mounts to the metadata servers, with the default delay of five seconds.
 
-use crate::locks::{READ_AND_WRITE, Seat, World};
-use crate::whole::{METADATA_SERVERS, metadata};
+use crate::cluster::{METADATA_SERVERS, metadata};
+use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use mooseng_client::mount::Reserve;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, AttrChange, Caller, Name, NewTime, Query};
 use mooseng_sim::machine::SimEnv;
 
-/// Long enough for a report.
+/// Long enough for a mount to report its reads.
 const REPORTED_MS: u64 = 7_000;
 
-/// The file `0` as a mount shows it.
-async fn shown(seat: &Seat) -> Attr {
-    seat.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("0").unwrap()).await.unwrap()
+/// The attributes of file `0` as the mount sees them.
+async fn mount_attr(host: &Host) -> Attr {
+    host.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("0").unwrap()).await.unwrap()
 }
 
-/// The metadata service without a mount, and so without its cache.
-struct Service(Session<SimEnv>);
+/// A session that bypasses the mount and its cache.
+struct Uncached(Session<SimEnv>);
 
-impl Service {
-    async fn new(seat: &Seat) -> Self {
+impl Uncached {
+    async fn new(host: &Host) -> Self {
         let config = SessionConfig::new((1..=METADATA_SERVERS).map(metadata).collect());
-        Self(Session::open(&seat.env, config).await.unwrap())
+        Self(Session::open(&host.env, config).await.unwrap())
     }
 
-    /// An inode as it is stored, and the length of the log.
-    async fn look(&self, inode: InodeId) -> (Attr, u64) {
-        let answered = self.0.query(&Query::GetAttr { inode }).await.unwrap();
-        match answered.outcome {
-            Ok(Answer::Attr(attr)) => (attr, answered.index),
+    /// Returns the stored attributes and the current log index.
+    async fn getattr(&self, inode: InodeId) -> (Attr, u64) {
+        let reply = self.0.query(&Query::GetAttr { inode }).await.unwrap();
+        match reply.outcome {
+            Ok(Answer::Attr(attr)) => (attr, reply.index),
             other => panic!("attributes: {other:?}"),
         }
     }
 }
 
 #[test]
-fn a_read_changes_the_access_time_here_at_once_and_elsewhere_soon() {
-    let mut world = World::new(11, 1);
-    let (before, here, there) = world.run(0, |seats| async move {
-        let seat = &seats[0];
-        seat.pause(1_000).await;
-        let before = shown(seat).await;
-        seat.mount.read(seat.files[0], 0, 9).await.unwrap();
-        let here = shown(seat).await;
-        seat.pause(REPORTED_MS).await;
-        (before, here, Service::new(seat).await.look(before.inode).await.0)
+fn a_read_updates_atime_locally_at_once_and_on_the_server_later() {
+    let mut world = MountWorld::new(11, 1);
+    let (before, local, stored) = world.run(0, |hosts| async move {
+        let host = &hosts[0];
+        host.pause(1_000).await;
+        let before = mount_attr(host).await;
+        host.mount.read(host.files[0], 0, 9).await.unwrap();
+        let local = mount_attr(host).await;
+        host.pause(REPORTED_MS).await;
+        (before, local, Uncached::new(host).await.getattr(before.inode).await.0)
     });
-    assert!(here.atime > before.atime);
-    assert_eq!(here, Attr { atime: here.atime, ..before }, "nothing else changes");
-    assert_eq!(there, here);
+    assert!(local.atime > before.atime);
+    assert_eq!(local, Attr { atime: local.atime, ..before }, "nothing else changes");
+    assert_eq!(stored, local);
 }
 
 #[test]
-fn a_copy_by_reference_reads_its_source() {
-    let mut world = World::new(15, 1);
-    let (before, after) = world.run(0, |seats| async move {
-        let (seat, [source, target]) = (&seats[0], seats[0].files);
-        seat.mount.reserve(&Caller::ROOT, source, 0, 1 << 20, Reserve::Grow).await.unwrap();
-        seat.pause(1_000).await;
-        let before = shown(seat).await;
-        let copied = seat.mount.copy_range(&Caller::ROOT, (source, 0), (target, 0), 1 << 20).await;
+fn a_copy_by_reference_updates_the_source_atime() {
+    let mut world = MountWorld::new(15, 1);
+    let (before, after) = world.run(0, |hosts| async move {
+        let (host, [source, target]) = (&hosts[0], hosts[0].files);
+        host.mount.reserve(&Caller::ROOT, source, 0, 1 << 20, Reserve::Grow).await.unwrap();
+        host.pause(1_000).await;
+        let before = mount_attr(host).await;
+        let copied = host.mount.copy_range(&Caller::ROOT, (source, 0), (target, 0), 1 << 20).await;
         assert_eq!(copied, Ok(1 << 20));
-        (before, shown(seat).await)
+        (before, mount_attr(host).await)
     });
     assert!(after.atime > before.atime);
 }
 
 #[test]
-fn the_end_of_a_mount_reports_the_last_reads() {
-    let mut world = World::new(14, 1);
-    let (here, there) = world.run(0, |seats| async move {
-        let seat = &seats[0];
-        seat.pause(1_000).await;
-        seat.mount.read(seat.files[0], 0, 9).await.unwrap();
-        let here = shown(seat).await;
-        seat.mount.close().await.unwrap();
-        (here, Service::new(seat).await.look(here.inode).await.0)
+fn unmount_reports_pending_access_times() {
+    let mut world = MountWorld::new(14, 1);
+    let (local, stored) = world.run(0, |hosts| async move {
+        let host = &hosts[0];
+        host.pause(1_000).await;
+        host.mount.read(host.files[0], 0, 9).await.unwrap();
+        let local = mount_attr(host).await;
+        host.mount.close().await.unwrap();
+        (local, Uncached::new(host).await.getattr(local.inode).await.0)
     });
-    assert_eq!(there, here);
+    assert_eq!(stored, local);
 }
 
-/// As a backup does it: reads, and sets the access time back. The last of these times are set while the read is being
-/// reported.
+/// Reads and restores the access time, as backup tools do. The longer pauses race with the report of the
+/// read.
 #[test]
-fn an_access_time_that_is_set_back_stays() {
-    let mut world = World::new(12, 1);
+fn a_restored_atime_is_not_overwritten() {
+    let mut world = MountWorld::new(12, 1);
     for pause_ms in [0, 2_500, 4_999, 5_000, 5_001, 5_002, 5_004, 5_010] {
-        let (before, after) = world.run(0, move |seats| async move {
-            let seat = &seats[0];
-            seat.pause(1_000).await;
-            let before = shown(seat).await;
-            seat.mount.read(seat.files[0], 0, 9).await.unwrap();
-            seat.pause(pause_ms).await;
+        let (before, after) = world.run(0, move |hosts| async move {
+            let host = &hosts[0];
+            host.pause(1_000).await;
+            let before = mount_attr(host).await;
+            host.mount.read(host.files[0], 0, 9).await.unwrap();
+            host.pause(pause_ms).await;
             let change = AttrChange { atime: Some(NewTime::At(before.atime)), ..AttrChange::default() };
-            let set = seat.mount.setattr(&Caller::ROOT, before.inode, None, change).await.unwrap();
+            let set = host.mount.setattr(&Caller::ROOT, before.inode, None, change).await.unwrap();
             assert_eq!(set.atime, before.atime);
-            seat.pause(2 * REPORTED_MS).await;
-            (before, Service::new(seat).await.look(before.inode).await.0)
+            host.pause(2 * REPORTED_MS).await;
+            (before, Uncached::new(host).await.getattr(before.inode).await.0)
         });
         assert_eq!(after.atime, before.atime, "set after {pause_ms} ms");
     }
 }
 
 #[test]
-fn many_reads_are_few_changes() {
+fn atime_updates_are_batched() {
     const FILES: u64 = 600;
-    let mut world = World::new(13, 1);
-    let (before, after, unread) = world.run(0, |seats| async move {
-        let (seat, mut made) = (&seats[0], Vec::new());
-        let service = Service::new(seat).await;
+    let mut world = MountWorld::new(13, 1);
+    let (before, after, unread) = world.run(0, |hosts| async move {
+        let (host, mut created) = (&hosts[0], Vec::new());
+        let uncached = Uncached::new(host).await;
         for number in 0..FILES {
-            let place = (InodeId::ROOT, Name::new(format!("file {number}")).unwrap());
-            made.push(seat.mount.create(&Caller::ROOT, place, 0o644, READ_AND_WRITE, true).await.unwrap());
+            let entry = (InodeId::ROOT, Name::new(format!("file {number}")).unwrap());
+            created.push(host.mount.create(&Caller::ROOT, entry, 0o644, READ_AND_WRITE, true).await.unwrap());
         }
-        seat.pause(1_000).await;
-        let before = service.look(InodeId::ROOT).await.1;
-        for (_, handle) in &made {
-            seat.mount.read(*handle, 0, 9).await.unwrap();
+        host.pause(1_000).await;
+        let before = uncached.getattr(InodeId::ROOT).await.1;
+        for (_, handle) in &created {
+            host.mount.read(*handle, 0, 9).await.unwrap();
         }
-        seat.pause(REPORTED_MS).await;
-        let after = service.look(InodeId::ROOT).await.1;
+        host.pause(REPORTED_MS).await;
+        let after = uncached.getattr(InodeId::ROOT).await.1;
         let mut unread = 0;
-        for (attr, _) in &made {
-            unread += u64::from(service.look(attr.inode).await.0.atime == attr.atime);
+        for (attr, _) in &created {
+            unread += u64::from(uncached.getattr(attr.inode).await.0.atime == attr.atime);
         }
         (before, after, unread)
     });
     assert_eq!(unread, 0);
-    assert!(after - before < 20, "{} entries of the log", after - before);
+    assert!(after - before < 20, "{} log entries", after - before);
 }

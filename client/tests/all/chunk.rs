@@ -1,29 +1,28 @@
-//! Chunk servers for tests: parts in memory, which survive the process and can be spoiled, and a
-//! client's node beside them.
+//! Fake chunk servers and a client node. Parts are stored in memory, survive restarts and can be corrupted.
 
 use bytes::Bytes;
 use mooseng_client::ClientError;
-use mooseng_client::data::{ChunkServer, Directory, Store, StoreConfig};
+use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
 use mooseng_core::checksum;
 use mooseng_core::env::{Address, Body, Env, Net};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_net::proto::chunk::*;
-use mooseng_net::rpc::{BodyOf, Call, Rooms, ServerConfig, Status, serve};
+use mooseng_net::rpc::{Admission, BodyOf, Call, ServerConfig, Status, serve};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// What one server keeps, and how it misbehaves.
+/// A server's parts, injected faults and counters.
 #[derive(Default)]
-pub(crate) struct Kept {
+pub(crate) struct ServerState {
     pub(crate) sealed: BTreeMap<PartId, (Bytes, Vec<u32>)>,
     open: BTreeMap<PartId, BTreeMap<u32, Bytes>>,
     pub(crate) full: bool,
-    /// So many puts more are answered.
+    /// If set, the server replies to this many more puts; later ones hang.
     pub(crate) puts_left: Option<u32>,
-    /// If set, reads get no answer, and their offsets are collected here.
+    /// If set, reads hang and their offsets are recorded here.
     pub(crate) held_reads: Option<Vec<u32>>,
     pub(crate) reads: u32,
     pub(crate) read_bytes: u64,
@@ -33,26 +32,26 @@ pub(crate) struct Kept {
 #[derive(Clone)]
 pub(crate) struct Server {
     number: u64,
-    kept: Arc<Mutex<Kept>>,
+    state: Arc<Mutex<ServerState>>,
 }
 
 impl Server {
-    pub(crate) fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap()
+    pub(crate) fn state(&self) -> MutexGuard<'_, ServerState> {
+        self.state.lock().unwrap()
     }
 
     /// Flips a bit of a part.
-    pub(crate) fn rot(&self, part: PartId, at: usize) {
-        let mut kept = self.kept();
-        let (bytes, _) = kept.sealed.get_mut(&part).expect("it has the part");
-        let mut spoiled = bytes.to_vec();
-        spoiled[at] ^= 0x10;
-        *bytes = spoiled.into();
+    pub(crate) fn corrupt(&self, part: PartId, at: usize) {
+        let mut state = self.state();
+        let (bytes, _) = state.sealed.get_mut(&part).expect("the part exists");
+        let mut corrupted = bytes.to_vec();
+        corrupted[at] ^= 0x10;
+        *bytes = corrupted.into();
     }
 
     fn read_range(&self, request: &ReadPartRequest) -> (ReadPartReply, Bytes) {
-        let mut kept = self.kept();
-        let Some((bytes, sums)) = kept.sealed.get(&part(request.slice, request.index)) else {
+        let mut state = self.state();
+        let Some((bytes, checksums)) = state.sealed.get(&part(request.slice, request.index)) else {
             let outcome = PartOutcome::Absent.into();
             return (ReadPartReply { outcome, ..ReadPartReply::default() }, Bytes::new());
         };
@@ -61,26 +60,26 @@ impl Server {
         let reply = ReadPartReply {
             outcome: PartOutcome::Done.into(),
             part_length: bytes.len() as u32,
-            sums: checksum::sums_to_bytes(&sums[from / 4_096..to.div_ceil(4_096)]).into(),
+            sums: checksum::encode_checksums(&checksums[from / 4_096..to.div_ceil(4_096)]).into(),
         };
         let bytes = bytes.slice(from..to);
-        kept.read_bytes += bytes.len() as u64;
+        state.read_bytes += bytes.len() as u64;
         (reply, bytes)
     }
 
-    fn take_in(&self, request: &PutPartRequest, body: Bytes) -> PartOutcome {
+    fn put_piece(&self, request: &PutPartRequest, body: Bytes) -> PartOutcome {
         let part = part(request.slice, request.index);
-        let sums = sums(&request.sums);
-        let mut kept = self.kept();
-        assert_eq!(request.server, self.number, "meant for this server");
+        let checksums = decode_checksums(&request.sums);
+        let mut state = self.state();
+        assert_eq!(request.server, self.number, "request sent to the wrong server");
         assert_eq!(request.offset % 4_096, 0);
-        if kept.full {
+        if state.full {
             return PartOutcome::NoSpace;
         }
-        if sums != checksum::leaves(part, u64::from(request.offset / 4_096), &body) {
+        if checksums != checksum::leaves(part, u64::from(request.offset / 4_096), &body) {
             return PartOutcome::Mismatch;
         }
-        let pieces = kept.open.entry(part).or_default();
+        let pieces = state.open.entry(part).or_default();
         pieces.insert(request.offset, body);
         if !request.seal {
             return PartOutcome::Done;
@@ -94,36 +93,36 @@ impl Server {
         if whole.len() != request.length as usize {
             return PartOutcome::Incomplete;
         }
-        let sums = checksum::leaves(part, 0, &whole);
-        if kept.sealed.get(&part).is_some_and(|(_, other)| *other != sums) {
+        let checksums = checksum::leaves(part, 0, &whole);
+        if state.sealed.get(&part).is_some_and(|(_, other)| *other != checksums) {
             return PartOutcome::Conflict;
         }
-        kept.open.remove(&part);
-        kept.sealed.insert(part, (whole.into(), sums));
+        state.open.remove(&part);
+        state.sealed.insert(part, (whole.into(), checksums));
         PartOutcome::Done
     }
 }
 
 fn part(slice: u64, index: u32) -> PartId {
-    PartId { slice: SliceId::from_raw(slice).expect("a slice"), index: index as u8 }
+    PartId { slice: SliceId::from_raw(slice).expect("a valid slice id"), index: index as u8 }
 }
 
-fn sums(bytes: &[u8]) -> Vec<u32> {
+fn decode_checksums(bytes: &[u8]) -> Vec<u32> {
     bytes.chunks(4).map(|sum| u32::from_le_bytes(sum.try_into().unwrap())).collect()
 }
 
 impl Chunk<SimEnv> for Server {
     async fn put(&self, _: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
-        let silent = {
-            let mut kept = self.kept();
-            let silent = kept.puts_left == Some(0);
-            kept.puts_left = kept.puts_left.map(|left| left.saturating_sub(1));
-            silent
+        let hangs = {
+            let mut state = self.state();
+            let hangs = state.puts_left == Some(0);
+            state.puts_left = state.puts_left.map(|left| left.saturating_sub(1));
+            hangs
         };
-        if silent {
+        if hangs {
             std::future::pending::<()>().await;
         }
-        let outcome = self.take_in(&request, body).into();
+        let outcome = self.put_piece(&request, body).into();
         Ok(PutPartReply { outcome, ..PutPartReply::default() })
     }
 
@@ -132,8 +131,8 @@ impl Chunk<SimEnv> for Server {
         _: Call,
         request: ReadPartRequest,
     ) -> Result<(ReadPartReply, BodyOf<SimEnv>), Status> {
-        self.kept().reads += 1;
-        let is_held = self.kept().held_reads.as_mut().map(|held| held.push(request.offset)).is_some();
+        self.state().reads += 1;
+        let is_held = self.state().held_reads.as_mut().map(|held| held.push(request.offset)).is_some();
         if is_held {
             std::future::pending::<()>().await;
         }
@@ -146,7 +145,7 @@ impl Chunk<SimEnv> for Server {
         _: Call,
         request: ReadManyRequest,
     ) -> Result<(ReadManyReply, BodyOf<SimEnv>), Status> {
-        self.kept().reads += 1;
+        self.state().reads += 1;
         let ranges = request.ranges.iter().map(|range| self.read_range(range));
         let (sums, data): (Vec<Bytes>, Vec<Bytes>) = ranges.map(|(reply, bytes)| (reply.sums, bytes)).unzip();
         let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
@@ -154,7 +153,7 @@ impl Chunk<SimEnv> for Server {
     }
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
-        self.kept().reported.push(part(request.slice, request.index));
+        self.state().reported.push(part(request.slice, request.index));
         Ok(ReportBadReply { outcome: PartOutcome::Damaged.into() })
     }
 
@@ -175,32 +174,32 @@ impl Chunk<SimEnv> for Server {
     }
 }
 
-/// The servers that there are, as the metadata service would say.
+/// A fixed list of chunk servers that replaces the metadata service.
 #[derive(Clone)]
-pub(crate) struct Fixed(Vec<ChunkServer>);
+pub(crate) struct FixedServers(Vec<ChunkServer>);
 
-impl Fixed {
+impl FixedServers {
     pub(crate) fn new(servers: Vec<ChunkServer>) -> Self {
         Self(servers)
     }
 }
 
-impl Directory for Fixed {
+impl ServerSource for FixedServers {
     fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ChunkServer>, ClientError>> + Send {
         std::future::ready(Ok(self.0.clone()))
     }
 }
 
-/// Chunk servers 1, 2 ... and a client.
-pub(crate) struct World {
+/// Fake chunk servers, numbered from 1, and one client.
+pub(crate) struct ChunkWorld {
     pub(crate) sim: Sim,
     pub(crate) servers: BTreeMap<u64, Server>,
     pub(crate) client: NodeId,
     pub(crate) store: Store<SimEnv>,
-    pub(crate) directory: Fixed,
+    pub(crate) server_source: FixedServers,
 }
 
-impl World {
+impl ChunkWorld {
     pub(crate) fn new(seed: u64, count: u64) -> Self {
         Self::with(seed, count, StoreConfig::default())
     }
@@ -208,14 +207,14 @@ impl World {
     pub(crate) fn with(seed: u64, count: u64, config: StoreConfig) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         let mut servers = BTreeMap::new();
-        let mut known = Vec::new();
+        let mut listed = Vec::new();
         for number in 1..=count {
-            let server = Server { number, kept: Arc::default() };
+            let server = Server { number, state: Arc::default() };
             let address = Address::new(format!("chunk-{number}:9422"));
             let node = sim.add_node(&format!("chunk-{number}"), NodeConfig::default());
             let (handler, listen) = (server.clone(), address.clone());
             sim.boot(node, move |env| run(env, listen.clone(), handler.clone()));
-            known.push(ChunkServer {
+            listed.push(ChunkServer {
                 server: ServerId(number),
                 address,
                 rack: format!("rack {}", number % 3).into(),
@@ -228,11 +227,11 @@ impl World {
         }
         let client = sim.add_node("client", NodeConfig::default());
         sim.boot_idle(client);
-        let store = Store::new(&sim.env(client), config, Fixed(known.clone()));
-        Self { sim, servers, client, store, directory: Fixed(known) }
+        let store = Store::new(&sim.env(client), config, FixedServers(listed.clone()));
+        Self { sim, servers, client, store, server_source: FixedServers(listed) }
     }
 
-    /// Runs a task of the client to its end.
+    /// Runs a task on the client to completion.
     pub(crate) fn run<T, F>(&mut self, task: impl FnOnce(Store<SimEnv>) -> F) -> T
     where
         T: Send + 'static,
@@ -244,7 +243,7 @@ impl World {
 
     pub(crate) fn kill(&self, server: u64) {
         let fault = Fault::Kill { node: format!("chunk-{server}"), restart_ms: None };
-        self.sim.apply(&fault).expect("there is such a server");
+        self.sim.apply(&fault).expect("the server exists");
     }
 
     pub(crate) fn server(&self, number: ServerId) -> &Server {
@@ -255,5 +254,5 @@ impl World {
 async fn run(env: SimEnv, address: Address, handler: Server) {
     let listener = env.net().listen(&address).await.expect("the address is free");
     let config = ServerConfig::default();
-    serve(env, listener, ChunkHandler::new(handler), config, Rooms::new(&config)).await;
+    serve(env, listener, ChunkHandler::new(handler), config, Admission::new(&config)).await;
 }

@@ -1,14 +1,14 @@
-//! Slices to chunk servers and back, whatever the servers do.
+//! Writing and reading slices while chunk servers fail.
 
-use crate::chunk::{Fixed, World};
-use crate::whole::add_chunk_servers;
+use crate::chunk::{ChunkWorld, FixedServers};
+use crate::cluster::add_chunk_servers;
 use bytes::Bytes;
 use mooseng_client::data::{DataError, Store, StoreConfig};
-use mooseng_core::chance::{Dice, stream};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::extent::NewSlice;
 use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
+use mooseng_core::random::{Rng, stream};
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, Sim, Spot};
@@ -20,12 +20,12 @@ pub(crate) fn slice(number: u64) -> SliceId {
 }
 
 pub(crate) fn bytes(length: usize) -> Bytes {
-    let mut dice = stream(9, "bytes", 0, length as u64);
-    (0..length).map(|_| dice.word() as u8).collect::<Vec<u8>>().into()
+    let mut rng = stream(9, "bytes", 0, length as u64);
+    (0..length).map(|_| rng.word() as u8).collect::<Vec<u8>>().into()
 }
 
 pub(crate) fn write(
-    world: &mut World,
+    world: &mut ChunkWorld,
     number: u64,
     class: &str,
     data: &Bytes,
@@ -34,12 +34,17 @@ pub(crate) fn write(
     world.run(|store| async move { store.write_slice(slice(number), class, data).await })
 }
 
-pub(crate) fn read(world: &mut World, info: &NewSlice, offset: u32, length: u32) -> Result<Bytes, DataError> {
+pub(crate) fn read(
+    world: &mut ChunkWorld,
+    info: &NewSlice,
+    offset: u32,
+    length: u32,
+) -> Result<Bytes, DataError> {
     let info = info.clone();
     world.run(|store| async move { store.read(&info, offset, length).await })
 }
 
-pub(crate) fn places(info: &NewSlice) -> Vec<ServerId> {
+pub(crate) fn part_servers(info: &NewSlice) -> Vec<ServerId> {
     info.parts.iter().copied().flatten().collect()
 }
 
@@ -48,16 +53,16 @@ pub(crate) fn part(info: &NewSlice, index: u8) -> PartId {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
-    let mut world = World::new(1, 8);
+fn slices_round_trip() {
+    let mut world = ChunkWorld::new(1, 8);
     let lengths = [0, 1, 4_096, 100_000, 262_144, 300_001, 2_500_000, 5 << 20];
     for (number, length) in (1..).zip(lengths) {
         for (step, class) in ["copies=1", "copies=3", "ec=4+2"].into_iter().enumerate() {
             let data = bytes(length);
             let info = write(&mut world, number * 10 + step as u64, class, &data).unwrap();
             assert_eq!(info.class, class.parse::<StorageClass>().unwrap().for_length(length as u32));
-            assert_eq!(places(&info).len(), usize::from(info.class.parts()), "no deficit");
-            assert_eq!(places(&info).iter().collect::<BTreeSet<_>>().len(), places(&info).len());
+            assert_eq!(part_servers(&info).len(), usize::from(info.class.parts()), "all parts are placed");
+            assert_eq!(part_servers(&info).iter().collect::<BTreeSet<_>>().len(), part_servers(&info).len());
             assert_eq!(read(&mut world, &info, 0, u32::MAX).unwrap(), data);
             let middle = length / 3;
             let some = read(&mut world, &info, middle as u32, 5_000).unwrap();
@@ -66,83 +71,86 @@ fn what_is_written_is_read_back() {
     }
 }
 
-/// A server dies, another falls silent and a third is full: the parts go elsewhere.
+/// One server dies, one hangs and one is full. Their parts go to other servers.
 #[test]
-fn a_server_that_fails_while_it_is_written_to_is_replaced() {
-    let mut world = World::new(2, 10);
+fn a_server_that_fails_during_an_upload_is_replaced() {
+    let mut world = ChunkWorld::new(2, 10);
     world.sim.run_for(Duration::from_millis(10));
     world.kill(1);
-    world.servers[&2].kept().puts_left = Some(1);
-    world.servers[&3].kept().full = true;
+    world.servers[&2].state().puts_left = Some(1);
+    world.servers[&3].state().full = true;
     let data = bytes(6 << 20);
     for number in 1..12 {
         let info = write(&mut world, number, "ec=4+2", &data).unwrap();
-        let places = places(&info);
-        assert_eq!(places.len(), 6, "no deficit");
-        assert!(!places.contains(&ServerId(1)) && !places.contains(&ServerId(3)), "{places:?}");
-        for (index, server) in places.iter().enumerate() {
-            assert!(world.server(*server).kept().sealed.contains_key(&part(&info, index as u8)));
+        let part_servers = part_servers(&info);
+        assert_eq!(part_servers.len(), 6, "all parts are placed");
+        assert!(
+            !part_servers.contains(&ServerId(1)) && !part_servers.contains(&ServerId(3)),
+            "{part_servers:?}"
+        );
+        for (index, server) in part_servers.iter().enumerate() {
+            assert!(world.server(*server).state().sealed.contains_key(&part(&info, index as u8)));
         }
         assert_eq!(read(&mut world, &info, 0, u32::MAX).unwrap(), data);
     }
 }
 
 #[test]
-fn too_few_servers_are_a_deficit_or_no_space() {
+fn too_few_servers_cause_under_replication_or_no_space() {
     let config = StoreConfig { write_max: Duration::from_secs(5), ..StoreConfig::default() };
-    let mut world = World::with(3, 5, config);
+    let mut world = ChunkWorld::with(3, 5, config);
     let data = bytes(1 << 20);
     let info = write(&mut world, 1, "ec=4+2", &data).unwrap();
-    assert_eq!((places(&info).len(), info.parts.len()), (5, 6));
+    assert_eq!((part_servers(&info).len(), info.parts.len()), (5, 6));
     assert_eq!(read(&mut world, &info, 0, u32::MAX).unwrap(), data);
     assert!(matches!(write(&mut world, 2, "ec=4+2,strict", &data), Err(DataError::NoSpace { .. })));
     for server in world.servers.values().take(2) {
-        server.kept().full = true;
+        server.state().full = true;
     }
     assert!(matches!(write(&mut world, 3, "ec=4+2", &data), Err(DataError::NoSpace { .. })));
-    assert_eq!(places(&write(&mut world, 4, "copies=3", &data).unwrap()).len(), 3);
+    assert_eq!(part_servers(&write(&mut world, 4, "copies=3", &data).unwrap()).len(), 3);
 }
 
 #[test]
-fn servers_that_do_not_answer_are_waited_for_so_long_and_not_longer() {
+fn calls_to_dead_servers_time_out() {
     let config = StoreConfig { write_max: Duration::from_secs(6), ..StoreConfig::default() };
-    let mut world = World::with(4, 3, config);
+    let mut world = ChunkWorld::with(4, 3, config);
     let data = bytes(10_000);
     let info = write(&mut world, 1, "copies=2", &data).unwrap();
     (1..=3).for_each(|server| world.kill(server));
-    let begun = world.sim.now();
+    let start = world.sim.now();
     assert!(matches!(write(&mut world, 2, "copies=2", &data), Err(DataError::TimedOut { .. })));
     assert!(matches!(read(&mut world, &info, 0, 10), Err(DataError::TimedOut { .. })));
-    assert!(world.sim.now().since(begun) < Duration::from_secs(20));
-    // They come back, and the next try finds them.
+    assert!(world.sim.now().since(start) < Duration::from_secs(20));
+    // The next attempt succeeds once the servers restart.
     for server in 1..=3 {
         world.sim.apply(&Fault::Restart { node: format!("chunk-{server}") }).unwrap();
     }
     assert_eq!(read(&mut world, &info, 0, 10).unwrap(), data[..10]);
-    assert_eq!(places(&write(&mut world, 3, "copies=2", &data).unwrap()).len(), 2);
+    assert_eq!(part_servers(&write(&mut world, 3, "copies=2", &data).unwrap()).len(), 2);
 }
 
 #[test]
-fn rotten_bytes_are_never_read_and_are_reported() {
-    let mut world = World::new(5, 6);
+fn corrupt_data_are_reported_and_never_returned() {
+    let mut world = ChunkWorld::new(5, 6);
     let data = bytes(40_000);
     let info = write(&mut world, 1, "copies=2", &data).unwrap();
-    let servers = places(&info);
-    world.server(servers[0]).rot(part(&info, 0), 9_000);
-    world.server(servers[1]).rot(part(&info, 1), 39_999);
-    // Neither copy is whole, but every place of the slice is whole in one of them.
+    let servers = part_servers(&info);
+    world.server(servers[0]).corrupt(part(&info, 0), 9_000);
+    world.server(servers[1]).corrupt(part(&info, 1), 39_999);
+    // Both copies are damaged, but each block is intact in one of them.
     assert_eq!(read(&mut world, &info, 0, u32::MAX).unwrap(), data);
     world.sim.run_for(Duration::from_secs(1));
-    let reports: usize = world.servers.values().map(|server| server.kept().reported.len()).sum();
+    let reports: usize = world.servers.values().map(|server| server.state().reported.len()).sum();
     assert!((1..=2).contains(&reports), "each bad part is reported once, if it was read");
-    world.server(servers[1]).rot(part(&info, 1), 9_001);
+    world.server(servers[1]).corrupt(part(&info, 1), 9_001);
     let lost = read(&mut world, &info, 0, u32::MAX).unwrap_err();
     assert!(matches!(&lost, DataError::Lost { what, .. } if what.contains("bad leaves")), "{lost}");
-    // What is not damaged in both can still be read.
+    // Blocks with an intact copy are still readable.
     assert_eq!(read(&mut world, &info, 20_000, 20_000).unwrap(), data[20_000..]);
 }
 
-/// The answer ends after its head, and the connection with it: to the client the server is silent.
+/// The connection closes after the reply's header, so the client sees an unavailable server.
 #[test]
 fn a_part_with_an_unreadable_sector_is_reported() {
     let mut sim = Sim::new(11, MachineConfig::calm());
@@ -151,65 +159,65 @@ fn a_part_with_an_unreadable_sector_is_reported() {
     sim.boot_idle(client);
     sim.run_for(Duration::from_secs(1));
     let env = sim.env(client);
-    let store = Store::new(&env, StoreConfig::default(), Fixed::new(servers));
+    let store = Store::new(&env, StoreConfig::default(), FixedServers::new(servers));
     let (data, writer) = (bytes(600_000), store.clone());
     let write = async move { writer.write_slice(slice(1), "copies=1".parse().unwrap(), data).await };
     let info = sim.run(client, Duration::from_secs(60), write).unwrap().unwrap();
-    let node = format!("chunk-{}", places(&info)[0].0);
+    let node = format!("chunk-{}", part_servers(&info)[0].0);
     let spot = Spot { prefix: "store/parts/".into(), from: Some(0), to: Some(600_000), newest: false };
     sim.apply(&Fault::LatentError { node: node.clone(), spot, sectors: 1 }).unwrap();
     let read = async move { store.read(&info, 0, u32::MAX).await };
     let error = sim.run(client, Duration::from_secs(60), read).unwrap().unwrap_err();
-    assert!(matches!(error, DataError::Lost { .. }), "the server knows by now: {error}");
-    let look = async move {
+    assert!(matches!(error, DataError::Lost { .. }), "the server has detected the damage: {error}");
+    let damaged = async move {
         let channel = Channel::new(&env, Address::new(format!("{node}:9422")), ChannelConfig::default());
         let deadline = env.clock().now() + Duration::from_secs(5);
         ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline).await.unwrap().damaged
     };
-    assert_eq!(sim.run(client, Duration::from_secs(60), look), Some(1));
+    assert_eq!(sim.run(client, Duration::from_secs(60), damaged), Some(1));
 }
 
 #[test]
-fn a_stripe_survives_as_many_losses_as_it_was_made_for() {
-    let mut world = World::new(6, 6);
+fn a_stripe_survives_one_loss_per_parity_part() {
+    let mut world = ChunkWorld::new(6, 6);
     let data = bytes(1_000_000);
     let info = write(&mut world, 1, "ec=4+2", &data).unwrap();
-    let servers = places(&info);
+    let servers = part_servers(&info);
     world.kill(servers[1].0);
-    world.server(servers[2]).kept().sealed.remove(&part(&info, 2));
+    world.server(servers[2]).state().sealed.remove(&part(&info, 2));
     assert_eq!(read(&mut world, &info, 0, u32::MAX).unwrap(), data);
     assert_eq!(read(&mut world, &info, 299_990, 20).unwrap(), data[299_990..300_010]);
-    world.server(servers[5]).kept().sealed.clear();
+    world.server(servers[5]).state().sealed.clear();
     let error = read(&mut world, &info, 0, u32::MAX).unwrap_err();
     assert!(matches!(error, DataError::TimedOut { .. }), "one of the three may come back: {error}");
-    world.server(servers[0]).kept().sealed.clear();
+    world.server(servers[0]).state().sealed.clear();
     world.sim.apply(&Fault::Restart { node: format!("chunk-{}", servers[1].0) }).unwrap();
     let error = read(&mut world, &info, 0, u32::MAX).unwrap_err();
     assert!(matches!(error, DataError::Lost { .. }), "{error}");
 }
 
-/// A server that stands still costs a read a few milliseconds, not its whole time-out.
+/// A paused server delays a read by milliseconds, not by the full timeout.
 #[test]
-fn a_slow_copy_is_read_past() {
-    let mut world = World::new(7, 2);
+fn a_hedged_read_bypasses_a_slow_server() {
+    let mut world = ChunkWorld::new(7, 2);
     let data = bytes(200_000);
     let info = write(&mut world, 1, "copies=2", &data).unwrap();
     let mut slowest = Duration::ZERO;
     for server in [1, 2] {
         let node = format!("chunk-{server}");
         world.sim.apply(&Fault::Pause { node, for_ms: Some(500) }).unwrap();
-        let begun = world.sim.now();
+        let start = world.sim.now();
         assert_eq!(read(&mut world, &info, 0, u32::MAX).unwrap(), data);
-        slowest = slowest.max(world.sim.now().since(begun));
+        slowest = slowest.max(world.sim.now().since(start));
         world.sim.run_for(Duration::from_secs(1));
     }
     assert!(slowest < Duration::from_millis(100), "{slowest:?}");
 }
 
-/// Bytes that are flipped on the way look like rot, and are asked for again.
+/// Corruption in transit looks like bit rot, so the client retries the read.
 #[test]
-fn a_flipped_bit_on_the_way_costs_nothing_but_another_try() {
-    let mut world = World::new(8, 1);
+fn a_read_corrupted_in_transit_is_retried() {
+    let mut world = ChunkWorld::new(8, 1);
     let data = bytes(300_000);
     let info = write(&mut world, 1, "copies=1", &data).unwrap();
     for _ in 0..20 {
@@ -219,24 +227,24 @@ fn a_flipped_bit_on_the_way_costs_nothing_but_another_try() {
     }
 }
 
-/// Many readers and writers at once, with servers dying and returning all the time.
+/// Concurrent readers and writers, while the servers restart one after the other.
 #[test]
-fn everything_heals_under_load() {
-    let mut world = World::new(9, 8);
+fn concurrent_io_survives_rolling_restarts() {
+    let mut world = ChunkWorld::new(9, 8);
     let store = world.store.clone();
     let env = world.sim.env(world.client);
     let tasks = futures::future::join_all((1..40u64).map(|number| {
         let (store, env) = (store.clone(), env.clone());
         async move {
-            let mut dice = env.rng("load", number);
+            let mut rng = env.rng("load", number);
             let class = ["copies=2", "copies=3", "ec=4+2"][number as usize % 3].parse().unwrap();
-            let data = bytes(dice.between(1, 800_000) as usize);
+            let data = bytes(rng.between(1, 800_000) as usize);
             let info = store.write_slice(slice(number), class, data.clone()).await.unwrap();
             for _ in 0..4 {
-                let offset = dice.below(data.len() as u64) as u32;
-                let length = dice.between(1, 300_000) as u32;
+                let offset = rng.below(data.len() as u64) as u32;
+                let length = rng.between(1, 300_000) as u32;
                 let end = data.len().min((offset + length) as usize);
-                // Two servers are away at times: more than two copies can lose.
+                // Both servers of a two-copy slice may be down at once.
                 let read = loop {
                     match store.read(&info, offset, length).await {
                         Ok(read) => break read,

@@ -15,11 +15,11 @@ fn offsets() -> impl Iterator<Item = u64> {
 }
 
 #[test]
-fn all_reads_reach_the_chunk_servers_before_the_first_answer() {
+fn all_reads_reach_the_chunk_servers_before_the_first_reply() {
     for shared in [false, true] {
         let mut cluster = Cluster::new(1, 3, FileConfig { ahead_max: 0, ..FileConfig::default() });
-        cluster.books.lock().unwrap().shared = shared;
-        cluster.world.servers.values().for_each(|server| server.kept().held_reads = Some(Vec::new()));
+        cluster.metadata.lock().unwrap().shared = shared;
+        cluster.world.servers.values().for_each(|server| server.state().held_reads = Some(Vec::new()));
         let env = cluster.world.sim.env(cluster.world.client);
         cluster.run(&cluster.mount.clone(), |mount| async move {
             let file = mount.open(1, "copies=2");
@@ -28,7 +28,8 @@ fn all_reads_reach_the_chunk_servers_before_the_first_answer() {
             let reads = try_join_all(offsets().map(|offset| file.read(offset, 4_096)));
             assert!(timeout(&env, Duration::from_millis(200), reads).await.is_err());
         });
-        let held = cluster.world.servers.values().flat_map(|server| server.kept().held_reads.take().unwrap());
+        let held =
+            cluster.world.servers.values().flat_map(|server| server.state().held_reads.take().unwrap());
         assert_eq!(held.map(u64::from).collect::<BTreeSet<_>>(), offsets().collect(), "shared: {shared}");
     }
 }
@@ -37,15 +38,15 @@ fn all_reads_reach_the_chunk_servers_before_the_first_answer() {
 fn synchronous_writes_share_commits() {
     for shared in [false, true] {
         let mut cluster = Cluster::new(2, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() });
-        cluster.books.lock().unwrap().shared = shared;
+        cluster.metadata.lock().unwrap().shared = shared;
         cluster.run(&cluster.mount.clone(), |mount| async move {
-            let (file, books) = (&mount.open(1, "copies=2"), &mount.books);
+            let (file, metadata) = (&mount.open(1, "copies=2"), &mount.metadata);
             let before = file.version();
             let writes = offsets().map(|offset| async move {
                 file.write(offset, &[7; 4_096]).await.unwrap();
                 file.fsync().await.unwrap();
-                let books = books.lock().unwrap();
-                assert!(books.files[&file.inode()].extents.iter().any(|extent| extent.offset == offset));
+                let metadata = metadata.lock().unwrap();
+                assert!(metadata.files[&file.inode()].extents.iter().any(|extent| extent.offset == offset));
             });
             join_all(writes).await;
             let commits = file.version() - before;

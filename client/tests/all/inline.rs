@@ -1,4 +1,4 @@
-//! Small writes that somebody waits for: they are committed with their bytes, unless the metadata service refuses that.
+//! Small synchronous writes are committed inline, unless the metadata service refuses them.
 
 use crate::file::{Cluster, inode};
 use mooseng_client::file::{FileConfig, FileError};
@@ -12,15 +12,15 @@ fn cluster(seed: u64) -> Cluster {
 impl Cluster {
     /// Is any of a file's data inline?
     fn is_inline(&self, number: u64) -> bool {
-        let books = self.books.lock().unwrap();
-        let extents = &books.files[&inode(number)].extents;
+        let metadata = self.metadata.lock().unwrap();
+        let extents = &metadata.files[&inode(number)].extents;
         assert!(!extents.is_empty(), "file {number} has data");
-        extents.iter().any(|extent| books.slices[&extent.slice].is_inline())
+        extents.iter().any(|extent| metadata.slices[&extent.slice].is_inline())
     }
 }
 
 #[test]
-fn a_small_write_is_committed_with_its_bytes_when_somebody_waits() {
+fn only_small_synchronous_writes_are_inline() {
     let mut cluster = cluster(31);
     let mount = cluster.mount.clone();
     let env = cluster.world.sim.env(cluster.world.client);
@@ -38,9 +38,9 @@ fn a_small_write_is_committed_with_its_bytes_when_somebody_waits() {
 }
 
 #[test]
-fn what_the_metadata_service_does_not_take_goes_to_chunk_servers() {
+fn refused_inline_data_go_to_chunk_servers() {
     let mut cluster = cluster(32);
-    cluster.books.lock().unwrap().commit_error = Some(FileError::StoreFirst);
+    cluster.metadata.lock().unwrap().commit_error = Some(FileError::StoreFirst);
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         for (number, class) in [(1, "copies=2"), (2, "copies=2"), (3, "copies=3")] {
@@ -50,27 +50,27 @@ fn what_the_metadata_service_does_not_take_goes_to_chunk_servers() {
             assert_eq!(file.read(0, 9).await.unwrap(), &b"kept"[..]);
         }
     });
-    // For a while others of the same class are not even offered.
+    // After a refusal, the client stops inlining files of that class for a while.
     assert_eq!([1, 2, 3].map(|number| cluster.is_inline(number)), [false, false, true]);
-    assert_eq!(cluster.books.lock().unwrap().abandoned, [], "their numbers are used for what is stored");
-    assert_eq!(cluster.books.lock().unwrap().unkept, []);
+    assert_eq!(cluster.metadata.lock().unwrap().abandoned, [], "the slice ids are reused");
+    assert_eq!(cluster.metadata.lock().unwrap().missing_parts, []);
 }
 
 #[test]
-fn a_small_write_outlives_its_session() {
+fn an_inline_write_survives_session_loss() {
     let mut cluster = cluster(33);
-    cluster.books.lock().unwrap().commit_error = Some(FileError::SessionLost);
+    cluster.metadata.lock().unwrap().commit_error = Some(FileError::SessionLost);
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"kept").await.unwrap();
         file.fsync().await.unwrap();
         assert_eq!(file.read(0, 9).await.unwrap(), &b"kept"[..]);
-        // Another client has written the same meanwhile: there is nothing left to do.
-        mount.books.lock().unwrap().commit_error = Some(FileError::SessionLost);
-        let commits = mount.books.lock().unwrap().commits;
+        // The file already contains the same bytes, so no further commit is needed.
+        mount.metadata.lock().unwrap().commit_error = Some(FileError::SessionLost);
+        let commits = mount.metadata.lock().unwrap().commits;
         file.write(1, b"ep").await.unwrap();
         file.fsync().await.unwrap();
-        assert_eq!(mount.books.lock().unwrap().commits, commits);
+        assert_eq!(mount.metadata.lock().unwrap().commits, commits);
     });
 }

@@ -1,19 +1,18 @@
-//! The drivers of the client on the simulator's machine: against chunk servers that keep parts in
-//! memory and misbehave on request, and against the servers that there really are.
+//! Client tests in the simulator, against fake servers with injectable faults and against the real servers.
 #![allow(clippy::unwrap_used, reason = "this is a test")]
 
 mod access_times;
 mod chunk;
-mod cut_off;
+mod cluster;
 mod data;
 mod depth;
 mod file;
 mod inline;
 mod locks;
 mod meta;
-mod numbers;
+mod partition;
 mod plants;
 mod ranges;
 mod reading;
+mod server_ids;
 mod sharing;
-mod whole;

@@ -1,15 +1,15 @@
-//! The bugs that are planted in the data path, and that each of them shows.
+//! Checks that each planted bug in the data path is caught.
 
-use crate::chunk::World;
-use crate::cut_off::{
+use crate::chunk::ChunkWorld;
+use crate::data::{bytes, part, part_servers, read, write};
+use crate::file::{Cluster, inode};
+use crate::locks::{self, READ_AND_WRITE};
+use crate::partition::{
     a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
     late_data_do_not_overwrite_newer_data, only_a_takeover_fences_other_files,
     the_kernel_drops_its_pages_within_a_lease, writes_wait_when_the_lease_has_expired,
 };
-use crate::data::{bytes, part, places, read, write};
-use crate::file::{Cluster, inode};
-use crate::locks::{self, READ_AND_WRITE};
-use crate::numbers::a_number_stays_with_who_lives;
+use crate::server_ids::a_live_server_keeps_its_id;
 use crate::sharing::a_recall_writes_mapped_pages_back;
 use mooseng_client::file::{FileConfig, FileError};
 use mooseng_client::mount::WriteMode;
@@ -18,25 +18,25 @@ use mooseng_core::namespace::{Caller, Name};
 use mooseng_core::plant;
 use std::collections::BTreeSet;
 
-/// `true` if all is well.
-type Look = fn() -> bool;
+/// Returns `true` if the check passes.
+type Check = fn() -> bool;
 
-const PLANTED: &[(&str, Look)] = &[
-    ("chunk-server-number-taken-over", a_number_stays_with_who_lives),
-    ("commit-before-parts-durable", what_is_committed_is_kept),
-    ("copy-misses-unwritten-data", a_copy_has_what_was_just_written),
-    ("fsync-forgets-failed-flush", fsync_tells_what_failed),
-    ("parity-from-stale-part", parity_brings_data_back),
-    ("read-skips-checksum", rot_is_not_read),
+const PLANTED: &[(&str, Check)] = &[
+    ("chunk-server-number-taken-over", a_live_server_keeps_its_id),
+    ("commit-before-parts-durable", committed_parts_are_stored),
+    ("copy-misses-unwritten-data", a_copy_includes_dirty_data),
+    ("fsync-forgets-failed-flush", fsync_reports_a_failed_commit),
+    ("parity-from-stale-part", parity_recovers_a_lost_part),
+    ("read-skips-checksum", corrupt_data_are_not_returned),
     ("two-parts-on-one-server", every_part_has_its_own_server),
     ("upload-gives-up-on-hard-mount", || {
-        a_commit_is_repeated(FileError::TimedOut { what: "silence".to_owned() })
+        a_commit_is_retried(FileError::TimedOut { what: "silence".to_owned() })
     }),
-    ("session-loss-drops-dirty-data", || a_commit_is_repeated(FileError::SessionLost)),
+    ("session-loss-drops-dirty-data", || a_commit_is_retried(FileError::SessionLost)),
     ("pages-outlive-their-lease", the_kernel_drops_its_pages_within_a_lease),
     ("refused-change-keeps-its-place", a_waiting_change_blocks_no_others),
-    ("append-at-the-known-end", an_append_follows_what_others_wrote),
-    ("open-does-not-wait-for-write-back", an_open_shows_what_another_mount_has_buffered),
+    ("append-at-the-known-end", an_append_goes_to_the_current_end),
+    ("open-does-not-wait-for-write-back", an_open_sees_dirty_data_of_another_mount),
     ("applied-commit-repeated", changes_are_applied_once),
     ("write-outlives-its-lock", a_write_under_a_lost_lock_is_refused),
     ("fence-not-checked", late_data_do_not_overwrite_newer_data),
@@ -46,22 +46,22 @@ const PLANTED: &[(&str, Look)] = &[
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 
-/// Small writes go to chunk servers first.
-fn stored() -> FileConfig {
+/// Disables inline commits.
+fn no_inline() -> FileConfig {
     FileConfig { inline_bytes_max: 0, ..FileConfig::default() }
 }
 
-fn what_is_committed_is_kept() -> bool {
-    let mut cluster = Cluster::new(1, 3, stored());
+fn committed_parts_are_stored() -> bool {
+    let mut cluster = Cluster::new(1, 3, no_inline());
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"kept").await.is_ok() && file.flush().await.is_ok()
-    }) && cluster.books.lock().unwrap().unkept.is_empty()
+    }) && cluster.metadata.lock().unwrap().missing_parts.is_empty()
 }
 
-fn a_copy_has_what_was_just_written() -> bool {
-    let mut cluster = Cluster::new(1, 3, stored());
+fn a_copy_includes_dirty_data() -> bool {
+    let mut cluster = Cluster::new(1, 3, no_inline());
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
@@ -69,34 +69,34 @@ fn a_copy_has_what_was_just_written() -> bool {
     })
 }
 
-fn an_append_follows_what_others_wrote() -> bool {
-    let mut cluster = Cluster::new(1, 3, stored());
-    cluster.books.lock().unwrap().shared = true;
+fn an_append_goes_to_the_current_end() -> bool {
+    let mut cluster = Cluster::new(1, 3, no_inline());
+    cluster.metadata.lock().unwrap().shared = true;
     cluster.run(&cluster.mount.clone(), |mount| async move {
         let file = mount.open(1, "copies=2");
-        mount.books.lock().unwrap().files.get_mut(&inode(1)).unwrap().size = 9;
+        mount.metadata.lock().unwrap().files.get_mut(&inode(1)).unwrap().size = 9;
         file.append(b"last", false).await == Ok(9)
     })
 }
 
-fn an_open_shows_what_another_mount_has_buffered() -> bool {
-    let mut world = locks::World::new(1, 2);
-    let file = world.run(0, |seats| async move {
-        seats[0].pause(2_000).await;
-        let (mount, place) = (&seats[0].mount, (InodeId::ROOT, Name::new("new").unwrap()));
-        let (attr, handle) = mount.create(&Caller::ROOT, place, 0o644, READ_AND_WRITE, true).await.unwrap();
+fn an_open_sees_dirty_data_of_another_mount() -> bool {
+    let mut world = locks::MountWorld::new(1, 2);
+    let file = world.run(0, |hosts| async move {
+        hosts[0].pause(2_000).await;
+        let (mount, entry) = (&hosts[0].mount, (InodeId::ROOT, Name::new("new").unwrap()));
+        let (attr, handle) = mount.create(&Caller::ROOT, entry, 0o644, READ_AND_WRITE, true).await.unwrap();
         mount.write(handle, 0, b"buffered", WriteMode::default()).await.unwrap();
         attr.inode
     });
-    world.run(1, |seats| async move {
-        let opened = seats[1].mount.open_file(&Caller::ROOT, file, READ_AND_WRITE).await.unwrap();
-        seats[1].mount.read(opened.handle, 0, 9).await.unwrap() == "buffered"
+    world.run(1, |hosts| async move {
+        let opened = hosts[1].mount.open_file(&Caller::ROOT, file, READ_AND_WRITE).await.unwrap();
+        hosts[1].mount.read(opened.handle, 0, 9).await.unwrap() == "buffered"
     })
 }
 
-fn fsync_tells_what_failed() -> bool {
-    let mut cluster = Cluster::new(1, 3, stored());
-    cluster.books.lock().unwrap().commit_error = Some(FileError::Io { what: "refused".to_owned() });
+fn fsync_reports_a_failed_commit() -> bool {
+    let mut cluster = Cluster::new(1, 3, no_inline());
+    cluster.metadata.lock().unwrap().commit_error = Some(FileError::Io { what: "refused".to_owned() });
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         let file = mount.open(1, "copies=2");
@@ -104,9 +104,9 @@ fn fsync_tells_what_failed() -> bool {
     })
 }
 
-fn a_commit_is_repeated(error: FileError) -> bool {
-    let mut cluster = Cluster::new(1, 3, stored());
-    cluster.books.lock().unwrap().commit_error = Some(error);
+fn a_commit_is_retried(error: FileError) -> bool {
+    let mut cluster = Cluster::new(1, 3, no_inline());
+    cluster.metadata.lock().unwrap().commit_error = Some(error);
     let mount = cluster.mount.clone();
     cluster.run(&mount, |mount| async move {
         let file = mount.open(1, "copies=2");
@@ -114,43 +114,43 @@ fn a_commit_is_repeated(error: FileError) -> bool {
     })
 }
 
-fn parity_brings_data_back() -> bool {
-    let mut world = World::new(1, 6);
+fn parity_recovers_a_lost_part() -> bool {
+    let mut world = ChunkWorld::new(1, 6);
     let data = bytes(500_000);
-    let info = write(&mut world, 1, "ec=4+2", &data).expect("all servers are there");
-    let servers = places(&info);
-    world.server(servers[0]).kept().sealed.remove(&part(&info, 0));
+    let info = write(&mut world, 1, "ec=4+2", &data).expect("all servers are up");
+    let servers = part_servers(&info);
+    world.server(servers[0]).state().sealed.remove(&part(&info, 0));
     read(&mut world, &info, 0, u32::MAX).is_ok_and(|read| read == data)
 }
 
-fn rot_is_not_read() -> bool {
-    let mut world = World::new(2, 2);
+fn corrupt_data_are_not_returned() -> bool {
+    let mut world = ChunkWorld::new(2, 2);
     let data = bytes(50_000);
-    let info = write(&mut world, 1, "copies=2", &data).expect("all servers are there");
-    for (server, index) in places(&info).into_iter().zip(0..) {
-        world.server(server).rot(part(&info, index), 20_000 * (1 + usize::from(index)));
+    let info = write(&mut world, 1, "copies=2", &data).expect("all servers are up");
+    for (server, index) in part_servers(&info).into_iter().zip(0..) {
+        world.server(server).corrupt(part(&info, index), 20_000 * (1 + usize::from(index)));
     }
     read(&mut world, &info, 0, u32::MAX).is_ok_and(|read| read == data)
 }
 
 fn every_part_has_its_own_server() -> bool {
-    let mut world = World::new(3, 3);
-    world.servers[&1].kept().full = true;
+    let mut world = ChunkWorld::new(3, 3);
+    world.servers[&1].state().full = true;
     (1..20).all(|number| {
         let info = write(&mut world, number, "copies=2", &bytes(5_000)).expect("two servers are enough");
-        places(&info).into_iter().collect::<BTreeSet<_>>().len() == 2
+        part_servers(&info).into_iter().collect::<BTreeSet<_>>().len() == 2
     })
 }
 
 #[test]
-fn every_planted_bug_shows() {
-    for (name, look) in PLANTED {
-        assert!(look(), "{name}: all is well without it");
+fn every_planted_bug_is_caught() {
+    for (name, check) in PLANTED {
+        assert!(check(), "the check for {name} fails without the bug");
         plant::activate(Some(name));
-        let well = look();
+        let passed = check();
         let reached = plant::reached();
         plant::activate(None);
         assert!(reached > 0, "{name} was never reached");
-        assert!(!well, "{name} goes unseen");
+        assert!(!passed, "{name} was not caught");
     }
 }

@@ -1,6 +1,7 @@
-//! Ranges of files that several mounts have open: a cluster without chunk servers, files without data.
+//! `fallocate` and `copy_file_range` on files that several mounts have open. There are no chunk servers and
+//! no data.
 
-use crate::locks::{READ_AND_WRITE, Seat, World};
+use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use futures::future::join;
 use mooseng_client::mount::Reserve;
 use mooseng_core::env::{Clock, Env};
@@ -8,77 +9,76 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name};
 use std::time::Duration;
 
-async fn reserve(seat: &Seat, length: u64, what: Reserve) {
-    seat.mount.reserve(&Caller::ROOT, seat.files[0], 0, length, what).await.unwrap();
+async fn reserve(host: &Host, length: u64, mode: Reserve) {
+    host.mount.reserve(&Caller::ROOT, host.files[0], 0, length, mode).await.unwrap();
 }
 
-/// Two mounts call fallocate(2) at the same time: both look at the length before either changes it.
+/// Two mounts call fallocate(2) concurrently. Both read the size before either changes it.
 #[test]
 fn a_file_keeps_the_length_that_another_mount_has_reserved() {
-    let mut world = World::new(9, 2);
+    let mut world = MountWorld::new(9, 2);
     for round in 1..=20 {
-        let what = if round % 2 == 0 { Reserve::Grow } else { Reserve::Zero };
+        let mode = if round % 2 == 0 { Reserve::Grow } else { Reserve::Zero };
         let longer = round * 1_000 + 500;
         let lengths = if round % 3 == 0 { [longer - 500, longer] } else { [longer, longer - 500] };
-        let size = world.run(0, move |seats| async move {
-            join(reserve(&seats[0], lengths[0], what), reserve(&seats[1], lengths[1], what)).await;
+        let size = world.run(0, move |hosts| async move {
+            join(reserve(&hosts[0], lengths[0], mode), reserve(&hosts[1], lengths[1], mode)).await;
             let name = Name::new("0").unwrap();
-            seats[0].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().size
+            hosts[0].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().size
         });
-        assert_eq!(size, longer, "round {round}, {what:?} {lengths:?}");
+        assert_eq!(size, longer, "round {round}, {mode:?} {lengths:?}");
     }
 }
 
-/// Both mounts hold a lease on the file. Each gives it back though its own change is under way, which waits for that of the
-/// other one.
+/// Both mounts hold a lease on the file. Each must return it while its own change is in flight, because that
+/// change waits for the other mount's lease.
 #[test]
 fn two_mounts_that_change_a_file_do_not_wait_for_each_other() {
-    let mut world = World::new(12, 2);
-    let took = world.run(0, |seats| async move {
-        // The leases were recalled when the second mount opened the file: nobody is given one for a second.
-        seats[0].pause(1_500).await;
-        for seat in &seats {
+    let mut world = MountWorld::new(12, 2);
+    let took = world.run(0, |hosts| async move {
+        // The second mount's open recalled the leases. The leader grants no new one for a second.
+        hosts[0].pause(1_500).await;
+        for host in &hosts {
             let name = Name::new("0").unwrap();
-            seat.mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap();
+            host.mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap();
         }
-        let begun = seats[0].env.clock().now();
-        join(reserve(&seats[0], 1_000, Reserve::Grow), reserve(&seats[1], 2_000, Reserve::Grow)).await;
-        seats[0].env.clock().now().since(begun)
+        let start = hosts[0].env.clock().now();
+        join(reserve(&hosts[0], 1_000, Reserve::Grow), reserve(&hosts[1], 2_000, Reserve::Grow)).await;
+        hosts[0].env.clock().now().since(start)
     });
     assert!(took < Duration::from_secs(1), "{took:?}");
 }
 
-/// Files of one directory, so that nothing is read or written.
+/// The copy is by reference, so no data are read or written.
 #[test]
 fn a_range_is_copied_up_to_the_end_of_its_source() {
-    let mut world = World::new(10, 2);
-    let (copied, size) = world.run(0, |seats| async move {
-        reserve(&seats[0], 5 << 20, Reserve::Grow).await;
-        let [source, target] = seats[0].files;
-        let copied = seats[0].mount.copy_range(&Caller::ROOT, (source, 1 << 20), (target, 7), 1 << 30).await;
+    let mut world = MountWorld::new(10, 2);
+    let (copied, size) = world.run(0, |hosts| async move {
+        reserve(&hosts[0], 5 << 20, Reserve::Grow).await;
+        let [source, target] = hosts[0].files;
+        let copied = hosts[0].mount.copy_range(&Caller::ROOT, (source, 1 << 20), (target, 7), 1 << 30).await;
         let name = Name::new("1").unwrap();
-        (copied, seats[1].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().size)
+        (copied, hosts[1].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().size)
     });
     assert_eq!((copied, size), (Ok(4 << 20), (4 << 20) + 7));
 }
 
-/// The program that copies may be ended before the kernel has dropped what it has cached of the target. Another program has
-/// opened the target meanwhile.
+/// The copying process may be killed before the kernel invalidates the target's pages, while another process
+/// opens the target.
 #[test]
-fn what_is_cached_of_a_file_ends_with_a_copy_to_it() {
-    let mut world = World::new(11, 1);
-    let kept = world.run(0, |seats| async move {
-        reserve(&seats[0], 5 << 20, Reserve::Grow).await;
-        let (mount, [source, target]) = (&seats[0].mount, seats[0].files);
+fn a_copy_invalidates_the_page_cache_of_its_target() {
+    let mut world = MountWorld::new(11, 1);
+    let keeps_cache = world.run(0, |hosts| async move {
+        reserve(&hosts[0], 5 << 20, Reserve::Grow).await;
+        let (mount, [source, target]) = (&hosts[0].mount, hosts[0].files);
         let name = Name::new("1").unwrap();
         let inode = mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().inode;
-        let open = || async move {
-            mount.open_file(&Caller::ROOT, inode, READ_AND_WRITE).await.unwrap().keeps_bytes
-        };
+        let open =
+            || async move { mount.open_file(&Caller::ROOT, inode, READ_AND_WRITE).await.unwrap().keep_cache };
         let copy = async { mount.copy_range(&Caller::ROOT, (source, 0), (target, 0), 1 << 30).await };
-        let (copied, kept) = join(copy, open()).await;
+        let (copied, keeps_cache) = join(copy, open()).await;
         assert_eq!(copied, Ok(5 << 20));
-        [kept, open().await]
+        [keeps_cache, open().await]
     });
-    assert_eq!(kept, [false, false]);
+    assert_eq!(keeps_cache, [false, false]);
 }

@@ -1,4 +1,4 @@
-//! What reads cost: calls to chunk servers, and read-ahead memory.
+//! The cost of reads: calls to chunk servers, and read-ahead memory.
 
 use crate::file::{Cluster, inode};
 use mooseng_client::file::FileConfig;
@@ -27,40 +27,40 @@ fn fragmented() -> Cluster {
     cluster
 }
 
-fn reads_right(cluster: &mut Cluster) -> bool {
+fn reads_correctly(cluster: &mut Cluster) -> bool {
     cluster.run(&cluster.mount.clone(), |mount| async move {
         mount.open(1, "copies=2").read(100, 1 << 20).await.unwrap() == contents()[100..]
     })
 }
 
 fn calls(cluster: &Cluster) -> u32 {
-    cluster.world.servers.values().map(|server| server.kept().reads).sum()
+    cluster.world.servers.values().map(|server| server.state().reads).sum()
 }
 
 #[test]
 fn a_fragmented_file_takes_few_calls_and_survives_a_dead_server() {
     let mut cluster = fragmented();
-    assert!(reads_right(&mut cluster));
+    assert!(reads_correctly(&mut cluster));
     assert!(calls(&cluster) <= 6, "{} calls for {PAGES} pages", calls(&cluster));
     cluster.world.kill(2);
-    assert!(reads_right(&mut cluster));
+    assert!(reads_correctly(&mut cluster));
 }
 
 #[test]
 fn a_batch_delivers_no_damaged_page() {
     let mut cluster = fragmented();
     let server = cluster.world.server(ServerId(1)).clone();
-    let parts: Vec<PartId> = server.kept().sealed.keys().copied().step_by(3).collect();
-    parts.iter().for_each(|part| server.rot(*part, 2_000));
-    assert!(reads_right(&mut cluster));
-    assert!(!server.kept().reported.is_empty(), "the server learns of the damage");
+    let parts: Vec<PartId> = server.state().sealed.keys().copied().step_by(3).collect();
+    parts.iter().for_each(|part| server.corrupt(*part, 2_000));
+    assert!(reads_correctly(&mut cluster));
+    assert!(!server.state().reported.is_empty(), "the server learns of the damage");
     plant::activate(Some("batch-skips-checksum"));
-    assert!(!reads_right(&mut cluster));
+    assert!(!reads_correctly(&mut cluster));
     plant::activate(None);
 }
 
 #[test]
-fn idle_readers_give_their_read_ahead_memory_back() {
+fn idle_readers_release_their_read_ahead_memory() {
     let mut cluster = Cluster::new(2, 3, FileConfig { ahead_max: 4 << 20, ..FileConfig::default() });
     let env = cluster.world.sim.env(cluster.world.client);
     let _idle = cluster.run(&cluster.mount.clone(), |mount| async move {
@@ -83,16 +83,16 @@ fn idle_readers_give_their_read_ahead_memory_back() {
     assert!(calls(&cluster) - before < 10, "{} calls for {PAGES} pages", calls(&cluster) - before);
 }
 
-/// The map takes 12 answers. Each commit of another client gives the first and the last page the same new contents,
+/// The map takes 12 replies. Each commit of another client gives the first and the last page the same new contents,
 /// or changes nothing in the range.
 #[test]
 fn a_long_map_shows_one_version_of_a_busy_file() {
     for overwrites in [true, false] {
         let mut cluster = fragmented();
-        let (books, env) = (cluster.books.clone(), cluster.world.sim.env(cluster.world.client));
+        let (metadata, env) = (cluster.metadata.clone(), cluster.world.sim.env(cluster.world.client));
         cluster.world.sim.spawn(cluster.world.client, "writer", async move {
             for page in (1..PAGES - 1).cycle() {
-                books.lock().unwrap().files.entry(inode(1)).and_modify(|file| {
+                metadata.lock().unwrap().files.entry(inode(1)).and_modify(|file| {
                     let slice = file.extents[if overwrites { page } else { 0 }].slice;
                     (file.extents[0].slice, file.extents[PAGES - 1].slice) = (slice, slice);
                     file.version += 1;
@@ -104,8 +104,8 @@ fn a_long_map_shows_one_version_of_a_busy_file() {
         let read = cluster.run(&cluster.mount.clone(), |mount| async move {
             mount.open(1, "copies=2").read(0, 1 << 20).await.unwrap()
         });
-        assert!(read[..4_096] == read[(PAGES - 1) * 4_096..], "a commit is seen in part");
-        let queries = cluster.books.lock().unwrap().maps_asked;
+        assert!(read[..4_096] == read[(PAGES - 1) * 4_096..], "a commit is partially visible");
+        let queries = cluster.metadata.lock().unwrap().map_queries;
         assert!(queries <= 48, "{queries} queries");
     }
 }

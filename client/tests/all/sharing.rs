@@ -1,11 +1,11 @@
 //! Mounts that use one file at the same time. Limits are in simulated time.
 
-use crate::cut_off::open;
-use crate::locks::{Seat, World, fcntl};
+use crate::locks::{Host, MountWorld, fcntl};
+use crate::partition::open;
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
-use mooseng_client::cache::{Beyond, Dropped};
-use mooseng_client::mount::{Handle, OpenMode, WriteMode};
+use mooseng_client::cache::{CacheListener, Invalidation};
+use mooseng_client::mount::{HandleId, OpenMode, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name};
@@ -16,22 +16,22 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn open_log_to_read(seat: &Seat) -> Handle {
-    let log = seat.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
+async fn open_log_to_read(host: &Host) -> HandleId {
+    let log = host.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
     let mode = OpenMode { read: true, ..OpenMode::default() };
-    seat.mount.open_file(&Caller::ROOT, log.inode, mode).await.unwrap().handle
+    host.mount.open_file(&Caller::ROOT, log.inode, mode).await.unwrap().handle
 }
 
-async fn read_number(seat: &Seat, file: Handle, offset: u64) -> u64 {
-    seat.mount.read(file, offset, 8).await.unwrap().first_chunk().copied().map_or(0, u64::from_le_bytes)
+async fn read_number(host: &Host, file: HandleId, offset: u64) -> u64 {
+    host.mount.read(file, offset, 8).await.unwrap().first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
-async fn write_number(seat: &Seat, file: Handle, offset: u64, number: u64) {
-    seat.mount.write(file, offset, &number.to_le_bytes(), WriteMode::default()).await.unwrap();
+async fn write_number(host: &Host, file: HandleId, offset: u64, number: u64) {
+    host.mount.write(file, offset, &number.to_le_bytes(), WriteMode::default()).await.unwrap();
 }
 
-/// Crashes each metadata server in turn. Returns by how much `count` grew at least after each.
-fn progress_across_failovers(world: &mut World, count: &AtomicU64) -> u64 {
+/// Crashes each metadata server in turn. Returns the smallest increase of `count` after a crash.
+fn progress_across_failovers(world: &mut MountWorld, count: &AtomicU64) -> u64 {
     let growth = (1..=3).map(|server| {
         let before = count.load(Relaxed);
         world.sim.apply(&Fault::Crash { node: format!("meta-{server}"), restart_ms: Some(200) }).unwrap();
@@ -43,47 +43,47 @@ fn progress_across_failovers(world: &mut World, count: &AtomicU64) -> u64 {
 
 #[test]
 fn an_idle_reader_does_not_slow_the_writer() {
-    let mut world = World::new(1, 2);
+    let mut world = MountWorld::new(1, 2);
     world.sim.run_for(SECOND);
-    let writer = world.run(0, |seats| async move { open(&seats[0], "log").await });
-    let reader = world.run(1, |seats| async move { open_log_to_read(&seats[1]).await });
+    let writer = world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+    let reader = world.run(1, |hosts| async move { open_log_to_read(&hosts[1]).await });
     for round in 1..4 {
-        let spent = world.run(0, |seats| async move {
-            write_number(&seats[0], writer, 0, 0).await;
-            let start = seats[0].env.clock().now();
+        let spent = world.run(0, |hosts| async move {
+            write_number(&hosts[0], writer, 0, 0).await;
+            let start = hosts[0].env.clock().now();
             for number in 1..=100 {
-                write_number(&seats[0], writer, 0, round * number).await;
+                write_number(&hosts[0], writer, 0, round * number).await;
             }
-            seats[0].env.clock().now().since(start)
+            hosts[0].env.clock().now().since(start)
         });
         assert_eq!(spent, Duration::ZERO, "only the first write asks the leader");
-        assert_eq!(world.run(1, |seats| async move { read_number(&seats[1], reader, 0).await }), round * 100);
+        assert_eq!(world.run(1, |hosts| async move { read_number(&hosts[1], reader, 0).await }), round * 100);
     }
 }
 
 #[test]
 fn busy_readers_see_each_write_and_do_not_starve_the_writer() {
     for seed in 0..4 {
-        let mut world = World::with_timeout(seed, 4, WITHOUT_LIMIT);
-        let writer = world.run(0, |seats| async move { open(&seats[0], "log").await });
+        let mut world = MountWorld::with_timeout(seed, 4, WITHOUT_LIMIT);
+        let writer = world.run(0, |hosts| async move { open(&hosts[0], "log").await });
         let (written, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         for mount in 1..4 {
             let (written, seen) = (written.clone(), seen.clone());
-            world.begin(mount, |seat| async move {
-                let reader = open_log_to_read(&seat).await;
+            world.spawn(mount, |host| async move {
+                let reader = open_log_to_read(&host).await;
                 loop {
-                    let least = written.load(Relaxed);
-                    let number = read_number(&seat, reader, 0).await;
-                    assert!(number >= least, "seed {seed}: read {number} after {least} was written");
+                    let min = written.load(Relaxed);
+                    let number = read_number(&host, reader, 0).await;
+                    assert!(number >= min, "seed {seed}: read {number} after {min} was written");
                     seen.fetch_max(number, Relaxed);
                 }
             });
         }
-        world.begin(0, |seat| async move {
+        world.spawn(0, |host| async move {
             for number in 1.. {
-                write_number(&seat, writer, 0, number).await;
+                write_number(&host, writer, 0, number).await;
                 written.store(number, Relaxed);
-                seat.pause(5).await;
+                host.pause(5).await;
             }
         });
         let progress = progress_across_failovers(&mut world, &seen);
@@ -95,20 +95,20 @@ fn busy_readers_see_each_write_and_do_not_starve_the_writer() {
 #[test]
 fn transactions_under_a_lock_lose_no_update() {
     for seed in 0..4 {
-        let mut world = World::with_timeout(seed, 3, WITHOUT_LIMIT);
+        let mut world = MountWorld::with_timeout(seed, 3, WITHOUT_LIMIT);
         let done = Arc::new(AtomicU64::new(0));
         for mount in 0..3 {
             let done = done.clone();
-            world.begin(mount, |seat| async move {
+            world.spawn(mount, |host| async move {
                 loop {
-                    seat.lock(0, fcntl(7), true).await.unwrap();
+                    host.lock(0, fcntl(7), true).await.unwrap();
                     let count = done.load(Relaxed);
                     for offset in [0, 4_096] {
-                        assert_eq!(read_number(&seat, seat.files[0], offset).await, count, "seed {seed}");
-                        write_number(&seat, seat.files[0], offset, count + 1).await;
+                        assert_eq!(read_number(&host, host.files[0], offset).await, count, "seed {seed}");
+                        write_number(&host, host.files[0], offset, count + 1).await;
                     }
                     done.store(count + 1, Relaxed);
-                    seat.unlock(0, fcntl(7)).await;
+                    host.unlock(0, fcntl(7)).await;
                 }
             });
         }
@@ -119,18 +119,18 @@ fn transactions_under_a_lock_lose_no_update() {
 
 /// A kernel with one dirty mapped page, which it writes back at the first recall.
 struct Mapping {
-    seat: Weak<Seat>,
-    dirty: Mutex<Option<Handle>>,
+    host: Weak<Host>,
+    dirty: Mutex<Option<HandleId>>,
 }
 
-impl Beyond for Mapping {
-    fn doubt(&self, _: &[InodeId]) {}
+impl CacheListener for Mapping {
+    fn before_change(&self, _: &[InodeId]) {}
 
-    fn forget(&self, _: Dropped) -> BoxFuture<'static, ()> {
-        let dirty = self.seat.upgrade().zip(self.dirty.lock().unwrap().take());
+    fn invalidate(&self, _: Invalidation) -> BoxFuture<'static, ()> {
+        let dirty = self.host.upgrade().zip(self.dirty.lock().unwrap().take());
         async move {
-            if let Some((seat, file)) = dirty {
-                write_number(&seat, file, 0, 7).await;
+            if let Some((host, file)) = dirty {
+                write_number(&host, file, 0, 7).await;
             }
         }
         .boxed()
@@ -138,14 +138,14 @@ impl Beyond for Mapping {
 }
 
 pub(crate) fn a_recall_writes_mapped_pages_back() -> bool {
-    let mut world = World::new(1, 2);
+    let mut world = MountWorld::new(1, 2);
     world.sim.run_for(2 * SECOND);
-    world.run(0, |seats| async move {
-        let file = open(&seats[0], "log").await;
-        assert!(seats[0].mount.is_delegated(file));
-        let kernel = Mapping { seat: Arc::downgrade(&seats[0]), dirty: Mutex::new(Some(file)) };
-        seats[0].mount.cache().unwrap().tell(Arc::new(kernel));
+    world.run(0, |hosts| async move {
+        let file = open(&hosts[0], "log").await;
+        assert!(hosts[0].mount.is_delegated(file));
+        let kernel = Mapping { host: Arc::downgrade(&hosts[0]), dirty: Mutex::new(Some(file)) };
+        hosts[0].mount.cache().unwrap().set_listener(Arc::new(kernel));
     });
-    world.run(1, |seats| async move { read_number(&seats[1], open_log_to_read(&seats[1]).await, 0).await })
+    world.run(1, |hosts| async move { read_number(&hosts[1], open_log_to_read(&hosts[1]).await, 0).await })
         == 7
 }

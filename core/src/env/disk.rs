@@ -1,22 +1,21 @@
-//! A node's disk: a tree of files in which nothing is durable before somebody said so.
+//! A node's disk: a directory tree in which nothing is durable until it is synced.
 //!
-//! Paths are relative to the node's data directory, `/`-separated, without empty parts, `.`, `..`
-//! or NUL. The empty path is the data directory itself: it can be listed and synced. Any other path
-//! is refused with [`DiskError::Io`] and one line that says why; nothing is touched, nothing panics.
-//! An offset or a length that no file can have is refused in the same way, except that reading
-//! beyond the end of a file finds nothing.
+//! Paths are relative to the node's data directory and `/`-separated, without empty components, `.`, `..` or
+//! NUL. The empty path is the data directory itself, which can be listed and synced. An invalid path fails
+//! with [`DiskError::Io`] and a one-line reason, without side effects or panics. So does an out-of-range
+//! offset or length, except that a read past the end of a file returns no bytes.
 
 use bytes::Bytes;
 use std::fmt;
 use std::future::Future;
 
-/// What went wrong with a disk. `NotFound`, `Exists` and `NoSpace` are answers; after `Io` of a
-/// `sync`, nothing written since the last good sync can be trusted and the server must stop.
+/// A disk error. `NotFound`, `Exists` and `NoSpace` are expected results. If `sync` fails with `Io`, writes
+/// since the last successful sync cannot be trusted and the server must stop.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DiskError {
-    #[error("{path}: not there")]
+    #[error("{path}: not found")]
     NotFound { path: String },
-    #[error("{path}: exists already")]
+    #[error("{path}: already exists")]
     Exists { path: String },
     #[error("{path}: no space left on the disk")]
     NoSpace { path: String },
@@ -27,22 +26,22 @@ pub enum DiskError {
 /// How to open a file. All modes read and write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpenMode {
-    /// It must be there.
+    /// The file must exist.
     Existing,
-    /// It must not be there. The name is durable only after `sync_dir` of its directory.
+    /// The file must not exist. Its name is durable only after `sync_dir` of its directory.
     New,
 }
 
-/// Bytes in all and bytes free.
+/// Total and free bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Space {
+pub struct DiskSpace {
     pub total: u64,
     pub free: u64,
 }
 
-/// A range of a file that may be sent without being read. It pins its file: the file's space is
-/// not reused while the extent lives, even if the name is removed. It must name bytes that never
-/// change again.
+/// A file range that can be sent without being read into memory. Its bytes must never change again.
+///
+/// An extent pins its file: the space is not reused while the extent exists, even if the file is removed.
 pub trait Extent: Clone + Send + Sync + fmt::Debug + 'static {
     fn len(&self) -> u64;
 
@@ -57,24 +56,22 @@ pub trait Disk: Send + Sync + 'static {
 
     fn open(&self, path: &str, mode: OpenMode) -> impl Future<Output = Result<Self::File, DiskError>> + Send;
 
-    /// Puts `source` in the place of `target`, atomically; durable only after `sync_dir` of the
-    /// directory (of both, if they differ).
+    /// Atomically replaces `target` with `source`. Durable only after `sync_dir` of both parent directories.
     fn rename(&self, source: &str, target: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
 
-    /// Removes a file's name; open handles and extents go on working.
+    /// Unlinks a file. Open handles and extents stay valid.
     fn remove(&self, path: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
 
-    /// Makes a directory and those above it; no error if it is there. Durable after `sync_dir` of
-    /// the directory it is in (each, if several were made).
+    /// Creates a directory and its parents, like `mkdir -p`. Each is durable after `sync_dir` of its parent.
     fn create_dir(&self, path: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
 
-    /// The names in a directory ("" is the data directory itself), sorted by their bytes.
+    /// Lists a directory, sorted bytewise. "" is the data directory.
     fn list(&self, path: &str) -> impl Future<Output = Result<Vec<String>, DiskError>> + Send;
 
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
 
-    fn space(&self) -> impl Future<Output = Result<Space, DiskError>> + Send;
+    fn space(&self) -> impl Future<Output = Result<DiskSpace, DiskError>> + Send;
 }
 
 /// An open file. Handles are cheap and shared.
@@ -93,9 +90,8 @@ pub trait File: Clone + Send + Sync + 'static {
     /// Makes every write that returned before this call durable, and the file's length with them.
     fn sync(&self) -> impl Future<Output = Result<(), DiskError>> + Send;
 
-    /// [`File::write_at`], and [`File::sync`] when that has returned. A machine may do both in one
-    /// go: a log that hands the pair from thread to thread once instead of twice commits a fifth
-    /// faster.
+    /// [`File::write_at`], then [`File::sync`]. Implementations may combine them: saving one thread handoff
+    /// makes journal commits 20% faster.
     fn write_durably(&self, offset: u64, bytes: Bytes) -> impl Future<Output = Result<(), DiskError>> + Send {
         async move {
             self.write_at(offset, bytes).await?;
@@ -105,9 +101,9 @@ pub trait File: Clone + Send + Sync + 'static {
 
     fn length(&self) -> impl Future<Output = Result<u64, DiskError>> + Send;
 
-    /// Cuts the file, or lengthens it with zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> impl Future<Output = Result<(), DiskError>> + Send;
 
-    /// A sealed range for a frame's body. The range must lie within the file.
+    /// Returns an immutable range to send as a frame body. The range must lie within the file.
     fn extent(&self, offset: u64, len: u64) -> impl Future<Output = Result<Self::Extent, DiskError>> + Send;
 }

@@ -1,6 +1,6 @@
-//! The door. All that logic may know of the world passes through one type parameter, [`Env`]:
-//! a cheap handle, cloned into every task. There are two machines behind it, the simulator and the
-//! daemons, and one suite of tests that both must pass.
+//! The interface to clock, disk, network and randomness. All logic is generic over [`Env`], a cheap handle
+//! that is cloned into every task. The simulator and the daemons implement it, and both must pass the same
+//! contract tests.
 //!
 //! Generics, not `dyn`: only static types tie a file's extent to the socket that sends it.
 
@@ -11,7 +11,7 @@ mod wait;
 #[cfg(feature = "contract")]
 pub mod contract;
 
-pub use disk::{Disk, DiskError, Extent, File, OpenMode, Space};
+pub use disk::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
 pub use net::{
     Accepted, Address, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver,
     FrameSender, Listener, Net, NetError, Received,
@@ -33,29 +33,29 @@ pub trait Env: Clone + Send + Sync + 'static {
     fn disk(&self) -> &Self::Disk;
     fn net(&self) -> &Self::Net;
 
-    /// A stream of dice for (this node, `purpose`, `key`). In the simulator the same three always
-    /// give the same stream; in production it is drawn from the system's entropy.
+    /// Returns the random stream for (this node, `purpose`, `key`). It is deterministic in the simulator, and
+    /// seeded from system entropy in production.
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng;
 
-    /// Starts a task that dies with its node. Code in its destructors does no I/O.
+    /// Spawns a task that is dropped when its node stops. Its destructors must not do I/O.
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static);
 
-    /// Runs heavy pure work over `bytes` bytes: off the reactor thread in production, charged as
-    /// virtual time in the simulator.
+    /// Runs a pure, CPU-bound job over `bytes` bytes. Production runs it off the reactor thread; the
+    /// simulator charges virtual time.
     fn compute<T: Send + 'static>(
         &self,
         bytes: usize,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send;
 
-    /// Should rarely taken but legal behaviour be taken here? Always false in production.
+    /// Whether to take a rare but legal path at `point`. Always false in production.
     fn buggify(&self, point: &'static str) -> bool;
 
-    /// Tells the machine of a change of state.
+    /// Reports a state change.
     fn note(&self, event: Event);
 
-    /// Stops this server, for a reason an operator reads in one line (a failed sync, say). In the
-    /// simulator the node's tasks are dropped before the caller's next await returns.
+    /// Stops this server, e.g. after a failed sync, with a one-line reason for the operator. The simulator
+    /// drops the node's tasks before the caller's next await returns.
     fn halt(&self, reason: String);
 }
 
@@ -65,7 +65,7 @@ pub trait Clock: Send + Sync + 'static {
     /// apart within the documented bound.
     fn now(&self) -> Instant;
 
-    /// Wall time: it may step, freeze or lie.
+    /// Wall time. It may jump, freeze or be wrong.
     fn wall(&self) -> WallTime;
 
     /// Resolves at or after `deadline`; at once if that has passed. Dropping it cancels it.

@@ -1,4 +1,4 @@
-//! A node's network: connections that carry frames, in order, each whole or not at all.
+//! A node's network: connections that deliver frames atomically and in order.
 
 use super::disk::Extent;
 use bytes::Bytes;
@@ -6,12 +6,12 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
-/// The longest head of a frame.
+/// Max length of a frame's head, the message that precedes the body.
 pub const FRAME_HEAD_BYTES_MAX: usize = 1 << 20;
-/// The longest body of a frame.
+/// Max length of a frame's body.
 pub const FRAME_BODY_BYTES_MAX: usize = 16 << 20;
 
-/// Where a node listens: `host:port`. Names mean what the machine says they mean.
+/// A node's `host:port`. The [`Net`] implementation resolves host names.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(Arc<str>);
 
@@ -42,28 +42,27 @@ pub enum NetError {
     /// Nothing was sent.
     #[error("{address}: cannot be reached: {what}")]
     Unreachable { address: Address, what: String },
-    /// The connection is over; what was sent last may or may not have arrived.
+    /// The connection is closed. The last frames sent may or may not have arrived.
     #[error("the connection was closed: {what}")]
     Closed { what: String },
-    /// The peer sent what is no frame. The connection is over.
-    #[error("the peer sent rubbish: {what}")]
-    Rubbish { what: String },
-    /// The frame's head or body is longer than any may be. Nothing was sent and the connection goes
-    /// on.
+    /// The peer sent an invalid frame. The connection is closed.
+    #[error("the peer sent malformed data: {what}")]
+    Malformed { what: String },
+    /// The frame's head or body exceeds its limit. Nothing was sent, and the connection stays usable.
     #[error("the frame is too large: {what}")]
     TooLarge { what: String },
     #[error("{address}: cannot listen: {what}")]
     Listen { address: Address, what: String },
 }
 
-/// What rides behind a frame's head.
+/// The payload that follows a frame's head.
 #[derive(Clone, Debug)]
 pub enum Body<X> {
     Empty,
     Bytes(Bytes),
-    /// Bytes whose checksums are in the head. The receiver compares them, so the frame has none of its own.
-    Summed(Bytes),
-    /// Sent straight from the disk; nobody looks at the bytes before the far end does.
+    /// Bytes whose checksums are in the head. The receiver verifies those, so the frame has no body checksum.
+    Checksummed(Bytes),
+    /// Sent straight from disk. Only the receiver verifies the bytes.
     Extent(X),
 }
 
@@ -71,7 +70,7 @@ impl<X: Extent> Body<X> {
     pub fn len(&self) -> u64 {
         match self {
             Body::Empty => 0,
-            Body::Bytes(bytes) | Body::Summed(bytes) => bytes.len() as u64,
+            Body::Bytes(bytes) | Body::Checksummed(bytes) => bytes.len() as u64,
             Body::Extent(extent) => extent.len(),
         }
     }
@@ -81,14 +80,15 @@ impl<X: Extent> Body<X> {
     }
 }
 
-/// What is sent.
+/// An outgoing frame.
 #[derive(Clone, Debug)]
 pub struct Frame<X> {
     pub head: Bytes,
     pub body: Body<X>,
 }
 
-/// What arrives: the head is checked by the frame's own checksum, and so is a body that was sent as plain bytes.
+/// An incoming frame. The head's checksum is verified, and so is the body's if it was sent as
+/// [`Body::Bytes`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Received {
     pub head: Bytes,
@@ -105,7 +105,7 @@ pub trait Net: Send + Sync + 'static {
     fn listen(&self, address: &Address) -> impl Future<Output = Result<Self::Listener, NetError>> + Send;
 }
 
-/// A connection that came in, and where it says it comes from.
+/// An incoming connection and its unauthenticated peer address.
 pub struct Accepted<C> {
     pub conn: C,
     pub peer: Address,
@@ -117,12 +117,12 @@ pub trait Listener: Send + 'static {
     /// The next connection. Cancel-safe.
     fn accept(&mut self) -> impl Future<Output = Result<Accepted<Self::Conn>, NetError>> + Send;
 
-    /// Where it listens (a port of 0 has become a real one).
+    /// The bound address, with the assigned port if port 0 was requested.
     fn address(&self) -> Address;
 }
 
-/// A connection. It closes when both halves are gone, or one of them has failed; dropping the
-/// sender tells the far end that nothing more comes.
+/// A connection. It closes when both halves are dropped or one fails. Dropping the sender signals end of
+/// stream to the peer.
 pub trait Conn: Send + 'static {
     type Extent: Extent;
     type Sender: FrameSender<Extent = Self::Extent>;
@@ -134,13 +134,12 @@ pub trait Conn: Send + 'static {
 pub trait FrameSender: Send + 'static {
     type Extent: Extent;
 
-    /// Resolves when the machine has taken the frame, waiting while the link is full. Frames that
-    /// are too large are refused with [`NetError::TooLarge`]. Dropping it midway closes the
-    /// connection: half a frame must not be followed by another.
+    /// Queues a frame, waiting while the link is full. Oversized frames fail with [`NetError::TooLarge`].
+    /// Dropping the future midway closes the connection, because no frame may follow a partial one.
     fn send(&mut self, frame: Frame<Self::Extent>) -> impl Future<Output = Result<(), NetError>> + Send;
 }
 
 pub trait FrameReceiver: Send + 'static {
-    /// The next frame; `None` when the far end closed in good order. Cancel-safe.
+    /// The next frame, or `None` if the peer closed cleanly. Cancel-safe.
     fn recv(&mut self) -> impl Future<Output = Result<Option<Received>, NetError>> + Send;
 }

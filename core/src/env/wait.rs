@@ -1,4 +1,4 @@
-//! Waiting with an end: small combinators over [`Clock::sleep_until`].
+//! Sleeps and timeouts built on [`Clock::sleep_until`].
 
 use super::{Clock, Env};
 use crate::time::Instant;
@@ -7,7 +7,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
-/// The time ran out first.
+/// The timeout expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the deadline passed")]
 pub struct Elapsed;
@@ -16,8 +16,7 @@ pub async fn sleep<E: Env>(env: &E, wait: Duration) {
     env.clock().sleep_until(env.clock().now() + wait).await;
 }
 
-/// Runs `work` until it is done or `wait` has passed, whichever is first; `work` that is done when
-/// the time runs out counts as done.
+/// Runs `work` for at most `wait`. Work that is ready at the deadline counts as done.
 pub async fn timeout<E: Env, T>(
     env: &E,
     wait: Duration,
@@ -26,7 +25,7 @@ pub async fn timeout<E: Env, T>(
     timeout_at(env, env.clock().now() + wait, work).await
 }
 
-/// As [`timeout`], at a moment.
+/// Like [`timeout`], with an absolute deadline.
 pub async fn timeout_at<E: Env, T>(
     env: &E,
     deadline: Instant,

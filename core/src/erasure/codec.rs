@@ -1,23 +1,22 @@
-//! From parts to parts. The codec multiplies nothing: a row's product is evaluated bit by bit from
-//! the highest (Horner's rule), so that all there is to do is to double a block and to add others
-//! to it. Both are a few instructions on whole vector registers, whatever the processor, without a
-//! table and without a line of unsafe code.
+//! Reed-Solomon codec without multiplication. Horner's rule evaluates each matrix row from the highest bit
+//! down, so the only operations are doubling a block and XORing blocks. Both vectorize on any CPU, without
+//! tables or unsafe code.
 
 use super::field::REDUCTION;
 use super::matrix::{Row, generator, invert, product};
 
-/// The bytes worked on at a time: the sums of one block stay in registers.
+/// Bytes processed at a time: few enough to keep the accumulator in registers.
 const BLOCK_BYTES: usize = 128;
 
-/// How parts are made from parts. Data parts may be shorter than parity: zeros are understood
-/// behind their end.
+/// An erasure codec. Data parts shorter than the parity parts are implicitly zero-padded.
 pub trait Codec: Send + Sync {
-    /// Fills the parity parts, each as long as it is to be; none of the data is longer.
+    /// Fills the parity parts. The caller sizes them, at least as long as every data part.
     fn encode(&self, data: &[&[u8]], parity: &mut [Vec<u8>]);
 
-    /// Brings the parts `wanted` back from any K that are there (`parts` has a place for every part
-    /// of the class), all `length` bytes long, or shorter where zeros are understood. Each wanted
-    /// part comes back `length` bytes long. Parts that were there stay as they are.
+    /// Rebuilds the `wanted` parts, `length` bytes each, from any K present ones.
+    ///
+    /// `parts` has one entry per part of the class. Present parts are at most `length` bytes long and are not
+    /// modified.
     fn reconstruct(
         &self,
         parts: &mut [Option<Vec<u8>>],
@@ -26,7 +25,7 @@ pub trait Codec: Send + Sync {
     ) -> Result<(), PartsMissing>;
 }
 
-/// Fewer parts are there than the slice is made of.
+/// Too few parts remain to rebuild the slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{present} parts are left and {needed} are needed")]
 pub struct PartsMissing {
@@ -42,23 +41,23 @@ pub fn codec(data: u8, parity: u8) -> impl Codec + use<> {
 pub struct XorCodec {
     data: usize,
     rows: Vec<Row>,
-    parity: Vec<Recipe>,
+    parity: Vec<XorSchedule>,
 }
 
 impl XorCodec {
     pub fn new(data: u8, parity: u8) -> Self {
         let data = usize::from(data);
         let rows = generator(data, data + usize::from(parity));
-        let parity = rows[data..].iter().map(Recipe::new).collect();
+        let parity = rows[data..].iter().map(XorSchedule::new).collect();
         Self { data, rows, parity }
     }
 }
 
 impl Codec for XorCodec {
     fn encode(&self, data: &[&[u8]], parity: &mut [Vec<u8>]) {
-        assert_eq!((data.len(), parity.len()), (self.data, self.parity.len()), "the parts of this class");
-        for (recipe, target) in self.parity.iter().zip(parity) {
-            recipe.fill(data, target);
+        assert_eq!((data.len(), parity.len()), (self.data, self.parity.len()), "wrong number of parts");
+        for (schedule, target) in self.parity.iter().zip(parity) {
+            schedule.fill(data, target);
         }
     }
 
@@ -68,7 +67,7 @@ impl Codec for XorCodec {
         wanted: &[u8],
         length: usize,
     ) -> Result<(), PartsMissing> {
-        assert_eq!(parts.len(), self.rows.len(), "the parts of this class");
+        assert_eq!(parts.len(), self.rows.len(), "wrong number of parts");
         let present: Vec<usize> = (0..parts.len()).filter(|index| parts[*index].is_some()).collect();
         if present.len() < self.data {
             return Err(PartsMissing { present: present.len(), needed: self.data });
@@ -80,25 +79,25 @@ impl Codec for XorCodec {
         let inverse = invert(square).expect("any K rows of the generator are independent");
         let rows: Vec<Row> = wanted.iter().map(|index| self.rows[*index].clone()).collect();
         let sources: Vec<&[u8]> = present.iter().filter_map(|index| parts[*index].as_deref()).collect();
-        let made: Vec<Vec<u8>> = product(&rows, &inverse)
+        let rebuilt: Vec<Vec<u8>> = product(&rows, &inverse)
             .iter()
             .map(|row| {
                 let mut target = vec![0; length];
-                Recipe::new(row).fill(&sources, &mut target);
+                XorSchedule::new(row).fill(&sources, &mut target);
                 target
             })
             .collect();
-        for (index, part) in wanted.into_iter().zip(made) {
+        for (index, part) in wanted.into_iter().zip(rebuilt) {
             parts[index] = Some(part);
         }
         Ok(())
     }
 }
 
-/// One row of a matrix: which sources are added at each bit, the highest bit first.
-struct Recipe([Vec<u8>; 8]);
+/// A matrix row split by bit: the sources to add for each bit, highest first.
+struct XorSchedule([Vec<u8>; 8]);
 
-impl Recipe {
+impl XorSchedule {
     fn new(row: &Row) -> Self {
         let at = |bit: usize| {
             let chosen = row.iter().enumerate().filter(|(_, factor)| *factor >> bit & 1 == 1);
@@ -108,7 +107,10 @@ impl Recipe {
     }
 
     fn fill(&self, sources: &[&[u8]], target: &mut [u8]) {
-        assert!(sources.iter().all(|source| source.len() <= target.len()), "a source outgrows its target");
+        assert!(
+            sources.iter().all(|source| source.len() <= target.len()),
+            "a source is longer than the target"
+        );
         for (number, target) in target.chunks_mut(BLOCK_BYTES).enumerate() {
             let block = self.block(sources, number * BLOCK_BYTES);
             target.copy_from_slice(&block[..target.len()]);
@@ -133,8 +135,8 @@ impl Recipe {
     }
 }
 
-/// Whatever is done to a sum is done to all of it: else the compiler keeps it in memory, at half the
-/// speed.
+/// Pads `rest` to a full block. Partial updates would make the compiler keep the accumulator in memory, at
+/// half the speed.
 fn padded(rest: &[u8]) -> [u8; BLOCK_BYTES] {
     let mut block = [0; BLOCK_BYTES];
     block[..rest.len()].copy_from_slice(rest);
@@ -143,7 +145,7 @@ fn padded(rest: &[u8]) -> [u8; BLOCK_BYTES] {
 
 #[inline(always)]
 fn doubled(block: [u8; BLOCK_BYTES]) -> [u8; BLOCK_BYTES] {
-    // The sign of a byte, spread over it, says whether x^8 is to be reduced.
+    // The sign-extended top bit selects the bytes in which x^8 must be reduced.
     block.map(|byte| (byte << 1) ^ ((byte as i8 >> 7) as u8 & REDUCTION))
 }
 

@@ -1,8 +1,7 @@
-//! Arithmetic of the field with 256 elements (x^8 + x^4 + x^3 + x^2 + 1, as everybody's
-//! Reed-Solomon of bytes has it). Only matrices are made of it; bulk data goes through
-//! [`super::codec`], which never multiplies.
+//! GF(256) arithmetic with the usual Reed-Solomon polynomial, x^8 + x^4 + x^3 + x^2 + 1. Used only for
+//! matrices; bulk data goes through [`super::codec`], which never multiplies.
 
-/// What x^8 is equal to.
+/// x^8 modulo the polynomial.
 pub(super) const REDUCTION: u8 = 0x1d;
 
 pub(super) const fn double(value: u8) -> u8 {
@@ -22,12 +21,12 @@ pub(super) const fn multiply(left: u8, right: u8) -> u8 {
     product
 }
 
-/// The power of a value; anything to the power of 0 is 1.
+/// `value^exponent`, with 0^0 = 1.
 pub(super) fn power(value: u8, exponent: usize) -> u8 {
     (0..exponent).fold(1, |product, _| multiply(product, value))
 }
 
-/// The value's 254th power, since the 255th of anything but 0 is 1. 0 has no inverse and gives 0.
+/// The multiplicative inverse, `value^254`, since `value^255 = 1` for nonzero values. Returns 0 for 0.
 pub(super) fn inverse(value: u8) -> u8 {
     power(value, 254)
 }
@@ -42,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_obeys_its_laws() {
+    fn multiplication_is_commutative_and_distributive() {
         for left in 0..=255 {
             for right in (0..=255).step_by(3) {
                 assert_eq!(multiply(left, right), multiply(right, left));

@@ -1,14 +1,13 @@
-//! Where the bytes of a slice lie in its parts. A slice of `L` bytes in the class K+M:
+//! Maps a slice's bytes to its parts. For a slice of `L` bytes in class K+M:
 //!
 //! ```text
 //!    slice   |<------ P ------>|<------ P ------>|<-- the rest -->|
-//!    parts   |     part 0      |     part 1      |   part K - 1   |   data, as long as they are
+//!    parts   |     part 0      |     part 1      |   part K - 1   |   data, not padded
 //!            |    part K       |  ...  part K + M - 1  |              parity, P bytes each
 //! ```
 //!
-//! `P` is `L / K`, rounded up to whole leaves, so that no leaf of one part shares a server's read
-//! with another part. The parts at the end of a short slice may be empty. Copies are all as long
-//! as the slice.
+//! `P` is `L / K` rounded up to whole leaves, so that no leaf spans two parts. The last data parts of a short
+//! slice may be empty. Each copy is as long as the slice.
 
 use crate::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
 
@@ -19,7 +18,7 @@ pub struct Layout {
     part_bytes_max: u32,
 }
 
-/// A run of bytes in one part. Of copies, which are all alike, it names the first.
+/// A byte range within one part. For copies, it refers to the first copy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Piece {
     pub part: u8,
@@ -28,12 +27,12 @@ pub struct Piece {
 }
 
 impl Layout {
-    /// `class` is the class as which the slice is stored (see [`StorageClass::for_length`]).
+    /// `class` is the slice's stored class (see [`StorageClass::for_length`]).
     ///
     /// # Panics
-    /// If the slice is longer than any may be: what comes from outside is checked before.
+    /// If `length` exceeds [`SLICE_BYTES_MAX`]. Validate untrusted input first.
     pub fn new(class: StorageClass, length: u32) -> Self {
-        assert!(length <= SLICE_BYTES_MAX, "a slice of {length} bytes is longer than any may be");
+        assert!(length <= SLICE_BYTES_MAX, "a slice of {length} bytes exceeds the limit");
         let part_bytes_max = if class.is_copies() {
             length
         } else {
@@ -66,14 +65,13 @@ impl Layout {
         u64::from(self.length).saturating_sub(before).min(u64::from(self.part_bytes_max)) as u32
     }
 
-    /// Where in the slice the bytes of a data part begin.
+    /// Offset of a data part within the slice.
     pub fn part_start(&self, index: u8) -> u32 {
         assert!(index < self.class.data(), "part {index} of {} holds no data", self.class);
         (u64::from(index) * u64::from(self.part_bytes_max)).min(u64::from(self.length)) as u32
     }
 
-    /// The pieces that hold `length` bytes of the slice from `offset`, in order; what lies behind
-    /// the slice's end is left out.
+    /// Maps a range of the slice to pieces, in order. The range is clipped to the slice's length.
     pub fn locate(&self, offset: u32, length: u32) -> Vec<Piece> {
         let end = offset.saturating_add(length).min(self.length);
         let mut pieces = Vec::new();
@@ -97,7 +95,7 @@ mod tests {
         name.parse().unwrap()
     }
 
-    /// Every length around the borders of leaves and parts.
+    /// Lengths around leaf and part boundaries.
     fn lengths(class: StorageClass) -> Vec<u32> {
         let (leaf, data) = (LEAF_BYTES, u32::from(class.data()));
         let borders = [0, leaf, leaf * data, 2 * leaf * data, 65_536 * data, SLICE_BYTES_MAX];

@@ -1,18 +1,17 @@
-//! The matrices that make parity, and that bring lost parts back. The generator is the systematic
-//! Vandermonde matrix of Backblaze's and `reed-solomon-erasure`'s codecs: row `r` of the raw
-//! matrix is `r^0, r^1 ...`, and all of it is multiplied by the inverse of its upper square, which
-//! leaves data as it is. Any K of its rows have an inverse.
+//! Encoding and decoding matrices. The generator is the systematic Vandermonde matrix that Backblaze and
+//! `reed-solomon-erasure` use. Row `r` starts as `r^0, r^1 ...`. Multiplying by the inverse of the top square
+//! turns the data rows into the identity. Any K rows form an invertible matrix.
 
 use super::field::{inverse, multiply, power};
 
 pub(super) type Row = Vec<u8>;
 
-/// The rows of all parts, data first.
+/// The generator matrix: one row per part, data parts first.
 pub(super) fn generator(data: usize, parts: usize) -> Vec<Row> {
-    assert!(data >= 1 && data <= parts && parts <= 256, "no codec has {data} of {parts} parts");
+    assert!(data >= 1 && data <= parts && parts <= 256, "invalid code: {data} of {parts} parts");
     let raw: Vec<Row> =
         (0..parts).map(|row| (0..data).map(|column| power(row as u8, column)).collect()).collect();
-    let upper = invert(raw[..data].to_vec()).expect("rows of different numbers are independent");
+    let upper = invert(raw[..data].to_vec()).expect("Vandermonde rows are independent");
     product(&raw, &upper)
 }
 
@@ -24,10 +23,10 @@ pub(super) fn product(left: &[Row], right: &[Row]) -> Vec<Row> {
     left.iter().map(|row| (0..columns).map(|column| cell(row, column)).collect()).collect()
 }
 
-/// Gauss and Jordan; `None` if rows depend on one another.
+/// Gauss-Jordan inversion. Returns `None` if the matrix is singular.
 pub(super) fn invert(mut matrix: Vec<Row>) -> Option<Vec<Row>> {
     let size = matrix.len();
-    assert!(matrix.iter().all(|row| row.len() == size), "only a square has an inverse");
+    assert!(matrix.iter().all(|row| row.len() == size), "the matrix must be square");
     let mut result: Vec<Row> =
         (0..size).map(|row| (0..size).map(|column| u8::from(row == column)).collect()).collect();
     for column in 0..size {
@@ -41,7 +40,7 @@ pub(super) fn invert(mut matrix: Vec<Row>) -> Option<Vec<Row>> {
         for row in (0..size).filter(|row| *row != column) {
             let factor = matrix[row][column];
             for matrix in [&mut matrix, &mut result] {
-                let (source, target) = two(matrix, column, row);
+                let (source, target) = row_pair(matrix, column, row);
                 target.iter_mut().zip(source).for_each(|(value, other)| *value ^= multiply(*other, factor));
             }
         }
@@ -49,8 +48,8 @@ pub(super) fn invert(mut matrix: Vec<Row>) -> Option<Vec<Row>> {
     Some(result)
 }
 
-/// One row to read and another to change.
-fn two(matrix: &mut [Row], source: usize, target: usize) -> (&Row, &mut Row) {
+/// Borrows row `source` immutably and row `target` mutably.
+fn row_pair(matrix: &mut [Row], source: usize, target: usize) -> (&Row, &mut Row) {
     let (low, high) = matrix.split_at_mut(source.max(target));
     if source < target { (&low[source], &mut high[0]) } else { (&high[0], &mut low[target]) }
 }
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_stays_as_it_is() {
+    fn the_generator_is_systematic() {
         let rows = generator(5, 9);
         for (number, row) in rows[..5].iter().enumerate() {
             assert!(row.iter().enumerate().all(|(column, value)| *value == u8::from(column == number)));
@@ -68,11 +67,11 @@ mod tests {
     }
 
     #[test]
-    fn a_matrix_times_its_inverse_is_one() {
+    fn a_matrix_times_its_inverse_is_the_identity() {
         let rows = generator(6, 12);
         let square: Vec<Row> = [0, 3, 7, 8, 10, 11].iter().map(|row| rows[*row].clone()).collect();
-        let one = product(&square, &invert(square.clone()).unwrap());
-        assert_eq!(one, generator(6, 6));
+        let identity = product(&square, &invert(square.clone()).unwrap());
+        assert_eq!(identity, generator(6, 6));
         assert_eq!(invert(vec![vec![1, 2], vec![1, 2]]), None);
     }
 }

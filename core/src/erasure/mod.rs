@@ -1,5 +1,4 @@
-//! Erasure coding: a slice becomes K data and M parity parts, and any K of them bring it back.
-//! Knows no server and no disk; which parts there are is said by whoever has them.
+//! Erasure coding: a slice becomes K data and M parity parts, and any K of them can rebuild it. Does no I/O.
 
 mod codec;
 mod field;

@@ -1,12 +1,12 @@
-//! Access times (`st_atime`) as clients report them, some time after they have read something.
+//! Access times (`st_atime`), which clients report lazily.
 
 use crate::id::InodeId;
 use crate::time::WallTime;
 
-/// The most inodes of one report.
+/// Max inodes per report.
 pub const ACCESS_TIMES_MAX: usize = 256;
 
-/// When an inode was read last, and what the client knew of it then.
+/// An inode's last read time, with the version and atime that the client saw then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AccessTime {
     pub inode: InodeId,
@@ -16,11 +16,10 @@ pub struct AccessTime {
 }
 
 impl AccessTime {
-    /// Does it replace the access time of an inode that has this version and this access time now?
+    /// Whether the report applies to an inode with this current version and atime.
     ///
-    /// A report comes late, and must not undo a time that somebody has set since the read. Setting a time changes both
-    /// the version and the access time. If the access time is still the one that was seen, something else has changed the
-    /// version, such as a write.
+    /// A late report must not undo an atime that was set explicitly after the read. Setting it changes both
+    /// version and atime. If only the version differs, the cause was something else, such as a write.
     pub fn replaces(&self, version: u64, atime: WallTime) -> bool {
         let set_since = version != self.seen_version && atime != self.seen_atime;
         self.atime > atime && !set_since
@@ -32,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_report_undoes_no_time_that_was_set() {
+    fn a_late_report_does_not_override_an_explicit_atime() {
         let (seen_version, seen_atime) = (3, WallTime(10));
         let report = AccessTime { inode: InodeId::ROOT, atime: WallTime(50), seen_version, seen_atime };
         assert!(report.replaces(3, WallTime(10)), "nothing has changed");

@@ -1,10 +1,9 @@
-//! Who asks, and what they may be asked for: the vocabulary of permissions. The rules are the
-//! server's.
+//! Caller credentials and access modes for permission checks.
 
-/// The most supplementary groups of a caller.
+/// Max supplementary groups per caller.
 pub const CALLER_GROUPS_MAX: usize = 1_024;
 
-/// In whose name something is asked.
+/// The credentials of a request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Caller {
     pub uid: u32,
@@ -14,7 +13,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Who may do everything.
+    /// The superuser.
     pub const ROOT: Caller = Caller { uid: 0, gid: 0, groups: Vec::new() };
 
     pub fn is_root(&self) -> bool {
@@ -26,19 +25,19 @@ impl Caller {
     }
 }
 
-/// The bits of a mode that make a program run as its file's owner, or its group.
+/// The set-uid and set-gid mode bits.
 pub const SET_UID: u16 = 0o4000;
 pub const SET_GID: u16 = 0o2000;
 const GROUP_EXECUTE: u16 = 0o0010;
 
-/// A mode without what must not outlive a write by somebody else. The set-gid bit of what no group may
-/// execute means something else, and stays.
+/// Clears the set-id bits, as an unprivileged write must. Set-gid without group execute has another meaning,
+/// and is preserved.
 pub fn without_set_id(mode: u16) -> u16 {
     let group = if mode & GROUP_EXECUTE != 0 { SET_GID } else { 0 };
     mode & !(SET_UID | group)
 }
 
-/// What one wants to do with an inode: the three bits of access(2).
+/// Requested access to an inode: the three bits of access(2).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Access(u8);
 
@@ -47,7 +46,7 @@ impl Access {
     pub const WRITE: Access = Access(2);
     pub const READ: Access = Access(4);
 
-    /// `None` if it has more than the three bits.
+    /// Returns `None` if any other bit is set.
     pub fn new(bits: u8) -> Option<Self> {
         (bits <= 7).then_some(Self(bits))
     }
@@ -60,7 +59,7 @@ impl Access {
         Self(self.0 | other.0)
     }
 
-    pub fn wants(self, other: Access) -> bool {
+    pub fn contains(self, other: Access) -> bool {
         self.0 & other.0 == other.0
     }
 }

@@ -1,10 +1,9 @@
-//! File locks as flock(2) and fcntl(2) know them, and the arithmetic of their ranges: what an owner
-//! holds after it has locked or unlocked some bytes. Pure; who conflicts with whom in a file is decided
-//! where all locks are known.
+//! flock(2) and fcntl(2) locks, and range arithmetic on one owner's locks. The metadata server detects
+//! conflicts between owners.
 
-/// The most locks of one file.
+/// Max locks per file.
 pub const FILE_LOCKS_MAX: usize = 4_096;
-/// The most locks of one session.
+/// Max locks per session.
 pub const SESSION_LOCKS_MAX: usize = 65_536;
 
 /// The system call that took a lock. Locks of different kinds never conflict.
@@ -33,7 +32,7 @@ impl LockRange {
     /// The whole file, however long it becomes.
     pub const ALL: Self = Self { first: 0, last: u64::MAX };
 
-    /// `None` if it would hold no byte.
+    /// Returns `None` if the range is empty.
     pub fn new(first: u64, last: u64) -> Option<Self> {
         (first <= last).then_some(Self { first, last })
     }
@@ -50,7 +49,7 @@ impl LockRange {
         self.first <= other.last && other.first <= self.last
     }
 
-    /// Do the two overlap, or follow each other without a gap?
+    /// Whether the ranges overlap or are adjacent.
     pub fn touches(self, other: Self) -> bool {
         self.first <= other.last.saturating_add(1) && other.first <= self.last.saturating_add(1)
     }
@@ -60,13 +59,13 @@ impl LockRange {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct HeldRange {
     pub range: LockRange,
-    /// Nobody else may lock any of it; else others may share it.
+    /// An exclusive (write) lock, as opposed to a shared one.
     pub exclusive: bool,
     /// The process that took it, for F_GETLK.
     pub pid: u32,
 }
 
-/// A lock that is asked for, or one that stands in the way.
+/// A requested or conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileLock {
     pub owner: LockOwner,
@@ -82,44 +81,42 @@ impl FileLock {
     }
 }
 
-/// What an owner holds after it has locked `range` in the way `to` says, or unlocked it (`None`).
+/// Returns an owner's ranges after locking `range` as `to`, or unlocking it (`None`).
 ///
-/// `held` are the owner's ranges in their order; it is enough to name those that touch `range`. So is the
-/// result: neither contains ranges that overlap, or neighbours of the same mode. What was held in the
-/// range before is replaced; what sticks out of it stays.
+/// `held` needs to contain only the ranges that touch `range`. Both `held` and the result are sorted and
+/// disjoint, with adjacent ranges of the same mode merged. Bytes outside `range` keep their locks.
 pub fn set_range(held: &[HeldRange], range: LockRange, to: Option<HeldRange>) -> Vec<HeldRange> {
-    let mut after: Vec<HeldRange> = Vec::with_capacity(held.len() + 2);
-    let mut left: Vec<HeldRange> = Vec::with_capacity(held.len() + 2);
+    let mut merged: Vec<HeldRange> = Vec::with_capacity(held.len() + 2);
+    let mut pieces: Vec<HeldRange> = Vec::with_capacity(held.len() + 2);
     for one in held {
         let Some(before) = range.first.checked_sub(1).and_then(|last| LockRange::new(one.range.first, last))
         else {
             continue;
         };
         let last = before.last.min(one.range.last);
-        left.push(HeldRange { range: LockRange { last, ..before }, ..*one });
+        pieces.push(HeldRange { range: LockRange { last, ..before }, ..*one });
     }
-    left.extend(to.map(|to| HeldRange { range, ..to }));
+    pieces.extend(to.map(|to| HeldRange { range, ..to }));
     for one in held {
-        let Some(behind) = range.last.checked_add(1).and_then(|first| LockRange::new(first, one.range.last))
+        let Some(after) = range.last.checked_add(1).and_then(|first| LockRange::new(first, one.range.last))
         else {
             continue;
         };
-        let first = behind.first.max(one.range.first);
-        left.push(HeldRange { range: LockRange { first, ..behind }, ..*one });
+        let first = after.first.max(one.range.first);
+        pieces.push(HeldRange { range: LockRange { first, ..after }, ..*one });
     }
-    for one in left {
-        match after.last_mut() {
+    for one in pieces {
+        match merged.last_mut() {
             Some(before) if before.exclusive == one.exclusive && before.range.touches(one.range) => {
                 before.range.last = one.range.last;
             }
-            _ => after.push(one),
+            _ => merged.push(one),
         }
     }
-    after
+    merged
 }
 
-/// How a range is locked, piece by piece, the unlocked ones included. `held` are an owner's ranges in their
-/// order.
+/// Splits `range` into locked and unlocked pieces. `held` is one owner's sorted ranges.
 pub fn held_in(held: &[HeldRange], range: LockRange) -> Vec<(LockRange, Option<HeldRange>)> {
     let mut pieces = Vec::new();
     let mut next = Some(range.first);
@@ -138,9 +135,9 @@ pub fn held_in(held: &[HeldRange], range: LockRange) -> Vec<(LockRange, Option<H
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chance::{self, Dice};
+    use crate::random::{self, Rng};
 
-    /// Each byte by itself: who is right without any arithmetic.
+    /// File size of the reference model, which tracks each byte separately.
     const BYTES: usize = 24;
 
     fn held(first: u64, last: u64, exclusive: bool) -> HeldRange {
@@ -158,7 +155,7 @@ mod tests {
         bytes
     }
 
-    fn is_tidy(all: &[HeldRange]) -> bool {
+    fn is_normalized(all: &[HeldRange]) -> bool {
         all.windows(2).all(|pair| {
             let (one, next) = (&pair[0], &pair[1]);
             one.range.last < next.range.first
@@ -167,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_what_their_bytes_are() {
-        let mut rng = chance::stream(1, "lock ranges", 0, 0);
+    fn ranges_match_a_per_byte_model() {
+        let mut rng = random::stream(1, "lock ranges", 0, 0);
         for _ in 0..300 {
             let (mut all, mut bytes) = (Vec::new(), [None; BYTES]);
             for _ in 0..60 {
@@ -178,7 +175,7 @@ mod tests {
                 let to = mode.map(|exclusive| held(first, last, exclusive));
                 let range = LockRange::new(first, last).unwrap();
                 bytes[first as usize..=last as usize].fill(mode);
-                // Only the neighbours, as the state does it.
+                // Pass only the touching ranges, as the metadata state does.
                 let touched = |one: &HeldRange| one.range.touches(range);
                 let (near, far): (Vec<HeldRange>, Vec<HeldRange>) = all.iter().copied().partition(touched);
                 let (before, whole) = (all.clone(), set_range(&all, range, to));
@@ -188,13 +185,13 @@ mod tests {
                 let undone = held_in(&before, range).into_iter();
                 assert_eq!(undone.fold(whole, |all, (piece, to)| set_range(&all, piece, to)), before);
                 assert_eq!(by_bytes(&all), bytes);
-                assert!(is_tidy(&all), "{all:?}");
+                assert!(is_normalized(&all), "{all:?}");
             }
         }
     }
 
     #[test]
-    fn the_ends_of_a_file_are_bytes_like_others() {
+    fn ranges_work_at_offset_zero_and_max() {
         let all = [held(0, u64::MAX, true)];
         assert_eq!(set_range(&all, LockRange::ALL, None), []);
         let range = LockRange::new(5, u64::MAX).unwrap();

@@ -1,12 +1,12 @@
-//! What stands in a directory, and what a symbolic link says: runs of bytes with limits.
+//! Validated directory entry names and symlink targets.
 
 use super::Refusal;
 use bytes::Bytes;
 use std::fmt;
 
-/// The longest name of a directory entry, in bytes.
+/// Max length of a directory entry name.
 pub const NAME_BYTES_MAX: usize = 255;
-/// The longest target of a symbolic link, in bytes: what fits a path of Linux with its NUL.
+/// Max length of a symlink target: Linux's PATH_MAX minus the NUL.
 pub const TARGET_BYTES_MAX: usize = 4095;
 
 /// The name of a directory entry: 1 to 255 bytes, neither `.` nor `..`, no `/`, no NUL.
@@ -41,8 +41,7 @@ impl fmt::Debug for Name {
     }
 }
 
-/// What a symbolic link says: 1 to 4,095 bytes without a NUL. Whether it leads anywhere is of no
-/// concern here.
+/// A symlink target: 1 to 4,095 bytes without NUL. It need not exist.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Target(Bytes);
 
@@ -78,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_no_directory_can_hold_are_refused() {
+    fn invalid_names_are_refused() {
         for bad in [&b""[..], b".", b"..", b"a/b", b"a\0b"] {
             assert_eq!(Name::new(bad), Err(Refusal::Invalid), "{bad:?}");
         }
@@ -88,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_says_something_of_a_bounded_length() {
+    fn invalid_symlink_targets_are_refused() {
         assert_eq!(Target::new(&b""[..]), Err(Refusal::NotFound));
         assert_eq!(Target::new(&b"a\0b"[..]), Err(Refusal::Invalid));
         assert_eq!(Target::new(vec![b'x'; 4_096]), Err(Refusal::NameTooLong));

@@ -1,33 +1,32 @@
-//! What the permissions of an inode let somebody see: what a server answers by, and whoever answers in its
-//! place from what it was told. Who may change something is the server's alone.
+//! Permission checks for reads, shared by the server and the client cache. Only the server checks mutations.
 
-use super::{Access, Attr, Caller, FileKind, Refusal, XattrName, XattrSpace};
+use super::{Access, Attr, Caller, FileKind, Refusal, XattrName, XattrNamespace};
 
 const ANY_EXECUTE: u16 = 0o0111;
 
-/// What decides, of an inode.
+/// The inode attributes that permission checks need.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rights {
+pub struct Permissions {
     pub kind: FileKind,
     pub mode: u16,
     pub uid: u32,
     pub gid: u32,
 }
 
-impl From<&Attr> for Rights {
+impl From<&Attr> for Permissions {
     fn from(attr: &Attr) -> Self {
         let Attr { kind, mode, uid, gid, .. } = *attr;
         Self { kind, mode, uid, gid }
     }
 }
 
-impl Rights {
-    /// May the caller do all this? The first class they belong to decides, even if it may do less than
-    /// the next.
+impl Permissions {
+    /// Checks `access` for the caller. The first matching class (owner, group, other) decides, even if a
+    /// later one allows more.
     pub fn may(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
         if caller.is_root() {
             let executable = self.kind == FileKind::Directory || self.mode & ANY_EXECUTE != 0;
-            return if access.wants(Access::EXECUTE) && !executable {
+            return if access.contains(Access::EXECUTE) && !executable {
                 Err(Refusal::AccessDenied)
             } else {
                 Ok(())
@@ -44,16 +43,15 @@ impl Rights {
         if class & wanted == wanted { Ok(()) } else { Err(Refusal::AccessDenied) }
     }
 
-    /// May the caller see what this attribute says? Of what they may not know of it is said that it is
-    /// not there.
+    /// Checks that the caller may read an extended attribute. Hidden attributes are reported as missing.
     pub fn may_get_xattr(&self, caller: &Caller, name: &XattrName) -> Result<(), Refusal> {
         match name.space() {
-            XattrSpace::Trusted if !caller.is_root() => Err(Refusal::NoAttribute),
-            XattrSpace::User if !matches!(self.kind, FileKind::Regular | FileKind::Directory) => {
+            XattrNamespace::Trusted if !caller.is_root() => Err(Refusal::NoAttribute),
+            XattrNamespace::User if !matches!(self.kind, FileKind::Regular | FileKind::Directory) => {
                 Err(Refusal::NoAttribute)
             }
-            XattrSpace::User => self.may(caller, Access::READ),
-            XattrSpace::Trusted | XattrSpace::Security => Ok(()),
+            XattrNamespace::User => self.may(caller, Access::READ),
+            XattrNamespace::Trusted | XattrNamespace::Security => Ok(()),
         }
     }
 }
@@ -63,30 +61,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_class_that_somebody_belongs_to_decides() {
-        let rights = Rights { kind: FileKind::Regular, mode: 0o046, uid: 7, gid: 8 };
+    fn the_first_matching_permission_class_decides() {
+        let permissions = Permissions { kind: FileKind::Regular, mode: 0o046, uid: 7, gid: 8 };
         let caller = |uid, gid, groups: &[u32]| Caller { uid, gid, groups: groups.to_vec() };
         let denied = Err(Refusal::AccessDenied);
-        assert_eq!(rights.may(&caller(7, 8, &[]), Access::READ), denied, "the owner");
-        assert_eq!(rights.may(&caller(9, 1, &[8]), Access::READ), Ok(()), "the group");
-        assert_eq!(rights.may(&caller(9, 1, &[8]), Access::WRITE), denied);
-        assert_eq!(rights.may(&caller(9, 1, &[]), Access::READ.and(Access::WRITE)), Ok(()), "others");
-        assert_eq!(rights.may(&Caller::ROOT, Access::READ.and(Access::WRITE)), Ok(()));
-        assert_eq!(rights.may(&Caller::ROOT, Access::EXECUTE), denied, "nobody may");
-        let directory = Rights { kind: FileKind::Directory, ..rights };
+        assert_eq!(permissions.may(&caller(7, 8, &[]), Access::READ), denied, "the owner");
+        assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::READ), Ok(()), "the group");
+        assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::WRITE), denied);
+        assert_eq!(permissions.may(&caller(9, 1, &[]), Access::READ.and(Access::WRITE)), Ok(()), "others");
+        assert_eq!(permissions.may(&Caller::ROOT, Access::READ.and(Access::WRITE)), Ok(()));
+        assert_eq!(permissions.may(&Caller::ROOT, Access::EXECUTE), denied, "no execute bit");
+        let directory = Permissions { kind: FileKind::Directory, ..permissions };
         assert_eq!(directory.may(&Caller::ROOT, Access::EXECUTE), Ok(()));
     }
 
     #[test]
-    fn what_somebody_may_not_know_of_is_not_there() {
-        let rights = Rights { kind: FileKind::Symlink, mode: 0o777, uid: 7, gid: 8 };
+    fn hidden_xattrs_are_reported_as_missing() {
+        let permissions = Permissions { kind: FileKind::Symlink, mode: 0o777, uid: 7, gid: 8 };
         let (owner, missing) = (Caller { uid: 7, ..Caller::default() }, Err(Refusal::NoAttribute));
         let name = |name: &'static str| XattrName::new(name).unwrap();
-        assert_eq!(rights.may_get_xattr(&owner, &name("trusted.a")), missing);
-        assert_eq!(rights.may_get_xattr(&Caller::ROOT, &name("trusted.a")), Ok(()));
-        assert_eq!(rights.may_get_xattr(&owner, &name("user.a")), missing, "no file");
-        assert_eq!(rights.may_get_xattr(&owner, &name("security.a")), Ok(()));
-        let file = Rights { kind: FileKind::Regular, mode: 0o200, ..rights };
+        assert_eq!(permissions.may_get_xattr(&owner, &name("trusted.a")), missing);
+        assert_eq!(permissions.may_get_xattr(&Caller::ROOT, &name("trusted.a")), Ok(()));
+        assert_eq!(permissions.may_get_xattr(&owner, &name("user.a")), missing, "a symlink");
+        assert_eq!(permissions.may_get_xattr(&owner, &name("security.a")), Ok(()));
+        let file = Permissions { kind: FileKind::Regular, mode: 0o200, ..permissions };
         assert_eq!(file.may_get_xattr(&owner, &name("user.a")), Err(Refusal::AccessDenied));
     }
 }

@@ -1,49 +1,49 @@
-//! Extended attributes: names in a namespace, and values, both with limits.
+//! Extended attributes: names, namespaces and size limits.
 
 use super::Refusal;
 use bytes::Bytes;
 use std::fmt;
 
-/// The longest name, in bytes; Linux asks for no longer one.
+/// Max name length, as in Linux.
 pub const XATTR_NAME_BYTES_MAX: usize = 255;
-/// The longest value.
+/// Max value length.
 pub const XATTR_VALUE_BYTES_MAX: usize = 64 << 10;
-/// What all attributes of one inode may have together: their values, and their names with a NUL each.
+/// Max total size per inode, counting values and NUL-terminated names.
 pub const XATTR_BYTES_MAX: usize = 128 << 10;
 
-/// What decides who may see an attribute and who may set it.
+/// An attribute's namespace, which determines its access rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum XattrSpace {
-    /// Of files and directories, for who may read and write them.
+pub enum XattrNamespace {
+    /// Only on regular files and directories. Follows their permission bits.
     User,
-    /// Root's; nobody else sees that it is there.
+    /// Visible only to root.
     Trusted,
-    /// Seen by all, set by root.
+    /// Readable by all users, writable by root.
     Security,
 }
 
-/// The name of an extended attribute: a namespace that is known here, and something behind it.
+/// An extended attribute name: a supported namespace prefix and a non-empty suffix.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct XattrName(Bytes);
 
 impl XattrName {
-    /// Refused with [`Refusal::Unsupported`]: what has a meaning that is not kept up here, and is
-    /// therefore never there.
+    /// Validates a name. Fails with [`Refusal::Unsupported`] for attributes whose semantics are not
+    /// implemented.
     pub fn new(name: impl Into<Bytes>) -> Result<Self, Refusal> {
         let name = name.into();
         if name.len() > XATTR_NAME_BYTES_MAX {
             return Err(Refusal::NameTooLong);
         }
         let (_, prefix) = space(&name).ok_or(Refusal::Unsupported)?;
-        // A program would be given privileges by whoever wrote to it last.
+        // Writes do not clear file capabilities, so a modified program would keep its privileges.
         if &name[..] == b"security.capability" {
             return Err(Refusal::Unsupported);
         }
         if name.len() == prefix || name.contains(&0) { Err(Refusal::Invalid) } else { Ok(Self(name)) }
     }
 
-    pub fn space(&self) -> XattrSpace {
-        space(&self.0).map_or(XattrSpace::Trusted, |(space, _)| space)
+    pub fn space(&self) -> XattrNamespace {
+        space(&self.0).map_or(XattrNamespace::Trusted, |(space, _)| space)
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -62,24 +62,24 @@ impl fmt::Debug for XattrName {
 }
 
 /// The namespace, and the length of its prefix.
-fn space(name: &[u8]) -> Option<(XattrSpace, usize)> {
-    let known: [(&[u8], XattrSpace); 3] = [
-        (b"user.", XattrSpace::User),
-        (b"trusted.", XattrSpace::Trusted),
-        (b"security.", XattrSpace::Security),
+fn space(name: &[u8]) -> Option<(XattrNamespace, usize)> {
+    let known: [(&[u8], XattrNamespace); 3] = [
+        (b"user.", XattrNamespace::User),
+        (b"trusted.", XattrNamespace::Trusted),
+        (b"security.", XattrNamespace::Security),
     ];
     let found = known.into_iter().find(|(prefix, _)| name.starts_with(prefix));
     found.map(|(prefix, space)| (space, prefix.len()))
 }
 
-/// What may be there when an attribute is set.
+/// The flags of setxattr(2).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum XattrMode {
-    /// It is made, or has another value from now on.
+    /// Create or replace the attribute.
     Set,
-    /// It is not there yet.
+    /// The attribute must not exist.
     Create,
-    /// It is there.
+    /// The attribute must exist.
     Replace,
 }
 
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_in_a_namespace_that_is_known() {
+    fn names_need_a_supported_namespace() {
         for (name, why) in [
             (&b""[..], Refusal::Unsupported),
             (b"plain", Refusal::Unsupported),
@@ -101,9 +101,9 @@ mod tests {
         }
         assert_eq!(XattrName::new([b"user.".as_slice(), &[b'x'; 251]].concat()), Err(Refusal::NameTooLong));
         for (name, space) in [
-            (&b"user.a"[..], XattrSpace::User),
-            (b"trusted.a", XattrSpace::Trusted),
-            (b"security.selinux", XattrSpace::Security),
+            (&b"user.a"[..], XattrNamespace::User),
+            (b"trusted.a", XattrNamespace::Trusted),
+            (b"security.selinux", XattrNamespace::Security),
         ] {
             assert_eq!(XattrName::new(name).map(|name| name.space()), Ok(space));
         }

@@ -1,5 +1,4 @@
-//! What placement promises: servers apart always, racks apart where possible, shares by weight,
-//! and nothing moves that need not.
+//! Placement tests: distinct servers, distinct racks where possible, shares by weight, and minimal movement.
 
 use super::*;
 use crate::id::Slot;
@@ -13,7 +12,7 @@ fn class(name: &str) -> StorageClass {
     name.parse().unwrap()
 }
 
-/// `racks` racks of `each` servers that weigh the same.
+/// `racks` racks with `each` servers of equal weight.
 fn servers(racks: u64, each: u64) -> Vec<Candidate> {
     (0..racks * each)
         .map(|index| Candidate {
@@ -34,7 +33,7 @@ fn rack_of(candidates: &[Candidate], server: ServerId) -> &str {
 }
 
 #[test]
-fn every_part_has_a_server_of_its_own_and_a_rack_where_there_are_enough() {
+fn parts_use_distinct_servers_and_spread_over_racks() {
     for (racks, each) in [(1, 12), (2, 6), (3, 4), (6, 2), (12, 1), (20, 1)] {
         let candidates = servers(racks, each);
         for (name, parts) in [("copies=1", 1), ("copies=2", 2), ("ec=4+2", 6), ("ec=8+4", 12)] {
@@ -54,7 +53,7 @@ fn every_part_has_a_server_of_its_own_and_a_rack_where_there_are_enough() {
 }
 
 #[test]
-fn what_cannot_be_placed_is_said() {
+fn unplaceable_parts_are_reported() {
     let mut candidates = servers(2, 2);
     candidates[0].usable = false;
     candidates[1].weight = 0;
@@ -66,7 +65,7 @@ fn what_cannot_be_placed_is_said() {
 }
 
 #[test]
-fn the_rest_goes_round_what_is_taken() {
+fn remaining_parts_avoid_used_racks() {
     let candidates = servers(6, 2);
     for number in 1..50 {
         let taken = [ServerId(1), ServerId(2)];
@@ -77,13 +76,13 @@ fn the_rest_goes_round_what_is_taken() {
             placed.servers.iter().flatten().map(|one| rack_of(&candidates, *one)).collect();
         assert_eq!(racks.into_iter().collect::<Vec<_>>(), ["rack 2", "rack 3", "rack 4", "rack 5"]);
     }
-    // Servers 1 and 7 share a rack: nothing that is placed now can mend that.
+    // Servers 1 and 7 share a rack, which placing the other parts cannot fix.
     let placed = place(slice(1), class("ec=4+2"), &candidates, &[ServerId(1), ServerId(7)]);
     assert!(!placed.racks_distinct);
 }
 
 #[test]
-fn the_order_of_candidates_does_not_matter_and_twins_count_once() {
+fn candidate_order_and_duplicates_do_not_matter() {
     let candidates = servers(4, 3);
     let mut others: Vec<Candidate> = candidates.iter().rev().cloned().collect();
     others.extend(candidates.clone());
@@ -94,8 +93,7 @@ fn the_order_of_candidates_does_not_matter_and_twins_count_once() {
     }
 }
 
-/// A server that leaves takes its own parts with it and moves no other; one that joins takes parts
-/// over and moves none between the others.
+/// When a server leaves or joins, no part moves between the other servers.
 #[test]
 fn at_most_one_part_of_a_slice_moves_when_a_server_comes_or_goes() {
     for (racks, each) in [(1, 9), (3, 3), (4, 5), (9, 1)] {
@@ -137,9 +135,9 @@ fn shares_follow_weights() {
     }
 }
 
-/// Placements are recorded, but a changed draw would make balancing move everything.
+/// Placements are stored, but a changed hash would make rebalancing move everything.
 #[test]
-fn draws_are_pinned() {
+fn ranking_is_pinned() {
     let order: Vec<u64> = ranked(slice(7), &servers(3, 2)).into_iter().map(|server| server.0).collect();
     assert_eq!(order, PINNED);
 }
@@ -147,13 +145,13 @@ fn draws_are_pinned() {
 const PINNED: [u64; 6] = [1, 3, 6, 5, 2, 4];
 
 #[test]
-fn the_logarithm_is_one() {
-    assert_eq!(log_negative(u64::MAX), 0);
-    assert_eq!(log_negative(0), 64 << 32);
-    assert_eq!(log_negative((1 << 63) - 1), 1 << 32);
+fn fixed_point_log_matches_floating_point() {
+    assert_eq!(negative_log2(u64::MAX), 0);
+    assert_eq!(negative_log2(0), 64 << 32);
+    assert_eq!(negative_log2((1 << 63) - 1), 1 << 32);
     for word in [3u64, 1 << 20, 0x1234_5678_9abc_def0, u64::MAX - (1 << 50)] {
         let exact = 64.0 - (word as f64 + 1.0).log2();
-        let ours = log_negative(word) as f64 / 4_294_967_296.0;
+        let ours = negative_log2(word) as f64 / 4_294_967_296.0;
         assert!((exact - ours).abs() < 1e-6, "{word}: {exact} {ours}");
     }
 }

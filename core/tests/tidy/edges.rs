@@ -1,9 +1,9 @@
-//! The directions of imports. The table is the architecture; it changes there first.
+//! Checks dependencies between crates. Update ARCHITECTURE.md before changing the table.
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Package, and the packages of ours that it may depend on.
+/// Each package and the workspace packages it may depend on.
 const EDGES: &[(&str, &[&str])] = &[
     ("mooseng-core", &[]),
     ("mooseng-net", &["mooseng-core"]),
@@ -36,9 +36,9 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The crates that are the world, or lead straight to it. Only the daemons and the benches may
-/// name them; to everybody else the world is `core::env`.
-const WORLD: &[&str] = &[
+/// Crates that access the operating system. Only the daemons and benches may depend on them; other crates use
+/// `core::env`.
+const SYSTEM_CRATES: &[&str] = &[
     "async-std",
     "fuser",
     "getrandom",
@@ -58,13 +58,13 @@ const WORLD: &[&str] = &[
 pub(crate) fn metadata() -> Metadata {
     MetadataCommand::new()
         .manifest_path(crate::root().join("Cargo.toml"))
-        // What only other systems need was never fetched here.
+        // Dependencies of other platforms may not have been fetched.
         .other_options([
             "--filter-platform".to_owned(),
             format!("{}-unknown-linux-gnu", std::env::consts::ARCH),
         ])
         .exec()
-        .expect("cargo metadata answers")
+        .expect("cargo metadata succeeds")
 }
 
 #[test]
@@ -74,47 +74,48 @@ fn crates_import_in_one_direction() {
     let metadata = metadata();
     let ours: BTreeSet<String> =
         metadata.workspace_packages().iter().map(|package| package.name.to_string()).collect();
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for package in metadata.workspace_packages() {
         let name = package.name.to_string();
         let Some(allowed) = allowed.get(name.as_str()) else {
             if name != "mooseng-benches" {
-                faults.push(format!(
-                    "{name} is in no row of the table of edges: add it to ARCHITECTURE.md and here"
-                ));
+                violations.push(format!("{name} is missing from EDGES: add it to ARCHITECTURE.md and here"));
             }
             continue;
         };
         for dependency in &package.dependencies {
             let ordinary = dependency.kind != DependencyKind::Development;
             if ordinary && ours.contains(&dependency.name) && !allowed.contains(dependency.name.as_str()) {
-                faults.push(format!("{name} imports {}: the rings allow {allowed:?}", dependency.name));
+                violations
+                    .push(format!("{name} imports {}, but may only import {allowed:?}", dependency.name));
             }
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn only_the_daemons_name_the_world() {
-    let mut faults = Vec::new();
+fn only_daemons_and_benches_use_system_crates() {
+    let mut violations = Vec::new();
     for package in metadata().workspace_packages() {
         if matches!(package.name.as_str(), "mooseng" | "mooseng-benches") {
             continue;
         }
         for dependency in &package.dependencies {
-            if dependency.kind == DependencyKind::Normal && WORLD.contains(&dependency.name.as_str()) {
-                faults.push(format!("{} names {}: use core::env instead", package.name, dependency.name));
+            if dependency.kind == DependencyKind::Normal && SYSTEM_CRATES.contains(&dependency.name.as_str())
+            {
+                violations
+                    .push(format!("{} depends on {}: use core::env instead", package.name, dependency.name));
             }
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// A version stands once, in the workspace; `name.workspace = true` everywhere else.
+/// Crates must use `name.workspace = true`, so that each version is declared once.
 #[test]
-fn versions_stand_in_the_workspace() {
-    let mut faults = Vec::new();
+fn versions_are_declared_in_the_workspace() {
+    let mut violations = Vec::new();
     for package in metadata().workspace_packages() {
         let text = std::fs::read_to_string(&package.manifest_path).expect("the manifest is readable");
         let mut in_dependencies = false;
@@ -122,9 +123,9 @@ fn versions_stand_in_the_workspace() {
             if line.starts_with('[') {
                 in_dependencies = line.contains("dependencies");
             } else if in_dependencies && line.contains('=') && !line.contains("workspace = true") {
-                faults.push(format!("{}: {line}", package.manifest_path));
+                violations.push(format!("{}: {line}", package.manifest_path));
             }
         }
     }
-    assert!(faults.is_empty(), "dependencies with a version of their own:\n{}", faults.join("\n"));
+    assert!(violations.is_empty(), "dependencies with a version of their own:\n{}", violations.join("\n"));
 }

@@ -1,5 +1,5 @@
-//! Where chance and the world could leak in from below: every crate under the logic that can draw
-//! entropy, read a clock or open a socket stands in the ledger, with what controls it.
+//! Checks that docs/determinism.md lists every dependency of the logic crates that can draw entropy, read a
+//! clock or open a socket.
 
 use crate::edges::metadata;
 use cargo_metadata::{DependencyKind, PackageId};
@@ -15,8 +15,8 @@ const LOGIC: &[&str] = &[
     "mooseng-sim",
 ];
 
-/// Names of crates that can reach the world on their own.
-const SUSPECTS: &[&str] = &[
+/// Crates that can bypass `Env`.
+const NONDETERMINISTIC: &[&str] = &[
     "getrandom",
     "rand",
     "tempfile",
@@ -39,8 +39,8 @@ const SUSPECTS: &[&str] = &[
 ];
 
 #[test]
-fn every_source_of_entropy_under_the_logic_is_in_the_ledger() {
-    let ledger =
+fn nondeterministic_dependencies_are_documented() {
+    let document =
         std::fs::read_to_string(crate::root().join("docs/determinism.md")).expect("docs/determinism.md");
     let metadata = metadata();
     let resolve = metadata.resolve.as_ref().expect("a resolved graph");
@@ -72,7 +72,7 @@ fn every_source_of_entropy_under_the_logic_is_in_the_ledger() {
     for id in seen {
         let name_and_version = &names[id];
         let name = name_and_version.split(' ').next().unwrap_or_default();
-        if SUSPECTS.contains(&name) && !ledger.contains(&format!("| `{name}` |")) {
+        if NONDETERMINISTIC.contains(&name) && !document.contains(&format!("| `{name}` |")) {
             missing.push(name_and_version.clone());
         }
     }

@@ -1,5 +1,4 @@
-//! The rules of the code base, as tests: which crate may know which, what the source may not say,
-//! how long a file may grow. Each rule gives its reason when it fails.
+//! Code base rules as tests: allowed dependencies, forbidden source patterns and file length.
 #![allow(clippy::disallowed_methods, reason = "this test reads the source tree, not a node's disk")]
 
 mod edges;

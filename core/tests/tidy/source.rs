@@ -1,11 +1,11 @@
-//! Rules about the text of the source.
+//! Checks on source text.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const LINES_MAX: usize = 800;
 
-/// Every Rust file of the workspace that is ours.
+/// Path and contents of every Rust file in the workspace.
 fn sources() -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for folder in
@@ -30,38 +30,38 @@ fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn check(rule: &str, fault: impl Fn(&Path, &str) -> Option<String>) {
-    let faults: Vec<String> = sources()
+fn check(rule: &str, violation: impl Fn(&Path, &str) -> Option<String>) {
+    let violations: Vec<String> = sources()
         .iter()
         .filter_map(|(path, text)| {
             let shown = path.strip_prefix(crate::root()).unwrap_or(path);
-            fault(path, text).map(|what| format!("{}: {what}", shown.display()))
+            violation(path, text).map(|what| format!("{}: {what}", shown.display()))
         })
         .collect();
-    assert!(faults.is_empty(), "{rule}\n{}", faults.join("\n"));
+    assert!(violations.is_empty(), "{rule}\n{}", violations.join("\n"));
 }
 
 #[test]
-fn every_file_says_what_it_is() {
-    check("A file opens with `//!`: what it is, and what it deliberately does not know.", |_, text| {
-        (!text.starts_with("//!")).then(|| "opens with something else".to_owned())
+fn every_file_has_a_module_comment() {
+    check("Start each file with a `//!` comment that describes it.", |_, text| {
+        (!text.starts_with("//!")).then(|| "no module comment".to_owned())
     });
 }
 
 #[test]
-fn no_file_outgrows_its_subject() {
-    check("A file is named after the one thing it holds.", |_, text| {
+fn no_file_exceeds_the_line_limit() {
+    check("Split long files by subject.", |_, text| {
         let lines = text.lines().count();
         (lines > LINES_MAX).then(|| format!("{lines} lines, {LINES_MAX} at most"))
     });
 }
 
 #[test]
-fn nothing_is_left_for_later() {
-    // Spelled apart, so that this file does not break its own rule.
+fn source_has_no_unfinished_work_markers() {
+    // The strings are split so that this file passes its own check.
     let marks =
         [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X"), concat!("unimple", "mented!")];
-    check("What is not built is not mentioned in the source; it is in the tracker.", |_, text| {
+    check("Record unfinished work in the issue tracker, not in the source.", |_, text| {
         text.lines()
             .enumerate()
             .find(|(_, line)| marks.iter().any(|mark| line.contains(mark)))
@@ -72,16 +72,16 @@ fn nothing_is_left_for_later() {
 #[test]
 fn unsafe_stays_in_the_daemons() {
     let word = concat!("unsafe", " {");
-    check("Only the crate that is the world may step outside the language.", |path, text| {
+    check("Only the daemons crate may use unsafe code.", |path, text| {
         let outside = !path.starts_with(crate::root().join("daemons"));
-        (outside && text.contains(word)).then(|| "holds an unsafe block".to_owned())
+        (outside && text.contains(word)).then(|| "contains an unsafe block".to_owned())
     });
 }
 
-/// The shape the code aims for, printed so that a drift is seen: `cargo test -p mooseng-core --test
-/// tidy shape -- --nocapture`.
+/// Prints the distribution of file lengths:
+/// `cargo test -p mooseng-core --test tidy most_files -- --nocapture`.
 #[test]
-fn the_shape_is_known() {
+fn most_files_are_short() {
     let mut lengths: Vec<usize> = sources().iter().map(|(_, text)| text.lines().count()).collect();
     lengths.sort_unstable();
     let at = |percent: usize| lengths[(lengths.len() - 1) * percent / 100];
@@ -92,5 +92,5 @@ fn the_shape_is_known() {
         at(90),
         at(100)
     );
-    assert!(at(90) <= 600, "nine files in ten stay below 500 lines or so; now it is {}", at(90));
+    assert!(at(90) <= 600, "the 90th percentile of file length is {} lines; the limit is 600", at(90));
 }

@@ -1,27 +1,27 @@
-//! `mooseng class`: how new data of a file, or of what is made in a directory, is stored.
+//! `mooseng class`: gets or sets the storage class of a file or directory.
 
-use super::client::{read_verb, verbs};
+use super::client::{parse_subcommand, with_subcommands};
 use super::failure::Failure;
 use super::ns::path::Path;
-use super::ns::{Tree, with_tree};
-use super::output::say;
+use super::ns::{Namespace, with_namespace};
+use super::output::print_line;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::Op;
 use serde_json::json;
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Show how new data is stored
+enum ClassCommand {
+    /// Show the storage class for new data
     Get {
         path: Path,
         #[arg(long)]
         json: bool,
     },
-    /// Store new data like this; files and directories made in a directory inherit its class
+    /// Set the storage class for new data; new files and subdirectories inherit a directory's class
     Set {
         path: Path,
-        /// copies=N, or ec=K+M; `,strict` behind it refuses to write fewer parts than that
+        /// copies=N or ec=K+M; append `,strict` to refuse writes that cannot store every part
         class: StorageClass,
         #[arg(long)]
         json: bool,
@@ -29,38 +29,42 @@ enum Verb {
 }
 
 pub(super) fn command() -> Command {
-    verbs::<Verb>("class", "Choose how data is stored: in copies, or erasure coded")
+    with_subcommands::<ClassCommand>("class", "Get or set a storage class (replication or erasure coding)")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
-    let (settings, verb) = read_verb(matches)?;
-    with_tree(settings, async |tree| carry_out(tree, verb).await)
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    with_namespace(settings, async |namespace| execute(namespace, subcommand).await)
 }
 
-async fn carry_out(tree: &Tree, verb: Verb) -> Result<(), Failure> {
-    let (path, json) = match verb {
-        Verb::Get { path, json } => (path, json),
-        Verb::Set { path, class, json } => {
-            let inode = tree.find(&path).await?.inode;
-            let servers = tree.session.chunk_servers().await?.servers.len();
-            fits(class, servers)?;
-            tree.change(&path, Op::SetClass { inode, class }).await?;
+async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), Failure> {
+    let (path, json) = match subcommand {
+        ClassCommand::Get { path, json } => (path, json),
+        ClassCommand::Set { path, class, json } => {
+            let inode = namespace.find(&path).await?.inode;
+            let servers = namespace.session.chunk_servers().await?.servers.len();
+            check_width(class, servers)?;
+            namespace.change(&path, Op::SetClass { inode, class }).await?;
             (path, json)
         }
     };
-    let class = tree.find(&path).await?.class;
-    if json { say(json!({ "path": path.to_string(), "class": class.to_string() })) } else { say(class) }
+    let class = namespace.find(&path).await?.class;
+    if json {
+        print_line(json!({ "path": path.to_string(), "class": class.to_string() }))
+    } else {
+        print_line(class)
+    }
 }
 
-/// Each part is on a server of its own.
-fn fits(class: StorageClass, servers: usize) -> Result<(), Failure> {
+/// Checks that there is a separate server for each part.
+fn check_width(class: StorageClass, servers: usize) -> Result<(), Failure> {
     let parts = usize::from(class.parts());
     if parts <= servers {
         return Ok(());
     }
     Err(Failure::Other(format!(
-        "class: {class} has {parts} parts, each for a server of its own, and there are {servers} chunk servers; \
-         name one of {servers} parts at most, or add servers"
+        "class: {class} has {parts} parts on separate servers, but there are {servers} chunk servers; \
+         use a class with at most {servers} parts, or add servers"
     )))
 }
 
@@ -69,10 +73,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_wider_than_the_cluster_is_refused_by_name() {
+    fn a_class_wider_than_the_cluster_is_refused() {
         let class: StorageClass = "ec=4+2".parse().unwrap();
-        assert!(fits(class, 6).is_ok());
-        let line = fits(class, 5).unwrap_err().to_string();
+        assert!(check_width(class, 6).is_ok());
+        let line = check_width(class, 5).unwrap_err().to_string();
         assert!(line.starts_with("class: ec=4+2 has 6 parts") && line.contains("5 chunk servers"), "{line}");
     }
 }

@@ -1,4 +1,4 @@
-//! What every verb needs that talks to a cluster.
+//! Shared code for the subcommands that act as clients of a cluster.
 
 use super::failure::Failure;
 use super::settings;
@@ -6,7 +6,7 @@ use crate::machine::RealEnv;
 use crate::settings::{Section, key};
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use mooseng_core::env::Address;
-use mooseng_net::proto::cluster::ChunkServerLife;
+use mooseng_net::proto::cluster::ChunkServerLiveness;
 use std::time::Duration;
 
 pub(super) static SECTION: Section = Section {
@@ -16,10 +16,10 @@ pub(super) static SECTION: Section = Section {
             "servers",
             "HOST:PORT,…",
             Some("127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"),
-            "Where the metadata servers listen",
+            "Addresses of the metadata servers",
         )
-        .or("metadata"),
-        key("timeout", "TIME", Some("10s"), "How long to wait for an answer"),
+        .with_alias("metadata"),
+        key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
     ],
 };
 
@@ -38,31 +38,34 @@ impl ClientSettings {
     }
 }
 
-/// A verb that has verbs of its own.
-pub(super) fn verbs<V: Subcommand>(name: &'static str, about: &'static str) -> Command {
+/// Builds a client command with the subcommands `V`.
+pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'static str) -> Command {
     V::augment_subcommands(SECTION.flags(Command::new(name).about(about))).subcommand_required(true)
 }
 
-/// Which of them it is.
-pub(super) fn read_verb<V: FromArgMatches>(matches: &ArgMatches) -> Result<(ClientSettings, V), Failure> {
+/// Parses the client settings and the chosen subcommand.
+pub(super) fn parse_subcommand<V: FromArgMatches>(
+    matches: &ArgMatches,
+) -> Result<(ClientSettings, V), Failure> {
     let settings = ClientSettings::read(matches)?;
-    let verb = V::from_arg_matches(matches).map_err(|error| Failure::Other(error.to_string()))?;
-    Ok((settings, verb))
+    let subcommand = V::from_arg_matches(matches).map_err(|error| Failure::Other(error.to_string()))?;
+    Ok((settings, subcommand))
 }
 
-/// How a chunk server fares, in a word.
-pub(super) fn life_name(life: ChunkServerLife) -> &'static str {
-    match life {
-        ChunkServerLife::Alive => "alive",
-        ChunkServerLife::Silent => "silent",
-        ChunkServerLife::Lost => "lost",
-        ChunkServerLife::Unspecified => "unknown",
+pub(super) fn liveness_name(liveness: ChunkServerLiveness) -> &'static str {
+    match liveness {
+        ChunkServerLiveness::Alive => "alive",
+        ChunkServerLiveness::Silent => "silent",
+        ChunkServerLiveness::Lost => "lost",
+        ChunkServerLiveness::Unspecified => "unknown",
     }
 }
 
-/// Runs one verb on a machine without a disk.
-pub(super) fn run_on_machine(verb: impl AsyncFnOnce(RealEnv) -> Result<(), Failure>) -> Result<(), Failure> {
+/// Runs a subcommand in a diskless environment.
+pub(super) fn run_client(
+    subcommand: impl AsyncFnOnce(RealEnv) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::Other(format!("no runtime: {error}")))?;
-    runtime.block_on(async { verb(RealEnv::without_disk()?).await })
+    let runtime = runtime.map_err(|error| Failure::Other(format!("cannot start the runtime: {error}")))?;
+    runtime.block_on(async { subcommand(RealEnv::without_disk()?).await })
 }

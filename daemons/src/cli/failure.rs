@@ -1,4 +1,4 @@
-//! Why a verb did not do its work: one line each.
+//! Errors of subcommands. Each prints as one line.
 
 use crate::fuse::MountError;
 use crate::machine::StartError;
@@ -18,10 +18,10 @@ pub(super) enum Failure {
     Mount(#[from] MountError),
     #[error("{path}: {refusal}")]
     Refused { path: String, refusal: Refusal },
-    #[error("option {0}: neither mount(8) nor `mooseng mount` has it; leave it out")]
+    #[error("option {0}: unknown to mount(8) and `mooseng mount`; remove it")]
     Option(String),
-    #[error("nobody reads what is printed")]
-    Unheard,
+    #[error("standard output is closed")]
+    BrokenPipe,
     #[error("{0}")]
     Other(String),
 }

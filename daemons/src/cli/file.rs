@@ -1,22 +1,22 @@
-//! `mooseng file info`: what a file is made of, and where that is.
+//! `mooseng file info`: shows a file's layout and where its parts are stored.
 
-use super::client::{life_name, read_verb, verbs};
+use super::client::{liveness_name, parse_subcommand, with_subcommands};
 use super::failure::Failure;
 use super::ns::path::Path;
-use super::ns::{Tree, senseless, with_tree};
-use super::output::{count, say, shown};
+use super::ns::{Namespace, unexpected_reply, with_namespace};
+use super::output::{count, escaped, print_line};
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, FileKind, Query};
-use mooseng_net::proto::cluster::{ChunkServerLife, ChunkServerStatus};
+use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Show chunks, slices and parts of a file, and which of the parts can be read now
+enum FileCommand {
+    /// Show a file's chunks, slices and parts, and which parts are available
     Info {
         path: Path,
         #[arg(long)]
@@ -25,14 +25,18 @@ enum Verb {
 }
 
 pub(super) fn command() -> Command {
-    verbs::<Verb>("file", "Look at what a file is made of")
+    with_subcommands::<FileCommand>("file", "Inspect a file's layout")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
-    let (settings, Verb::Info { path, json }) = read_verb(matches)?;
-    with_tree(settings, async |tree| {
-        let info = Info::ask(tree, &path).await?;
-        if json { say(format_args!("{:#}", info.json())) } else { info.lines().iter().try_for_each(say) }
+    let (settings, FileCommand::Info { path, json }) = parse_subcommand(matches)?;
+    with_namespace(settings, async |namespace| {
+        let info = FileInfo::fetch(namespace, &path).await?;
+        if json {
+            print_line(format_args!("{:#}", info.json()))
+        } else {
+            info.lines().iter().try_for_each(print_line)
+        }
     })
 }
 
@@ -47,7 +51,7 @@ fn kind_name(kind: FileKind) -> &'static str {
     }
 }
 
-struct Info {
+struct FileInfo {
     path: String,
     attr: Attr,
     extents: Vec<FileExtent>,
@@ -55,55 +59,60 @@ struct Info {
     servers: BTreeMap<ServerId, ChunkServerStatus>,
 }
 
-impl Info {
-    async fn ask(tree: &Tree, path: &Path) -> Result<Self, Failure> {
-        let attr = tree.find(path).await?;
+impl FileInfo {
+    async fn fetch(namespace: &Namespace, path: &Path) -> Result<Self, Failure> {
+        let attr = namespace.find(path).await?;
         if attr.kind != FileKind::Regular {
             let kind = kind_name(attr.kind);
-            return Err(Failure::Other(format!("{path} is {kind}; name a file")));
+            return Err(Failure::Other(format!("{path} is {kind}; specify a regular file")));
         }
-        let servers = tree.session.chunk_servers().await?.servers.into_iter();
+        let servers = namespace.session.chunk_servers().await?.servers.into_iter();
         let servers = servers.map(|status| (ServerId(status.server), status)).collect();
         let (extents, slices) = (Vec::new(), BTreeMap::new());
         let mut info = Self { path: path.to_string(), attr, extents, slices, servers };
         let mut offset = 0;
         while offset < info.attr.size {
             let (inode, length) = (info.attr.inode, info.attr.size - offset);
-            match tree.ask(path, Query::Map { inode, offset, length }).await? {
+            match namespace.query(path, Query::Map { inode, offset, length }).await? {
                 Answer::Map { extents, slices, end, .. } if end > offset => {
                     info.extents.extend(extents);
                     info.slices.extend(slices.into_iter().map(|slice| (slice.slice, slice)));
                     offset = end;
                 }
-                other => return Err(senseless(&other)),
+                other => return Err(unexpected_reply(&other)),
             }
         }
         Ok(info)
     }
 
-    fn life(&self, server: ServerId) -> ChunkServerLife {
-        self.servers.get(&server).map_or(ChunkServerLife::Unspecified, ChunkServerStatus::life)
+    fn liveness(&self, server: ServerId) -> ChunkServerLiveness {
+        self.servers.get(&server).map_or(ChunkServerLiveness::Unspecified, ChunkServerStatus::liveness)
     }
 
     fn parts_alive(&self, slice: &SliceInfo) -> usize {
-        slice.parts.iter().flatten().filter(|server| self.life(**server) == ChunkServerLife::Alive).count()
+        slice
+            .parts
+            .iter()
+            .flatten()
+            .filter(|server| self.liveness(**server) == ChunkServerLiveness::Alive)
+            .count()
     }
 
     fn lines(&self) -> Vec<String> {
         let Attr { size, class, .. } = &self.attr;
         let (path, slices) = (&self.path, count(self.slices.len() as u64, "slice"));
         let chunks = count(size.div_ceil(CHUNK_BYTES), "chunk");
-        let mut lines = vec![format!("{path}: {size} bytes in {chunks} and {slices}; new data is {class}")];
+        let mut lines = vec![format!("{path}: {size} bytes in {chunks} and {slices}; storage class {class}")];
         for FileExtent { offset, length, slice, slice_offset } in &self.extents {
             let (chunk, end) = (offset / CHUNK_BYTES, offset + u64::from(*length));
             lines.push(format!(
-                "chunk {chunk}: bytes {offset} to {end} are in {slice} from {slice_offset} on"
+                "chunk {chunk}: bytes {offset} to {end} are in {slice} at offset {slice_offset}"
             ));
         }
         for slice in self.slices.values() {
             let SliceInfo { slice: number, class, length, parts, .. } = slice;
             if slice.is_inline() {
-                lines.push(format!("{number}: {length} bytes on the metadata servers, soon as {class}"));
+                lines.push(format!("{number}: {length} bytes inline in metadata, to be stored as {class}"));
                 continue;
             }
             let (alive, needed) = (self.parts_alive(slice), class.data());
@@ -117,15 +126,19 @@ impl Info {
     }
 
     fn part_line(&self, index: u8, server: Option<ServerId>) -> String {
-        let Some(server) = server else { return format!("  part {index} is missing, and is being made") };
-        let place = self.servers.get(&server).map_or(String::new(), |status| {
+        let Some(server) = server else { return format!("  part {index} is missing, repair pending") };
+        let location = self.servers.get(&server).map_or(String::new(), |status| {
             let rack = if status.rack.is_empty() { "-" } else { &status.rack };
-            format!(" at {} in rack {}", shown(&status.address), shown(rack))
+            format!(" at {} in rack {}", escaped(&status.address), escaped(rack))
         });
-        format!("  part {index} is on chunk server {}{place}, {}", server.0, life_name(self.life(server)))
+        format!(
+            "  part {index} is on chunk server {}{location}, {}",
+            server.0,
+            liveness_name(self.liveness(server))
+        )
     }
 
-    /// Numbers of slices are text: they do not fit the numbers that many readers of JSON have.
+    /// Slice IDs are strings, because many JSON parsers cannot represent 64-bit integers.
     fn json(&self) -> Value {
         let extents = self.extents.iter().map(|extent| {
             json!({
@@ -143,7 +156,7 @@ impl Info {
                 "server": server.map(|server| server.0),
                 "address": status.map(|status| status.address.as_str()),
                 "rack": status.map(|status| status.rack.as_str()),
-                "life": server.map(|server| life_name(self.life(server))),
+                "liveness": server.map(|server| liveness_name(self.liveness(server))),
             })
         };
         let slices = self.slices.values().map(|slice| {

@@ -1,11 +1,12 @@
-//! `mooseng meta`: a metadata server; `mooseng format`: its first disk.
+//! `mooseng meta` runs a metadata server. `mooseng format` initializes its data directory.
 
-mod door;
+mod health;
 
 use super::failure::Failure;
-use super::output::say;
+use super::output::print_line;
 use super::process::{
-    follow_parent, listen, make_data, parent_argument, raise_open_files_limit, runtime, until_told_to_stop,
+    create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_until_signal,
+    runtime,
 };
 use super::settings;
 use crate::grpc;
@@ -14,11 +15,11 @@ use crate::machine::RealEnv;
 use crate::settings::{ByteSize, Key, Peer, SWITCH, Section, Settings, SettingsError, key};
 use crate::stderr;
 use clap::{ArgMatches, Command};
-use mooseng_core::chance::Dice;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
-use mooseng_meta::census::CensusConfig;
-use mooseng_meta::server::{self, FormatConfig, Found, ServerConfig, found};
+use mooseng_core::random::Rng;
+use mooseng_meta::registry::RegistryConfig;
+use mooseng_meta::server::{self, FormatConfig, Reachability, ServerConfig, reachability};
 use mooseng_meta::state::StateConfig;
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::JournalConfig;
@@ -30,56 +31,46 @@ use std::time::Duration;
 pub(super) static SECTION: Section = Section {
     name: "meta",
     keys: &[
-        key("data", "DIRECTORY", None, "Where the server keeps what it knows; its own alone"),
-        key("server", "NUMBER", None, "Which server this is"),
-        key("listen", "HOST:PORT", None, "Where it listens, and where the others find it"),
+        key("data", "DIRECTORY", None, "Data directory; must not be shared with another server"),
+        key("server", "NUMBER", None, "Server ID, unique within the cluster"),
+        key("listen", "HOST:PORT", None, "Address to listen on and to advertise to the cluster"),
         key(
             "join",
             "HOST:PORT,…",
             None,
-            "Servers to ask for a replica when its own is lost or was never there",
+            "Servers to join through if this server is new or has lost its replica",
         ),
-        key("rejoin", SWITCH, Some("true"), "May it ask for another replica by itself when its own is lost?"),
-        key("http", "HOST:PORT", None, "Where /health, /ready and /metrics are served, if at all"),
-        key(
-            "grpc",
-            "HOST:PORT",
-            None,
-            "Where the services are offered as gRPC, with health and reflection, if at all",
-        ),
-        key("session-lifetime", "TIME", Some("60s"), "How long a session lives that is not heard of"),
-        key("snapshot-every", "NUMBER", Some("10000"), "Changes between two snapshots"),
+        key("rejoin", SWITCH, Some("true"), "Rejoin automatically as a new replica if the replica is lost"),
+        key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
+        key("grpc", "HOST:PORT", None, "Serve gRPC, with health checks and reflection, at this address"),
+        key("session-lifetime", "TIME", Some("60s"), "Expire a session after this long without contact"),
+        key("snapshot-every", "NUMBER", Some("10000"), "Log entries between snapshots"),
         key(
             "inline-budget",
             "SIZE",
             Some("64MiB"),
-            "How much of small writes it keeps until chunk servers store them; 0: none",
+            "Max size of small writes held inline until chunk servers store them; 0 disables inline writes",
         ),
-        key("journal-segment", "SIZE", Some("64MiB"), "How much the journal preallocates at a time"),
+        key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
         LOST_AFTER,
-        key("cluster", "NUMBER", None, "Which cluster it is, if it has to be that one"),
-        key(
-            "voters",
-            "NUMBER=HOST:PORT,…",
-            None,
-            "The servers that the cluster begins with; for `format` alone",
-        ),
+        key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
+        key("voters", "NUMBER=HOST:PORT,…", None, "Initial metadata servers of the cluster (`format` only)"),
     ],
 };
 
-/// `mooseng up` hands it on.
+/// Also accepted by `mooseng up`, which passes it to the metadata servers.
 pub(super) const LOST_AFTER: Key = key(
     "lost-after",
     "TIME",
     Some("60s"),
-    "How long a chunk server is silent before its parts are made anew",
+    "Rebuild a chunk server's parts after this long without a heartbeat",
 );
 
 /// The group that a cluster begins with.
 const FIRST_GROUP: GroupId = GroupId(1);
 
-/// What only a running server has a use for: `format` reads it to find slips, and does not offer it.
-const RUNNING: [&str; 9] = [
+/// Keys that only a running server uses. `format` validates them but hides them from its help.
+const RUNTIME_KEYS: [&str; 9] = [
     "join",
     "rejoin",
     "http",
@@ -100,14 +91,14 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings, None)?;
-    follow_parent(matches, Signal::KILL)?;
+    exit_with_parent(matches, Signal::KILL)?;
     raise_open_files_limit();
     let runtime = runtime()?;
-    let end = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let env = RealEnv::start(&data)?;
-        // Only to spread elections: nothing depends on what is drawn.
+        // The seed only staggers elections; correctness does not depend on it.
         config.driver.group.seed = env.rng("elections", 0).word();
-        let role = Arc::new(door::MetaRole::new(&env, &config.address));
+        let role = Arc::new(health::MetaRole::new(&env, &config.address));
         if let Some(listener) = listen(&settings, "http").await? {
             tokio::spawn(http::serve(listener, role.clone()));
         }
@@ -115,19 +106,19 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
             let channel = Channel::new(&env, config.address.clone(), ChannelConfig::default());
             tokio::spawn(grpc::serve(listener, channel, env.clone(), role));
         }
-        stderr::tell(format_args!(
-            "{} starts at {}, its data is in {}",
+        stderr::log(format_args!(
+            "{} starts at {}, data directory {}",
             config.server,
             config.address,
             data.display()
         ));
-        until_told_to_stop(server::run(env, config)).await
+        run_until_signal(server::run(env, config)).await
     });
     runtime.shutdown_background();
-    end
+    result
 }
 
-/// `address`: where it is to listen if the settings do not say so.
+/// If `address` is given, it replaces the `listen` setting.
 fn server_config(settings: &Settings, address: Option<Address>) -> Result<ServerConfig, Failure> {
     let server = settings.get("server")?;
     let address = match address {
@@ -142,13 +133,13 @@ fn server_config(settings: &Settings, address: Option<Address>) -> Result<Server
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
     ByteSize(config.driver.inline_bytes_max) = settings.get("inline-budget")?;
     config.journal = journal_config(settings)?;
-    config.census.lost_after = lost_after(settings)?;
+    config.registry.lost_after = lost_after(settings)?;
     Ok(config)
 }
 
-/// A server is silent before it is lost.
+/// Reads `lost-after`. It must be at least `silent_after`: a server is marked silent before it is lost.
 pub(super) fn lost_after(settings: &Settings) -> Result<Duration, SettingsError> {
-    settings.at_least(LOST_AFTER.name, CensusConfig::default().silent_after)
+    settings.at_least(LOST_AFTER.name, RegistryConfig::default().silent_after)
 }
 
 fn journal_config(settings: &Settings) -> Result<JournalConfig, Failure> {
@@ -157,15 +148,15 @@ fn journal_config(settings: &Settings) -> Result<JournalConfig, Failure> {
     let sector = u64::from(config.sector_bytes);
     if !bytes.is_multiple_of(sector) || !((1 << 20)..=(1 << 30)).contains(&bytes) {
         let form = format!("a multiple of {sector} from 1MiB to 1GiB");
-        return Err(settings.refuse("journal-segment", "cannot be used", &form).into());
+        return Err(settings.invalid("journal-segment", "is not supported", &form).into());
     }
     config.segment_bytes = bytes;
     Ok(config)
 }
 
 pub(super) fn format_command() -> Command {
-    let command = SECTION.flags(Command::new("format").about("Make the first disk of a metadata server"));
-    RUNNING.iter().fold(command, |command, name| command.mut_arg(name, |arg| arg.hide(true)))
+    let command = SECTION.flags(Command::new("format").about("Format a metadata server's data directory"));
+    RUNTIME_KEYS.iter().fold(command, |command, name| command.mut_arg(name, |arg| arg.hide(true)))
 }
 
 pub(super) fn run_format(matches: &ArgMatches) -> Result<(), Failure> {
@@ -179,36 +170,38 @@ pub(super) fn run_format(matches: &ArgMatches) -> Result<(), Failure> {
         journal: journal_config(&settings)?,
     };
     let server = format.server;
-    let cluster = runtime()?.block_on(format.carry_out(&data))?;
+    let cluster = runtime()?.block_on(format.execute(&data))?;
     let (data, number) = (data.display(), cluster.0);
-    say(format_args!("{data}: {server} of {cluster}; give the other servers --cluster {number}"))
+    print_line(format_args!(
+        "{data}: {server} of {cluster}; format the other servers with --cluster {number}"
+    ))
 }
 
-/// What the server would refuse when it is run, while there is nothing yet that it could be refused for.
+/// Rejects settings that the server would refuse at startup, before anything is written.
 fn check_before_format(settings: &Settings) -> Result<(), Failure> {
     let voters: Vec<Peer> = settings.get("voters")?;
     let count = voters.len();
     if count.is_multiple_of(2) {
-        let why = format!("are {count}, which bear no more losses than {} do", count - 1);
-        return Err(settings.refuse("voters", &why, "1, 3 or 5 of them").into());
+        let why = format!("lists {count} voters, which tolerate no more failures than {}", count - 1);
+        return Err(settings.invalid("voters", &why, "1, 3 or 5 voters").into());
     }
     let server: ServerId = settings.get("server")?;
     let listen: Option<Address> = settings.find("listen")?;
     let own = voters.into_iter().find(|peer| peer.server == server).map(|peer| peer.address);
     if let (Some(listen), Some(own)) = (&listen, &own)
-        && found(listen, own) == Found::Never
+        && reachability(listen, own) == Reachability::Never
     {
-        let why = format!("is not where the voters are told that {server} is");
-        return Err(settings.refuse("listen", &why, &format!("{own}, or change the voters")).into());
+        let why = format!("differs from the address of {server} in voters");
+        return Err(settings.invalid("listen", &why, &format!("{own}, or change the voters")).into());
     }
     for key in ["http", "grpc"] {
         settings.find::<Address>(key)?;
     }
-    // Who is not among the voters is told so when the disk is made.
+    // `server::format` reports the error if this server is not a voter.
     listen.or(own).map_or(Ok(()), |address| server_config(settings, Some(address)).map(drop))
 }
 
-/// What a first disk is made from.
+/// Parameters for formatting a data directory.
 pub(super) struct Format {
     pub(super) cluster: Option<ClusterId>,
     pub(super) server: ServerId,
@@ -217,9 +210,9 @@ pub(super) struct Format {
 }
 
 impl Format {
-    /// Replicas are numbered as their servers are.
-    pub(super) async fn carry_out(self, data: &Path) -> Result<ClusterId, Failure> {
-        make_data(data)?;
+    /// Formats `data`. Each initial replica gets its server's ID.
+    pub(super) async fn execute(self, data: &Path) -> Result<ClusterId, Failure> {
+        create_data_dir(data)?;
         let env = RealEnv::start(data)?;
         let cluster = self.cluster.unwrap_or_else(|| ClusterId(env.rng("cluster", 0).between(1, u64::MAX)));
         let voters = self.voters.into_iter();
@@ -231,8 +224,8 @@ impl Format {
             state: StateConfig::default(),
             journal: self.journal,
         };
-        let done = server::format(env, config).await;
-        done.map_err(|error| Failure::Other(format!("{}: {error}", data.display())))?;
+        let result = server::format(env, config).await;
+        result.map_err(|error| Failure::Other(format!("{}: {error}", data.display())))?;
         Ok(cluster)
     }
 }

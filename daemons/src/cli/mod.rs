@@ -1,11 +1,8 @@
-//! What is typed. Each verb reads its settings, does its work and prints; a failure is one line on
-//! standard error. Exit codes: 0 done, 1 not done, 2 not understood.
+//! The command line. Each subcommand reads its settings, runs and prints its result. An error is one line on
+//! standard error. Exit codes: 0 success, 1 failure, 2 usage error.
 
-#![warn(clippy::print_stdout, reason = "a reader may go away: print with `output::say`")]
-#![allow(
-    clippy::disallowed_methods,
-    reason = "a verb works in the real world: files, processes, the environment"
-)]
+#![warn(clippy::print_stdout, reason = "panics on a closed pipe: use `output::print_line`")]
+#![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
 
 mod chunk;
 mod class;
@@ -34,9 +31,9 @@ use std::process::ExitCode;
 const SECTIONS: [&Section; 5] =
     [&meta::SECTION, &chunk::SECTION, &mount::SECTION, &client::SECTION, &up::SECTION];
 
-type Verb = (fn() -> Command, fn(&ArgMatches) -> Result<(), Failure>);
+type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), Failure>);
 
-const VERBS: [Verb; 9] = [
+const SUBCOMMANDS: [Subcommand; 9] = [
     (up::command, up::run),
     (meta::format_command, meta::run_format),
     (meta::command, meta::run),
@@ -54,37 +51,37 @@ fn command() -> Command {
         .version(env!("CARGO_PKG_VERSION"))
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommands(VERBS.iter().map(|(command, _)| command()))
+        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
 }
 
-/// Carries out what the arguments say, the program's name first.
+/// Runs a command line. The first argument is the program name.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.collect();
-    let command = if fstab::is_asked(&arguments) { fstab::command() } else { command() };
+    let command = if fstab::is_helper_call(&arguments) { fstab::command() } else { command() };
     let matches = match command.try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => return explain(&error),
+        Err(error) => return report_usage(&error),
     };
-    let done = match matches.subcommand() {
+    let result = match matches.subcommand() {
         Some((name, matches)) => {
-            let verb = VERBS.iter().find(|(command, _)| command().get_name() == name);
-            let (_, run) = verb.expect("clap knows our verbs only");
+            let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
+            let (_, run) = subcommand.expect("clap accepts only known subcommands");
             run(matches)
         }
         None => fstab::run(&matches),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Unheard) => ExitCode::FAILURE,
+        Err(Failure::BrokenPipe) => ExitCode::FAILURE,
         Err(failure) => {
-            stderr::tell(&failure);
+            stderr::log(&failure);
             ExitCode::from(failure.exit_code())
         }
     }
 }
 
-/// What was not understood, as one line; help, as it is.
-fn explain(error: &clap::Error) -> ExitCode {
+/// Prints a usage error as one line, or help text unchanged.
+fn report_usage(error: &clap::Error) -> ExitCode {
     use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
     match error.kind() {
         DisplayHelp | DisplayVersion => {
@@ -96,14 +93,14 @@ fn explain(error: &clap::Error) -> ExitCode {
             ExitCode::from(2)
         }
         _ => {
-            stderr::tell(told_by_the_value(error).unwrap_or_else(|| one_line(&error.to_string())));
+            stderr::log(value_error(error).unwrap_or_else(|| one_line(&error.to_string())));
             ExitCode::from(2)
         }
     }
 }
 
-/// What a value says of itself, if it quotes itself: nobody need quote it again.
-fn told_by_the_value(error: &clap::Error) -> Option<String> {
+/// Returns the value parser's error if it already quotes the value, so that the value is not quoted twice.
+fn value_error(error: &clap::Error) -> Option<String> {
     let (Some(ContextValue::String(value)), Some(ContextValue::String(name))) =
         (error.get(ContextKind::InvalidValue), error.get(ContextKind::InvalidArg))
     else {
@@ -114,16 +111,16 @@ fn told_by_the_value(error: &clap::Error) -> Option<String> {
     why.starts_with(&format!("`{value}`")).then(|| format!("{name}: {why}"))
 }
 
-/// Clap's message without its tips and its picture of the usage.
+/// Clap's message without its tips and usage text.
 fn one_line(message: &str) -> String {
     let lines = message.lines().map(str::trim);
     let advice = ["tip:", "Usage:", "For more information"];
-    let told = lines.take_while(|line| !advice.iter().any(|advice| line.starts_with(advice)));
-    let told = told.filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
-    format!("{}; --help shows what there is", told.trim_start_matches("error: "))
+    let text = lines.take_while(|line| !advice.iter().any(|advice| line.starts_with(advice)));
+    let text = text.filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
+    format!("{}; see --help", text.trim_start_matches("error: "))
 }
 
-/// The settings of a verb, from everywhere they may come from.
+/// Resolves a section's settings from flags, environment, configuration file and defaults.
 fn settings(section: &'static Section, matches: &ArgMatches) -> Result<Settings, SettingsError> {
     Settings::resolve(section, &SECTIONS, matches, |name| std::env::var(name).ok())
 }
@@ -133,33 +130,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_understood_is_one_line() {
-        for (arguments, wanted) in [
-            (&["mooseng", "fly"][..], "unrecognized subcommand 'fly'; --help shows what there is"),
-            (
-                &["mooseng", "status", "--fast"],
-                "unexpected argument '--fast' found; --help shows what there is",
-            ),
+    fn usage_errors_are_one_line() {
+        for (arguments, expected) in [
+            (&["mooseng", "fly"][..], "unrecognized subcommand 'fly'; see --help"),
+            (&["mooseng", "status", "--fast"], "unexpected argument '--fast' found; see --help"),
             (
                 &["mooseng", "ns", "mkdir"],
-                "the following required arguments were not provided: <PATH>; --help shows what there is",
+                "the following required arguments were not provided: <PATH>; see --help",
             ),
             (
                 &["mooseng", "ns", "ls", "a"],
-                "invalid value 'a' for '<PATH>': a path begins with `/`; --help shows what there is",
+                "invalid value 'a' for '<PATH>': the path must start with `/`; see --help",
             ),
         ] {
             let error = command().try_get_matches_from(arguments).unwrap_err();
-            assert_eq!(told_by_the_value(&error), None);
-            assert_eq!(one_line(&error.to_string()), wanted);
+            assert_eq!(value_error(&error), None);
+            assert_eq!(one_line(&error.to_string()), expected);
         }
         let error = command().try_get_matches_from(["mooseng", "class", "set", "/", "two"]).unwrap_err();
-        let line = told_by_the_value(&error).unwrap();
-        assert!(line.starts_with("class: `two` is no storage class: write "), "{line}");
+        let line = value_error(&error).unwrap();
+        assert!(line.starts_with("class: `two` is not a storage class: write "), "{line}");
     }
 
     #[test]
-    fn the_commands_are_sound() {
+    fn command_definitions_are_valid() {
         command().debug_assert();
     }
 }

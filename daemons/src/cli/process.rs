@@ -1,8 +1,8 @@
-//! What verbs have in common that run until they are told to stop.
+//! Shared code for long-running subcommands.
 
 use super::failure::Failure;
 use crate::http;
-use crate::machine::why_not;
+use crate::machine::describe_listen_error;
 use crate::settings::Settings;
 use clap::{Arg, ArgMatches, value_parser};
 use futures::future::{Either, select};
@@ -20,15 +20,15 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Half of the processors, and the other half for what they hand on to the disks and the kernel: a request
-/// is little work, and to be handed from thread to thread takes it longer than to wait for its turn.
+/// Builds a runtime on half of the CPUs, leaving the rest for disk I/O and the kernel. Requests are cheap, so
+/// moving one between threads costs more than queueing it.
 pub(super) fn runtime() -> Result<Runtime, Failure> {
     let processors = available_parallelism().map_or(1, NonZero::get);
     Builder::new_multi_thread()
         .worker_threads(processors.div_ceil(2))
         .enable_all()
         .build()
-        .map_err(|error| Failure::Other(format!("no runtime: {error}")))
+        .map_err(|error| Failure::Other(format!("cannot start the runtime: {error}")))
 }
 
 /// Raises the soft limit of open files to the hard limit. The usual 1,024 are too few for the connections of many
@@ -39,50 +39,50 @@ pub(super) fn raise_open_files_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// Resolves when the process is asked to end.
-pub(super) fn told_to_stop() -> Result<impl Future<Output = ()>, Failure> {
-    let listen = |kind| signal(kind).map_err(|error| Failure::Other(format!("signals: {error}")));
+/// Resolves on SIGINT or SIGTERM.
+pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
+    let listen = |kind| signal(kind).map_err(|error| Failure::Other(format!("signal handler: {error}")));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     Ok(async move {
         select(pin!(interrupt.recv()), pin!(terminate.recv())).await;
     })
 }
 
-/// Does a server's work until it ends, or the process is asked to: what was acknowledged is on the disk, so there
-/// is nothing to finish.
-pub(super) async fn until_told_to_stop<X: Display>(
+/// Runs a server until it exits or a stop signal arrives. Acknowledged writes are already durable, so there
+/// is nothing to flush.
+pub(super) async fn run_until_signal<X: Display>(
     work: impl Future<Output = Result<(), X>>,
 ) -> Result<(), Failure> {
-    match select(pin!(work), pin!(told_to_stop()?)).await {
-        Either::Left((ended, _)) => ended.map_err(|error| Failure::Other(error.to_string())),
+    match select(pin!(work), pin!(stop_signal()?)).await {
+        Either::Left((result, _)) => result.map_err(|error| Failure::Other(error.to_string())),
         Either::Right(((), _)) => Ok(()),
     }
 }
 
-/// Who started this process, so that it does not outlive it.
+/// The hidden `--parent` flag: the PID of the process that this one must not outlive.
 pub(super) fn parent_argument() -> Arg {
     Arg::new("parent").long("parent").value_name("PID").hide(true).value_parser(value_parser!(i32))
 }
 
-/// What `mooseng up` has started does not outlive it.
-pub(super) fn follow_parent(matches: &ArgMatches, signal: Signal) -> Result<(), Failure> {
+/// If `--parent` is given, has the kernel send `signal` to this process when the parent exits.
+pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<(), Failure> {
     let Some(parent) = matches.get_one::<i32>("parent") else { return Ok(()) };
-    let failed = |what: String| Failure::Other(format!("--parent: {what}"));
+    let failed = |problem: String| Failure::Other(format!("--parent: {problem}"));
     set_parent_process_death_signal(Some(signal)).map_err(|error| failed(error.to_string()))?;
     if getppid() != Pid::from_raw(*parent) {
-        return Err(failed(format!("process {parent} did not start this one, or is gone")));
+        return Err(failed(format!("process {parent} is not the parent, or has exited")));
     }
     Ok(())
 }
 
-/// Makes the data directory if there is none.
-pub(super) fn make_data(path: &Path) -> Result<(), Failure> {
+/// Creates the data directory if it is missing.
+pub(super) fn create_data_dir(path: &Path) -> Result<(), Failure> {
     std::fs::create_dir_all(path).map_err(|error| {
         let why = match error.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
-                "is no directory; name one".to_owned()
+                "is not a directory; specify a directory".to_owned()
             }
-            _ => format!("{error}; name a directory that this user can make and write"),
+            _ => format!("{error}; specify a directory that this user can create and write to"),
         };
         Failure::Other(format!("data: {}: {why}", path.display()))
     })
@@ -92,7 +92,7 @@ pub(super) fn make_data(path: &Path) -> Result<(), Failure> {
 pub(super) async fn listen(settings: &Settings, key: &'static str) -> Result<Option<TcpListener>, Failure> {
     let Some(address) = settings.find::<Address>(key)? else { return Ok(None) };
     let listener = http::listen(&address).await;
-    listener
-        .map(Some)
-        .map_err(|error| Failure::Other(format!("{key}: {address}: cannot listen: {}", why_not(&error))))
+    listener.map(Some).map_err(|error| {
+        Failure::Other(format!("{key}: {address}: cannot listen: {}", describe_listen_error(&error)))
+    })
 }

@@ -1,17 +1,16 @@
-//! `mooseng status`: what each metadata server says of itself, and what their leader knows of the
-//! chunk servers and of what they keep.
+//! `mooseng status`: the status of each metadata server, and the leader's view of chunk servers and slices.
 
 mod chunks;
 
-use super::client::{self, ClientSettings, run_on_machine};
+use super::client::{self, ClientSettings, run_client};
 use super::failure::Failure;
-use super::output::{count, say, shown};
+use super::output::{count, escaped, human_size, print_line};
 use crate::machine::RealEnv;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use futures::future::join_all;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::ClusterId;
-use mooseng_net::proto::cluster::{ClusterClient, DiskRoom, GroupStatus, StatusReply, StatusRequest};
+use mooseng_net::proto::cluster::{ClusterClient, DiskSpaceLevel, GroupStatus, StatusReply, StatusRequest};
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use serde_json::{Value, json};
@@ -19,45 +18,45 @@ use std::collections::BTreeSet;
 
 pub(super) fn command() -> Command {
     let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON");
-    let about = "What the servers say of themselves, and how what they keep fares";
+    let about = "Show the status of the servers and the health of stored data";
     client::SECTION.flags(Command::new("status").about(about).arg(json))
 }
 
-type Answer = Result<StatusReply, CallError>;
+type StatusResult = Result<StatusReply, CallError>;
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let settings = ClientSettings::read(matches)?;
-    run_on_machine(async |env| {
-        let answers = join_all(settings.servers.iter().map(|server| ask(&env, server, &settings))).await;
-        let answers: Vec<(&Address, Answer)> = settings.servers.iter().zip(answers).collect();
-        let kept = chunks::ask(&env, &settings, &leaders(&answers)).await;
+    run_client(async |env| {
+        let results = join_all(settings.servers.iter().map(|server| fetch(&env, server, &settings))).await;
+        let results: Vec<(&Address, StatusResult)> = settings.servers.iter().zip(results).collect();
+        let report = chunks::fetch(&env, &settings, &leaders(&results)).await;
         if matches.get_flag("json") {
-            let servers = answers.iter().map(server_json).collect::<Vec<_>>();
-            let (chunk_servers, slices) = kept.json();
+            let servers = results.iter().map(server_json).collect::<Vec<_>>();
+            let (chunk_servers, slices) = report.json();
             let all = json!({ "servers": servers, "chunk_servers": chunk_servers, "slices": slices });
-            say(format_args!("{all:#}"))?;
+            print_line(format_args!("{all:#}"))?;
         } else {
-            answers.iter().flat_map(server_lines).try_for_each(say)?;
-            kept.lines().iter().try_for_each(say)?;
+            results.iter().flat_map(server_lines).try_for_each(print_line)?;
+            report.lines().iter().try_for_each(print_line)?;
         }
-        match answers.iter().any(|(_, answer)| answer.is_ok()) {
+        match results.iter().any(|(_, result)| result.is_ok()) {
             true => Ok(()),
-            false => Err(Failure::Other("no metadata server answers".to_owned())),
+            false => Err(Failure::Other("no metadata server is responding".to_owned())),
         }
     })
 }
 
-/// Whom those that answer follow.
-fn leaders(answers: &[(&Address, Answer)]) -> BTreeSet<Address> {
+/// The leader addresses that the servers report.
+fn leaders(results: &[(&Address, StatusResult)]) -> BTreeSet<Address> {
     let groups =
-        answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).flat_map(|reply| &reply.groups);
+        results.iter().filter_map(|(_, result)| result.as_ref().ok()).flat_map(|reply| &reply.groups);
     groups
         .filter(|group| !group.leader_address.is_empty())
         .map(|group| Address::new(&*group.leader_address))
         .collect()
 }
 
-async fn ask(env: &RealEnv, server: &Address, settings: &ClientSettings) -> Answer {
+async fn fetch(env: &RealEnv, server: &Address, settings: &ClientSettings) -> StatusResult {
     let client = ClusterClient::new(Channel::new(env, server.clone(), ChannelConfig::default()));
     client.status(&StatusRequest {}, env.clock().now() + settings.timeout).await
 }
@@ -69,54 +68,55 @@ fn state_name(group: &GroupStatus) -> String {
         .to_lowercase()
 }
 
-fn room_name(group: &GroupStatus) -> String {
-    DiskRoom::try_from(group.room)
-        .map_or("unknown", |room| room.as_str_name())
-        .trim_start_matches("DISK_ROOM_")
+fn space_level_name(group: &GroupStatus) -> String {
+    DiskSpaceLevel::try_from(group.space_level)
+        .map_or("unknown", |level| level.as_str_name())
+        .trim_start_matches("DISK_SPACE_LEVEL_")
         .to_lowercase()
 }
 
-fn server_lines((address, answer): &(&Address, Answer)) -> Vec<String> {
-    let reply = match answer {
+fn server_lines((address, result): &(&Address, StatusResult)) -> Vec<String> {
+    let reply = match result {
         Ok(reply) => reply,
-        Err(error) => return vec![format!("{address}  does not answer: {error}")],
+        Err(error) => return vec![format!("{address}  not responding: {error}")],
     };
     let StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free } = reply;
-    let build = shown(build);
+    let build = escaped(build);
     let mut lines = vec![format!("{address}  server {server} of {}, build {build}", ClusterId(*cluster))];
     lines.extend(groups.iter().map(|group| {
         let GroupStatus { group: number, replica, leader, term, commit, applied, voters, sessions, .. } =
             group;
-        let leads = match *leader {
-            0 => "no leader known".to_owned(),
-            leader if leader == *replica => "leads".to_owned(),
-            leader => format!("follows r{leader}"),
+        let role = match *leader {
+            0 => "no known leader".to_owned(),
+            leader if leader == *replica => "leader".to_owned(),
+            leader => format!("follower of r{leader}"),
         };
         format!(
-            "  g{number}/r{replica} {}, {leads} in term {term}; committed {commit}, applied {applied}; \
+            "  g{number}/r{replica} {}, {role} in term {term}; committed {commit}, applied {applied}; \
              voters {voters:?}; {}",
             state_name(group),
             count(*sessions, "session")
         )
     }));
-    if let Some(room) = shortage(reply) {
-        lines.push(format!("  {room}: {disk_bytes_free} of {disk_bytes} bytes free"));
+    if let Some(warning) = space_warning(reply) {
+        let (free, total) = (human_size(*disk_bytes_free), human_size(*disk_bytes));
+        lines.push(format!("  {warning}: {free} of {total} free"));
     }
     lines
 }
 
-/// What to say of a disk that has no room for a tree that grows.
-pub(super) fn shortage(reply: &StatusReply) -> Option<&'static str> {
-    let room = |group: &GroupStatus| match DiskRoom::try_from(group.room) {
-        Ok(DiskRoom::NearlyFull) => Some("disk nearly full, growth refused"),
-        Ok(DiskRoom::Full) => Some("disk full, growth refused"),
+/// A warning if the disk is too full for the metadata to grow.
+pub(super) fn space_warning(reply: &StatusReply) -> Option<&'static str> {
+    let warning = |group: &GroupStatus| match DiskSpaceLevel::try_from(group.space_level) {
+        Ok(DiskSpaceLevel::NearlyFull) => Some("disk nearly full, growth refused"),
+        Ok(DiskSpaceLevel::Full) => Some("disk full, growth refused"),
         _ => None,
     };
-    reply.groups.iter().find_map(room)
+    reply.groups.iter().find_map(warning)
 }
 
-fn server_json((address, answer): &(&Address, Answer)) -> Value {
-    let reply = match answer {
+fn server_json((address, result): &(&Address, StatusResult)) -> Value {
+    let reply = match result {
         Ok(reply) => reply,
         Err(error) => return json!({ "address": address.as_str(), "error": error.to_string() }),
     };
@@ -135,7 +135,7 @@ fn server_json((address, answer): &(&Address, Answer)) -> Value {
             "learners": group.learners,
             "snapshot_index": group.snapshot_index,
             "sessions": group.sessions,
-            "room": room_name(group),
+            "disk_space": space_level_name(group),
             "state_hash": group.state_hash.iter().rev().map(|byte| format!("{byte:02x}")).collect::<String>(),
         })
     });
@@ -145,7 +145,7 @@ fn server_json((address, answer): &(&Address, Answer)) -> Value {
         "server": reply.server,
         "build": reply.build,
         "disk_bytes": reply.disk_bytes,
-        "disk_bytes_free": reply.disk_bytes_free,
+        "disk_free_bytes": reply.disk_bytes_free,
         "groups": groups.collect::<Vec<_>>(),
     })
 }

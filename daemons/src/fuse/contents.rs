@@ -1,11 +1,12 @@
-//! Reads and writes, and what the kernel's page cache may keep of them.
+//! Reads, writes and coherence of the kernel's page cache.
 //!
-//! Pages stay while the mount has a lease on the file. If the leader refuses one, they are dropped right after the
-//! answer. That is the last resort: the kernel ignores the size in any answer that an invalidation overlaps. So a
-//! handle that is opened beside another client's writer bypasses the page cache.
+//! Pages stay cached while the mount has a lease on the file. If the leader refuses the lease, they are
+//! dropped right after the reply. That is a last resort: the kernel ignores the size in any reply that
+//! overlaps an invalidation. So a handle opened while another client has the file open for writing bypasses
+//! the page cache.
 
+use super::adapter::{Adapter, MountRef, inode_id};
 use super::convert::open_mode;
-use super::edge::{Edge, Shared, known};
 use super::errno::errno;
 use super::kernel::Kernel;
 use bytes::Bytes;
@@ -13,21 +14,21 @@ use fuser::{
     FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
 };
 use futures::FutureExt;
-use mooseng_client::mount::{FsError, Handle, WriteMode};
+use mooseng_client::mount::{FsError, HandleId, WriteMode};
 use rustix::fs::OFlags;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Where a read or write goes.
+/// The target of a read or write.
 #[derive(Clone, Copy)]
 pub(super) struct FileIo {
     pub(super) inode: INodeNo,
-    pub(super) handle: Handle,
+    pub(super) handle: HandleId,
     pub(super) offset: u64,
     pub(super) route: Route,
 }
 
-/// What the page cache has to do with a read or write.
+/// How a read or write uses the page cache.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
     Direct,
@@ -37,37 +38,39 @@ pub(super) enum Route {
 }
 
 impl Route {
-    /// The kernel names a lock owner only for reads and writes that bypass the page cache.
+    /// The kernel passes a lock owner only for I/O that bypasses the page cache.
     pub(super) fn of(lock_owner: Option<LockOwner>) -> Self {
         if lock_owner.is_some() { Self::Direct } else { Self::Cached }
     }
 }
 
 impl FileIo {
-    /// Asks for a lease if the page cache needs one. Returns whether the pages must be dropped after the answer.
-    async fn lease(self, mount: &Shared, kernel: &Kernel) -> Result<bool, FsError> {
+    /// Requests a lease if the page cache needs one. Returns whether to drop the pages after the reply.
+    async fn lease(self, mount: &MountRef, kernel: &Kernel) -> Result<bool, FsError> {
         match self.route {
             Route::Direct => return Ok(false),
             Route::Cached => mount.lease_pages(self.handle).await?,
             Route::Mapped => {}
         }
-        // In this order: a recall that ends the lease after the check finds the pages.
+        // Record first, then check: a recall that ends the lease after the check must find the pages.
         kernel.caches_pages(self.inode);
-        Ok(!mount.may_cache(known(self.inode)?))
+        Ok(!mount.may_cache(inode_id(self.inode)?))
     }
 }
 
-impl Edge {
+impl Adapter {
     /// Never sets FOPEN_NOFLUSH: only the flush shows that a process has closed a descriptor, which ends its fcntl locks.
     pub(super) fn open_file(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let (mode, may_bypass) = (open_mode(flags.0), self.maps_direct_handles);
-        let work =
-            move |mount: Shared, caller| async move { mount.open_file(&caller, known(inode)?, mode).await };
-        self.serve(request, work, move |done| match done {
+        let work = move |mount: MountRef, caller| async move {
+            mount.open_file(&caller, inode_id(inode)?, mode).await
+        };
+        self.serve(request, work, move |result| match result {
             Ok(file) => {
-                let mut answer = cache_flags(flags.0, file.has_other_writer && may_bypass && !mode.execute);
-                answer.set(FopenFlags::FOPEN_KEEP_CACHE, file.keeps_bytes);
-                reply.opened(FileHandle(file.handle.0), answer);
+                let mut reply_flags =
+                    cache_flags(flags.0, file.has_other_writer && may_bypass && !mode.execute);
+                reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keep_cache);
+                reply.opened(FileHandle(file.handle.0), reply_flags);
             }
             Err(error) => reply.error(error),
         });
@@ -75,12 +78,12 @@ impl Edge {
 
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
         self.kernel.page_reads(io.inode).fetch_add(usize::from(io.route == Route::Cached), Relaxed);
-        let work = move |mount: Shared, _, kernel: Arc<Kernel>| async move {
+        let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
             let drops_pages = io.lease(&mount, &kernel).await?;
             Ok((mount.read(io.handle, io.offset, size as usize).await?, drops_pages))
         };
         let kernel = self.kernel.clone();
-        self.serve_with(request, Ok(kernel.clone()), work, move |done| match done {
+        self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
             Ok((bytes, drops_pages)) => {
                 reply.data(&bytes);
                 if drops_pages {
@@ -105,21 +108,21 @@ impl Edge {
         let reads = self.kernel.page_reads(io.inode).load(Relaxed);
         // Most writes are buffered at once, without a copy for a task. Repeating a part of one below is harmless.
         if !mode.append && !mode.sync && self.mount.is_delegated(io.handle) {
-            let _inside = self.runtime.enter();
+            let _runtime = self.runtime.enter();
             match self.mount.write(io.handle, io.offset, data, mode).now_or_never() {
                 Some(Ok(_)) => return reply.written(length),
                 Some(Err(error)) => return reply.error(errno(&error)),
                 None => {}
             }
         }
-        let work = move |mount: Shared, _, (kernel, data): (Arc<Kernel>, Bytes)| async move {
+        let work = move |mount: MountRef, _, (kernel, data): (Arc<Kernel>, Bytes)| async move {
             let drops_pages = io.lease(&mount, &kernel).await?;
             // The kernel caches an append where it thinks that the file ends.
             let is_misplaced = mount.write(io.handle, io.offset, &data, mode).await? != io.offset;
             Ok(drops_pages || is_misplaced)
         };
         let kernel = self.kernel.clone();
-        let answer = move |done| match done {
+        let respond = move |result| match result {
             Ok(drops_pages) => {
                 // A recall may have dropped the written pages meanwhile, and a read may have loaded the old ones.
                 let is_reloaded = kernel.page_reads(io.inode).load(Relaxed) != reads;
@@ -132,11 +135,11 @@ impl Edge {
             }
             Err(error) => reply.error(error),
         };
-        self.serve_with(request, Ok((self.kernel.clone(), Bytes::copy_from_slice(data))), work, answer);
+        self.serve_with(request, Ok((self.kernel.clone(), Bytes::copy_from_slice(data))), work, respond);
     }
 
-    /// Writes through a handle that bypasses the page cache. Other handles may have cached these pages meanwhile, so
-    /// they are dropped before the answer.
+    /// Writes through a handle that bypasses the page cache. Other handles may have cached these pages
+    /// meanwhile, so they are dropped before the reply.
     pub(super) fn write_uncached(
         &self,
         request: &Request,
@@ -146,23 +149,23 @@ impl Edge {
         reply: ReplyWrite,
     ) {
         let (FileIo { inode, handle, offset, .. }, length) = (io, data.len() as u32);
-        let work = move |mount: Shared, _, data: Bytes| async move {
+        let work = move |mount: MountRef, _, data: Bytes| async move {
             mount.write(handle, offset, &data, mode).await
         };
         let kernel = self.kernel.clone();
-        self.serve_with(request, Ok(Bytes::copy_from_slice(data)), work, move |done| match done {
-            Ok(place) if place == offset && !kernel.may_have_pages(inode) => reply.written(length),
-            Ok(place) => {
-                let span = place.abs_diff(offset) + u64::from(length);
-                kernel.drop_range(inode, place.min(offset), span, move || reply.written(length));
+        self.serve_with(request, Ok(Bytes::copy_from_slice(data)), work, move |result| match result {
+            Ok(written_at) if written_at == offset && !kernel.may_have_pages(inode) => reply.written(length),
+            Ok(written_at) => {
+                let span = written_at.abs_diff(offset) + u64::from(length);
+                kernel.drop_range(inode, written_at.min(offset), span, move || reply.written(length));
             }
             Err(error) => reply.error(error),
         });
     }
 }
 
-/// Does a handle bypass the page cache? One that appends does: the kernel splits a cached write at page borders, and
-/// another mount's append could come between the pieces. O_DIRECT bypasses the cache by itself.
+/// Decides whether a handle bypasses the page cache. Appending handles do: the kernel splits a cached write
+/// at page boundaries, and another mount's append could land between the pieces. O_DIRECT needs no flag.
 pub(super) fn cache_flags(open_flags: i32, is_shared: bool) -> FopenFlags {
     let flags = OFlags::from_bits_retain(open_flags.cast_unsigned());
     let appends = flags.contains(OFlags::APPEND) && flags.intersects(OFlags::WRONLY | OFlags::RDWR);

@@ -1,4 +1,4 @@
-//! Between the kernel's words and ours.
+//! Conversions between FUSE types and MooseNG types.
 
 use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
 use mooseng_client::mount::{OpenMode, Reserve, Seek};
@@ -7,10 +7,10 @@ use mooseng_core::namespace::{Attr, FileKind, NewTime, XattrMode};
 use mooseng_core::time::WallTime;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The size of a read or a write that suits us: standard I/O takes buffers of this size.
+/// Preferred I/O size (`st_blksize`). Stdio sizes its buffers by it.
 const BLOCK_BYTES: u32 = 128 << 10;
 
-/// FUSE calls the root 1, which is a possible number of ours: the two change places.
+/// FUSE requires the root to be inode 1, which is also a valid `InodeId`, so the two numbers are swapped.
 pub(super) fn number(inode: InodeId) -> INodeNo {
     INodeNo(swap_root(inode.raw()))
 }
@@ -60,7 +60,7 @@ pub(super) fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-/// The kind in the upper bits of a mode.
+/// Decodes the file type bits of a mode.
 pub(super) fn kind_of(mode: u32) -> Option<FileKind> {
     match mode & 0o170_000 {
         0 | 0o100_000 => Some(FileKind::Regular),
@@ -74,7 +74,7 @@ pub(super) fn kind_of(mode: u32) -> Option<FileKind> {
     }
 }
 
-/// The twelve bits that a mode keeps.
+/// The twelve permission bits of a mode.
 pub(super) fn permissions(mode: u32) -> u16 {
     (mode & 0o7_777) as u16
 }
@@ -83,7 +83,7 @@ pub(super) fn open_mode(flags: i32) -> OpenMode {
     const ACCESS: i32 = 3;
     const WRITE_ONLY: i32 = 1;
     const READ_WRITE: i32 = 2;
-    // What the kernel calls FMODE_EXEC: a program is being started from the file.
+    // The kernel's FMODE_EXEC: the file is opened for execution.
     const EXECUTE: i32 = 0o40;
     const NO_ATIME: i32 = 0o1_000_000;
     let access = flags & ACCESS;
@@ -96,7 +96,7 @@ pub(super) fn open_mode(flags: i32) -> OpenMode {
     }
 }
 
-/// What fallocate(2) asks for, if we know it.
+/// Decodes a fallocate(2) mode; `None` if unsupported.
 pub(super) fn reserve(mode: i32) -> Option<Reserve> {
     const KEEP_SIZE: i32 = 1;
     const PUNCH_HOLE: i32 = 2;
@@ -112,7 +112,7 @@ pub(super) fn reserve(mode: i32) -> Option<Reserve> {
     }
 }
 
-/// What setxattr(2) may find; both flags together make no sense.
+/// Decodes setxattr(2) flags. Setting both is invalid.
 pub(super) fn xattr_mode(flags: i32) -> Option<XattrMode> {
     const CREATE: i32 = 1;
     const REPLACE: i32 = 2;
@@ -124,7 +124,7 @@ pub(super) fn xattr_mode(flags: i32) -> Option<XattrMode> {
     }
 }
 
-/// What lseek(2) looks for; the kernel does the other kinds itself.
+/// Decodes SEEK_DATA and SEEK_HOLE. The kernel handles other seeks itself.
 pub(super) fn seek(whence: i32) -> Option<Seek> {
     const DATA: i32 = 3;
     const HOLE: i32 = 4;
@@ -140,10 +140,10 @@ fn system_time(time: WallTime) -> SystemTime {
     if time.0 >= 0 { UNIX_EPOCH + distance } else { UNIX_EPOCH - distance }
 }
 
-/// Times that 63 bits of nanoseconds cannot hold become the nearest that they can.
+/// Converts a time from fuser, clamped to the range of `i64` nanoseconds.
 ///
-/// The kernel counts nanoseconds onward from a second before the epoch as from any other; fuser goes that
-/// much further back, which is undone here.
+/// The kernel always adds the nanoseconds to the seconds. Before the epoch fuser subtracts them instead,
+/// which this function undoes.
 fn wall_time(time: SystemTime) -> WallTime {
     let (seconds, nanos) = match time.duration_since(UNIX_EPOCH) {
         Ok(after) => (i128::from(after.as_secs()), after.subsec_nanos()),
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_root_is_called_one_and_nobody_is_lost_for_it() {
+    fn root_maps_to_inode_one_without_collisions() {
         assert_eq!(number(InodeId::ROOT), INodeNo::ROOT);
         let first_file = InodeId::from_raw(1).unwrap();
         for id in [InodeId::ROOT, first_file, InodeId::from_raw(77).unwrap()] {
@@ -176,28 +176,28 @@ mod tests {
     }
 
     #[test]
-    fn times_of_any_century_come_back() {
-        // As fuser reads what the kernel says.
-        let heard = |seconds: i64, nanos: u32| match u64::try_from(seconds) {
+    fn timestamps_round_trip_or_clamp() {
+        // Mirrors how fuser decodes a kernel timestamp.
+        let from_kernel = |seconds: i64, nanos: u32| match u64::try_from(seconds) {
             Ok(seconds) => UNIX_EPOCH + Duration::new(seconds, nanos),
             Err(_) => UNIX_EPOCH - Duration::new(seconds.unsigned_abs(), nanos),
         };
         for (seconds, nanos) in [(0, 0), (0, 1), (-1, 999_999_999), (1_700_000_000, 123_456_789), (-77, 5)] {
-            let wall = wall_time(heard(seconds, nanos));
+            let wall = wall_time(from_kernel(seconds, nanos));
             assert_eq!(wall, WallTime(seconds * 1_000_000_000 + i64::from(nanos)));
-            let told = system_time(wall).duration_since(UNIX_EPOCH);
-            let told = told.map_or_else(
+            let reported = system_time(wall).duration_since(UNIX_EPOCH);
+            let reported = reported.map_or_else(
                 |before| -(before.duration().as_nanos() as i64),
                 |after| after.as_nanos() as i64,
             );
-            assert_eq!(WallTime(told), wall);
+            assert_eq!(WallTime(reported), wall);
         }
-        assert_eq!(wall_time(heard(1 << 40, 0)), WallTime(i64::MAX));
-        assert_eq!(wall_time(heard(i64::MIN, 0)), WallTime(i64::MIN));
+        assert_eq!(wall_time(from_kernel(1 << 40, 0)), WallTime(i64::MAX));
+        assert_eq!(wall_time(from_kernel(i64::MIN, 0)), WallTime(i64::MIN));
     }
 
     #[test]
-    fn flags_say_what_a_file_is_opened_for() {
+    fn decodes_open_flags() {
         let (read, write) = (true, true);
         let none = OpenMode::default();
         assert_eq!(open_mode(0o100_000), OpenMode { read, ..none });
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_of_a_mode_is_told() {
+    fn decodes_file_type_and_permissions() {
         assert_eq!(kind_of(0o010_644), Some(FileKind::Fifo));
         assert_eq!(kind_of(0o644), Some(FileKind::Regular));
         assert_eq!(kind_of(0o150_000), None);

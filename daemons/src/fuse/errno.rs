@@ -1,4 +1,4 @@
-//! The one place where an error becomes a number.
+//! The only mapping from errors to errno values.
 
 use fuser::Errno;
 use mooseng_client::mount::FsError;
@@ -8,7 +8,7 @@ pub(super) fn errno(error: &FsError) -> Errno {
     match error {
         FsError::Refused(refusal) => refused(*refusal),
         FsError::TimedOut { .. } => Errno::ETIMEDOUT,
-        FsError::SessionLost | FsError::Overtaken | FsError::Io { .. } => Errno::EIO,
+        FsError::SessionLost | FsError::Fenced | FsError::Io { .. } => Errno::EIO,
         FsError::BadHandle => Errno::EBADF,
         FsError::TooManyHandles => Errno::ENFILE,
         FsError::Unsupported => Errno::EOPNOTSUPP,
@@ -29,7 +29,7 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::TooManyLinks => Errno::EMLINK,
         Refusal::NotPermitted => Errno::EPERM,
         Refusal::AccessDenied => Errno::EACCES,
-        // The kernel walks the path once more when it meets this.
+        // ESTALE makes the kernel retry the path lookup.
         Refusal::Stale => Errno::ESTALE,
         Refusal::NoSpace => Errno::ENOSPC,
         Refusal::NoAttribute => Errno::NO_XATTR,
@@ -38,7 +38,8 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::Locked => Errno::EAGAIN,
         Refusal::TooManyLocks => Errno::ENOLCK,
         Refusal::Deadlock => Errno::EDEADLK,
-        // Between the client and the service: an application meets it when they have lost each other.
+        // Internal to the protocol. Applications see these only if the client and the service are out of
+        // sync.
         Refusal::NotPending | Refusal::TooManyPending | Refusal::TooFragmented | Refusal::Conflict => {
             Errno::EIO
         }
@@ -49,9 +50,9 @@ fn refused(refusal: Refusal) -> Errno {
 mod tests {
     use super::*;
 
-    /// What applications are promised, by number: the table in docs/posix.md.
+    /// Mirrors the errno table in docs/posix.md.
     #[test]
-    fn every_error_has_its_number() {
+    fn errors_map_to_documented_errnos() {
         let last = String::new();
         for (error, number) in [
             (FsError::Refused(Refusal::NotPermitted), 1),
@@ -60,7 +61,7 @@ mod tests {
             (FsError::Refused(Refusal::NoAttribute), 61),
             (FsError::Refused(Refusal::Unsupported), 95),
             (FsError::SessionLost, 5),
-            (FsError::Overtaken, 5),
+            (FsError::Fenced, 5),
             (FsError::Io { what: String::new() }, 5),
             (FsError::Refused(Refusal::NotPending), 5),
             (FsError::BadHandle, 9),

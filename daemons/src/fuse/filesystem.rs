@@ -1,10 +1,10 @@
-//! The kernel's requests, one by one: each asks the mount and answers.
+//! The FUSE request handlers. Each calls the mount and replies.
 
+use super::adapter::{Adapter, MountRef, entry_key, inode_id, reply_empty, reply_xattr};
 use super::contents::{FileIo, Route};
 use super::convert::{
     file_type, kind_of, new_time, number, open_mode, permissions, reserve, seek, xattr_mode,
 };
-use super::edge::{Edge, Shared, empty, known, place, sized};
 use super::errno::errno;
 use super::locks::LockRequest;
 use super::process::Process;
@@ -15,7 +15,7 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
     ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use mooseng_client::mount::{FsError, Handle, NewInode, Space, WriteMode, xattr_there};
+use mooseng_client::mount::{FsError, FsSpace, HandleId, NewInode, WriteMode, xattr_lookup_name};
 use mooseng_core::namespace::{
     Access, AttrChange, Caller, NAME_BYTES_MAX, Refusal, RenameMode, SET_GID, Target, XattrName,
 };
@@ -26,12 +26,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// What the kernel may do: look up in one directory side by side, keep what links say (they never
-/// change), leave it to us to clear set-id bits when somebody writes, list with attributes where they are looked
-/// at, ask us for file locks, so that they hold on all mounts, and look up `.` and `..`, so that file handles
-/// outlive its cache.
-const WANTED: [InitFlags; 9] = [
-    // Direct reads and writes of libaio and io_uring go out side by side.
+/// Capabilities requested from the kernel: parallel lookups in a directory, cached symlinks (they never
+/// change), clearing of set-id bits by the file system, adaptive READDIRPLUS, file locks (so that they hold
+/// across mounts), and lookups of `.` and `..` (so that file handles outlive the kernel's cache).
+const CAPABILITIES: [InitFlags; 9] = [
+    // Direct I/O from libaio and io_uring runs in parallel.
     InitFlags::FUSE_ASYNC_DIO,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_CACHE_SYMLINKS,
@@ -42,26 +41,26 @@ const WANTED: [InitFlags; 9] = [
     InitFlags::FUSE_FLOCK_LOCKS,
     InitFlags::FUSE_EXPORT_SUPPORT,
 ];
-/// The longest write that the kernel sends at once.
+/// Max size of one write request.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Max read-ahead and write-back requests in flight. With a low limit, read-ahead that waits for another client would
 /// block the write-back that this client waits for.
 const BACKGROUND_MAX: u16 = u16::MAX;
-/// Lines of a directory taken at a time: more than fit the kernel's buffer.
-const LINES_MAX: usize = 1_000;
-const LINES_WITH_ATTRIBUTES_MAX: usize = 256;
-/// The most that is copied at once: the answer has 32 bits for how much it was.
+/// Directory entries fetched per request: more than fit the kernel's buffer.
+const READDIR_ENTRIES_MAX: usize = 1_000;
+const READDIRPLUS_ENTRIES_MAX: usize = 256;
+/// Max bytes per copy_file_range request. The reply's length field has 32 bits.
 const COPY_BYTES_MAX: u64 = 1 << 30;
-/// What room is counted in.
+/// Block size reported by statfs.
 const SPACE_BLOCK_BYTES: u32 = 4_096;
 const O_EXCL: i32 = 0o200;
 const O_APPEND: i32 = 0o2000;
 
-impl Filesystem for Edge {
+impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // What an older kernel lacks is only slower.
-        for wanted in WANTED {
-            let _ = config.add_capabilities(wanted);
+        // Ignore capabilities that an older kernel lacks.
+        for capability in CAPABILITIES {
+            let _ = config.add_capabilities(capability);
         }
         self.maps_direct_handles = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         let _ = config.set_max_write(WRITE_BYTES_MAX);
@@ -73,22 +72,22 @@ impl Filesystem for Edge {
         if let b"." | b".." = name.as_bytes() {
             return self.lookup_dot(request, parent, name == "..", reply);
         }
-        let work = move |mount: Shared, caller, (parent, name)| async move {
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.lookup(&caller, parent, name).await
         };
-        self.serve_entry(request, place(parent, name), work, reply);
+        self.serve_entry(request, entry_key(parent, name), work, reply);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let work = move |mount: Shared, caller| async move {
-            let inode = known(ino)?;
+        let work = move |mount: MountRef, caller| async move {
+            let inode = inode_id(ino)?;
             match mount.getattr(&caller, inode).await {
                 Err(stale @ FsError::Refused(Refusal::Stale)) => mount.removed_directory(inode).ok_or(stale),
                 found => found,
             }
         };
-        let teller = self.teller();
-        self.serve(request, work, move |done| teller.attribute(reply, done));
+        let replier = self.replier();
+        self.serve(request, work, move |result| replier.attribute(reply, result));
     }
 
     fn setattr(
@@ -118,22 +117,24 @@ impl Filesystem for Edge {
             mtime: mtime.map(new_time),
             by_handle: false,
         };
-        // Whether a set-gid bit stays depends on the groups of who sets it, without a refusal to tell.
-        let through = fh.map(|FileHandle(handle)| Handle(handle));
+        // The caller's groups decide whether the set-gid bit stays, and no refusal would trigger their
+        // lookup.
+        let handle = fh.map(|FileHandle(handle)| HandleId(handle));
         let process = Process::of(request);
-        let asks_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
-        let work = move |mount: Shared, caller: Caller| async move {
-            let groups = if asks_groups && !caller.is_root() { process.groups() } else { caller.groups };
+        let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
+        let work = move |mount: MountRef, caller: Caller| async move {
+            let groups = if needs_groups && !caller.is_root() { process.groups() } else { caller.groups };
             let caller = Caller { groups, ..caller };
-            mount.setattr(&caller, known(ino)?, through, change).await
+            mount.setattr(&caller, inode_id(ino)?, handle, change).await
         };
-        let teller = self.teller();
-        self.serve(request, work, move |done| teller.attribute(reply, done));
+        let replier = self.replier();
+        self.serve(request, work, move |result| replier.attribute(reply, result));
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        let work = move |mount: Shared, caller| async move { mount.readlink(&caller, known(ino)?).await };
-        self.serve(request, work, |done| match done {
+        let work =
+            move |mount: MountRef, caller| async move { mount.readlink(&caller, inode_id(ino)?).await };
+        self.serve(request, work, |result| match result {
             Ok(target) => reply.data(target.as_bytes()),
             Err(error) => reply.error(error),
         });
@@ -149,11 +150,11 @@ impl Filesystem for Edge {
         rdev: u32,
         reply: ReplyEntry,
     ) {
-        let work = move |mount: Shared, caller, (parent, name)| async move {
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
             let kind = kind_of(mode).ok_or(FsError::Refused(Refusal::Invalid))?;
             mount.mknod(&caller, parent, name, NewInode { kind, mode: permissions(mode), rdev }).await
         };
-        self.serve_entry(request, place(parent, name), work, reply);
+        self.serve_entry(request, entry_key(parent, name), work, reply);
     }
 
     fn mkdir(
@@ -165,24 +166,24 @@ impl Filesystem for Edge {
         _umask: u32,
         reply: ReplyEntry,
     ) {
-        let work = move |mount: Shared, caller, (parent, name)| async move {
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.mkdir(&caller, parent, name, permissions(mode)).await
         };
-        self.serve_entry(request, place(parent, name), work, reply);
+        self.serve_entry(request, entry_key(parent, name), work, reply);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let work = move |mount: Shared, caller, (parent, name)| async move {
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.unlink(&caller, parent, name).await
         };
-        self.serve_with(request, place(parent, name), work, |done| empty(reply, done));
+        self.serve_with(request, entry_key(parent, name), work, |result| reply_empty(reply, result));
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let work = move |mount: Shared, caller, (parent, name)| async move {
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.rmdir(&caller, parent, name).await
         };
-        self.serve_with(request, place(parent, name), work, |done| empty(reply, done));
+        self.serve_with(request, entry_key(parent, name), work, |result| reply_empty(reply, result));
     }
 
     fn symlink(
@@ -194,11 +195,11 @@ impl Filesystem for Edge {
         reply: ReplyEntry,
     ) {
         let target = Target::new(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
-        let work = move |mount: Shared, caller, (parent, name)| {
+        let work = move |mount: MountRef, caller, (parent, name)| {
             let target = target.clone();
             async move { mount.symlink(&caller, parent, name, target?).await }
         };
-        self.serve_entry(request, place(parent, link_name), work, reply);
+        self.serve_entry(request, entry_key(parent, link_name), work, reply);
     }
 
     fn rename(
@@ -215,25 +216,25 @@ impl Filesystem for Edge {
             flags if flags.is_empty() => Ok(RenameMode::Replace),
             RenameFlags::RENAME_NOREPLACE => Ok(RenameMode::Keep),
             RenameFlags::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
-            // RENAME_WHITEOUT makes devices for overlays to find; and no two flags go together.
+            // RENAME_WHITEOUT (for overlayfs) is unsupported, and flags cannot be combined.
             _ => Err(FsError::Refused(Refusal::Invalid)),
         };
-        let needed = || Ok((place(parent, name)?, place(newparent, newname)?, mode?));
-        let needed: Result<_, FsError> = needed();
-        if let Ok((source, target, mode)) = &needed {
-            self.kernel.moves_name(source, target, *mode == RenameMode::Exchange);
+        let args = || Ok((entry_key(parent, name)?, entry_key(newparent, newname)?, mode?));
+        let args: Result<_, FsError> = args();
+        if let Ok((source, target, mode)) = &args {
+            self.kernel.before_rename(source, target, *mode == RenameMode::Exchange);
         }
-        let work = move |mount: Shared, caller, (source, target, mode)| async move {
+        let work = move |mount: MountRef, caller, (source, target, mode)| async move {
             mount.rename(&caller, source, target, mode).await
         };
-        self.serve_with(request, needed, work, |done| empty(reply, done));
+        self.serve_with(request, args, work, |result| reply_empty(reply, result));
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        let work = move |mount: Shared, caller, (parent, name)| async move {
-            mount.link(&caller, known(ino)?, parent, name).await
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
+            mount.link(&caller, inode_id(ino)?, parent, name).await
         };
-        self.serve_entry(request, place(newparent, newname), work, reply);
+        self.serve_entry(request, entry_key(newparent, newname), work, reply);
     }
 
     fn setxattr(
@@ -246,43 +247,48 @@ impl Filesystem for Edge {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let needed = || {
+        let args = || {
             let mode = xattr_mode(flags).ok_or(FsError::Refused(Refusal::Invalid))?;
             let name = XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?;
             Ok((name, Bytes::copy_from_slice(value), mode))
         };
-        let work = move |mount: Shared, caller, (name, value, mode)| async move {
-            mount.setxattr(&caller, known(ino)?, name, value, mode).await
+        let work = move |mount: MountRef, caller, (name, value, mode)| async move {
+            mount.setxattr(&caller, inode_id(ino)?, name, value, mode).await
         };
-        self.serve_with(request, needed(), work, |done| empty(reply, done));
+        self.serve_with(request, args(), work, |result| reply_empty(reply, result));
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let work = move |mount: Shared, caller, name| async move {
-            mount.getxattr(&caller, known(ino)?, name).await
+        let work = move |mount: MountRef, caller, name| async move {
+            mount.getxattr(&caller, inode_id(ino)?, name).await
         };
-        self.serve_with(request, xattr_there(name.as_bytes()), work, move |done| sized(reply, size, done));
+        self.serve_with(request, xattr_lookup_name(name.as_bytes()), work, move |result| {
+            reply_xattr(reply, size, result)
+        });
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let work = move |mount: Shared, caller| async move { mount.listxattr(&caller, known(ino)?).await };
-        self.serve(request, work, move |done| sized(reply, size, done));
+        let work =
+            move |mount: MountRef, caller| async move { mount.listxattr(&caller, inode_id(ino)?).await };
+        self.serve(request, work, move |result| reply_xattr(reply, size, result));
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let work = move |mount: Shared, caller, name| async move {
-            mount.removexattr(&caller, known(ino)?, name).await
+        let work = move |mount: MountRef, caller, name| async move {
+            mount.removexattr(&caller, inode_id(ino)?, name).await
         };
-        self.serve_with(request, xattr_there(name.as_bytes()), work, |done| empty(reply, done));
+        self.serve_with(request, xattr_lookup_name(name.as_bytes()), work, |result| {
+            reply_empty(reply, result)
+        });
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        let work = move |mount: Shared, caller| async move {
+        let work = move |mount: MountRef, caller| async move {
             let bits = (mask.bits() & 7) as u8;
             let access = Access::new(bits).ok_or(FsError::Refused(Refusal::Invalid))?;
-            mount.access(&caller, known(ino)?, access).await
+            mount.access(&caller, inode_id(ino)?, access).await
         };
-        self.serve(request, work, |done| empty(reply, done));
+        self.serve(request, work, |result| reply_empty(reply, result));
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -299,13 +305,13 @@ impl Filesystem for Edge {
         flags: i32,
         reply: ReplyCreate,
     ) {
-        let place = place(parent, name);
-        let (teller, at) = (self.teller(), place.clone());
+        let entry_key = entry_key(parent, name);
+        let (replier, key) = (self.replier(), entry_key.clone());
         let exclusive = flags & O_EXCL != 0;
-        let work = move |mount: Shared, caller, place| async move {
-            mount.create(&caller, place, permissions(mode), open_mode(flags), exclusive).await
+        let work = move |mount: MountRef, caller, entry_key| async move {
+            mount.create(&caller, entry_key, permissions(mode), open_mode(flags), exclusive).await
         };
-        self.serve_with(request, place, work, move |done| teller.created(reply, &at, flags, done));
+        self.serve_with(request, entry_key, work, move |result| replier.created(reply, &key, flags, result));
     }
 
     fn read(
@@ -319,7 +325,7 @@ impl Filesystem for Edge {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, route: Route::of(lock_owner) };
+        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route: Route::of(lock_owner) };
         self.read_file(request, io, size, reply);
     }
 
@@ -335,10 +341,10 @@ impl Filesystem for Edge {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        // What the kernel writes back from a mapping has its place, however the file was opened.
+        // Write-back of a mapped page goes to its own offset, even with O_APPEND.
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let route = if mapped { Route::Mapped } else { Route::of(lock_owner) };
-        let io = FileIo { inode: ino, handle: Handle(fh.0), offset, route };
+        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route };
         let open_flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let mode = WriteMode {
             append: flags.0 & O_APPEND != 0 && !mapped,
@@ -361,17 +367,18 @@ impl Filesystem for Edge {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let work =
-            move |mount: Shared, _| async move { mount.close_descriptor(Handle(fh.0), lock_owner.0).await };
-        self.serve(request, work, |done| empty(reply, done));
+        let work = move |mount: MountRef, _| async move {
+            mount.close_descriptor(HandleId(fh.0), lock_owner.0).await
+        };
+        self.serve(request, work, |result| reply_empty(reply, result));
     }
 
     fn fsync(&self, request: &Request, _ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let work = move |mount: Shared, _| async move { mount.fsync(Handle(fh.0)).await };
-        self.serve(request, work, |done| empty(reply, done));
+        let work = move |mount: MountRef, _| async move { mount.fsync(HandleId(fh.0)).await };
+        self.serve(request, work, |result| reply_empty(reply, result));
     }
 
-    /// Nobody waits for it, whatever comes of it.
+    /// Never interrupted: no process waits for the result.
     fn release(
         &self,
         request: &Request,
@@ -382,8 +389,8 @@ impl Filesystem for Edge {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let work = move |mount: Shared, _| async move { mount.release(Handle(fh.0)).await };
-        self.serve_until(request, std::future::pending(), work, |done| empty(reply, done));
+        let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
+        self.serve_until(request, std::future::pending(), work, |result| reply_empty(reply, result));
     }
 
     fn getlk(
@@ -400,7 +407,7 @@ impl Filesystem for Edge {
     ) {
         self.get_lock(
             request,
-            LockRequest { handle: Handle(fh.0), owner: lock_owner.0, start, end, typ, pid },
+            LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid },
             reply,
         );
     }
@@ -418,8 +425,8 @@ impl Filesystem for Edge {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let asked = LockRequest { handle: Handle(fh.0), owner: lock_owner.0, start, end, typ, pid };
-        self.set_lock(request, ino, asked, sleep, reply);
+        let lock = LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid };
+        self.set_lock(request, ino, lock, sleep, reply);
     }
 
     fn fallocate(
@@ -432,14 +439,14 @@ impl Filesystem for Edge {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let work = move |mount: Shared, caller| async move {
-            let what = reserve(mode).ok_or(FsError::Unsupported)?;
-            mount.reserve(&caller, Handle(fh.0), offset, length, what).await
+        let work = move |mount: MountRef, caller| async move {
+            let action = reserve(mode).ok_or(FsError::Unsupported)?;
+            mount.reserve(&caller, HandleId(fh.0), offset, length, action).await
         };
-        self.serve(request, work, |done| empty(reply, done));
+        self.serve(request, work, |result| reply_empty(reply, result));
     }
 
-    /// Told EOPNOTSUPP, the kernel reads and writes the bytes. (Told ENOSYS, it would not ask again.)
+    /// On EOPNOTSUPP the kernel falls back to read and write. ENOSYS would disable the request permanently.
     fn copy_file_range(
         &self,
         request: &Request,
@@ -453,12 +460,12 @@ impl Filesystem for Edge {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let (source, target) = ((Handle(fh_in.0), offset_in), (Handle(fh_out.0), offset_out));
+        let (source, target) = ((HandleId(fh_in.0), offset_in), (HandleId(fh_out.0), offset_out));
         let length = len.min(COPY_BYTES_MAX);
-        let work = move |mount: Shared, caller| async move {
+        let work = move |mount: MountRef, caller| async move {
             mount.copy_range(&caller, source, target, length).await
         };
-        self.serve(request, work, |done| match done {
+        self.serve(request, work, |result| match result {
             Ok(copied) => reply.written(u32::try_from(copied).unwrap_or(u32::MAX)),
             Err(error) => reply.error(error),
         });
@@ -473,14 +480,14 @@ impl Filesystem for Edge {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let work = move |mount: Shared, _| async move {
-            let what = seek(whence).ok_or(FsError::Refused(Refusal::Invalid))?;
+        let work = move |mount: MountRef, _| async move {
+            let target = seek(whence).ok_or(FsError::Refused(Refusal::Invalid))?;
             match u64::try_from(offset) {
-                Ok(from) => mount.seek(Handle(fh.0), from, what).await,
+                Ok(from) => mount.seek(HandleId(fh.0), from, target).await,
                 Err(_) => Ok(None),
             }
         };
-        self.serve(request, work, |done| match done {
+        self.serve(request, work, |result| match result {
             Ok(Some(found)) => reply.offset(i64::try_from(found).unwrap_or(i64::MAX)),
             Ok(None) => reply.error(Errno::ENXIO),
             Err(error) => reply.error(error),
@@ -489,10 +496,10 @@ impl Filesystem for Edge {
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let keeps_atime = open_mode(flags.0).keeps_atime;
-        let work = move |mount: Shared, caller| async move {
-            mount.opendir(&caller, known(ino)?, keeps_atime).await
+        let work = move |mount: MountRef, caller| async move {
+            mount.opendir(&caller, inode_id(ino)?, keeps_atime).await
         };
-        self.serve(request, work, move |done| match done {
+        self.serve(request, work, move |result| match result {
             Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
             Err(error) => reply.error(error),
         });
@@ -506,13 +513,14 @@ impl Filesystem for Edge {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let work =
-            move |mount: Shared, _| async move { mount.readdir(Handle(fh.0), offset, LINES_MAX).await };
-        self.serve(request, work, |done| match done {
-            Ok(lines) => {
-                for line in lines {
-                    let name = OsStr::from_bytes(&line.name);
-                    if reply.add(number(line.inode), line.offset, file_type(line.kind), name) {
+        let work = move |mount: MountRef, _| async move {
+            mount.readdir(HandleId(fh.0), offset, READDIR_ENTRIES_MAX).await
+        };
+        self.serve(request, work, |result| match result {
+            Ok(entries) => {
+                for entry in entries {
+                    let name = OsStr::from_bytes(&entry.name);
+                    if reply.add(number(entry.inode), entry.offset, file_type(entry.kind), name) {
                         break;
                     }
                 }
@@ -522,8 +530,7 @@ impl Filesystem for Edge {
         });
     }
 
-    /// With the attributes, which are asked for side by side: whoever looks at each of them in turn, as `ls -l`
-    /// does, finds them known.
+    /// Fetches the attributes in parallel, so that a later stat of each entry, as in `ls -l`, hits the cache.
     fn readdirplus(
         &self,
         request: &Request,
@@ -532,12 +539,12 @@ impl Filesystem for Edge {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let work = move |mount: Shared, _| async move {
-            mount.readdir_with_attributes(Handle(fh.0), offset, LINES_WITH_ATTRIBUTES_MAX).await
+        let work = move |mount: MountRef, _| async move {
+            mount.readdir_with_attributes(HandleId(fh.0), offset, READDIRPLUS_ENTRIES_MAX).await
         };
-        let teller = self.teller();
-        self.serve(request, work, move |done| match done {
-            Ok(lines) => teller.lines(reply, ino, &lines),
+        let replier = self.replier();
+        self.serve(request, work, move |result| match result {
+            Ok(entries) => replier.entries(reply, ino, &entries),
             Err(error) => reply.error(error),
         });
     }
@@ -550,13 +557,13 @@ impl Filesystem for Edge {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        empty(reply, self.mount.releasedir(Handle(fh.0)).map_err(|error| errno(&error)));
+        reply_empty(reply, self.mount.releasedir(HandleId(fh.0)).map_err(|error| errno(&error)));
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let work = move |mount: Shared, _| async move { mount.space(known(ino)?).await };
-        self.serve(request, work, |done| match done {
-            Ok((Space { total, free }, inodes)) => {
+        let work = move |mount: MountRef, _| async move { mount.space(inode_id(ino)?).await };
+        self.serve(request, work, |result| match result {
+            Ok((FsSpace { total, free }, inodes)) => {
                 let blocks = |bytes: u64| bytes / u64::from(SPACE_BLOCK_BYTES);
                 let (block, name) = (SPACE_BLOCK_BYTES, NAME_BYTES_MAX as u32);
                 let (total, free) = (blocks(total), blocks(free));
@@ -567,7 +574,7 @@ impl Filesystem for Edge {
         });
     }
 
-    /// What was answered is durable already.
+    /// Directory changes are already durable when they are acknowledged.
     fn fsyncdir(
         &self,
         _request: &Request,

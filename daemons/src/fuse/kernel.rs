@@ -1,22 +1,21 @@
-//! What the kernel may believe, and that it is told in time when it may not any more.
+//! Keeps the kernel's entry, attribute and page caches coherent with the mount's leases.
 //!
-//! An answer says for how long it is true: as long as the mount's lease. It is sent while `told` is locked,
-//! and written down there, so whoever drops something from the cache and then looks into `told` finds every
-//! answer that the kernel has of it.
+//! A reply's TTL never exceeds the lease. Each cacheable reply is recorded in `cache` and sent under its
+//! lock. So an invalidation that first clears the mount's cache and then takes this lock finds every affected
+//! reply.
 //!
-//! The kernel locks a directory while it makes, removes or looks up something in it, and to be told of a
-//! name it needs that lock. What it waits for in a directory may in turn wait for our recall to be dealt
-//! with, so nobody waits for it for longer than [`FORGET_MAX`]; the names are forgotten as soon as the
-//! directory is free, or when they run out.
+//! Invalidating an entry needs the kernel's directory lock, which is held during a create, remove or lookup.
+//! That operation may itself wait for the recall to finish, so a recall waits at most [`INVALIDATE_TIMEOUT`].
+//! The entries then expire once the directory is unlocked or their TTL ends.
 
 use super::convert::{inode, number};
-use super::notices::Notices;
-use super::told::{Taken, Told};
+use super::kernel_cache::{KernelCache, StaleItems};
+use super::notifier::Notifier;
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join, ready};
-use mooseng_client::cache::{Beyond, Dropped};
+use mooseng_client::cache::{CacheListener, Invalidation};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
 use std::collections::BTreeSet;
@@ -27,20 +26,20 @@ use tokio::runtime;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// How long it is waited for that the kernel forgets.
-const FORGET_MAX: Duration = Duration::from_millis(50);
-/// An answer that was sent just before may be taken in just after: it is told once more after this.
-const ONCE_MORE_AFTER: Duration = Duration::from_millis(5);
-/// If dropping the pages of a file takes so long, the next files do not wait for it.
+/// Max wait for the kernel to process an invalidation.
+const INVALIDATE_TIMEOUT: Duration = Duration::from_millis(50);
+/// The kernel may apply a recent reply just after its invalidation, so that is repeated after this delay.
+const REPEAT_AFTER: Duration = Duration::from_millis(5);
+/// If dropping one file's pages takes this long, the remaining files do not wait for it.
 const STUCK_AFTER: Duration = Duration::from_millis(10);
-/// Files share so many counters. A prime, because inode numbers are regular.
+/// Number of read counters, shared by all files. Prime, because inode numbers follow a pattern.
 const READ_COUNTERS: usize = 1_021;
 
 pub(super) struct Kernel {
     runtime: runtime::Handle,
-    /// Nothing lasting is told before it is there.
-    notices: OnceLock<Arc<Notices>>,
-    told: Mutex<Told>,
+    /// Replies are not cacheable until this is set.
+    notifier: OnceLock<Arc<Notifier>>,
+    cache: Mutex<KernelCache>,
     page_reads: [AtomicUsize; READ_COUNTERS],
 }
 
@@ -48,38 +47,38 @@ impl Kernel {
     pub(super) fn new(runtime: runtime::Handle) -> Self {
         Self {
             runtime,
-            notices: OnceLock::new(),
-            told: Mutex::default(),
+            notifier: OnceLock::new(),
+            cache: Mutex::default(),
             page_reads: [const { AtomicUsize::new(0) }; _],
         }
     }
 
-    /// From now on the kernel can be told otherwise, so it may believe something.
-    pub(super) fn connect(&self, notices: Notices) {
-        let _ = self.notices.set(Arc::new(notices));
+    /// Enables invalidations, and with them cacheable replies.
+    pub(super) fn connect(&self, notifier: Notifier) {
+        let _ = self.notifier.set(Arc::new(notifier));
     }
 
-    /// To tell the kernel something that lasts. It is sent while this is held.
-    pub(super) fn tell(&self) -> Telling<'_> {
-        let (mut told, now) = (self.lock(), Instant::now());
-        let may_last = self.notices.get().is_some() && told.has_room(now);
-        Telling { told, now, may_last }
+    /// Begins a cacheable reply. Send the reply before dropping the guard.
+    pub(super) fn begin_reply(&self) -> ReplyGuard<'_> {
+        let (mut cache, now) = (self.lock(), Instant::now());
+        let cacheable = self.notifier.get().is_some() && cache.has_capacity(now);
+        ReplyGuard { cache, now, cacheable }
     }
 
-    /// The kernel is about to give what has the first name the second one, or to exchange them.
-    pub(super) fn moves_name(&self, from: &(InodeId, Name), to: &(InodeId, Name), exchanges: bool) {
+    /// Records that the kernel is about to rename `from` to `to`, or to exchange them.
+    pub(super) fn before_rename(&self, from: &(InodeId, Name), to: &(InodeId, Name), exchanges: bool) {
         let now = Instant::now();
         let [from, to] = [from, to].map(|(parent, name)| (*parent, Bytes::copy_from_slice(name.as_bytes())));
         let [from, to] = [(from.0, &from.1), (to.0, &to.1)];
-        let mut told = self.lock();
-        told.moves([from, to], now);
+        let mut cache = self.lock();
+        cache.rename([from, to], now);
         if exchanges {
-            told.moves([to, from], now);
+            cache.rename([to, from], now);
         }
     }
 
-    /// The kernel is about to put pages of a file into its cache. It is told to drop them when the mount gives the
-    /// file's delegation back.
+    /// Records that the kernel is about to cache pages of a file. They are invalidated when the mount returns
+    /// the file's delegation.
     pub(super) fn caches_pages(&self, number: INodeNo) {
         if let Ok(inode) = inode(number) {
             self.lock().contents(inode);
@@ -95,13 +94,13 @@ impl Kernel {
         inode(number).is_ok_and(|inode| self.lock().has_contents(inode))
     }
 
-    /// Drops what is cached of a file's data, and then does what was to come after that. It may wait for reads
-    /// of the file that are under way, so it has a thread of its own.
+    /// Drops a file's cached pages, then calls `after`. Uses a blocking thread, because the kernel waits for
+    /// the file's reads in flight.
     pub(super) fn drop_contents(&self, inode: INodeNo, after: impl FnOnce() + Send + 'static) {
         self.drop_range(inode, 0, 0, after);
     }
 
-    /// The same for the pages of a range. Length 0 means up to the end.
+    /// Like [`Self::drop_contents`], for a range. Length 0 means up to the end.
     pub(super) fn drop_range(
         &self,
         inode: INodeNo,
@@ -109,66 +108,66 @@ impl Kernel {
         length: u64,
         after: impl FnOnce() + Send + 'static,
     ) {
-        let notices = self.notices.get().cloned();
+        let notifier = self.notifier.get().cloned();
         self.runtime.spawn_blocking(move || {
-            if let Some(notices) = notices {
-                notices.contents(inode, offset, length);
+            if let Some(notifier) = notifier {
+                notifier.contents(inode, offset, length);
             }
             after();
         });
     }
 
-    fn lock(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, KernelCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// An answer that is about to be sent.
-pub(super) struct Telling<'a> {
-    told: MutexGuard<'a, Told>,
+/// Locks the [`KernelCache`] while a reply is recorded and sent.
+pub(super) struct ReplyGuard<'a> {
+    cache: MutexGuard<'a, KernelCache>,
     now: Instant,
-    may_last: bool,
+    cacheable: bool,
 }
 
-impl Telling<'_> {
-    /// For how long the kernel may believe attributes that are true for so long.
-    pub(super) fn attributes(&mut self, inode: InodeId, true_for: Duration) -> Option<Duration> {
-        let lifetime = self.lifetime(true_for)?;
-        self.told.attributes(inode, self.now, true_for);
-        Some(lifetime)
+impl ReplyGuard<'_> {
+    /// Records the attributes and returns their TTL; `None` if the kernel must not cache them.
+    pub(super) fn attributes(&mut self, inode: InodeId, valid_for: Duration) -> Option<Duration> {
+        let ttl = self.ttl(valid_for)?;
+        self.cache.attributes(inode, self.now, valid_for);
+        Some(ttl)
     }
 
-    pub(super) fn name(&mut self, parent: InodeId, name: &[u8], true_for: Duration) -> Option<Duration> {
-        let lifetime = self.lifetime(true_for)?;
-        self.told.name(parent, Bytes::copy_from_slice(name), self.now, true_for);
-        Some(lifetime)
+    pub(super) fn name(&mut self, parent: InodeId, name: &[u8], valid_for: Duration) -> Option<Duration> {
+        let ttl = self.ttl(valid_for)?;
+        self.cache.name(parent, Bytes::copy_from_slice(name), self.now, valid_for);
+        Some(ttl)
     }
 
-    fn lifetime(&self, true_for: Duration) -> Option<Duration> {
-        /// The kernel counts in ticks of its clock, and rounds up.
-        const TICKS: Duration = Duration::from_millis(20);
-        true_for.checked_sub(TICKS).filter(|lifetime| self.may_last && !lifetime.is_zero())
+    fn ttl(&self, valid_for: Duration) -> Option<Duration> {
+        /// The kernel rounds TTLs up to whole jiffies.
+        const ROUNDING_MARGIN: Duration = Duration::from_millis(20);
+        valid_for.checked_sub(ROUNDING_MARGIN).filter(|ttl| self.cacheable && !ttl.is_zero())
     }
 }
 
-fn expire(notices: &Notices, taken: &Taken) {
-    taken.attributes.iter().for_each(|inode| notices.attributes(number(*inode)));
-    taken.names.iter().for_each(|(parent, name)| notices.name(number(*parent), name));
+fn expire(notifier: &Notifier, stale: &StaleItems) {
+    stale.attributes.iter().for_each(|inode| notifier.attributes(number(*inode)));
+    stale.names.iter().for_each(|(parent, name)| notifier.name(number(*parent), name));
 }
 
-/// Drops the cached pages of files. The kernel first waits for a file's reads in flight, which hang while the mount
-/// is cut off. So another thread takes over the remaining files whenever one file takes long.
-async fn drop_pages(notices: Arc<Notices>, files: Arc<[InodeId]>) {
+/// Drops the cached pages of files. The kernel first waits for a file's reads in flight, which hang while the
+/// mount is disconnected. So another thread takes over the remaining files whenever one file takes long.
+async fn drop_pages(notifier: Arc<Notifier>, files: Arc<[InodeId]>) {
     let (next, mut workers) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
     let mut taken_before = 0;
     while let taken = next.load(Ordering::Relaxed)
         && taken < files.len()
     {
         if taken == std::mem::replace(&mut taken_before, taken) {
-            let (notices, files, next) = (notices.clone(), files.clone(), next.clone());
+            let (notifier, files, next) = (notifier.clone(), files.clone(), next.clone());
             workers.spawn_blocking(move || {
                 while let Some(inode) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    notices.contents(number(*inode), 0, 0);
+                    notifier.contents(number(*inode), 0, 0);
                 }
             });
         }
@@ -177,42 +176,42 @@ async fn drop_pages(notices: Arc<Notices>, files: Arc<[InodeId]>) {
     while workers.join_next().await.is_some() {}
 }
 
-impl Beyond for Kernel {
-    fn doubt(&self, inodes: &[InodeId]) {
-        let taken = self.lock().take_attributes(inodes, Instant::now());
-        if let Some(notices) = self.notices.get() {
-            taken.into_iter().for_each(|inode| notices.attributes(number(inode)));
+impl CacheListener for Kernel {
+    fn before_change(&self, inodes: &[InodeId]) {
+        let stale = self.lock().take_attributes(inodes, Instant::now());
+        if let Some(notifier) = self.notifier.get() {
+            stale.into_iter().for_each(|inode| notifier.attributes(number(inode)));
         }
     }
 
-    fn forget(&self, dropped: Dropped) -> BoxFuture<'static, ()> {
+    fn invalidate(&self, invalidation: Invalidation) -> BoxFuture<'static, ()> {
         let now = Instant::now();
-        let taken = match dropped {
-            Dropped::These(inodes) => self.lock().take(&inodes, now),
-            Dropped::Everything => self.lock().take_all_but(&BTreeSet::new(), now),
-            Dropped::AllBut(kept) => self.lock().take_all_but(&kept, now),
+        let stale = match invalidation {
+            Invalidation::Inodes(inodes) => self.lock().take(&inodes, now),
+            Invalidation::Everything => self.lock().take_all_but(&BTreeSet::new(), now),
+            Invalidation::AllBut(kept) => self.lock().take_all_but(&kept, now),
         };
-        let Some(notices) = self.notices.get().filter(|_| !taken.is_empty()).cloned() else {
+        let Some(notifier) = self.notifier.get().filter(|_| !stale.is_empty()).cloned() else {
             return ready(()).boxed();
         };
-        let (files, is_fresh) = (Arc::<[InodeId]>::from(&taken.contents[..]), taken.is_fresh);
-        let for_pages = notices.clone();
+        let (files, is_fresh) = (Arc::<[InodeId]>::from(&stale.contents[..]), stale.is_fresh);
+        let for_pages = notifier.clone();
         let dropped = self.runtime.spawn(async move {
             drop_pages(for_pages.clone(), files.clone()).await;
             if is_fresh {
-                sleep(ONCE_MORE_AFTER).await;
+                sleep(REPEAT_AFTER).await;
                 drop_pages(for_pages, files).await;
             }
         });
         let expired = self.runtime.spawn_blocking(move || {
-            expire(&notices, &taken);
+            expire(&notifier, &stale);
             if is_fresh {
-                std::thread::sleep(ONCE_MORE_AFTER);
-                expire(&notices, &taken);
+                std::thread::sleep(REPEAT_AFTER);
+                expire(&notifier, &stale);
             }
         });
         async move {
-            let _ = timeout(FORGET_MAX, join(expired, dropped)).await;
+            let _ = timeout(INVALIDATE_TIMEOUT, join(expired, dropped)).await;
         }
         .boxed()
     }

@@ -1,27 +1,26 @@
-//! File locks: the kernel's words for them, and which system call asked for one.
+//! File lock requests.
 //!
-//! The kernel tells locks of flock(2) from those of fcntl(2) by a flag that fuser does not pass on, and the two
-//! must not conflict. But the thread that asks waits for the answer inside its system call, and /proc names
-//! that.
+//! flock(2) and fcntl(2) locks must not conflict, but fuser drops the flag that distinguishes them. The
+//! calling thread is blocked in its system call, so the kind is read from /proc instead.
 
-use super::edge::{Edge, Shared};
+use super::adapter::{Adapter, MountRef};
 use super::process::Process;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyLock, Request};
 use futures::FutureExt;
-use mooseng_client::mount::{FsError, Handle};
+use mooseng_client::mount::{FsError, HandleId};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, Refusal};
 
 const SHARED: i32 = 0;
 const EXCLUSIVE: i32 = 1;
 const UNLOCK: i32 = 2;
-/// The last byte that a file can have, to the kernel.
+/// The kernel's largest file offset.
 const END: u64 = i64::MAX as u64;
 
-/// What the kernel says of a lock.
+/// The arguments of GETLK and SETLK.
 #[derive(Clone, Copy)]
 pub(super) struct LockRequest {
-    pub(super) handle: Handle,
-    /// An open file description or a process: the kernel's number for it.
+    pub(super) handle: HandleId,
+    /// The kernel's id for the owning process or open file description.
     pub(super) owner: u64,
     pub(super) start: u64,
     pub(super) end: u64,
@@ -30,8 +29,8 @@ pub(super) struct LockRequest {
 }
 
 impl LockRequest {
-    /// The bytes, and how they are to be locked; `None` is not at all.
-    fn wanted(&self) -> Result<(LockRange, Option<HeldRange>), FsError> {
+    /// Returns the range and the requested lock; `None` means unlock.
+    fn decode(&self) -> Result<(LockRange, Option<HeldRange>), FsError> {
         let range = LockRange::new(self.start, self.end).ok_or(Refusal::Invalid)?;
         let held = |exclusive| Some(HeldRange { range, exclusive, pid: self.pid });
         match self.typ {
@@ -42,12 +41,12 @@ impl LockRequest {
         }
     }
 
-    async fn owner(&self, mount: &Shared, process: Process) -> LockOwner {
+    async fn owner(&self, mount: &MountRef, process: Process) -> LockOwner {
         // flock(2) always means the whole file.
         let kind = if self.start > 0 || self.end < END {
             LockKind::Fcntl
         } else {
-            // A process that cannot be seen from here may have been seen before.
+            // If /proc does not show the process, use the kind that this owner used before.
             let before = || mount.lock_kind(self.handle, self.owner);
             process.lock_kind().await.or_else(before).unwrap_or(LockKind::Fcntl)
         };
@@ -55,52 +54,52 @@ impl LockRequest {
     }
 }
 
-impl Edge {
-    /// Only fcntl(2) can ask which lock stands in the way.
-    pub(super) fn get_lock(&self, request: &Request, asked: LockRequest, reply: ReplyLock) {
-        let owner = LockOwner { kind: LockKind::Fcntl, number: asked.owner };
-        let work = move |mount: Shared, _, (_, held): (_, Option<HeldRange>)| async move {
+impl Adapter {
+    /// Finds a conflicting lock. Only fcntl(2) has this query.
+    pub(super) fn get_lock(&self, request: &Request, lock: LockRequest, reply: ReplyLock) {
+        let owner = LockOwner { kind: LockKind::Fcntl, number: lock.owner };
+        let work = move |mount: MountRef, _, (_, held): (_, Option<HeldRange>)| async move {
             let held = held.ok_or(Refusal::Invalid)?;
-            mount.lock_in_the_way(asked.handle, FileLock { owner, held }).await
+            mount.conflicting_lock(lock.handle, FileLock { owner, held }).await
         };
-        self.serve_with(request, asked.wanted(), work, |done| shown(reply, done));
+        self.serve_with(request, lock.decode(), work, |result| reply_conflict(reply, result));
     }
 
     pub(super) fn set_lock(
         &self,
         request: &Request,
         inode: INodeNo,
-        asked: LockRequest,
+        lock: LockRequest,
         waits: bool,
         reply: ReplyEmpty,
     ) {
         let process = Process::of(request);
-        let work = move |mount: Shared, _| async move {
-            let (range, held) = asked.wanted()?;
-            let owner = asked.owner(&mount, process).await;
+        let work = move |mount: MountRef, _| async move {
+            let (range, held) = lock.decode()?;
+            let owner = lock.owner(&mount, process).await;
             match held {
-                Some(held) => mount.lock(asked.handle, FileLock { owner, held }, waits).await,
-                None => mount.unlock(asked.handle, owner, range).await.map(|()| true),
+                Some(held) => mount.lock(lock.handle, FileLock { owner, held }, waits).await,
+                None => mount.unlock(lock.handle, owner, range).await.map(|()| true),
             }
         };
         let kernel = self.kernel.clone();
-        let answer = move |done| match done {
+        let respond = move |result| match result {
             Ok(true) => reply.ok(),
-            // Its new owner reads what the last one has written.
+            // The new holder must see the previous holder's writes.
             Ok(false) => kernel.drop_contents(inode, || reply.ok()),
             Err(error) => reply.error(error),
         };
-        // flock(2) calls it a wait when it unlocks.
-        if waits && asked.typ != UNLOCK {
-            self.serve_until(request, process.signalled().map(|()| Errno::EINTR), work, answer);
+        // flock(2) marks even an unlock as blocking.
+        if waits && lock.typ != UNLOCK {
+            self.serve_until(request, process.signalled().map(|()| Errno::EINTR), work, respond);
         } else {
-            self.serve(request, work, answer);
+            self.serve(request, work, respond);
         }
     }
 }
 
-fn shown(reply: ReplyLock, done: Result<Option<FileLock>, Errno>) {
-    match done {
+fn reply_conflict(reply: ReplyLock, result: Result<Option<FileLock>, Errno>) {
+    match result {
         Ok(Some(FileLock { held: HeldRange { range, exclusive, pid }, .. })) => {
             let typ = if exclusive { EXCLUSIVE } else { SHARED };
             reply.locked(range.first().min(END), range.last().min(END), typ, pid);
@@ -115,16 +114,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_of_the_kernel_are_understood() {
-        let asked = |start, end, typ| {
-            let asked = LockRequest { handle: Handle(1), owner: 2, start, end, typ, pid: 3 };
-            asked.wanted().map(|(range, held)| (range, held.map(|held| (held.exclusive, held.pid))))
+    fn decodes_lock_requests() {
+        let decode = |start, end, typ| {
+            let lock = LockRequest { handle: HandleId(1), owner: 2, start, end, typ, pid: 3 };
+            lock.decode().map(|(range, held)| (range, held.map(|held| (held.exclusive, held.pid))))
         };
         let range = |first, last| LockRange::new(first, last).unwrap();
-        assert_eq!(asked(0, END, SHARED), Ok((range(0, END), Some((false, 3)))));
-        assert_eq!(asked(5, 9, EXCLUSIVE), Ok((range(5, 9), Some((true, 3)))));
-        assert_eq!(asked(5, 5, UNLOCK), Ok((range(5, 5), None)));
+        assert_eq!(decode(0, END, SHARED), Ok((range(0, END), Some((false, 3)))));
+        assert_eq!(decode(5, 9, EXCLUSIVE), Ok((range(5, 9), Some((true, 3)))));
+        assert_eq!(decode(5, 5, UNLOCK), Ok((range(5, 5), None)));
         let invalid = Err(FsError::Refused(Refusal::Invalid));
-        assert_eq!((asked(5, 4, SHARED), asked(0, 1, 3)), (invalid.clone(), invalid));
+        assert_eq!((decode(5, 4, SHARED), decode(0, 1, 3)), (invalid.clone(), invalid));
     }
 }

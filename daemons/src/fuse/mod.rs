@@ -1,36 +1,37 @@
-//! FUSE: a thin edge between the kernel and [`mooseng_client::mount`]. It translates words and
-//! numbers, hands a request that has to wait to a task of its own, so that it holds up nobody, and knows
-//! nothing of how a file system works. Errno exists here only.
+//! A thin FUSE adapter between the kernel and [`mooseng_client::mount`], without file system logic.
+//!
+//! It converts types and moves each request that has to wait to its own task, so that it blocks no others.
+//! Only this module uses errno.
 
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "the edge of the real world: /dev/fuse, /proc, mount points"
+    reason = "uses the operating system directly: /dev/fuse, /proc, mount points"
 )]
 
+mod adapter;
 mod contents;
 mod convert;
-mod edge;
 mod errno;
 mod filesystem;
 mod kernel;
+mod kernel_cache;
 mod locks;
-mod notices;
+mod mount_point;
+mod notifier;
 mod options;
-mod place;
 mod process;
-mod told;
 
+pub use mount_point::MountPoint;
 pub use options::KernelOptions;
-pub use place::Place;
 
 use crate::machine::RealEnv;
 use crate::stderr;
-use edge::Edge;
+use adapter::Adapter;
 use fuser::{Config, MountOption, Session, SessionACL};
 use futures::channel::oneshot;
 use mooseng_client::mount::Mount;
-use notices::Notices;
+use notifier::Notifier;
 use rustix::io::Errno as SystemError;
 use rustix::mount::{UnmountFlags, unmount};
 use std::io;
@@ -41,94 +42,94 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// How many threads take requests from the kernel. They answer what is known, and hand on what has to wait.
+/// Threads that read FUSE requests. They reply directly if possible, and otherwise spawn a task.
 const THREADS: usize = 2;
-/// How long the kernel may take to let go of a mount after it was unmounted.
-const FAREWELL: Duration = Duration::from_secs(2);
+/// Max wait for the FUSE session to end after an unmount.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why nothing was mounted: one line for whoever wanted it.
+/// Why mounting failed, as one line for the user.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MountError {
-    #[error("there is no /dev/fuse; load the module (modprobe fuse), or give the container the device")]
+    #[error("/dev/fuse: does not exist; load the module (modprobe fuse), or give the container the device")]
     NoDevice,
-    #[error("/dev/fuse: is not the device; remove it, and make it with `mknod -m 666 /dev/fuse c 10 229`")]
+    #[error("/dev/fuse: is not the FUSE device; remove it and run `mknod -m 666 /dev/fuse c 10 229`")]
     NotDevice,
     #[error("/dev/fuse: {what}; run as root, or give the container the device and CAP_SYS_ADMIN")]
     Device { what: String },
     #[error("mount point {point}: {what}; {remedy}")]
     Point { point: String, what: String, remedy: String },
-    #[error("cannot mount on {point}: {what}; root with CAP_SYS_ADMIN may mount, others need fusermount3")]
+    #[error("cannot mount on {point}: {what}; run as root with CAP_SYS_ADMIN, or install fusermount3")]
     Refused { point: String, what: String },
 }
 
-/// The kernel's word at the end of what may begin with the whole system call.
-fn why_refused(told: &str) -> &str {
-    let behind = told.split_once("flags=").and_then(|(_, flags)| flags.split_once(": "));
-    behind.map_or(told, |(_, why)| why)
+/// Extracts the kernel's error from a fuser message, which may start with the whole system call.
+fn mount_error_cause(message: &str) -> &str {
+    let rest = message.split_once("flags=").and_then(|(_, flags)| flags.split_once(": "));
+    rest.map_or(message, |(_, why)| why)
 }
 
-/// A file system that the kernel shows.
+/// A mounted file system.
 pub struct Mounted {
     point: PathBuf,
     ended: oneshot::Receiver<()>,
 }
 
 impl Mounted {
-    /// Shows `mount` at `place`. `source` is what `df` calls it. Must be called on a tokio runtime.
+    /// Mounts `mount` at `mount_point`. `source` is the name that `df` shows. Must be called on a tokio
+    /// runtime.
     pub fn start(
         mount: Arc<Mount<RealEnv>>,
-        place: &Place,
+        mount_point: &MountPoint,
         source: &str,
         options: &KernelOptions,
     ) -> Result<Self, MountError> {
-        let point = place.path().to_owned();
+        let point = mount_point.path().to_owned();
         let failed = |error: io::Error| MountError::Refused {
             point: point.display().to_string(),
-            what: why_refused(&error.to_string()).to_owned(),
+            what: mount_error_cause(&error.to_string()).to_owned(),
         };
         let mut config = Config::default();
         let root = rustix::process::geteuid().is_root();
-        // fusermount3, which mounts for others, takes a plain comma for the end of the name.
+        // Other users mount through fusermount3, which ends the name at an unescaped comma.
         let source = if root { source.to_owned() } else { source.replace(',', "\\,") };
         config.mount_options = vec![
             MountOption::FSName(source),
-            MountOption::CUSTOM(format!("subtype={}", place::SUBTYPE)),
-            // The server decides; but nobody asks it when a fifo or a device is opened.
+            MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
+            // The server checks permissions, but opening a FIFO or a device never reaches it.
             MountOption::DefaultPermissions,
         ];
         config.mount_options.extend(options.for_mount());
         config.acl = if root { SessionACL::All } else { SessionACL::Owner };
         config.n_threads = Some(THREADS);
         config.clone_fd = true;
-        let edge = Edge::new(mount, Handle::current());
-        let kernel = edge.kernel.clone();
-        let session = Session::new(edge, &point, &config).map_err(failed)?;
-        kernel.connect(Notices::new(session.as_fd().try_clone_to_owned().map_err(failed)?));
+        let adapter = Adapter::new(mount, Handle::current());
+        let kernel = adapter.kernel.clone();
+        let session = Session::new(adapter, &point, &config).map_err(failed)?;
+        kernel.connect(Notifier::new(session.as_fd().try_clone_to_owned().map_err(failed)?));
         let session = session.spawn().map_err(failed)?;
-        let (tell_end, ended) = oneshot::channel();
+        let (notify_end, ended) = oneshot::channel();
         std::thread::spawn(move || {
             if let Err(error) = session.join() {
-                stderr::tell(format_args!("the kernel's requests ended: {error}"));
+                stderr::log(format_args!("FUSE session failed: {error}"));
             }
-            // Nobody listens any more if the mount was given up, and then nobody needs to know.
-            let _ = tell_end.send(());
+            // The receiver is gone if `Mounted` was dropped.
+            let _ = notify_end.send(());
         });
         Ok(Self { point, ended })
     }
 
-    /// Resolves when somebody has unmounted it.
+    /// Resolves when the file system is unmounted.
     pub async fn ended(&mut self) {
         // An error means that the thread is gone, and the mount with it.
         let _ = (&mut self.ended).await;
     }
 
-    /// Unmounts. What is still in use is taken from the tree all the same, and answers with errors
-    /// from when this process ends.
+    /// Unmounts. A busy mount is detached lazily; its open files fail once this process exits.
     pub async fn end(mut self) {
         match self.unmount(UnmountFlags::empty()) {
             Err(SystemError::BUSY) => {
-                stderr::tell(format_args!(
-                    "{} is in use; it is taken away, and open files of it end with this process",
+                stderr::log(format_args!(
+                    "{} is busy; unmounting lazily, open files will fail when this process exits",
                     self.point.display()
                 ));
                 let _ = self.unmount(UnmountFlags::DETACH);
@@ -139,7 +140,7 @@ impl Mounted {
             // Anything else means that it is not mounted any more.
             _ => {}
         }
-        let _ = tokio::time::timeout(FAREWELL, self.ended()).await;
+        let _ = tokio::time::timeout(UNMOUNT_TIMEOUT, self.ended()).await;
     }
 
     fn unmount(&self, flags: UnmountFlags) -> rustix::io::Result<()> {
@@ -152,12 +153,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_call_is_not_told_as_a_whole() {
+    fn mount_errors_omit_the_system_call() {
         let call = "Error calling mount() at \"/m: n\" with \"fd=9,rootmode=40755\" and flags=MsFlags(MS_NOSUID | \
                     MS_NODEV): EINVAL: Invalid argument";
-        assert_eq!(why_refused(call), "EINVAL: Invalid argument");
+        assert_eq!(mount_error_cause(call), "EINVAL: Invalid argument");
         assert_eq!(
-            why_refused("No such file or directory (os error 2)"),
+            mount_error_cause("No such file or directory (os error 2)"),
             "No such file or directory (os error 2)"
         );
     }

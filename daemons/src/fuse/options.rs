@@ -1,29 +1,29 @@
-//! Options of mount(8). The kernel keeps all but those for access times, which are up to the mount's process.
+//! mount(8) options. The kernel enforces all but the atime options, which the mount process implements.
 
-use super::{MountError, Place};
+use super::{MountError, MountPoint};
 use crate::settings::FromText;
 use fuser::MountOption;
 use mooseng_client::mount::AtimeMode;
 use rustix::mount::{MountFlags, mount_remount};
 use std::fmt;
 
-struct Known {
+struct OptionSpec {
     name: &'static str,
     option: MountOption,
-    /// Options of the same flag contradict each other.
+    /// Options with the same flag conflict.
     flag: MountFlags,
     sets: bool,
 }
 
-const fn sets(name: &'static str, option: MountOption, flag: MountFlags) -> Known {
-    Known { name, option, flag, sets: true }
+const fn sets(name: &'static str, option: MountOption, flag: MountFlags) -> OptionSpec {
+    OptionSpec { name, option, flag, sets: true }
 }
 
-const fn clears(name: &'static str, option: MountOption, flag: MountFlags) -> Known {
-    Known { name, option, flag, sets: false }
+const fn clears(name: &'static str, option: MountOption, flag: MountFlags) -> OptionSpec {
+    OptionSpec { name, option, flag, sets: false }
 }
 
-static KNOWN: [Known; 15] = [
+static OPTIONS: [OptionSpec; 15] = [
     sets("ro", MountOption::RO, MountFlags::RDONLY),
     clears("rw", MountOption::RW, MountFlags::RDONLY),
     sets("nosuid", MountOption::NoSuid, MountFlags::NOSUID),
@@ -41,22 +41,22 @@ static KNOWN: [Known; 15] = [
     sets("dirsync", MountOption::DirSync, MountFlags::DIRSYNC),
 ];
 
-/// Options of one mount. Of two that contradict each other the later one counts.
+/// The options of one mount. If two conflict, the later one wins.
 #[derive(Clone, Default)]
-pub struct KernelOptions(Vec<&'static Known>);
+pub struct KernelOptions(Vec<&'static OptionSpec>);
 
 impl KernelOptions {
-    /// Adds an option. Returns whether there is one of this name.
+    /// Adds an option. Returns false if the name is unknown.
     pub fn add(&mut self, name: &str) -> bool {
-        let Some(added) = KNOWN.iter().find(|known| known.name == name) else { return false };
+        let Some(added) = OPTIONS.iter().find(|spec| spec.name == name) else { return false };
         self.0.retain(|earlier| earlier.flag != added.flag);
         self.0.push(added);
         true
     }
 
-    /// Which reads change access times. On a mount for reading only, none does.
+    /// Which reads update access times. On a read-only mount, none do.
     pub fn atime_mode(&self) -> AtimeMode {
-        let has = |name: &str| self.0.iter().any(|known| known.name == name);
+        let has = |name: &str| self.0.iter().any(|spec| spec.name == name);
         if has("noatime") || has("ro") {
             AtimeMode::Never
         } else if has("strictatime") {
@@ -67,14 +67,14 @@ impl KernelOptions {
     }
 
     pub(super) fn for_mount(&self) -> impl Iterator<Item = MountOption> + '_ {
-        self.0.iter().map(|known| known.option.clone())
+        self.0.iter().map(|spec| spec.option.clone())
     }
 
-    /// Gives a mount these options in place of those that it has.
-    pub fn remount(&self, place: &Place) -> Result<(), MountError> {
-        let flags = self.0.iter().filter(|known| known.sets).map(|known| known.flag).collect();
-        mount_remount(place.path(), flags, "").map_err(|error| MountError::Refused {
-            point: place.path().display().to_string(),
+    /// Replaces the options of an existing mount.
+    pub fn remount(&self, mount_point: &MountPoint) -> Result<(), MountError> {
+        let flags = self.0.iter().filter(|spec| spec.sets).map(|spec| spec.flag).collect();
+        mount_remount(mount_point.path(), flags, "").map_err(|error| MountError::Refused {
+            point: mount_point.path().display().to_string(),
             what: error.to_string(),
         })
     }
@@ -82,7 +82,7 @@ impl KernelOptions {
 
 impl fmt::Display for KernelOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self.0.iter().map(|known| known.name).collect();
+        let names: Vec<&str> = self.0.iter().map(|spec| spec.name).collect();
         f.write_str(&names.join(","))
     }
 }
@@ -94,12 +94,12 @@ impl fmt::Debug for KernelOptions {
 }
 
 impl FromText for KernelOptions {
-    const FORM: &'static str = "options of mount(8), like ro,noexec";
+    const FORM: &'static str = "mount(8) options, like ro,noexec";
 
     fn from_text(text: &str) -> Result<Self, String> {
         let mut options = Self::default();
         match text.split(',').find(|name| !options.add(name)) {
-            Some(unknown) => Err(format!("has {unknown:?}, which is no option of the kernel")),
+            Some(unknown) => Err(format!("has {unknown:?}, which is not a supported mount option")),
             None => Ok(options),
         }
     }
@@ -110,14 +110,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_later_of_two_options_counts() {
+    fn the_later_of_two_conflicting_options_wins() {
         let read = |text| KernelOptions::from_text(text).map(|options| options.to_string());
         assert_eq!(read("rw,nosuid,async,noexec,ro,suid,sync,ro"), Ok("noexec,suid,sync,ro".to_owned()));
-        assert_eq!(read("ro,fast"), Err("has \"fast\", which is no option of the kernel".to_owned()));
+        assert_eq!(read("ro,fast"), Err("has \"fast\", which is not a supported mount option".to_owned()));
     }
 
     #[test]
-    fn access_times_are_relative_unless_something_else_is_wanted() {
+    fn atime_mode_defaults_to_relatime() {
         for (text, mode) in [
             ("rw", AtimeMode::Relative),
             ("noatime", AtimeMode::Never),

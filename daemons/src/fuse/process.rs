@@ -1,32 +1,32 @@
-//! What the kernel's request does not say of the process behind it: its supplementary groups, whether a
-//! signal waits for it, and by which system call it asks for a lock. Read from /proc, and only when it matters.
+//! Facts about the calling process that FUSE requests omit: supplementary groups, pending signals and the
+//! current system call. They are read from /proc on demand.
 //!
-//! fuser passes no FUSE_INTERRUPT on, and a process whose request is being worked on cannot be killed
-//! before there is an answer. So requests that take long look after their process themselves.
+//! fuser does not forward FUSE_INTERRUPT, and a process cannot be killed while its request is being served.
+//! So slow requests poll their caller for signals.
 
 use fuser::Request;
 use mooseng_core::namespace::LockKind;
 use std::time::Duration;
 
-/// A request that is answered before this costs nothing more.
-const PATIENCE: Duration = Duration::from_millis(200);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Delay before the first poll for signals, so that fast requests pay nothing.
+const SIGNAL_POLL_DELAY: Duration = Duration::from_millis(200);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A signal for a whole process that its first thread does not want goes to another one. That is believed of a
-/// thread after so many looks: which of them will take it, /proc does not say.
-const LOOKS_OF_OTHERS: u32 = 3;
-/// How often to look for the system call of a thread that is still on its way into its wait: first at once,
-/// then after a pause.
-const LOOKS_AT_ONCE: u32 = 50;
-const LOOKS_MAX: u32 = 300;
-const LOOK_PAUSE: Duration = Duration::from_millis(1);
+/// Polls for which a process-wide signal must stay pending to interrupt a thread other than the main one. If
+/// the main thread does not take such a signal another thread does, but /proc does not show which.
+const OTHER_THREAD_POLLS: u32 = 3;
+/// Polls for the system call of a thread that has not blocked yet: this many without a pause, the rest with
+/// one.
+const SYSCALL_SPINS: u32 = 50;
+const SYSCALL_POLLS_MAX: u32 = 300;
+const SYSCALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// SIGHUP, SIGINT, SIGQUIT, SIGKILL, SIGTERM. A signal that ends the process by default is turned
-/// into SIGKILL by the kernel, so the others are those that the process wants to act on. Signals that
-/// belong to a program's ordinary life (timers, children, a runtime's own) interrupt nothing.
-const TO_END: u64 = 1 << 0 | 1 << 1 | 1 << 2 | 1 << 8 | 1 << 14;
+/// SIGHUP, SIGINT, SIGQUIT, SIGKILL, SIGTERM. The kernel turns unhandled fatal signals into SIGKILL, so the
+/// other four matter when the process handles them. Routine signals (timers, children, runtimes) do not
+/// interrupt.
+const TERMINATION_SIGNALS: u64 = 1 << 0 | 1 << 1 | 1 << 2 | 1 << 8 | 1 << 14;
 
-/// Who made a request. 0 stands for nobody, as when the kernel writes pages back on its own.
+/// The caller of a request. 0 means the kernel itself, as in page write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Process(u32);
 
@@ -35,46 +35,45 @@ impl Process {
         Self(request.pid())
     }
 
-    /// None if the process is gone, or not to be seen from here.
+    /// Supplementary groups. Empty if the process has exited or is not visible.
     pub(super) fn groups(self) -> Vec<u32> {
         self.status().map(|status| groups(&status)).unwrap_or_default()
     }
 
-    /// Resolves when the process has been told to end.
-    pub(super) async fn told_to_end(self) {
-        tokio::time::sleep(PATIENCE).await;
-        while self.status().map_or(0, |status| pending(&status)) & TO_END == 0 {
-            tokio::time::sleep(LOOK_EVERY).await;
+    /// Resolves when a termination signal is pending.
+    pub(super) async fn termination_signal(self) {
+        tokio::time::sleep(SIGNAL_POLL_DELAY).await;
+        while self.status().map_or(0, |status| pending(&status)) & TERMINATION_SIGNALS == 0 {
+            tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
         }
     }
 
-    /// Resolves when any signal waits for the thread: whatever waits for a lock is interrupted by all of them.
+    /// Resolves when any signal is pending for the thread. Every signal interrupts a lock wait.
     pub(super) async fn signalled(self) {
-        tokio::time::sleep(PATIENCE).await;
-        let mut looks = 0;
+        tokio::time::sleep(SIGNAL_POLL_DELAY).await;
+        let mut polls = 0;
         loop {
-            let waiting = self.status().map(|status| Waiting::of(&status)).unwrap_or_default();
-            looks = if waiting.for_process { looks + 1 } else { 0 };
-            let enough = if waiting.is_first_thread { 1 } else { LOOKS_OF_OTHERS };
-            if waiting.for_thread || looks >= enough {
+            let signals = self.status().map(|status| PendingSignals::of(&status)).unwrap_or_default();
+            polls = if signals.for_process { polls + 1 } else { 0 };
+            let enough = if signals.is_main_thread { 1 } else { OTHER_THREAD_POLLS };
+            if signals.for_thread || polls >= enough {
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
         }
     }
 
-    /// Whether the thread, which waits for the answer, has called flock(2) or fcntl(2). `None` if it cannot be
-    /// seen from here.
+    /// Whether the blocked thread called flock(2) or fcntl(2). `None` if /proc does not show it.
     pub(super) async fn lock_kind(self) -> Option<LockKind> {
-        for look in 0..LOOKS_MAX {
+        for poll in 0..SYSCALL_POLLS_MAX {
             let call = self.read("syscall")?;
             if !call.starts_with("running") {
                 return lock_kind(&call);
             }
-            if look < LOOKS_AT_ONCE {
+            if poll < SYSCALL_SPINS {
                 tokio::task::yield_now().await;
             } else {
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(SYSCALL_POLL_INTERVAL).await;
             }
         }
         None
@@ -84,16 +83,16 @@ impl Process {
         self.read("status")
     }
 
-    fn read(self, what: &str) -> Option<String> {
+    fn read(self, file: &str) -> Option<String> {
         if self.0 == 0 {
             return None;
         }
-        std::fs::read_to_string(format!("/proc/{}/{what}", self.0)).ok()
+        std::fs::read_to_string(format!("/proc/{}/{file}", self.0)).ok()
     }
 }
 
-/// Which kind of lock the system call in /proc/TID/syscall takes: its number on x86-64, on 32-bit x86 and ARM,
-/// and on 64-bit ARM. A thread that asks for a lock is in no other call, so the numbers do not collide.
+/// Maps the number in /proc/TID/syscall to a lock kind, for x86-64, 32-bit x86 and ARM, and 64-bit ARM. The
+/// thread is known to be in a lock call, so the numbers are unambiguous.
 fn lock_kind(call: &str) -> Option<LockKind> {
     match call.split_ascii_whitespace().next()? {
         "73" | "143" | "32" => Some(LockKind::Flock),
@@ -102,21 +101,21 @@ fn lock_kind(call: &str) -> Option<LockKind> {
     }
 }
 
-/// Which signals wait that are neither blocked nor ignored.
+/// Pending signals that are neither blocked nor ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Waiting {
+struct PendingSignals {
     for_thread: bool,
     for_process: bool,
-    is_first_thread: bool,
+    is_main_thread: bool,
 }
 
-impl Waiting {
+impl PendingSignals {
     fn of(status: &str) -> Self {
-        let heeded = !(set(status, "SigBlk") | set(status, "SigIgn"));
+        let deliverable = !(mask(status, "SigBlk") | mask(status, "SigIgn"));
         Self {
-            for_thread: set(status, "SigPnd") & heeded != 0,
-            for_process: set(status, "ShdPnd") & heeded != 0,
-            is_first_thread: field(status, "Tgid") == field(status, "Pid"),
+            for_thread: mask(status, "SigPnd") & deliverable != 0,
+            for_process: mask(status, "ShdPnd") & deliverable != 0,
+            is_main_thread: field(status, "Tgid") == field(status, "Pid"),
         }
     }
 }
@@ -130,13 +129,13 @@ fn groups(status: &str) -> Vec<u32> {
     field(status, "Groups").split_ascii_whitespace().filter_map(|group| group.parse().ok()).collect()
 }
 
-/// The signals that wait for the thread or its process, are not blocked and not ignored.
+/// Mask of the signals pending for the thread or its process, without blocked and ignored ones.
 fn pending(status: &str) -> u64 {
-    let set = |name| set(status, name);
-    (set("SigPnd") | set("ShdPnd")) & !set("SigBlk") & !set("SigIgn")
+    let mask = |name| mask(status, name);
+    (mask("SigPnd") | mask("ShdPnd")) & !mask("SigBlk") & !mask("SigIgn")
 }
 
-fn set(status: &str, name: &str) -> u64 {
+fn mask(status: &str, name: &str) -> u64 {
     u64::from_str_radix(field(status, name), 16).unwrap_or(0)
 }
 
@@ -149,32 +148,38 @@ mod tests {
         SigBlk:\t0000000000000000\nSigIgn:\t0000000000000002\nSigCgt:\t0000000000000000\n";
 
     #[test]
-    fn a_status_tells_groups_and_signals() {
+    fn parses_groups_and_pending_signals() {
         assert_eq!(groups(STATUS), [4, 24, 1000]);
-        assert_eq!(pending(STATUS), 1 << 8, "SIGKILL waits; SIGINT is ignored");
+        assert_eq!(pending(STATUS), 1 << 8, "SIGKILL is pending; SIGINT is ignored");
         assert_eq!(pending(&STATUS.replace("SigBlk:\t0000000000000000", "SigBlk:\t00000000ffffffff")), 0);
-        assert_eq!((groups("rubbish"), pending("SigPnd:\tx")), (vec![], 0));
+        assert_eq!((groups("invalid"), pending("SigPnd:\tx")), (vec![], 0));
     }
 
     #[test]
-    fn a_thread_is_told_from_its_process() {
+    fn distinguishes_thread_and_process_signals() {
         let (for_thread, for_process) = (true, true);
         let first = "Tgid:\t7\nPid:\t7\n".to_owned() + STATUS;
-        assert_eq!(Waiting::of(&first), Waiting { for_thread, for_process: false, is_first_thread: true });
+        assert_eq!(
+            PendingSignals::of(&first),
+            PendingSignals { for_thread, for_process: false, is_main_thread: true }
+        );
         let other =
             "Tgid:\t7\nPid:\t8\n".to_owned() + &STATUS.replace("SigIgn:\t0000000000000002", "SigIgn:\t0");
-        assert_eq!(Waiting::of(&other), Waiting { for_thread, for_process, is_first_thread: false });
+        assert_eq!(
+            PendingSignals::of(&other),
+            PendingSignals { for_thread, for_process, is_main_thread: false }
+        );
     }
 
     #[test]
-    fn a_system_call_tells_the_kind_of_a_lock() {
+    fn system_call_number_gives_the_lock_kind() {
         assert_eq!(lock_kind("73 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd 0x7f2a\n"), Some(LockKind::Flock));
         assert_eq!(lock_kind("72 0x3 0x7 0x7ffd\n"), Some(LockKind::Fcntl));
         assert_eq!((lock_kind("-1 0x7ffd 0x7f2a\n"), lock_kind("")), (None, None));
     }
 
     #[test]
-    fn this_process_is_there() {
+    fn reads_own_status() {
         let own = Process(std::process::id());
         assert!(own.status().is_some_and(|status| field(&status, "Name").len() > 1));
         assert!(Process(0).groups().is_empty());

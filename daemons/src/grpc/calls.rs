@@ -1,5 +1,5 @@
-//! Calls go on to the server's own port as they are, and from there to the leader if that is who has to be asked:
-//! whoever comes by this door need not know who leads.
+//! Forwards gRPC calls unchanged to the server's RPC port and follows redirects to the leader, so gRPC
+//! clients need not know the leader.
 
 use super::status;
 use crate::machine::RealEnv;
@@ -11,25 +11,25 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::codegen::{BoxFuture, Bytes, Service};
 
-/// A call without a time-out of its own ends after this.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-/// How often a call is sent on to whoever is said to lead. An election moves the leader once.
+/// Max duration of a call. The caller may set a shorter timeout.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Max redirects per call. An election moves the leader once.
 const HOPS_MAX: usize = 3;
 
 #[derive(Clone)]
-pub(super) struct Calls {
-    own: Channel<RealEnv>,
-    /// To the server that led when it was last asked for.
+pub(super) struct Proxy {
+    local: Channel<RealEnv>,
+    /// Cached channel to the last known leader.
     leader: Arc<Mutex<Option<Channel<RealEnv>>>>,
     env: RealEnv,
 }
 
-impl Calls {
-    pub(super) fn new(own: Channel<RealEnv>, env: RealEnv) -> Self {
-        Self { own, leader: Arc::default(), env }
+impl Proxy {
+    pub(super) fn new(local: Channel<RealEnv>, env: RealEnv) -> Self {
+        Self { local, leader: Arc::default(), env }
     }
 
-    fn to(&self, address: &Address) -> Channel<RealEnv> {
+    fn channel_to(&self, address: &Address) -> Channel<RealEnv> {
         let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         match &*leader {
             Some(channel) if channel.address() == address => channel.clone(),
@@ -37,20 +37,20 @@ impl Calls {
         }
     }
 
-    /// Whoever does not lead has done nothing, so the same call may be sent to another server.
-    async fn carry(&self, method: &'static Method, request: Bytes) -> Result<Received, CallError> {
-        let deadline = self.env.clock().now() + PATIENCE;
-        let mut channel = self.own.clone();
+    /// Forwards a call. A `NotLeader` reply means that it had no effect, so resending it is safe.
+    async fn forward(&self, method: &'static Method, request: Bytes) -> Result<Received, CallError> {
+        let deadline = self.env.clock().now() + CALL_TIMEOUT;
+        let mut channel = self.local.clone();
         for _ in 0..HOPS_MAX {
-            let answer = channel.call(method, request.clone(), Body::Empty, deadline).await;
-            let Some(leader) = answer.as_ref().err().and_then(leader_of) else { return answer };
-            channel = self.to(leader);
+            let reply = channel.call(method, request.clone(), Body::Empty, deadline).await;
+            let Some(leader) = reply.as_ref().err().and_then(leader_of) else { return reply };
+            channel = self.channel_to(leader);
         }
         channel.call(method, request, Body::Empty, deadline).await
     }
 }
 
-/// Who has to be asked instead.
+/// The leader that a `NotLeader` error redirects to.
 fn leader_of(error: &CallError) -> Option<&Address> {
     match error {
         CallError::Status(status) if status.code == Code::NotLeader => status.leader.as_ref(),
@@ -59,7 +59,7 @@ fn leader_of(error: &CallError) -> Option<&Address> {
 }
 
 pub(super) struct Call {
-    pub(super) calls: Calls,
+    pub(super) proxy: Proxy,
     pub(super) method: Option<&'static Method>,
 }
 
@@ -73,12 +73,12 @@ impl Service<tonic::Request<Bytes>> for Call {
     }
 
     fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
-        let (calls, method) = (self.calls.clone(), self.method);
+        let (proxy, method) = (self.proxy.clone(), self.method);
         async move {
             let method = method.ok_or_else(|| tonic::Status::unimplemented("no such method"))?;
-            // A shorter time-out of the caller's drops this future, and with it the call.
-            let answer = calls.carry(method, request.into_inner()).await;
-            answer.map(|answer| tonic::Response::new(answer.head)).map_err(|error| status::of(&error))
+            // If the caller's timeout is shorter, it drops this future and cancels the call.
+            let reply = proxy.forward(method, request.into_inner()).await;
+            reply.map(|reply| tonic::Response::new(reply.head)).map_err(|error| status::from_error(&error))
         }
         .boxed()
     }
@@ -90,7 +90,7 @@ mod tests {
     use mooseng_net::rpc::Status;
 
     #[test]
-    fn only_who_does_not_lead_is_left_for_another() {
+    fn only_not_leader_errors_redirect() {
         let leader = Address::new("10.0.0.2:9421");
         let refused = |status| CallError::Status(status);
         assert_eq!(leader_of(&refused(Status::not_leader(Some(leader.clone())))), Some(&leader));

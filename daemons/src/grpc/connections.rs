@@ -1,4 +1,4 @@
-//! Connections as they come in, so many at a time; more wait at the door.
+//! Accepts a limited number of concurrent connections. Others wait in the listen backlog.
 
 use std::io;
 use std::pin::Pin;
@@ -13,28 +13,28 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
 const CONNECTIONS_MAX: usize = 64;
-/// How long to wait for somebody to close a file when the process has no descriptors left.
-const DESCRIPTORS_WAIT: Duration = Duration::from_millis(100);
+/// Delay before retrying `accept` when the process is out of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) struct Connections {
     listener: Arc<TcpListener>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     next: BoxFuture<Connection, io::Error>,
 }
 
 impl Connections {
     pub(super) fn new(listener: TcpListener) -> Self {
-        let (listener, places) = (Arc::new(listener), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-        Self { next: Box::pin(accept(listener.clone(), places.clone())), listener, places }
+        let (listener, permits) = (Arc::new(listener), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        Self { next: Box::pin(accept(listener.clone(), permits.clone())), listener, permits }
     }
 }
 
-async fn accept(listener: Arc<TcpListener>, places: Arc<Semaphore>) -> io::Result<Connection> {
-    let place = places.acquire_owned().await.expect("the semaphore is never closed");
+async fn accept(listener: Arc<TcpListener>, permits: Arc<Semaphore>) -> io::Result<Connection> {
+    let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => return Ok(Connection { stream, _place: place }),
-            Err(_) => tokio::time::sleep(DESCRIPTORS_WAIT).await,
+            Ok((stream, _)) => return Ok(Connection { stream, _permit: permit }),
+            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
 }
@@ -44,15 +44,15 @@ impl Stream for Connections {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let accepted = ready!(self.next.as_mut().poll(context));
-        self.next = Box::pin(accept(self.listener.clone(), self.places.clone()));
+        self.next = Box::pin(accept(self.listener.clone(), self.permits.clone()));
         Poll::Ready(Some(accepted))
     }
 }
 
-/// A stream that holds its place as long as it is there.
+/// A stream that counts against the connection limit until dropped.
 pub(super) struct Connection {
     stream: TcpStream,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connected for Connection {

@@ -1,6 +1,6 @@
-//! The gRPC door of a metadata server: the services of the .proto files for any language, with health and
-//! reflection. A call goes on to the server's own port as it is ([`calls`]), so that what is said is what clients
-//! of our own protocol meet; what it asks for is not known here.
+//! The gRPC endpoint of a metadata server, with health checks and reflection. It forwards calls to the
+//! server's RPC port without decoding them ([`calls`]), so gRPC clients see the same behaviour as native
+//! clients.
 
 mod calls;
 mod connections;
@@ -9,7 +9,7 @@ mod status;
 
 use crate::http::Role;
 use crate::machine::RealEnv;
-use calls::{Call, Calls, PATIENCE};
+use calls::{CALL_TIMEOUT, Call, Proxy};
 use connections::Connections;
 use futures::FutureExt;
 use mooseng_net::proto::cluster::cluster_methods;
@@ -30,38 +30,38 @@ use tonic_health::server::HealthReporter;
 /// The package of all our services.
 const PACKAGE: &str = "mooseng.v1";
 const SERVICES: [&[&Method]; 2] = [cluster_methods::ALL, metadata_methods::ALL];
-/// What they are, and what they need of others.
-static DESCRIPTIONS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/services.bin"));
-/// Calls of one connection under way at once.
+/// The file descriptor set of the services and their imports.
+static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/services.bin"));
+/// Max in-flight calls per connection.
 const CALLS_MAX: usize = 64;
-/// How often it is looked whether the server is ready.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the health service checks readiness.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer request is refused.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// Answers for as long as it is polled.
+/// Serves gRPC until the future is dropped.
 pub async fn serve(listener: TcpListener, channel: Channel<RealEnv>, env: RealEnv, role: Arc<dyn Role>) {
     let (reporter, health) = tonic_health::server::health_reporter();
-    tokio::spawn(look(role, reporter));
-    let described = || {
+    tokio::spawn(report_health(role, reporter));
+    let builder = || {
         tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(DESCRIPTIONS)
+            .register_encoded_file_descriptor_set(DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let sound = "what protox has written is a set of descriptions";
-    let reflection = described().build_v1().expect(sound);
-    let reflection_alpha = described().build_v1alpha().expect(sound);
-    let door = Door { health, reflection, reflection_alpha, calls: Calls::new(channel, env) };
+    let valid = "protox wrote a valid descriptor set";
+    let reflection = builder().build_v1().expect(valid);
+    let reflection_alpha = builder().build_v1alpha().expect(valid);
+    let router = Router { health, reflection, reflection_alpha, proxy: Proxy::new(channel, env) };
     let server = Server::builder()
         .concurrency_limit_per_connection(CALLS_MAX)
         .max_concurrent_streams(Some(CALLS_MAX as u32))
-        .timeout(PATIENCE);
-    // It ends with its listener only, which does not.
-    let _ = server.serve_with_incoming(door, Connections::new(listener)).await;
+        .timeout(CALL_TIMEOUT);
+    // Never returns, because the stream of connections never ends.
+    let _ = server.serve_with_incoming(router, Connections::new(listener)).await;
 }
 
-/// Says of each service whether the server can do its work now.
-async fn look(role: Arc<dyn Role>, reporter: HealthReporter) {
+/// Periodically publishes the server's readiness as the health of each service.
+async fn report_health(role: Arc<dyn Role>, reporter: HealthReporter) {
     loop {
         let status = match role.ready().await {
             Ok(()) => ServingStatus::Serving,
@@ -70,24 +70,24 @@ async fn look(role: Arc<dyn Role>, reporter: HealthReporter) {
         for name in ["".to_owned(), format!("{PACKAGE}.Metadata"), format!("{PACKAGE}.Cluster")] {
             reporter.set_service_status(name, status).await;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(HEALTH_INTERVAL).await;
     }
 }
 
 type Request = http::Request<tonic::body::Body>;
 type Response = http::Response<tonic::body::Body>;
 
-/// Hands each call to the service that it names.
+/// Routes each call to its service.
 #[derive(Clone)]
-struct Door<H, R, A> {
+struct Router<H, R, A> {
     health: H,
     reflection: R,
-    /// What older clients ask, which is the same under another name.
+    /// The same reflection service under the name that older clients use.
     reflection_alpha: A,
-    calls: Calls,
+    proxy: Proxy,
 }
 
-impl<H, R, A> Service<Request> for Door<H, R, A>
+impl<H, R, A> Service<Request> for Router<H, R, A>
 where
     H: Service<Request, Response = Response, Error = Infallible>,
     H::Future: Send + 'static,
@@ -101,7 +101,7 @@ where
     type Future = BoxFuture<Response, Infallible>;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        // Neither of the others ever makes anybody wait.
+        // The inner services are always ready.
         Poll::Ready(Ok(()))
     }
 
@@ -116,7 +116,7 @@ where
         if path.starts_with("/grpc.reflection.v1alpha.ServerReflection/") {
             return self.reflection_alpha.call(request).boxed();
         }
-        let call = Call { calls: self.calls.clone(), method: method(path) };
+        let call = Call { proxy: self.proxy.clone(), method: method(path) };
         async move {
             let mut grpc = Grpc::new(Raw).max_decoding_message_size(REQUEST_BYTES_MAX);
             Ok(grpc.unary(call, request).await)
@@ -138,14 +138,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_methods() {
+    fn paths_resolve_to_methods() {
         let name = |path| method(path).map(|method| method.name);
         assert_eq!(name("/mooseng.v1.Metadata/Query"), Some("Metadata.Query"));
         assert_eq!(name("/mooseng.v1.Cluster/ChunkServers"), Some("Cluster.ChunkServers"));
         for path in ["/mooseng.v1.Metadata/query", "/mooseng.v1.Raft/Step", "/Metadata/Query", "/", ""] {
             assert_eq!(name(path), None, "{path}");
         }
-        let takes = |method: &&Method| !method.one_way;
-        assert!(SERVICES.iter().flat_map(|methods| methods.iter()).all(takes), "each is answered");
+        let has_reply = |method: &&Method| !method.one_way;
+        assert!(
+            SERVICES.iter().flat_map(|methods| methods.iter()).all(has_reply),
+            "every method has a reply"
+        );
     }
 }

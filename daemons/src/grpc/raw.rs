@@ -1,4 +1,4 @@
-//! Messages as the bytes they are: they mean the same in gRPC as in our own frames.
+//! A pass-through codec: messages have the same encoding in gRPC and in native frames.
 
 use bytes::{Buf, BufMut};
 use tonic::Status;

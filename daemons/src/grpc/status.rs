@@ -1,13 +1,13 @@
-//! How a call that has no answer ends, in the words of gRPC. Whether it may be asked again is in the code:
-//! what was certainly not carried out is UNAVAILABLE, RESOURCE_EXHAUSTED or FAILED_PRECONDITION.
+//! Maps call errors to gRPC statuses. The code shows whether a retry is safe: calls that certainly had no
+//! effect get UNAVAILABLE, RESOURCE_EXHAUSTED or FAILED_PRECONDITION.
 
 use mooseng_net::rpc::{CallError, Code};
 use tonic::Status;
 
-/// Where the address of whoever was said to lead last stands, if anybody was.
+/// Metadata key for the address of the last reported leader, if any.
 const LEADER: &str = "mooseng-leader";
 
-pub(super) fn of(error: &CallError) -> Status {
+pub(super) fn from_error(error: &CallError) -> Status {
     let text = error.to_string();
     match error {
         CallError::Unreachable(_) => Status::unavailable(text),
@@ -28,7 +28,7 @@ pub(super) fn of(error: &CallError) -> Status {
 fn code(code: Code) -> tonic::Code {
     match code {
         Code::Overloaded | Code::NoSpace => tonic::Code::ResourceExhausted,
-        // The door has followed whoever was named: at this moment nobody leads.
+        // The proxy has already followed redirects, so there is currently no leader.
         Code::Unavailable | Code::NotLeader => tonic::Code::Unavailable,
         Code::WrongGroup | Code::AnswerGone | Code::StoreFirst => tonic::Code::FailedPrecondition,
         Code::Deadline => tonic::Code::DeadlineExceeded,
@@ -46,11 +46,11 @@ mod tests {
     use mooseng_core::env::Address;
 
     #[test]
-    fn who_leads_is_told() {
+    fn the_status_includes_the_leader_address() {
         let refusal = mooseng_net::rpc::Status::not_leader(Some(Address::new("10.0.0.2:9421")));
-        let status = of(&CallError::Status(refusal));
+        let status = from_error(&CallError::Status(refusal));
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert_eq!(status.metadata().get(LEADER).unwrap(), "10.0.0.2:9421");
-        assert_eq!(of(&CallError::Lost("x".to_owned())).code(), tonic::Code::Unknown);
+        assert_eq!(from_error(&CallError::Lost("x".to_owned())).code(), tonic::Code::Unknown);
     }
 }

@@ -1,4 +1,4 @@
-//! Numbers as Prometheus reads them.
+//! Metrics in the Prometheus text format.
 
 use std::fmt::Write;
 
@@ -8,13 +8,13 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// What may go up and down; none, if nobody knows it now.
+    /// Adds a gauge without labels. `value` is empty if it is currently unknown.
     pub fn gauge(&mut self, name: &str, value: impl IntoIterator<Item = u64>) {
-        self.tell(name, "gauge", value.into_iter().map(|value| (String::new(), value)));
+        self.add(name, "gauge", value.into_iter().map(|value| (String::new(), value)));
     }
 
-    /// A number of this kind, with the labels of each value that it has.
-    pub fn tell(&mut self, name: &str, kind: &str, values: impl IntoIterator<Item = (String, u64)>) {
+    /// Adds a metric of type `kind`, with one sample per (labels, value) pair.
+    pub fn add(&mut self, name: &str, kind: &str, values: impl IntoIterator<Item = (String, u64)>) {
         let _ = writeln!(self.text, "# TYPE {name} {kind}");
         for (labels, value) in values {
             let _ = writeln!(self.text, "{name}{labels} {value}");

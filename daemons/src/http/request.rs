@@ -1,7 +1,7 @@
-//! What an HTTP request asks for. Pure.
+//! Parses HTTP requests, without I/O.
 
-/// A longer head is rubbish.
-pub(super) const HEAD_BYTES_MAX: usize = 8 << 10;
+/// A longer header counts as malformed.
+pub(super) const HEADER_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Page {
@@ -11,32 +11,31 @@ pub(super) enum Page {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Asked {
+pub(super) enum HttpRequest {
     Page(Page),
     Unknown,
-    /// Some other method than GET.
-    NotReading,
-    Rubbish,
+    NotGet,
+    Malformed,
 }
 
-/// What is asked by the bytes that have arrived; `None` while the head is not whole.
-pub(super) fn asked(bytes: &[u8]) -> Option<Asked> {
+/// Parses the bytes received so far; `None` while the header is incomplete.
+pub(super) fn parse(bytes: &[u8]) -> Option<HttpRequest> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
     let line = bytes[..end].split(|byte| *byte == b'\r').next().unwrap_or_default();
-    let Ok(line) = std::str::from_utf8(line) else { return Some(Asked::Rubbish) };
+    let Ok(line) = std::str::from_utf8(line) else { return Some(HttpRequest::Malformed) };
     let words: Vec<&str> = line.split(' ').collect();
-    let [method, target, version] = words[..] else { return Some(Asked::Rubbish) };
+    let [method, target, version] = words[..] else { return Some(HttpRequest::Malformed) };
     if !version.starts_with("HTTP/1.") {
-        return Some(Asked::Rubbish);
+        return Some(HttpRequest::Malformed);
     }
     if method != "GET" {
-        return Some(Asked::NotReading);
+        return Some(HttpRequest::NotGet);
     }
     Some(match target.split('?').next() {
-        Some("/health") => Asked::Page(Page::Health),
-        Some("/ready") => Asked::Page(Page::Ready),
-        Some("/metrics") => Asked::Page(Page::Metrics),
-        _ => Asked::Unknown,
+        Some("/health") => HttpRequest::Page(Page::Health),
+        Some("/ready") => HttpRequest::Page(Page::Ready),
+        Some("/metrics") => HttpRequest::Page(Page::Metrics),
+        _ => HttpRequest::Unknown,
     })
 }
 
@@ -45,20 +44,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_read_when_it_is_whole() {
+    fn a_header_is_parsed_only_when_complete() {
         let whole = b"GET /ready HTTP/1.1\r\nHost: a\r\n\r\n";
-        for cut in 0..whole.len() {
-            assert_eq!(asked(&whole[..cut]), None, "{cut} bytes");
+        for length in 0..whole.len() {
+            assert_eq!(parse(&whole[..length]), None, "{length} bytes");
         }
-        assert_eq!(asked(whole), Some(Asked::Page(Page::Ready)));
+        assert_eq!(parse(whole), Some(HttpRequest::Page(Page::Ready)));
     }
 
     #[test]
-    fn what_is_no_request_is_told() {
-        for rubbish in
+    fn malformed_requests_are_detected() {
+        for malformed in
             [&b"\r\n\r\n"[..], b"GET\r\n\r\n", b"GET / FTP/1\r\n\r\n", b"\xff /ready HTTP/1.1\r\n\r\n"]
         {
-            assert_eq!(asked(rubbish), Some(Asked::Rubbish), "{rubbish:?}");
+            assert_eq!(parse(malformed), Some(HttpRequest::Malformed), "{malformed:?}");
         }
     }
 }

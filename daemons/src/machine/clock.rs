@@ -5,9 +5,9 @@ use mooseng_core::time::{Instant, WallTime};
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use std::time::Duration;
 
-/// Tokio's timers stand still while the computer is suspended, CLOCK_BOOTTIME does not. A sleep is
-/// cut into naps of at most this length, so that it ends no later than this after a suspension.
-const NAP_MAX: Duration = Duration::from_secs(5);
+/// Max length of one tokio sleep. Tokio's timers stop during suspend but CLOCK_BOOTTIME does not, so this
+/// bounds how late a sleep ends after resume.
+const SLEEP_STEP_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 pub struct BootClock;
@@ -28,7 +28,7 @@ impl Clock for BootClock {
             if left.is_zero() {
                 return;
             }
-            tokio::time::sleep(left.min(NAP_MAX)).await;
+            tokio::time::sleep(left.min(SLEEP_STEP_MAX)).await;
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Events as lines on standard error. Telling never waits: a reader who stalls loses lines, and is
-//! told how many.
+//! Logs events to standard error. Logging never blocks: if the reader stalls, lines are dropped and their
+//! count is logged.
 
 use super::BootClock;
 use crate::calendar::utc;
@@ -26,8 +26,8 @@ impl Log {
         Self { lines, lost }
     }
 
-    pub(super) fn tell(&self, event: &Event) {
-        let Some(line) = line_of(event) else {
+    pub(super) fn write(&self, event: &Event) {
+        let Some(line) = format_event(event) else {
             return;
         };
         if self.lines.try_send(format!("{} {line}", utc(BootClock.wall()))).is_err() {
@@ -41,15 +41,15 @@ fn write_out(source: &Receiver<String>, lost: &AtomicU64) {
     while let Ok(line) = source.recv() {
         let lost = lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
-            let _ = writeln!(target, "{lost} lines were lost here: standard error is read too slowly");
+            let _ = writeln!(target, "dropped {lost} log lines: standard error is read too slowly");
         }
-        // With standard error gone there is nobody left to tell.
+        // There is nowhere to report a failed write to standard error.
         let _ = writeln!(target, "{line}");
     }
 }
 
-/// The line of an event; `None` for what happens at every entry and every lease.
-fn line_of(event: &Event) -> Option<String> {
+/// Formats an event; `None` for events too frequent to log.
+fn format_event(event: &Event) -> Option<String> {
     Some(match event {
         Event::Applied { .. }
         | Event::LeaseRead { .. }
@@ -58,43 +58,45 @@ fn line_of(event: &Event) -> Option<String> {
         | Event::Committed { .. }
         | Event::SessionEnded { .. } => return None,
         Event::Voted { group, replica, term, candidate } => {
-            format!("{group}/{replica} votes for {candidate} in term {term}")
+            format!("{group}/{replica} voted for {candidate} in term {term}")
         }
         Event::Recovered { group, replica, term, last, applied, waits, .. } => {
-            let waits = if *waits { ", mute until the group has answered" } else { "" };
-            format!("{group}/{replica} recovered: term {term}, log to {last}, applied {applied}{waits}")
+            let waits = if *waits { ", non-voting until the group confirms its log" } else { "" };
+            format!("{group}/{replica} recovered: term {term}, last index {last}, applied {applied}{waits}")
         }
         Event::Cleared { group, replica, end, vouched: true } => {
-            format!("{group}/{replica} takes part again: nothing up to {end} is missing")
+            format!("{group}/{replica} can vote again: its log is complete up to index {end}")
         }
         Event::Cleared { group, replica, end, vouched: false } => format!(
-            "{group}/{replica} takes part again: it has everything up to {end}; what its journal ends in was never \
-             acknowledged if it is a write that was cut off, and is lost if it is damage: no majority can tell"
+            "{group}/{replica} can vote again: its log is complete up to index {end}, but no majority could confirm \
+             whether its journal tail was a torn write (never acknowledged) or corruption (entries lost)"
         ),
-        Event::Elected { group, replica, term } => format!("{group}/{replica} leads in term {term}"),
-        Event::SteppedDown { group, replica, term } => format!("{group}/{replica} follows in term {term}"),
+        Event::Elected { group, replica, term } => format!("{group}/{replica} became leader in term {term}"),
+        Event::SteppedDown { group, replica, term } => {
+            format!("{group}/{replica} stepped down in term {term}")
+        }
         Event::HandingOver { group, replica, term, target } => {
-            format!("{group}/{replica} hands over to {target} in term {term}")
+            format!("{group}/{replica} is transferring leadership to {target} in term {term}")
         }
         Event::SnapshotTaken { group, replica, index, .. } => {
-            format!("{group}/{replica} took a snapshot at {index}")
+            format!("{group}/{replica} took a snapshot at index {index}")
         }
         Event::SnapshotInstalled { group, replica, index, .. } => {
-            format!("{group}/{replica} installed a snapshot at {index}")
+            format!("{group}/{replica} installed a snapshot at index {index}")
         }
         Event::Members { group, replica, voters, learners } => {
-            format!("{group}/{replica} knows voters {voters:?}, learners {learners:?}")
+            format!("{group}/{replica} membership: voters {voters:?}, learners {learners:?}")
         }
         Event::Fenced { group, replica, reason } => format!("{group}/{replica} is fenced: {reason}"),
         Event::WriteBackFailed { file, why, .. } => {
-            format!("{file:?}: what was written could not be kept: {why}")
+            format!("{file:?}: write-back failed: {why}")
         }
-        Event::Room { group, replica, short: true, free_bytes, kept_bytes } => format!(
-            "{group}/{replica}: the disk is nearly full: {free_bytes} bytes are free, and {kept_bytes} are kept for \
-             the journal and a snapshot; what makes the tree grow is refused until there is more room"
+        Event::DiskSpace { group, replica, short: true, free_bytes, reserved_bytes } => format!(
+            "{group}/{replica}: disk nearly full: {free_bytes} bytes free, {reserved_bytes} reserved for \
+             the journal and a snapshot; changes that add metadata are refused until space is freed"
         ),
-        Event::Room { group, replica, short: false, free_bytes, .. } => {
-            format!("{group}/{replica}: the disk has room again: {free_bytes} bytes are free")
+        Event::DiskSpace { group, replica, short: false, free_bytes, .. } => {
+            format!("{group}/{replica}: disk has space again: {free_bytes} bytes free")
         }
         Event::Note(line) => line.clone(),
     })
@@ -106,11 +108,11 @@ mod tests {
     use mooseng_core::id::{GroupId, ReplicaId};
 
     #[test]
-    fn an_event_is_one_line_or_none() {
+    fn formats_events_and_skips_frequent_ones() {
         let (group, replica) = (GroupId(0), ReplicaId(3));
         let elected = Event::Elected { group, replica, term: 7 };
-        assert_eq!(line_of(&elected).as_deref(), Some("g0/r3 leads in term 7"));
+        assert_eq!(format_event(&elected).as_deref(), Some("g0/r3 became leader in term 7"));
         let lease = Event::LeaseRead { group, replica, term: 7, applied: 1 };
-        assert_eq!(line_of(&lease), None);
+        assert_eq!(format_event(&lease), None);
     }
 }

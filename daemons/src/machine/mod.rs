@@ -1,10 +1,10 @@
-//! The machine that is this computer: tokio, sockets, files, the kernel's clocks and entropy. Knows
-//! nothing of what runs on it. Only here may a crate of ours ask the world directly.
+//! The production `Env`: tokio, sockets, files, and the kernel's clocks and entropy. The other crates reach
+//! the operating system only through it.
 
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "this module is the door's far side: somebody has to ask the world"
+    reason = "this module implements `Env` on the operating system"
 )]
 
 mod clock;
@@ -15,7 +15,7 @@ mod pool;
 
 pub use clock::BootClock;
 pub use disk::{RealDisk, RealExtent, RealFile};
-pub(crate) use net::why_not;
+pub(crate) use net::describe_listen_error;
 pub use net::{Halves, Streams, Tcp, TcpNet, TcpReceiver, TcpSender};
 
 use crate::stderr;
@@ -30,24 +30,24 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// How the process exits when its server had to stop: EX_SOFTWARE of sysexits.h.
+/// Exit code of a halted server: EX_SOFTWARE from sysexits.h.
 pub const HALTED: i32 = 70;
-/// Work over fewer bytes than this costs less than handing it to another thread.
+/// Smaller jobs run inline, which is cheaper than a thread switch.
 const COMPUTE_BYTES_MIN: usize = 256 << 10;
 
-/// Why a machine could not be set up: one line for whoever started the process.
+/// Why startup failed, as one line for the user.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StartError {
     #[error("data directory {path}: {what}; {remedy}")]
     Data { path: String, what: String, remedy: &'static str },
-    #[error("the system gives no entropy: {what}")]
+    #[error("cannot read system entropy: {what}")]
     Entropy { what: String },
 }
 
-/// What `halt` does with its reason. It must not return in production.
+/// The handler for `halt`. It must not return in production.
 type Halt = Box<dyn Fn(&str) + Send + Sync>;
 
-/// A handle on this computer, with one directory of it as the disk.
+/// The host's environment, with one directory as its disk.
 #[derive(Clone)]
 pub struct RealEnv(Arc<Inner>);
 
@@ -62,24 +62,23 @@ struct Inner {
 }
 
 impl RealEnv {
-    /// Takes the data directory for this process alone. Must be called on a tokio runtime, which
-    /// must outlive the machine.
+    /// Locks the data directory and starts. Must be called on a tokio runtime that outlives the `RealEnv`.
     pub fn start(data: &Path) -> Result<Self, StartError> {
         Self::start_with(data, exit)
     }
 
-    /// As [`Self::start`], with another end than the process's.
+    /// Like [`Self::start`], but calls `halt` instead of exiting the process.
     pub fn start_with(data: &Path, halt: impl Fn(&str) + Send + Sync + 'static) -> Result<Self, StartError> {
         Self::assemble(RealDisk::open(data)?, Box::new(halt))
     }
 
-    /// For a process that keeps nothing: every use of its disk is refused.
+    /// For a stateless process: every disk operation fails.
     pub fn without_disk() -> Result<Self, StartError> {
         Self::assemble(RealDisk::absent(), Box::new(exit))
     }
 
-    /// Names the file system that the disk is a directory of: whoever shares it has the same number. 0: nobody
-    /// knows.
+    /// Identifies the file system of the data directory. Processes that share it get the same id. 0 if
+    /// unknown.
     pub fn file_system(&self) -> u64 {
         self.0.disk.file_system()
     }
@@ -100,7 +99,7 @@ impl RealEnv {
 }
 
 fn exit(reason: &str) {
-    stderr::tell(format_args!("stopped: {reason}"));
+    stderr::log(format_args!("stopped: {reason}"));
     std::process::exit(HALTED)
 }
 
@@ -131,14 +130,14 @@ impl Env for RealEnv {
     }
 
     fn rng(&self, _purpose: &'static str, _key: u64) -> ChaCha8Rng {
-        // Drawing worked when the machine was set up, and never stops working after that.
-        ChaCha8Rng::from_seed(draw_seed().expect("the kernel's entropy was there before"))
+        // getrandom succeeded at startup and cannot fail after that.
+        ChaCha8Rng::from_seed(draw_seed().expect("getrandom succeeded at startup"))
     }
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let watch = PanicWatch { env: self.clone(), name };
+        let guard = PanicGuard { env: self.clone(), name };
         self.0.runtime.spawn(async move {
-            let _watch = watch;
+            let _guard = guard;
             task.await;
         });
     }
@@ -152,7 +151,7 @@ impl Env for RealEnv {
     }
 
     fn note(&self, event: Event) {
-        self.0.log.tell(&event);
+        self.0.log.write(&event);
     }
 
     fn halt(&self, reason: String) {
@@ -160,13 +159,13 @@ impl Env for RealEnv {
     }
 }
 
-/// A task that panics leaves its server half alive, which is worse than stopped.
-struct PanicWatch {
+/// Halts the server if a task panics: a partly running server is worse than a stopped one.
+struct PanicGuard {
     env: RealEnv,
     name: &'static str,
 }
 
-impl Drop for PanicWatch {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.env.halt(format!("the task `{}` panicked: this is a bug", self.name));

@@ -1,7 +1,7 @@
-//! Work that would hold up the reactor, on a bounded number of threads beside it.
+//! A bounded thread pool for blocking work.
 //!
-//! The runtime has such threads too. It wakes one while it holds the lock that the woken one needs next, which
-//! then waits once more: two switches between threads where there could be one.
+//! Tokio's blocking pool wakes a thread while holding the lock that this thread needs next. That costs two
+//! context switches instead of one.
 
 use futures::channel::oneshot;
 use std::collections::VecDeque;
@@ -11,48 +11,48 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-/// A thread that had nothing to do for so long ends.
+/// A thread exits after being idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A few threads, begun when they are needed. Whoever asks for more waits its turn.
+/// Starts threads on demand, and queues jobs when all of them are busy.
 #[derive(Clone)]
-pub(super) struct Pool(Arc<Handle>);
+pub(super) struct Pool(Arc<CloseGuard>);
 
-/// The last of a pool's handles sends its threads home.
-struct Handle(Arc<Shared>);
+/// Stops the threads when the last `Pool` clone is dropped.
+struct CloseGuard(Arc<PoolShared>);
 
-struct Shared {
+struct PoolShared {
     threads_max: usize,
-    desk: Mutex<Desk>,
+    state: Mutex<PoolState>,
 }
 
 #[derive(Default)]
-struct Desk {
+struct PoolState {
     threads: usize,
-    /// Who rests, the last to have worked at the end: its memory is warm.
-    idle: Vec<Arc<Seat>>,
-    waiting: VecDeque<Job>,
+    /// A stack, so that the worker with the warmest cache runs next.
+    idle: Vec<Arc<Worker>>,
+    queue: VecDeque<Job>,
     closed: bool,
 }
 
-/// Where a resting thread finds what it is woken for.
-struct Seat {
+/// A thread, and the slot in which it receives a job while parked.
+struct Worker {
     thread: Thread,
     job: Mutex<Option<Job>>,
 }
 
 impl Pool {
     pub(super) fn new(threads_max: usize) -> Self {
-        assert!(threads_max > 0, "a pool without threads never gets anything done");
-        Self(Arc::new(Handle(Arc::new(Shared { threads_max, desk: Mutex::default() }))))
+        assert!(threads_max > 0, "a pool needs at least one thread");
+        Self(Arc::new(CloseGuard(Arc::new(PoolShared { threads_max, state: Mutex::default() }))))
     }
 
-    /// Runs `job` to its end once it has begun, even if nobody waits for it any more.
+    /// Runs `job`. Dropping the future cancels the job only if it has not started.
     pub(super) async fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (done, result) = oneshot::channel();
-        self.0.0.begin(Box::new(move || {
+        self.0.0.submit(Box::new(move || {
             if !done.is_canceled() {
                 let _ = done.send(catch_unwind(AssertUnwindSafe(job)));
             }
@@ -60,92 +60,91 @@ impl Pool {
         match result.await {
             Ok(Ok(result)) => result,
             Ok(Err(panic)) => resume_unwind(panic),
-            // The job was dropped with its pool, which outlives whoever waits for it.
+            // Only dropping the pool drops a job, and the pool outlives its callers.
             Err(oneshot::Canceled) => pending().await,
         }
     }
 }
 
-impl Drop for Handle {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         let idle = {
-            let mut desk = self.0.desk();
-            desk.closed = true;
-            std::mem::take(&mut desk.idle)
+            let mut state = self.0.state();
+            state.closed = true;
+            std::mem::take(&mut state.idle)
         };
-        idle.iter().for_each(|seat| seat.thread.unpark());
+        idle.iter().for_each(|worker| worker.thread.unpark());
     }
 }
 
-impl Shared {
-    fn desk(&self) -> MutexGuard<'_, Desk> {
-        lock(&self.desk)
+impl PoolShared {
+    fn state(&self) -> MutexGuard<'_, PoolState> {
+        lock(&self.state)
     }
 
-    /// Gives the job to who rests, to a new thread, or to whoever is done first.
-    fn begin(self: &Arc<Self>, job: Job) {
-        let mut desk = self.desk();
-        if let Some(seat) = desk.idle.pop() {
-            *lock(&seat.job) = Some(job);
-            drop(desk);
-            seat.thread.unpark();
+    /// Hands the job to an idle worker. Otherwise queues it, and starts a thread if the limit allows.
+    fn submit(self: &Arc<Self>, job: Job) {
+        let mut state = self.state();
+        if let Some(worker) = state.idle.pop() {
+            *lock(&worker.job) = Some(job);
+            drop(state);
+            worker.thread.unpark();
             return;
         }
-        desk.waiting.push_back(job);
-        if desk.threads == self.threads_max {
+        state.queue.push_back(job);
+        if state.threads == self.threads_max {
             return;
         }
-        desk.threads += 1;
-        drop(desk);
+        state.threads += 1;
+        drop(state);
         let shared = self.clone();
-        let begun = thread::Builder::new().name("pool".to_owned()).spawn(move || shared.work());
-        if begun.is_err() {
-            self.manage_without();
+        let spawned = thread::Builder::new().name("pool".to_owned()).spawn(move || shared.work());
+        if spawned.is_err() {
+            self.on_spawn_failure();
         }
     }
 
-    /// The system gives no more threads: those that are there take the job, or, if there are none, this one
-    /// does.
-    fn manage_without(&self) {
-        let mut desk = self.desk();
-        desk.threads -= 1;
-        while desk.threads == 0 {
-            let Some(job) = desk.waiting.pop_front() else { return };
-            drop(desk);
+    /// Leaves queued jobs to the existing threads. If there are none, runs them on the calling thread.
+    fn on_spawn_failure(&self) {
+        let mut state = self.state();
+        state.threads -= 1;
+        while state.threads == 0 {
+            let Some(job) = state.queue.pop_front() else { return };
+            drop(state);
             job();
-            desk = self.desk();
+            state = self.state();
         }
     }
 
     fn work(&self) {
-        let seat = Arc::new(Seat { thread: thread::current(), job: Mutex::new(None) });
-        while let Some(job) = self.next(&seat) {
+        let worker = Arc::new(Worker { thread: thread::current(), job: Mutex::new(None) });
+        while let Some(job) = self.next(&worker) {
             job();
         }
     }
 
-    /// What to do next. `None` sends the thread home.
-    fn next(&self, seat: &Arc<Seat>) -> Option<Job> {
-        let mut desk = self.desk();
-        if let Some(job) = desk.waiting.pop_front() {
+    /// Waits for the next job. `None` means that the thread must exit.
+    fn next(&self, worker: &Arc<Worker>) -> Option<Job> {
+        let mut state = self.state();
+        if let Some(job) = state.queue.pop_front() {
             return Some(job);
         }
-        if desk.closed {
-            desk.threads -= 1;
+        if state.closed {
+            state.threads -= 1;
             return None;
         }
-        desk.idle.push(seat.clone());
-        drop(desk);
+        state.idle.push(worker.clone());
+        drop(state);
         let until = Instant::now() + IDLE_MAX;
         loop {
             thread::park_timeout(until.saturating_duration_since(Instant::now()));
-            let mut desk = self.desk();
-            if let Some(job) = lock(&seat.job).take() {
+            let mut state = self.state();
+            if let Some(job) = lock(&worker.job).take() {
                 return Some(job);
             }
-            if desk.closed || Instant::now() >= until {
-                desk.idle.retain(|other| !Arc::ptr_eq(other, seat));
-                desk.threads -= 1;
+            if state.closed || Instant::now() >= until {
+                state.idle.retain(|other| !Arc::ptr_eq(other, worker));
+                state.threads -= 1;
                 return None;
             }
         }
@@ -169,49 +168,49 @@ mod tests {
     }
 
     #[test]
-    fn no_more_work_at_once_than_there_may_be_threads_and_all_of_it_in_the_end() {
+    fn runs_all_jobs_within_the_thread_limit() {
         let pool = Pool::new(3);
-        let (busy, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let (busy, peak) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let work = (0..200).map(|number| {
-            let (busy, most) = (busy.clone(), most.clone());
+            let (busy, peak) = (busy.clone(), peak.clone());
             pool.run(move || {
-                most.fetch_max(busy.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                peak.fetch_max(busy.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 thread::sleep(Duration::from_micros(200));
                 busy.fetch_sub(1, Ordering::SeqCst);
                 number
             })
         });
         assert_eq!(block_on(join_all(work)), (0..200).collect::<Vec<_>>());
-        assert_eq!(most.load(Ordering::SeqCst), 3);
-        // Whoever rests is woken for what comes next.
+        assert_eq!(peak.load(Ordering::SeqCst), 3);
+        // Idle workers are reused.
         for number in 0..1_000 {
             assert_eq!(block_on(pool.run(move || number)), number);
         }
-        assert_eq!(pool.0.0.desk().threads, 3);
+        assert_eq!(pool.0.0.state().threads, 3);
     }
 
     #[test]
-    fn what_nobody_waits_for_is_not_begun_but_finished() {
+    fn cancelling_skips_queued_jobs_but_finishes_running_ones() {
         let pool = Pool::new(1);
-        let (begun, told) = mpsc::channel();
-        let (let_go, go_on) = mpsc::channel::<()>();
-        let tell = begun.clone();
+        let (second_events, events) = mpsc::channel();
+        let (resume, resumed) = mpsc::channel::<()>();
+        let first_events = second_events.clone();
         let mut first = Box::pin(pool.run(move || {
-            tell.send("first").unwrap();
-            go_on.recv().unwrap();
-            tell.send("first is done").unwrap();
+            first_events.send("first").unwrap();
+            resumed.recv().unwrap();
+            first_events.send("first is done").unwrap();
         }));
         assert!((&mut first).now_or_never().is_none());
-        assert_eq!(told.recv(), Ok("first"));
+        assert_eq!(events.recv(), Ok("first"));
         drop(first);
-        assert!(Box::pin(pool.run(move || begun.send("second").unwrap())).now_or_never().is_none());
-        let_go.send(()).unwrap();
+        assert!(Box::pin(pool.run(move || second_events.send("second").unwrap())).now_or_never().is_none());
+        resume.send(()).unwrap();
         block_on(pool.run(|| ()));
-        assert_eq!(told.iter().collect::<Vec<_>>(), ["first is done"]);
+        assert_eq!(events.iter().collect::<Vec<_>>(), ["first is done"]);
     }
 
     #[test]
-    fn a_panic_is_the_callers_and_the_thread_goes_on() {
+    fn panic_reaches_the_caller_and_the_thread_survives() {
         let pool = Pool::new(1);
         let failed = catch_unwind(AssertUnwindSafe(|| block_on(pool.run(|| panic!("a bug")))));
         assert_eq!(failed.unwrap_err().downcast_ref(), Some(&"a bug"));
@@ -226,9 +225,9 @@ mod tests {
         drop(pool);
         let until = Instant::now() + Duration::from_secs(20);
         while Arc::strong_count(&shared) > 1 {
-            assert!(Instant::now() < until, "a thread rests for ever");
+            assert!(Instant::now() < until, "an idle thread did not exit");
             thread::sleep(Duration::from_millis(1));
         }
-        assert_eq!(shared.desk().threads, 0);
+        assert_eq!(shared.state().threads, 0);
     }
 }

@@ -1,7 +1,6 @@
-//! Configuration: every key is a line of one TOML file, a flag and an environment variable at once.
-//! A flag beats the environment, the environment beats the file, the file beats the default. What
-//! is unknown or cannot be meant is refused in one line that names the key, where it was set, and
-//! the remedy. Knows no key: the roles bring their tables.
+//! Configuration. Every key can be set by a flag, an environment variable or the TOML file, in that order of
+//! precedence. An unknown key or invalid value gives a one-line error that names the key, its source and the
+//! remedy. Each role defines its own keys.
 //!
 //! ```text
 //! [meta]                          # the role
@@ -19,34 +18,33 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-/// One thing that can be set.
+/// The definition of a setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// As in the file and in the flag: words are joined by `-`.
+    /// The name in the file and in the flag, in kebab-case.
     pub name: &'static str,
-    /// Another name for it, as good as the first.
     pub alias: Option<&'static str>,
-    /// What stands for the value in help texts.
-    pub form: &'static str,
+    /// The placeholder for the value in help texts.
+    pub value_name: &'static str,
     pub default: Option<&'static str>,
     pub help: &'static str,
 }
 
-/// The form of a key that is on or off.
+/// The placeholder of a boolean key.
 pub const SWITCH: &str = "true|false";
 
-/// So that a table of them reads as one.
+/// Shorthand that keeps tables of keys compact.
 pub const fn key(
     name: &'static str,
-    form: &'static str,
+    value_name: &'static str,
     default: Option<&'static str>,
     help: &'static str,
 ) -> Key {
-    Key { name, alias: None, form, default, help }
+    Key { name, alias: None, value_name, default, help }
 }
 
 impl Key {
-    pub const fn or(self, alias: &'static str) -> Self {
+    pub const fn with_alias(self, alias: &'static str) -> Self {
         Self { alias: Some(alias), ..self }
     }
 
@@ -73,26 +71,26 @@ enum Source {
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::Flag => f.write_str("given as a flag"),
-            Source::Environment(variable) => write!(f, "from the variable {variable}"),
-            Source::File(path) => write!(f, "from {path}"),
-            Source::Default => f.write_str("its default"),
+            Source::Flag => f.write_str("command line"),
+            Source::Environment(variable) => write!(f, "variable {variable}"),
+            Source::File(path) => write!(f, "in {path}"),
+            Source::Default => f.write_str("default"),
         }
     }
 }
 
-/// Why a configuration is refused, in one line.
+/// A configuration error. Prints as one line.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SettingsError {
-    #[error("{path}: {what}; {remedy}")]
-    File { path: String, what: String, remedy: String },
-    #[error("{key}: not set; give {flag}, set {variable}, or write `{key} = …` under [{section}]")]
+    #[error("{path}: {problem}; {remedy}")]
+    File { path: String, problem: String, remedy: String },
+    #[error("{key}: not set; pass {flag}, set {variable}, or write `{key} = …` under [{section}]")]
     Missing { key: &'static str, section: &'static str, flag: String, variable: String },
-    #[error("{key}: {found:?}, {source_line}, {why}; write {form}")]
-    Value { key: &'static str, found: String, source_line: String, why: String, form: String },
+    #[error("{key}: {found:?} ({origin}) {why}; use {form}")]
+    Value { key: &'static str, found: String, origin: String, why: String, form: String },
 }
 
-/// The keys of one section with what they are set to.
+/// The resolved values of one section.
 #[derive(Clone, Debug)]
 pub struct Settings {
     section: &'static Section,
@@ -102,18 +100,18 @@ pub struct Settings {
 impl Section {
     /// The flags of this section, and `--config`.
     pub fn flags(&self, command: Command) -> Command {
-        let config = Arg::new("config").long("config").value_name("FILE").help("The TOML file to read first");
+        let config = Arg::new("config").long("config").value_name("FILE").help("TOML configuration file");
         let config = config.global(true);
         self.keys.iter().fold(command.arg(config), |command, key| {
             let help = match key.default {
-                Some(default) => format!("{} [{default}]", key.help),
+                Some(default) => format!("{} [default: {default}]", key.help),
                 None => key.help.to_owned(),
             };
-            let flag = Arg::new(key.name).long(key.name).value_name(key.form).help(help).global(true);
-            // `-1s` is a bad value rather than a flag that there is not.
-            let flag = flag.allow_hyphen_values(["NUMBER", "TIME", "SIZE"].contains(&key.form));
+            let flag = Arg::new(key.name).long(key.name).value_name(key.value_name).help(help).global(true);
+            // Report `-1s` as an invalid value, not as an unknown flag.
+            let flag = flag.allow_hyphen_values(["NUMBER", "TIME", "SIZE"].contains(&key.value_name));
             // `--soft` alone, or `--soft=false`.
-            let flag = match key.form {
+            let flag = match key.value_name {
                 SWITCH => flag.num_args(0..=1).require_equals(true).default_missing_value("true"),
                 _ => flag,
             };
@@ -127,8 +125,8 @@ impl Section {
 }
 
 impl Settings {
-    /// Puts together what was set. `sections` are all that the file may have, so that a slip in
-    /// another role's section is found as well.
+    /// Merges flags, environment, file and defaults. `sections` lists every valid section, so that typos in
+    /// another role's section are found too.
     pub fn resolve(
         section: &'static Section,
         sections: &[&'static Section],
@@ -170,15 +168,15 @@ impl Settings {
         }
     }
 
-    /// The same, of a value that is not to be less than this.
+    /// The value of a key that must be set and at least `min`.
     pub fn at_least<T: FromText + PartialOrd + fmt::Debug>(
         &self,
         key: &'static str,
-        least: T,
+        min: T,
     ) -> Result<T, SettingsError> {
         let value: T = self.get(key)?;
-        if value < least {
-            return Err(self.refuse(key, "is too little", &format!("{least:?} or more")));
+        if value < min {
+            return Err(self.invalid(key, "is too small", &format!("{min:?} or more")));
         }
         Ok(value)
     }
@@ -189,19 +187,19 @@ impl Settings {
         let Some((text, _)) = self.values.get(key) else {
             return Ok(None);
         };
-        T::from_text(text).map(Some).map_err(|why| self.refuse(key, &why, T::FORM))
+        T::from_text(text).map(Some).map_err(|why| self.invalid(key, &why, T::FORM))
     }
 
-    /// The error for a value that reads well and still cannot be meant.
-    pub fn refuse(&self, key: &'static str, why: &str, form: &str) -> SettingsError {
+    /// Builds the error for an invalid value. `form` describes the valid values.
+    pub fn invalid(&self, key: &'static str, why: &str, form: &str) -> SettingsError {
         let (found, source) = self.values.get(key).cloned().unwrap_or((String::new(), Source::Default));
-        let (source_line, why, form) = (source.to_string(), why.to_owned(), form.to_owned());
-        SettingsError::Value { key, found, source_line, why, form }
+        let (origin, why, form) = (source.to_string(), why.to_owned(), form.to_owned());
+        SettingsError::Value { key, found, origin, why, form }
     }
 
     fn key(&self, name: &str) -> &'static Key {
         let found = self.section.keys.iter().find(|key| key.name == name);
-        found.unwrap_or_else(|| panic!("[{}] has no key {name}: a bug of ours", self.section.name))
+        found.unwrap_or_else(|| panic!("bug: [{}] has no key {name}", self.section.name))
     }
 }
 

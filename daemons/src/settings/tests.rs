@@ -1,6 +1,6 @@
-//! Where values come from, and how bad ones are refused.
+//! Tests of setting precedence and error messages.
 
-#![allow(clippy::disallowed_methods, reason = "a configuration is a file of the real world")]
+#![allow(clippy::disallowed_methods, reason = "the tests write real configuration files")]
 
 use super::value::{ByteSize, Peer};
 use super::*;
@@ -13,7 +13,7 @@ static SECTION: Section = Section {
     keys: &[
         key("listen", "HOST:PORT", None, "Where to listen"),
         key("session-life", "TIME", Some("60s"), "How long one lives"),
-        key("peers", "LIST", None, "All servers").or("members"),
+        key("peers", "LIST", None, "All servers").with_alias("members"),
     ],
 };
 static OTHER: Section = Section { name: "chunk", keys: &[] };
@@ -25,7 +25,7 @@ fn flags(arguments: &[&str]) -> ArgMatches {
 
 fn settings(arguments: &[&str], variables: &[(&str, &str)], file: &str) -> Settings {
     let directory = std::env::temp_dir();
-    let path = directory.join(format!("mooseng-settings-{}-{}", std::process::id(), crate_counter()));
+    let path = directory.join(format!("mooseng-settings-{}-{}", std::process::id(), next_file_id()));
     std::fs::write(&path, file).unwrap();
     let path_text = path.display().to_string();
     let arguments = [&["--config", &path_text], arguments].concat();
@@ -36,14 +36,14 @@ fn settings(arguments: &[&str], variables: &[(&str, &str)], file: &str) -> Setti
     settings.unwrap()
 }
 
-fn crate_counter() -> u32 {
+fn next_file_id() -> u32 {
     use std::sync::atomic::{AtomicU32, Ordering};
     static COUNT: AtomicU32 = AtomicU32::new(0);
     COUNT.fetch_add(1, Ordering::Relaxed)
 }
 
 #[test]
-fn flags_beat_variables_and_variables_beat_the_file() {
+fn flags_override_variables_and_variables_override_the_file() {
     let file = "[meta]\nlisten = \"file:1\"\nsession-life = \"1s\"\npeers = [\"1=a:1\", \"2=b:2\"]\n";
     let variables = [("MOOSENG_META_LISTEN", "variable:2"), ("MOOSENG_META_SESSION_LIFE", "2s")];
     let all = settings(&["--session-life", "3s"], &variables, file);
@@ -57,7 +57,7 @@ fn flags_beat_variables_and_variables_beat_the_file() {
         (&[], &[], "[meta]\nmembers = \"3=c:3\"\n"),
     ] {
         let peers: Vec<Peer> = settings(flag, variables, file).get("peers").unwrap();
-        assert_eq!(peers[0].server, ServerId(3), "either name will do");
+        assert_eq!(peers[0].server, ServerId(3), "the alias is accepted");
     }
     let none = settings(&[], &[], "");
     assert_eq!(none.get::<Duration>("session-life"), Ok(Duration::from_secs(60)), "the default");
@@ -69,7 +69,7 @@ fn a_missing_key_says_how_to_set_it() {
     let error = settings(&[], &[], "").get::<Address>("listen").unwrap_err().to_string();
     assert_eq!(
         error,
-        "listen: not set; give --listen, set MOOSENG_META_LISTEN, or write `listen = …` under [meta]"
+        "listen: not set; pass --listen, set MOOSENG_META_LISTEN, or write `listen = …` under [meta]"
     );
 }
 
@@ -78,29 +78,29 @@ fn a_bad_value_names_its_key_its_source_and_the_remedy() {
     let bad = settings(&["--listen", "nowhere"], &[("MOOSENG_META_SESSION_LIFE", "60")], "");
     assert_eq!(
         bad.get::<Address>("listen").unwrap_err().to_string(),
-        "listen: \"nowhere\", given as a flag, has no port; write HOST:PORT, like 10.0.0.1:9421"
+        "listen: \"nowhere\" (command line) has no port; use HOST:PORT, like 10.0.0.1:9421"
     );
     assert_eq!(
         bad.get::<Duration>("session-life").unwrap_err().to_string(),
-        "session-life: \"60\", from the variable MOOSENG_META_SESSION_LIFE, has no unit; \
-         write a time in ms, s, m, h or d, like 250ms, 10s or 5m"
+        "session-life: \"60\" (variable MOOSENG_META_SESSION_LIFE) has no unit; \
+         use a duration in ms, s, m, h or d, like 250ms, 10s or 5m"
     );
 }
 
 #[test]
 fn a_bad_file_is_refused_in_one_line() {
-    for (text, wanted) in [
+    for (text, expected) in [
         ("[meta]\nlisen = 1\n", "F: [meta] has no key `lisen`; use one of: listen, session-life, peers"),
-        ("[mete]\n", "F: `mete` is no section; use [meta], [chunk]"),
+        ("[mete]\n", "F: `mete` is not a section; use [meta], [chunk]"),
         ("[chunk]\nlisten = 1\n", "F: [chunk] has no key `listen`; use one of: "),
         ("meta = 1\n", "F: `meta` is a section; write [meta]"),
-        ("[meta]\nlisten = 1.5\n", "F: `listen` in [meta] is a number with a point; give a string"),
-        ("[meta]\nlisten = [1]\n", "F: `listen` in [meta] is a list of something else than strings; give"),
+        ("[meta]\nlisten = 1.5\n", "F: `listen` in [meta] is a float; use a string"),
+        ("[meta]\nlisten = [1]\n", "F: `listen` in [meta] is a list with non-string items; use"),
         ("[meta]\npeers = \"1=a:1\"\nmembers = \"2=a:1\"\n", "F: `peers` in [meta] is set twice, once as `"),
         ("[meta]\n\nlisten = = 2\n", "F: line 3: "),
     ] {
         let error = File::parse("F".to_owned(), text, &[&SECTION, &OTHER]).unwrap_err().to_string();
-        assert!(error.starts_with(wanted), "{text:?}: {error}");
+        assert!(error.starts_with(expected), "{text:?}: {error}");
         assert!(!error.contains('\n'), "{text:?}: {error:?}");
     }
     let missing = File::read(Path::new("/nowhere/at/all"), &[&SECTION]).unwrap_err().to_string();
@@ -108,7 +108,7 @@ fn a_bad_file_is_refused_in_one_line() {
 }
 
 #[test]
-fn values_are_read_as_people_write_them() {
+fn sizes_durations_and_addresses_are_parsed() {
     assert_eq!(ByteSize::from_text("64MiB"), Ok(ByteSize(64 << 20)));
     assert_eq!(ByteSize::from_text("512"), Ok(ByteSize(512)));
     assert_eq!(Duration::from_text("250ms"), Ok(Duration::from_millis(250)));

@@ -1,21 +1,21 @@
-//! Values as people write them.
+//! Parsers for setting values.
 
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What a setting's text can be read as.
+/// A type that can be parsed from a setting's text.
 pub trait FromText: Sized {
-    /// How to write one, for the remedy.
+    /// Describes the valid format, for error messages.
     const FORM: &'static str;
 
-    /// On failure, why not, as the end of a sentence about the text.
+    /// The error completes a sentence about the text, such as "has no port".
     fn from_text(text: &str) -> Result<Self, String>;
 }
 
 impl FromText for String {
-    const FORM: &'static str = "some text";
+    const FORM: &'static str = "a non-empty string";
 
     fn from_text(text: &str) -> Result<Self, String> {
         if text.is_empty() { Err("is empty".to_owned()) } else { Ok(text.to_owned()) }
@@ -34,7 +34,7 @@ impl FromText for u64 {
     const FORM: &'static str = "a whole number, like 3";
 
     fn from_text(text: &str) -> Result<Self, String> {
-        text.parse().map_err(|_| "is no whole number".to_owned())
+        text.parse().map_err(|_| "is not a whole number".to_owned())
     }
 }
 
@@ -47,22 +47,22 @@ impl FromText for bool {
 }
 
 impl FromText for ClusterId {
-    const FORM: &'static str = "the cluster's number, 1 or more";
+    const FORM: &'static str = "a cluster ID of 1 or more";
 
     fn from_text(text: &str) -> Result<Self, String> {
         match u64::from_text(text)? {
-            0 => Err("is no cluster's number".to_owned()),
+            0 => Err("is not a valid ID".to_owned()),
             number => Ok(ClusterId(number)),
         }
     }
 }
 
 impl FromText for ServerId {
-    const FORM: &'static str = "the server's number, 1 or more";
+    const FORM: &'static str = "a server ID of 1 or more";
 
     fn from_text(text: &str) -> Result<Self, String> {
         match u64::from_text(text)? {
-            0 => Err("is nobody's number".to_owned()),
+            0 => Err("is not a valid ID".to_owned()),
             number => Ok(ServerId(number)),
         }
     }
@@ -79,15 +79,15 @@ impl FromText for Address {
             return Err("has no host".to_owned());
         }
         match port.parse::<u16>() {
-            Ok(0) => Err("has port 0, where nobody is found".to_owned()),
+            Ok(0) => Err("has port 0".to_owned()),
             Ok(_) => Ok(Address::new(text)),
-            Err(_) => Err("has a port that is none".to_owned()),
+            Err(_) => Err("has an invalid port".to_owned()),
         }
     }
 }
 
 impl FromText for Duration {
-    const FORM: &'static str = "a time in ms, s, m, h or d, like 250ms, 10s or 5m";
+    const FORM: &'static str = "a duration in ms, s, m, h or d, like 250ms, 10s or 5m";
 
     fn from_text(text: &str) -> Result<Self, String> {
         let (number, unit) = split_unit(text)?;
@@ -98,9 +98,9 @@ impl FromText for Duration {
             "h" => 3_600_000,
             "d" => 86_400_000,
             "" => return Err("has no unit".to_owned()),
-            other => return Err(format!("has the unit `{other}`, which is no time")),
+            other => return Err(format!("has the unknown unit `{other}`")),
         };
-        let millis = number.checked_mul(millis).ok_or("is longer than any time")?;
+        let millis = number.checked_mul(millis).ok_or("is too long")?;
         Ok(Duration::from_millis(millis))
     }
 }
@@ -120,9 +120,9 @@ impl FromText for ByteSize {
             "MiB" => 20,
             "GiB" => 30,
             "TiB" => 40,
-            other => return Err(format!("has the unit `{other}`, which is no size")),
+            other => return Err(format!("has the unknown unit `{other}`")),
         };
-        number.checked_mul(1 << shift).map(ByteSize).ok_or("is larger than anything".to_owned())
+        number.checked_mul(1 << shift).map(ByteSize).ok_or("is too large".to_owned())
     }
 }
 
@@ -133,17 +133,17 @@ fn split_unit(text: &str) -> Result<(u64, &str), String> {
     Ok((number, unit.trim()))
 }
 
-/// Several of them, in the order given, separated by commas; at least one.
+/// A non-empty, comma-separated list. Order is preserved.
 impl<T: FromText> FromText for Vec<T> {
     const FORM: &'static str = T::FORM;
 
     fn from_text(text: &str) -> Result<Self, String> {
         let items = text.split(',').map(|item| T::from_text(item.trim()));
-        items.collect::<Result<_, _>>().map_err(|why| format!("{why} somewhere in the list"))
+        items.collect::<Result<_, _>>().map_err(|why| format!("contains an item that {why}"))
     }
 }
 
-/// A server and where it listens.
+/// A server ID and its address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
     pub server: ServerId,
@@ -151,7 +151,7 @@ pub struct Peer {
 }
 
 impl FromText for Peer {
-    const FORM: &'static str = "NUMBER=HOST:PORT for each, like 1=10.0.0.1:9421,2=10.0.0.2:9421";
+    const FORM: &'static str = "NUMBER=HOST:PORT for each server, like 1=10.0.0.1:9421,2=10.0.0.2:9421";
 
     fn from_text(text: &str) -> Result<Self, String> {
         let Some((server, address)) = text.split_once('=') else {

@@ -1,4 +1,4 @@
-//! The gRPC door as a client of another language finds it: by reflection, health, and calls.
+//! Tests the gRPC endpoints with a standard client: reflection, health checks and calls.
 
 use crate::{Cluster, SERVERS, grpc_port};
 use mooseng_core::id::InodeId;
@@ -19,93 +19,93 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1alpha;
 
-pub(crate) fn other_languages_are_served(cluster: &Cluster) {
+pub(crate) fn endpoints_serve_standard_clients(cluster: &Cluster) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let mut doors = Vec::new();
+        let mut channels = Vec::new();
         for server in 0..SERVERS {
-            let door = format!("http://127.0.0.1:{}", grpc_port(cluster.port) + server);
-            doors.push(Endpoint::from_shared(door).expect("an address").connect().await.expect("it listens"));
+            let url = format!("http://127.0.0.1:{}", grpc_port(cluster.port) + server);
+            channels.push(Endpoint::from_shared(url).expect("an address").connect().await.expect("connect"));
         }
-        services_are_described(doors[0].clone()).await;
-        health_is_told(doors[0].clone()).await;
-        calls_are_answered(&doors).await;
+        reflection_lists_services(channels[0].clone()).await;
+        health_is_serving(channels[0].clone()).await;
+        calls_work(&channels).await;
     });
 }
 
-/// As today's clients ask, and as older ones do.
-async fn services_are_described(door: Channel) {
+/// Checks both reflection versions, v1alpha and v1.
+async fn reflection_lists_services(channel: Channel) {
     let alpha = v1alpha::ServerReflectionRequest {
         host: String::new(),
         message_request: Some(
             v1alpha::server_reflection_request::MessageRequest::ListServices(String::new()),
         ),
     };
-    let mut client = v1alpha::server_reflection_client::ServerReflectionClient::new(door.clone());
-    let asked = client.server_reflection_info(tokio_stream::once(alpha)).await.expect("an answer");
-    let told = asked.into_inner().message().await.expect("an answer").expect("one");
-    assert!(format!("{told:?}").contains("mooseng.v1.Cluster"), "{told:?}");
-    let wanted = ServerReflectionRequest {
+    let mut client = v1alpha::server_reflection_client::ServerReflectionClient::new(channel.clone());
+    let response = client.server_reflection_info(tokio_stream::once(alpha)).await.expect("a reply");
+    let reply = response.into_inner().message().await.expect("a reply").expect("a message");
+    assert!(format!("{reply:?}").contains("mooseng.v1.Cluster"), "{reply:?}");
+    let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let mut client = ServerReflectionClient::new(door);
-    let asked = client.server_reflection_info(tokio_stream::once(wanted)).await.expect("an answer");
-    let told = asked.into_inner().message().await.expect("an answer").expect("one");
-    let Some(MessageResponse::ListServicesResponse(list)) = told.message_response else {
-        panic!("{told:?}");
+    let mut client = ServerReflectionClient::new(channel);
+    let response = client.server_reflection_info(tokio_stream::once(request)).await.expect("a reply");
+    let reply = response.into_inner().message().await.expect("a reply").expect("a message");
+    let Some(MessageResponse::ListServicesResponse(list)) = reply.message_response else {
+        panic!("{reply:?}");
     };
     let names: Vec<&str> = list.service.iter().map(|service| service.name.as_str()).collect();
-    for wanted in ["mooseng.v1.Cluster", "mooseng.v1.Metadata", "grpc.health.v1.Health"] {
-        assert!(names.contains(&wanted), "{names:?}");
+    for expected in ["mooseng.v1.Cluster", "mooseng.v1.Metadata", "grpc.health.v1.Health"] {
+        assert!(names.contains(&expected), "{names:?}");
     }
 }
 
-async fn health_is_told(door: Channel) {
-    let mut client = HealthClient::new(door);
+async fn health_is_serving(channel: Channel) {
+    let mut client = HealthClient::new(channel);
     let end = Instant::now() + Duration::from_secs(20);
     loop {
         let request = HealthCheckRequest { service: "mooseng.v1.Metadata".to_owned() };
         match client.check(request).await {
-            Ok(told) if told.get_ref().status() == ServingStatus::Serving => return,
-            told => assert!(Instant::now() < end, "{told:?}"),
+            Ok(reply) if reply.get_ref().status() == ServingStatus::Serving => return,
+            reply => assert!(Instant::now() < end, "{reply:?}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-async fn calls_are_answered(doors: &[Channel]) {
-    let told: StatusReply = ask(&doors[1], "Cluster/Status", StatusRequest {}).await.expect("an answer");
-    assert_eq!(told.server, 2);
-    let session = session(doors).await;
+async fn calls_work(channels: &[Channel]) {
+    let reply: StatusReply = call(&channels[1], "Cluster/Status", StatusRequest {}).await.expect("a reply");
+    assert_eq!(reply.server, 2);
+    let session = session(channels).await;
     let kind = query::Kind::GetAttr(GetAttr { inode: InodeId::ROOT.raw() });
     let query = Some(Query { kind: Some(kind) });
     let request = QueryRequest { session, query, ..QueryRequest::default() };
-    for door in doors {
-        let told: QueryReply = ask(door, "Metadata/Query", request.clone()).await.expect("an answer");
-        assert!(told.outcome.is_some(), "{told:?}");
+    for channel in channels {
+        let reply: QueryReply = call(channel, "Metadata/Query", request.clone()).await.expect("a reply");
+        assert!(reply.outcome.is_some(), "{reply:?}");
         let servers: ChunkServersReply =
-            ask(door, "Cluster/ChunkServers", ChunkServersRequest {}).await.expect("an answer");
+            call(channel, "Cluster/ChunkServers", ChunkServersRequest {}).await.expect("a reply");
         assert_eq!(servers.servers.len(), crate::CHUNKS as usize);
     }
-    // Its first field is bytes where a query has a number.
+    // Field 1 is bytes in this message, but an integer in `QueryRequest`.
     let wrong = OpenSessionRequest { nonce: vec![7; 16].into(), caches: false };
-    let status = ask::<_, QueryReply>(&doors[0], "Metadata/Query", wrong).await.expect_err("no query");
+    let status = call::<_, QueryReply>(&channels[0], "Metadata/Query", wrong).await.expect_err("wrong type");
     assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
     let status =
-        ask::<_, StatusReply>(&doors[0], "Raft/Step", StatusRequest {}).await.expect_err("not offered");
+        call::<_, StatusReply>(&channels[0], "Raft/Step", StatusRequest {}).await.expect_err("not exposed");
     assert_eq!(status.code(), Code::Unimplemented, "{status:?}");
 }
 
-/// Each door asks the leader, whichever server's it is: the same request is the same session at all of them. While
-/// nobody leads they say so.
-async fn session(doors: &[Channel]) -> u64 {
+/// Opens a session. Every endpoint forwards to the leader, so the same request yields the same session on all
+/// of them. Retries while there is no leader.
+async fn session(channels: &[Channel]) -> u64 {
     let end = Instant::now() + Duration::from_secs(20);
     loop {
         let (mut opened, mut refused) = (Vec::new(), Vec::new());
-        for door in doors {
+        for channel in channels {
             let open = OpenSessionRequest { nonce: vec![7; 16].into(), caches: false };
-            match ask::<_, OpenSessionReply>(door, "Metadata/OpenSession", open).await {
+            match call::<_, OpenSessionReply>(channel, "Metadata/OpenSession", open).await {
                 Ok(reply) => opened.push(reply.session),
                 Err(status) => refused.push(status),
             }
@@ -120,12 +120,12 @@ async fn session(doors: &[Channel]) -> u64 {
     }
 }
 
-async fn ask<M, R>(door: &Channel, path: &str, request: M) -> Result<R, Status>
+async fn call<M, R>(channel: &Channel, path: &str, request: M) -> Result<R, Status>
 where
     M: prost::Message + Send + Sync + 'static,
     R: prost::Message + Default + Send + Sync + 'static,
 {
-    let mut client = tonic::client::Grpc::new(door.clone());
+    let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
     let path = PathAndQuery::try_from(format!("/mooseng.v1.{path}")).expect("a path");
     let codec = tonic_prost::ProstCodec::<M, R>::default();

@@ -1,14 +1,14 @@
-//! Kill -9 on a chunk server, `mooseng chunk`: parts of all sizes are put through its door from many
-//! tasks, it is killed at a random moment and started again, and every part that was acknowledged is
-//! read from it, leaf by leaf verified. At the end parts are given up, and stay gone.
+//! Crash test for `mooseng chunk`. Many tasks put parts of various sizes until the server gets SIGKILL at a
+//! random time. After a restart, every acknowledged part must read back with valid checksums. Finally,
+//! deleted parts must stay deleted.
 
-use crate::support::Directory;
+use crate::support::TempDir;
 use bytes::Bytes;
 use mooseng::machine::RealEnv;
-use mooseng_core::chance::{self, Dice, mix};
-use mooseng_core::checksum::{leaf_bad_first, leaves, sums_from_bytes, sums_to_bytes};
+use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf, leaves};
 use mooseng_core::env::{Address, Body, Clock, Env};
 use mooseng_core::id::{PartId, SliceId, Slot};
+use mooseng_core::random::{self, Rng, mix};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::chunk::{
     ChunkClient, DeletePartsRequest, PartName, PartOutcome, PutPartRequest, ReadPartRequest,
@@ -22,9 +22,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const KILLS: u32 = 40;
-/// The test ends early on a machine that is slower than this.
+/// Time limit. A slow machine performs fewer kills.
 const SECONDS_MAX: u64 = 40;
-/// Fewer would show nothing.
+/// Minimum for a meaningful run.
 const KILLS_MIN: u32 = 8;
 const WRITERS: u64 = 8;
 
@@ -35,7 +35,7 @@ impl Server {
     fn start(data: &Path, address: &Address) -> Self {
         let child = Command::new(env!("CARGO_BIN_EXE_mooseng"))
             .args(["chunk", "--server", "1", "--cluster", "7", "--segment", "1MiB", "--small", "64KiB"])
-            // Nobody is there: it serves all the same.
+            // No metadata server listens here. The chunk server serves requests regardless.
             .args(["--metadata", "127.0.0.1:1"])
             .args(["--listen", address.as_str(), "--parent", &std::process::id().to_string(), "--data"])
             .arg(data)
@@ -58,7 +58,7 @@ fn part(number: u64) -> PartId {
     PartId { slice, index: 0 }
 }
 
-/// Bytes that say whose they are.
+/// The contents of a part, derived from its number.
 fn bytes(number: u64) -> Bytes {
     let length = match mix(number) % 10 {
         0 => 200_000,
@@ -76,16 +76,16 @@ struct Caller {
 
 impl Caller {
     fn new(address: &Address) -> Self {
-        let env = RealEnv::without_disk().expect("a machine");
+        let env = RealEnv::without_disk().expect("an Env");
         let channel = Channel::new(&env, address.clone(), ChannelConfig::default());
         Self { env, client: Arc::new(ChunkClient::new(channel)) }
     }
 
-    fn soon(&self) -> Instant {
+    fn deadline(&self) -> Instant {
         self.env.clock().now() + Duration::from_secs(5)
     }
 
-    /// Was it acknowledged?
+    /// Returns whether the put was acknowledged.
     async fn put(&self, number: u64) -> bool {
         let (part, data) = (part(number), bytes(number));
         let request = PutPartRequest {
@@ -93,11 +93,11 @@ impl Caller {
             slice: part.slice.raw(),
             index: 0,
             offset: 0,
-            sums: sums_to_bytes(&leaves(part, 0, &data)).into(),
+            sums: encode_checksums(&leaves(part, 0, &data)).into(),
             seal: true,
             length: data.len() as u32,
         };
-        match self.client.put(&request, Body::Bytes(data), self.soon()).await {
+        match self.client.put(&request, Body::Bytes(data), self.deadline()).await {
             Ok(reply) => {
                 assert_eq!(reply.outcome(), PartOutcome::Done);
                 true
@@ -106,60 +106,60 @@ impl Caller {
         }
     }
 
-    /// The same, and nothing if it is not whole.
-    async fn look(&self, number: u64) -> Option<Bytes> {
+    /// Like `read`, but also returns `None` for a damaged part.
+    async fn read_if_intact(&self, number: u64) -> Option<Bytes> {
         let part = part(number);
         let request = ReadPartRequest { slice: part.slice.raw(), index: 0, offset: 0, length: 1 << 20 };
         for _ in 0..500 {
-            if let Ok((reply, data)) = self.client.read(&request, self.soon()).await {
-                let whole = reply.outcome() == PartOutcome::Done
-                    && leaf_bad_first(part, 0, &data, &sums_from_bytes(&reply.sums)).is_none();
-                return whole.then_some(data);
+            if let Ok((reply, data)) = self.client.read(&request, self.deadline()).await {
+                let intact = reply.outcome() == PartOutcome::Done
+                    && first_bad_leaf(part, 0, &data, &decode_checksums(&reply.sums)).is_none();
+                return intact.then_some(data);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("the server never answers");
+        panic!("the server never replied");
     }
 
-    /// What the server has of it, once it answers.
+    /// Reads a part, retrying until the server replies. Returns `None` if the part is absent.
     async fn read(&self, number: u64) -> Option<Bytes> {
         let part = part(number);
         let request = ReadPartRequest { slice: part.slice.raw(), index: 0, offset: 0, length: 1 << 20 };
         for _ in 0..500 {
-            if let Ok((reply, data)) = self.client.read(&request, self.soon()).await {
+            if let Ok((reply, data)) = self.client.read(&request, self.deadline()).await {
                 if reply.outcome() == PartOutcome::Absent {
                     return None;
                 }
                 assert_eq!(reply.outcome(), PartOutcome::Done, "{part}");
-                let sums = sums_from_bytes(&reply.sums);
-                assert_eq!(leaf_bad_first(part, 0, &data, &sums), None, "{part}");
+                let sums = decode_checksums(&reply.sums);
+                assert_eq!(first_bad_leaf(part, 0, &data, &sums), None, "{part}");
                 return Some(data);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("the server never answers");
+        panic!("the server never replied");
     }
 }
 
-/// Puts parts until the server is killed; the numbers of those acknowledged.
+/// Puts parts until the server is killed. Returns the numbers of the acknowledged parts.
 async fn put_until_killed(
     address: &Address,
     next: &Arc<AtomicU64>,
     server: Server,
-    life: Duration,
+    lifetime: Duration,
 ) -> Vec<u64> {
-    let kept = Arc::new(Mutex::new(Vec::new()));
-    let begun = Arc::new(tokio::sync::Notify::new());
+    let acked = Arc::new(Mutex::new(Vec::new()));
+    let started = Arc::new(tokio::sync::Notify::new());
     let writers: Vec<_> = (0..WRITERS)
         .map(|_| {
-            let (caller, next, kept, begun) =
-                (Caller::new(address), next.clone(), kept.clone(), begun.clone());
+            let (caller, next, acked, started) =
+                (Caller::new(address), next.clone(), acked.clone(), started.clone());
             tokio::spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if caller.put(number).await {
-                        kept.lock().expect("nothing panics here").push(number);
-                        begun.notify_one();
+                        acked.lock().expect("not poisoned").push(number);
+                        started.notify_one();
                     } else {
                         tokio::time::sleep(Duration::from_millis(5)).await;
                     }
@@ -167,35 +167,35 @@ async fn put_until_killed(
             })
         })
         .collect();
-    // A life counts from the first sign of it, so that a slow start does not use it up.
-    begun.notified().await;
-    tokio::time::sleep(life).await;
+    // Count the lifetime from the first acknowledgement, so that a slow start does not use it up.
+    started.notified().await;
+    tokio::time::sleep(lifetime).await;
     drop(server);
-    // What was acknowledged is heard, though the one who said it is gone.
+    // Let acknowledgements that are still in flight arrive.
     tokio::time::sleep(Duration::from_millis(20)).await;
     writers.iter().for_each(tokio::task::JoinHandle::abort);
     for writer in writers {
         let ended = writer.await;
-        assert!(ended.is_err_and(|ended| ended.is_cancelled()), "a writer found what must not be");
+        assert!(ended.is_err_and(|ended| ended.is_cancelled()), "a writer panicked");
     }
-    std::mem::take(&mut kept.lock().expect("nothing panics here"))
+    std::mem::take(&mut acked.lock().expect("not poisoned"))
 }
 
 #[test]
 fn parts_that_were_acknowledged_survive_kill_9() {
-    let directory = Directory::fresh();
+    let directory = TempDir::fresh();
     let port = 61_000 + std::process::id() % 4_000;
     let address = Address::new(format!("127.0.0.1:{port}"));
-    let mut dice = chance::stream(u64::from(std::process::id()), "kill chunk", 0, 0);
-    let begun = std::time::Instant::now();
+    let mut rng = random::stream(u64::from(std::process::id()), "kill chunk", 0, 0);
+    let started = std::time::Instant::now();
     let next = Arc::new(AtomicU64::new(1));
-    let mut kept: BTreeMap<u64, u32> = BTreeMap::new();
+    let mut acked: BTreeMap<u64, u32> = BTreeMap::new();
     let mut kills = 0;
     crate::runtime().block_on(async {
-        while kills < KILLS && begun.elapsed() < Duration::from_secs(SECONDS_MAX) {
-            let life = Duration::from_micros(dice.below(200_000));
+        while kills < KILLS && started.elapsed() < Duration::from_secs(SECONDS_MAX) {
+            let lifetime = Duration::from_micros(rng.below(200_000));
             let server = Server::start(directory.path(), &address);
-            let fresh = put_until_killed(&address, &next, server, life).await;
+            let fresh = put_until_killed(&address, &next, server, lifetime).await;
             kills += 1;
             let server = Server::start(directory.path(), &address);
             let caller = Caller::new(&address);
@@ -203,39 +203,39 @@ fn parts_that_were_acknowledged_survive_kill_9() {
                 let read = caller.read(*number).await;
                 assert!(read == Some(bytes(*number)), "kill {kills} lost part {number}");
             }
-            kept.extend(fresh.iter().map(|number| (*number, kills)));
+            acked.extend(fresh.iter().map(|number| (*number, kills)));
             drop(server);
         }
-        let gone: Vec<u64> = kept.keys().copied().filter(|number| number % 3 == 0).collect();
+        let deleted: Vec<u64> = acked.keys().copied().filter(|number| number % 3 == 0).collect();
         let server = Server::start(directory.path(), &address);
         let caller = Caller::new(&address);
-        assert!(caller.read(u64::from(u32::MAX)).await.is_none(), "it answers");
-        for gone in gone.chunks(1_000) {
+        assert!(caller.read(u64::from(u32::MAX)).await.is_none(), "an unknown part is absent");
+        for deleted in deleted.chunks(1_000) {
             let name = |number: &u64| PartName { slice: part(*number).slice.raw(), index: 0, incarnation: 0 };
             let request =
-                DeletePartsRequest { server: 1, parts: gone.iter().map(name).collect(), moment: None };
-            let reply = caller.client.delete(&request, caller.soon()).await.expect("it answers");
+                DeletePartsRequest { server: 1, parts: deleted.iter().map(name).collect(), mark: None };
+            let reply = caller.client.delete(&request, caller.deadline()).await.expect("delete");
             assert!(reply.outcomes().all(|outcome| outcome == PartOutcome::Done));
         }
         drop(server);
         let _server = Server::start(directory.path(), &address);
-        for (number, kill) in &kept {
+        for (number, kill) in &acked {
             let read = caller.read(*number).await;
-            let right = if number % 3 == 0 { read.is_none() } else { read == Some(bytes(*number)) };
-            assert!(right, "part {number} of life {kill} is not as it should be");
+            let correct = if number % 3 == 0 { read.is_none() } else { read == Some(bytes(*number)) };
+            assert!(correct, "part {number} from round {kill} is wrong");
         }
     });
-    eprintln!("{kills} kills, {} acknowledged parts", kept.len());
+    eprintln!("{kills} kills, {} acknowledged parts", acked.len());
     assert!(kills >= KILLS_MIN, "only {kills} kills in {SECONDS_MAX} s");
-    assert!(kept.len() as u64 > u64::from(kills) * 2, "hardly anything was put: {}", kept.len());
+    assert!(acked.len() as u64 > u64::from(kills) * 2, "too few parts were put: {}", acked.len());
 }
 
-/// Files of a store are cut short while nobody looks. The server starts all the same, what was in the others
-/// is served, and what was in these is right or missing.
+/// Truncates two store files while the server is down. The server must still start and serve the parts in
+/// other files. Parts in the truncated files are either correct or missing.
 #[test]
-fn what_a_cut_file_held_is_missing_and_nothing_else() {
+fn truncating_a_store_file_loses_only_its_parts() {
     const PARTS: u64 = 120;
-    let directory = Directory::fresh();
+    let directory = TempDir::fresh();
     let address = crate::support::address();
     crate::runtime().block_on(async {
         let server = Server::start(directory.path(), &address);
@@ -247,28 +247,28 @@ fn what_a_cut_file_held_is_missing_and_nothing_else() {
         let store = directory.path().join("store");
         let largest = |directory: &Path| {
             let entries =
-                std::fs::read_dir(directory).expect("it is there").map(|entry| entry.expect("an entry"));
+                std::fs::read_dir(directory).expect("readdir").map(|entry| entry.expect("an entry"));
             let files = entries.filter(|entry| entry.metadata().is_ok_and(|found| found.is_file()));
             files.max_by_key(|entry| entry.metadata().map_or(0, |found| found.len())).expect("a file").path()
         };
         let segments =
-            std::fs::read_dir(&store).expect("it is there").map(|entry| entry.expect("an entry").path());
+            std::fs::read_dir(&store).expect("readdir").map(|entry| entry.expect("an entry").path());
         let first = segments.filter(|path| path.is_file()).min().expect("a segment");
-        for (path, kept) in [(largest(&store.join("parts")), 50_000), (first, 200_000)] {
-            let file = std::fs::OpenOptions::new().write(true).open(&path).expect("it is there");
-            file.set_len(kept).expect("it is cut");
+        for (path, length) in [(largest(&store.join("parts")), 50_000), (first, 200_000)] {
+            let file = std::fs::OpenOptions::new().write(true).open(&path).expect("open");
+            file.set_len(length).expect("truncate");
         }
         let _server = Server::start(directory.path(), &address);
         let mut missing = 0;
         for number in 1..=PARTS {
-            match caller.look(number).await {
-                Some(found) => assert!(found == bytes(number), "part {number} has other bytes"),
+            match caller.read_if_intact(number).await {
+                Some(found) => assert!(found == bytes(number), "part {number} has wrong contents"),
                 None => missing += 1,
             }
         }
-        eprintln!("{missing} of {PARTS} parts were in what was cut");
+        eprintln!("{missing} of {PARTS} parts were lost by truncation");
         assert!((1..PARTS / 2).contains(&missing), "{missing} parts are missing");
-        assert!(caller.put(PARTS + 1).await, "it takes new ones");
+        assert!(caller.put(PARTS + 1).await, "the server accepts new parts");
         assert_eq!(caller.read(PARTS + 1).await, Some(bytes(PARTS + 1)));
     });
 }

@@ -1,37 +1,36 @@
-//! Kill -9 on the real machine: a child appends to a journal from many tasks and says on its
-//! standard output what was acknowledged; it is killed at a random moment, the journal is opened
-//! again, and what it gives back is held against what was said. Again and again, on the same
-//! journal. What a power cut does on top of this (pages that were never written) only the
-//! simulator can show: the page cache survives its process.
+//! Crash test for the journal on a real disk. A child process appends from many tasks and prints each
+//! acknowledgement. The test kills it at a random time, reopens the journal and compares the recovered
+//! records with that output. This repeats on the same journal. The page cache survives SIGKILL, so only the
+//! simulator covers pages lost in a power failure.
 
-#![allow(clippy::disallowed_methods, reason = "killing a process is a matter of the real world")]
+#![allow(clippy::disallowed_methods, reason = "these tests kill real processes")]
 
 mod child;
 mod chunk;
-mod ledger;
+mod expected;
 mod record;
 #[path = "../support/mod.rs"]
 mod support;
 
-use ledger::Ledger;
+use expected::Expected;
 use mooseng::machine::RealEnv;
-use mooseng_core::chance::{self, Dice};
-use mooseng_storage::{Journal, JournalConfig, Record, Tail};
+use mooseng_core::random::{self, Rng};
+use mooseng_storage::{Journal, JournalConfig, JournalRecord, Tail};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
-use support::Directory;
+use support::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 const KILLS: u32 = 250;
-/// The test ends early on a machine that is slower than this.
+/// Time limit. A slow machine performs fewer kills.
 const SECONDS_MAX: u64 = 50;
-/// Fewer would show nothing.
+/// Minimum for a meaningful run.
 const KILLS_MIN: u32 = 50;
-/// Where the child finds the directory; without it there is no child.
+/// Environment variable that passes the data directory to the child.
 const DIRECTORY: &str = "MOOSENG_KILL_TEST_DIRECTORY";
 const JOURNAL: &str = "journal";
 
@@ -52,22 +51,22 @@ fn runtime() -> Runtime {
 #[ignore = "the child of the test below, which starts and kills it"]
 fn child() {
     let directory = std::env::var_os(DIRECTORY).expect("only the test below runs this");
-    runtime().block_on(child::append_for_ever(Path::new(&directory)));
+    runtime().block_on(child::append_forever(Path::new(&directory)));
 }
 
 #[test]
-fn what_was_acknowledged_survives_kill_9() {
-    let directory = Directory::fresh();
+fn acknowledged_appends_survive_kill_9() {
+    let directory = TempDir::fresh();
     with_env(&directory, async |env| {
         Journal::format(&env, JOURNAL, &config()).await.expect("a new journal");
     });
-    let mut ledger = Ledger::default();
-    let mut dice = chance::stream(u64::from(std::process::id()), "kill", 0, 0);
+    let mut expected = Expected::default();
+    let mut rng = random::stream(u64::from(std::process::id()), "kill", 0, 0);
     let start = Instant::now();
     let (mut kills, mut torn) = (0, 0);
     while kills < KILLS && start.elapsed() < Duration::from_secs(SECONDS_MAX) {
-        let life = Duration::from_micros(dice.below(120_000));
-        let status = run_and_kill(directory.path().as_os_str(), life, |line| ledger.hear(line));
+        let lifetime = Duration::from_micros(rng.below(120_000));
+        let status = run_and_kill(directory.path().as_os_str(), lifetime, |line| expected.parse_line(line));
         assert!(status.code().is_none(), "the child ended by itself: {status}");
         kills += 1;
         let (records, tail) = reopen(&directory);
@@ -76,58 +75,58 @@ fn what_was_acknowledged_survives_kill_9() {
             Tail::Ambiguous { .. } => torn += 1,
             damaged @ Tail::Damaged { .. } => panic!("after kill {kills}: {damaged:?}"),
         }
-        ledger.compare(&records).unwrap_or_else(|why| panic!("after kill {kills}: {why}"));
+        expected.compare(&records).unwrap_or_else(|why| panic!("after kill {kills}: {why}"));
     }
-    let heard = ledger.acknowledged();
-    eprintln!("{kills} kills, {torn} torn tails, {heard} acknowledged appends");
+    let acked = expected.acknowledged();
+    eprintln!("{kills} kills, {torn} torn tails, {acked} acknowledged appends");
     assert!(kills >= KILLS_MIN, "only {kills} kills in {SECONDS_MAX} s");
-    assert!(heard > u64::from(kills), "the children hardly got to append anything: {heard}");
+    assert!(acked > u64::from(kills), "too few appends: {acked}");
 }
 
-/// Gives each line that the child finished to `hear`.
-fn run_and_kill(directory: &OsStr, life: Duration, mut hear: impl FnMut(&str)) -> ExitStatus {
+/// Runs the child, kills it after `lifetime`, and passes each complete output line to `on_line`.
+fn run_and_kill(directory: &OsStr, lifetime: Duration, mut on_line: impl FnMut(&str)) -> ExitStatus {
     let mut child = Command::new(std::env::current_exe().expect("this test has a file"))
         .args(["--exact", "child", "--ignored", "--nocapture"])
         .env(DIRECTORY, directory)
         .stdout(Stdio::piped())
         .spawn()
         .expect("the child starts");
-    let mut output = BufReader::new(child.stdout.take().expect("it was asked for"));
-    let (started, begins) = channel();
+    let mut output = BufReader::new(child.stdout.take().expect("piped"));
+    let (started, first_line) = channel();
     let reader = std::thread::spawn(move || {
         let mut lines = Vec::new();
         let mut line = String::new();
         while output.read_line(&mut line).expect("the child writes text") > 0 {
             let _ = started.send(());
-            // The last line may have been cut off, and then nobody has said it.
+            // Ignore a last line that the kill left incomplete.
             if line.ends_with('\n') {
                 lines.push(std::mem::take(&mut line));
             }
         }
         lines
     });
-    // A life counts from the first sign of it, so that a slow start does not use it up.
-    begins.recv().expect("the child says something");
-    std::thread::sleep(life);
+    // Count the lifetime from the first output, so that a slow start does not use it up.
+    first_line.recv().expect("the child prints a line");
+    std::thread::sleep(lifetime);
     child.kill().expect("the child can be killed");
     let status = child.wait().expect("the child can be waited for");
     for line in reader.join().expect("the reader does not panic") {
-        hear(line.trim_end());
+        on_line(line.trim_end());
     }
     status
 }
 
-fn reopen(directory: &Directory) -> (Vec<Record>, Tail) {
+fn reopen(directory: &TempDir) -> (Vec<JournalRecord>, Tail) {
     with_env(directory, async |env| {
-        let (journal, recovered) = Journal::open(&env, JOURNAL, config()).await.expect("it opens again");
+        let (journal, recovered) = Journal::open(&env, JOURNAL, config()).await.expect("reopen");
         if recovered.tail != Tail::Clean {
-            journal.settle().await.expect("the tail is accounted for");
+            journal.resolve_tail().await.expect("resolve the tail");
         }
         (recovered.records, recovered.tail)
     })
 }
 
-/// A machine for one job. Its tasks and its hold on the directory are gone when this returns.
-fn with_env<T>(directory: &Directory, job: impl AsyncFnOnce(RealEnv) -> T) -> T {
-    runtime().block_on(async { job(RealEnv::start(directory.path()).expect("a machine")).await })
+/// Runs `job` in a new `RealEnv`. On return, its tasks have stopped and the directory is unlocked.
+fn with_env<T>(directory: &TempDir, job: impl AsyncFnOnce(RealEnv) -> T) -> T {
+    runtime().block_on(async { job(RealEnv::start(directory.path()).expect("an Env")).await })
 }

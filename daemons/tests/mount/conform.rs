@@ -1,13 +1,13 @@
-//! What system calls do and refuse, family by family, by the rules of docs/posix.md: as root and as
-//! other users, on a real mount. Each case is counted, and all that fail are told at the end.
-//! `MOOSENG_CONFORM_DIRECTORY` names another directory to try, such as one of the local disk.
+//! Checks system calls against docs/posix.md on a real mount, as root and as unprivileged users. All failures
+//! are reported at the end. Set `MOOSENG_CONFORM_DIRECTORY` to test another directory, such as one on a local
+//! disk.
 
-mod holding;
+mod attributes;
 mod naming;
 
 use super::Mounted;
 use super::programs::installed;
-use crate::support::Directory;
+use crate::support::TempDir;
 use rustix::fs::{
     Access, AtFlags, CWD, FileType, Gid, Mode, OFlags, RenameFlags, Stat, Timespec, Timestamps, UTIME_NOW,
     UTIME_OMIT, Uid, accessat, chmod, chownat, fstat, ftruncate, link, lstat, mkdir, mkfifoat, mknodat, open,
@@ -22,21 +22,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[test]
-fn system_calls_follow_the_rules() {
+fn system_calls_conform_to_posix() {
     if let Some(directory) = std::env::var_os("MOOSENG_CONFORM_DIRECTORY") {
         return Suite::run(Path::new(&directory));
     }
-    let Some(mounted) = Mounted::start("system_calls_follow_the_rules") else { return };
+    let Some(mounted) = Mounted::start("system_calls_conform_to_posix") else { return };
     Suite::run(mounted.point.path());
     mounted.stop();
 }
 
-/// How long the path of the suite's directory is made: with some lengths its own sums go wrong, and sockets
-/// bear no long ones.
+/// Path length of pjdfstest's directory. Some lengths break its path length arithmetic, and socket paths must
+/// be short.
 const PATH_BYTES: usize = 36;
 
-/// The suite as it is published (`cargo install pjdfstest`). What needs a file system that is mounted
-/// read-only in between goes first, as other cases leave files open that keep it from being that.
+/// Runs the published suite (`cargo install pjdfstest`). Cases that remount read-only run first, because
+/// other cases leave files open, which prevents the remount.
 #[test]
 fn the_published_posix_suite_passes() {
     let case = "the_published_posix_suite_passes";
@@ -45,7 +45,7 @@ fn the_published_posix_suite_passes() {
     }
     let Some(mounted) = Mounted::start(case) else { return };
     let name = "s".repeat(PATH_BYTES - 1 - mounted.point.path().as_os_str().len());
-    let (other, programs) = (Directory::fresh(), Directory::fresh());
+    let (other, programs) = (TempDir::fresh(), TempDir::fresh());
     // `mount -o remount` runs the `mooseng` that is installed.
     symlink(env!("CARGO_BIN_EXE_mooseng"), programs.path().join("mooseng")).expect("a link");
     let run = |remounts: bool, which: &str| {
@@ -54,29 +54,29 @@ fn the_published_posix_suite_passes() {
              [settings]\nnaptime = 0.01\nallow_remount = {remounts}\n\
              [dummy_auth]\nentries = [[\"nobody\", \"nogroup\"], [\"daemon\", \"daemon\"]]\n"
         );
-        let told = mounted.shell(&format!(
+        let output = mounted.shell(&format!(
             "mkdir -p {name} && printf '{settings}' > settings.toml\n\
              unshare -m sh -c 'mount --bind {} /usr/local/sbin && \
              pjdfstest -c settings.toml -p $PWD/{name} -s {} {which} 2>&1' || true",
             programs.path().display(),
             other.path().display()
         ));
-        let failed: Vec<&str> = told.lines().filter(|line| line.ends_with(" FAILED")).collect();
-        let summary = told.lines().find(|line| line.starts_with("Summary: ")).unwrap_or_default();
-        assert!(summary.starts_with("Summary: 0 failed, "), "{summary} {failed:#?}\n{told}");
+        let failed: Vec<&str> = output.lines().filter(|line| line.ends_with(" FAILED")).collect();
+        let summary = output.lines().find(|line| line.starts_with("Summary: ")).unwrap_or_default();
+        assert!(summary.starts_with("Summary: 0 failed, "), "{summary} {failed:#?}\n{output}");
         eprintln!("pjdfstest {which}: {summary}");
-        let skipped = told.lines().filter(|line| line.ends_with(" skipped"));
+        let skipped = output.lines().filter(|line| line.ends_with(" skipped"));
         skipped.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect::<Vec<_>>()
     };
     assert_eq!(run(true, "erofs"), [""; 0]);
-    // The suite takes 65,000 links for too many to try.
+    // The suite skips a link limit of 65,000 as too large to test.
     let skipped = run(false, "");
     let skipped: Vec<&String> = skipped.iter().filter(|case| !case.contains("::erofs_")).collect();
     assert_eq!(skipped, ["link::link_count_max"]);
     mounted.stop();
 }
 
-/// A copy of the suite that others hold file systems to, which lies in the directory of this variable.
+/// Environment variable with the path of a pjdfstest checkout.
 const SUITE: &str = "MOOSENG_PJDFSTEST";
 
 #[test]
@@ -85,12 +85,12 @@ fn the_posix_suite_passes() {
         return eprintln!("skipped: the_posix_suite_passes: {SUITE} names no copy of pjdfstest");
     };
     let tests = Path::new(&suite).join("tests");
-    let tests = tests.to_str().expect("a plain name");
+    let tests = tests.to_str().expect("a UTF-8 path");
     let Some(mounted) = Mounted::start("the_posix_suite_passes") else { return };
-    let told = mounted.shell(&format!("prove -r -j 2 '{tests}' || true"));
-    let end: Vec<&str> = told.lines().filter(|line| !line.ends_with(" ok")).collect();
-    assert!(end.contains(&"Result: PASS"), "{end:#?}");
-    eprintln!("{}", end.join("\n"));
+    let output = mounted.shell(&format!("prove -r -j 2 '{tests}' || true"));
+    let report: Vec<&str> = output.lines().filter(|line| !line.ends_with(" ok")).collect();
+    assert!(report.contains(&"Result: PASS"), "{report:#?}");
+    eprintln!("{}", report.join("\n"));
     mounted.stop();
 }
 
@@ -98,22 +98,22 @@ type Family = (&'static str, fn(&mut Suite));
 
 const FAMILIES: [Family; 13] = [
     ("paths", paths),
-    ("chmod", holding::changing_modes),
-    ("chown", holding::changing_owners),
+    ("chmod", attributes::changing_modes),
+    ("chown", attributes::changing_owners),
     ("link", naming::linking),
-    ("mkdir", naming::making_directories),
-    ("mknod", naming::making_nodes),
-    ("open", holding::opening),
+    ("mkdir", naming::creating_directories),
+    ("mknod", naming::creating_nodes),
+    ("open", attributes::opening),
     ("rename", naming::renaming),
     ("rmdir", naming::removing_directories),
-    ("symlink", naming::linking_symbolically),
-    ("truncate", holding::cutting),
+    ("symlink", naming::creating_symlinks),
+    ("truncate", attributes::truncating),
     ("unlink", naming::unlinking),
-    ("utimensat", holding::setting_times),
+    ("utimensat", attributes::setting_times),
 ];
 
 /// Two users without privileges, each in a group of their own.
-const SOMEBODY: User = User { uid: 65_534, gid: 65_534, groups: &[] };
+const USER: User = User { uid: 65_534, gid: 65_534, groups: &[] };
 const OTHER: User = User { uid: 65_533, gid: 65_533, groups: &[] };
 const MEMBER: User = User { uid: 65_534, gid: 65_534, groups: &[65_533] };
 
@@ -125,17 +125,17 @@ struct User {
 }
 
 impl User {
-    /// What comes of it when this user does it.
-    fn does<T: Send>(self, what: impl FnOnce() -> T + Send) -> T {
+    /// Runs `action` on a thread with this user's credentials.
+    fn run<T: Send>(self, action: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
                 let groups: Vec<Gid> = self.groups.iter().map(|group| Gid::from_raw(*group)).collect();
-                set_thread_groups(&groups).expect("root may");
-                set_thread_gid(Gid::from_raw(self.gid)).expect("root may");
-                set_thread_uid(Uid::from_raw(self.uid)).expect("root may");
-                what()
+                set_thread_groups(&groups).expect("allowed for root");
+                set_thread_gid(Gid::from_raw(self.gid)).expect("allowed for root");
+                set_thread_uid(Uid::from_raw(self.uid)).expect("allowed for root");
+                action()
             });
-            thread.join().expect("it does not panic")
+            thread.join().expect("no panic")
         })
     }
 }
@@ -156,9 +156,9 @@ impl Suite {
         for (family, cases) in FAMILIES {
             suite.family = family;
             suite.base = point.join(format!("conform-{family}"));
-            mkdir(&suite.base, bits(0o755)).expect("it is new");
+            mkdir(&suite.base, bits(0o755)).expect("mkdir");
             cases(&mut suite);
-            std::fs::remove_dir_all(&suite.base).expect("it goes");
+            std::fs::remove_dir_all(&suite.base).expect("remove");
         }
         let count: u32 = suite.counts.values().sum();
         eprintln!("{count} cases, {} failed: {:?}", suite.failed.len(), suite.counts);
@@ -166,30 +166,30 @@ impl Suite {
     }
 
     #[track_caller]
-    fn same<T: PartialEq + Debug>(&mut self, what: impl Display, found: T, wanted: T) {
+    fn same<T: PartialEq + Debug>(&mut self, what: impl Display, found: T, expected: T) {
         *self.counts.entry(self.family).or_default() += 1;
-        if found != wanted {
+        if found != expected {
             let line = std::panic::Location::caller().line();
-            self.failed.push(format!("{} (line {line}): {what}: {found:?}, not {wanted:?}", self.family));
+            self.failed.push(format!("{} (line {line}): {what}: {found:?}, not {expected:?}", self.family));
         }
     }
 
     #[track_caller]
-    fn works<T>(&mut self, what: impl Display, done: Result<T>) {
-        self.same(what, done.err(), None);
+    fn works<T>(&mut self, what: impl Display, result: Result<T>) {
+        self.same(what, result.err(), None);
     }
 
     #[track_caller]
-    fn refused<T>(&mut self, what: impl Display, done: Result<T>, error: Errno) {
-        self.same(what, done.err(), Some(error));
+    fn fails<T>(&mut self, what: impl Display, result: Result<T>, error: Errno) {
+        self.same(what, result.err(), Some(error));
     }
 
     #[track_caller]
-    fn right(&mut self, what: impl Display, right: bool) {
-        self.same(what, right, true);
+    fn check(&mut self, what: impl Display, condition: bool) {
+        self.same(what, condition, true);
     }
 
-    /// A path that nothing is at.
+    /// A path that does not exist yet.
     fn new_path(&mut self) -> PathBuf {
         self.names += 1;
         self.base.join(format!("n{}", self.names))
@@ -197,33 +197,33 @@ impl Suite {
 
     fn file(&mut self, mode: u32) -> PathBuf {
         let path = self.new_path();
-        let made = open(&path, OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY, bits(0o600));
-        made.expect("a file is made");
-        chmod(&path, bits(mode)).expect("root may");
+        let created = open(&path, OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY, bits(0o600));
+        created.expect("create");
+        chmod(&path, bits(mode)).expect("allowed for root");
         path
     }
 
     fn directory(&mut self, mode: u32) -> PathBuf {
         let path = self.new_path();
-        mkdir(&path, bits(0o700)).expect("a directory is made");
-        chmod(&path, bits(mode)).expect("root may");
+        mkdir(&path, bits(0o700)).expect("mkdir");
+        chmod(&path, bits(mode)).expect("allowed for root");
         path
     }
 
-    /// The same, given to a user.
+    /// Creates a file owned by `user`.
     fn file_of(&mut self, user: User, mode: u32) -> PathBuf {
         let path = self.file(mode);
-        give(&path, user, mode);
+        set_owner_and_mode(&path, user, mode);
         path
     }
 
     fn directory_of(&mut self, user: User, mode: u32) -> PathBuf {
         let path = self.directory(mode);
-        give(&path, user, mode);
+        set_owner_and_mode(&path, user, mode);
         path
     }
 
-    /// One of every kind.
+    /// Creates a file, a directory, a FIFO, a socket, a device and a symlink.
     fn all_kinds(&mut self) -> Vec<(&'static str, PathBuf)> {
         let [fifo, socket, device, symbolic] = [(); 4].map(|()| self.new_path());
         mkfifoat(CWD, &fifo, bits(0o644)).expect("a fifo");
@@ -245,12 +245,12 @@ fn bits(mode: u32) -> Mode {
     Mode::from_raw_mode(mode)
 }
 
-fn give(path: &Path, user: User, mode: u32) {
-    own(path, Some(user.uid), Some(user.gid)).expect("root may");
-    chmod(path, bits(mode)).expect("root may");
+fn set_owner_and_mode(path: &Path, user: User, mode: u32) {
+    chown(path, Some(user.uid), Some(user.gid)).expect("allowed for root");
+    chmod(path, bits(mode)).expect("allowed for root");
 }
 
-fn own(path: &Path, uid: Option<u32>, gid: Option<u32>) -> Result<()> {
+fn chown(path: &Path, uid: Option<u32>, gid: Option<u32>) -> Result<()> {
     chownat(CWD, path, uid.map(Uid::from_raw), gid.map(Gid::from_raw), AtFlags::empty())
 }
 
@@ -279,7 +279,7 @@ struct Times {
 }
 
 fn times(path: &Path) -> Times {
-    let stat: Stat = lstat(path).expect("it is there");
+    let stat: Stat = lstat(path).expect("lstat");
     Times {
         atime: (stat.st_atime, stat.st_atime_nsec),
         mtime: (stat.st_mtime, stat.st_mtime_nsec),
@@ -287,8 +287,8 @@ fn times(path: &Path) -> Times {
     }
 }
 
-/// So long that a clock of ticks has moved on.
-fn pass() {
+/// Sleeps long enough for a coarse clock to advance.
+fn wait_for_tick() {
     std::thread::sleep(Duration::from_millis(12));
 }
 
@@ -296,8 +296,8 @@ fn create(path: &Path) -> Result<OwnedFd> {
     open(path, OFlags::CREATE | OFlags::WRONLY, bits(0o644))
 }
 
-fn cut(path: &Path, size: u64) -> Result<()> {
-    // As truncate(2), which asks for write permission by the path.
+fn truncate(path: &Path, size: u64) -> Result<()> {
+    // Like truncate(2), this requires write permission on the path.
     open(path, OFlags::WRONLY, Mode::empty()).and_then(|file| ftruncate(file, size))
 }
 
@@ -314,73 +314,77 @@ fn touch(path: &Path, times: &Timestamps) -> Result<()> {
     utimensat(CWD, path, times, AtFlags::empty())
 }
 
-/// Every call that takes a path, with another that is there where it takes two.
+/// A system call that takes a path. Calls with two paths also use the second argument, an existing file.
 type Call = (&'static str, fn(&Path, &Path) -> Result<()>);
 
-/// Those that want something to be there, and those that want a name for something new.
-const LOOKING: [Call; 12] = [
+/// Calls that need an existing path. Those in `CREATE_CALLS` create a new name.
+const LOOKUP_CALLS: [Call; 12] = [
     ("stat", |path, _| stat(path).map(drop)),
     ("lstat", |path, _| lstat(path).map(drop)),
     ("chmod", |path, _| chmod(path, bits(0o644))),
-    ("chown", |path, _| own(path, Some(0), Some(0))),
+    ("chown", |path, _| chown(path, Some(0), Some(0))),
     ("open", |path, _| open(path, OFlags::RDONLY, Mode::empty()).map(drop)),
-    ("truncate", |path, _| cut(path, 0)),
+    ("truncate", |path, _| truncate(path, 0)),
     ("utimensat", |path, _| touch(path, &now())),
     ("access", |path, _| accessat(CWD, path, Access::EXISTS, AtFlags::empty())),
     ("readlink", |path, _| readlink(path, Vec::new()).map(drop)),
     ("unlink", |path, _| unlink(path)),
     ("rmdir", |path, _| rmdir(path)),
-    ("rename from", |path, there| rename(path, there.with_extension("moved"))),
+    ("rename from", |path, existing| rename(path, existing.with_extension("moved"))),
 ];
 
-const MAKING: [Call; 8] = [
+const CREATE_CALLS: [Call; 8] = [
     ("create", |path, _| create(path).map(drop)),
     ("mkdir", |path, _| mkdir(path, bits(0o755))),
     ("mkfifo", |path, _| mkfifoat(CWD, path, bits(0o644))),
     ("mknod", |path, _| mknodat(CWD, path, FileType::RegularFile, bits(0o644), 0)),
     ("symlink", |path, _| symlink("target", path)),
-    ("link to", |path, there| link(there, path)),
-    ("link from", |path, there| link(path, there.with_extension("linked"))),
-    ("rename to", |path, there| rename(there, path)),
+    ("link to", |path, existing| link(existing, path)),
+    ("link from", |path, existing| link(path, existing.with_extension("linked"))),
+    ("rename to", |path, existing| rename(existing, path)),
 ];
 
-/// How every call finds its way, and what stops it.
+/// Checks path resolution errors for every call.
 fn paths(suite: &mut Suite) {
-    let there = suite.file(0o644);
+    let existing = suite.file(0o644);
     let closed = suite.directory(0o755);
     let inside = closed.join("inside");
     create(&inside).expect("a file");
-    chmod(&closed, bits(0o600)).expect("root may");
+    chmod(&closed, bits(0o600)).expect("allowed for root");
     let (one, two) = (suite.new_path(), suite.new_path());
     symlink(&two, &one).expect("a link");
     symlink(&one, &two).expect("a link");
     let long = suite.base.join("x".repeat(256));
-    let far = suite.base.join(vec!["x".repeat(255); 17].join("/"));
-    for (name, call) in LOOKING.iter().chain(&MAKING) {
+    let deep = suite.base.join(vec!["x".repeat(255); 17].join("/"));
+    for (name, call) in LOOKUP_CALLS.iter().chain(&CREATE_CALLS) {
         let gone = suite.base.join("none/name");
-        suite.refused(format!("{name}: a part is missing"), call(&gone, &there), Errno::NOENT);
-        suite.refused(format!("{name}: a part is a file"), call(&there.join("name"), &there), Errno::NOTDIR);
-        suite.refused(format!("{name}: a name of 256 bytes"), call(&long, &there), Errno::NAMETOOLONG);
-        suite.refused(format!("{name}: a path of 4 KiB"), call(&far, &there), Errno::NAMETOOLONG);
-        suite.refused(format!("{name}: links in a circle"), call(&one.join("name"), &there), Errno::LOOP);
-        let denied = SOMEBODY.does(|| call(&inside, &there));
-        suite.refused(format!("{name}: no search permission"), denied, Errno::ACCESS);
+        suite.fails(format!("{name}: a component is missing"), call(&gone, &existing), Errno::NOENT);
+        suite.fails(
+            format!("{name}: a component is a file"),
+            call(&existing.join("name"), &existing),
+            Errno::NOTDIR,
+        );
+        suite.fails(format!("{name}: a name of 256 bytes"), call(&long, &existing), Errno::NAMETOOLONG);
+        suite.fails(format!("{name}: a path of 4 KiB"), call(&deep, &existing), Errno::NAMETOOLONG);
+        suite.fails(format!("{name}: symlink loop"), call(&one.join("name"), &existing), Errno::LOOP);
+        let denied = USER.run(|| call(&inside, &existing));
+        suite.fails(format!("{name}: no search permission"), denied, Errno::ACCESS);
     }
-    for (name, call) in LOOKING {
+    for (name, call) in LOOKUP_CALLS {
         let missing = suite.new_path();
-        suite.refused(format!("{name}: nothing there"), call(&missing, &there), Errno::NOENT);
+        suite.fails(format!("{name}: missing path"), call(&missing, &existing), Errno::NOENT);
     }
     let read_only = suite.directory(0o755);
-    for (name, call) in &MAKING[..5] {
-        let denied = SOMEBODY.does(|| call(&read_only.join("new"), &there));
-        suite.refused(format!("{name}: no write permission"), denied, Errno::ACCESS);
+    for (name, call) in &CREATE_CALLS[..5] {
+        let denied = USER.run(|| call(&read_only.join("new"), &existing));
+        suite.fails(format!("{name}: no write permission"), denied, Errno::ACCESS);
     }
-    for (name, call) in &MAKING[1..6] {
+    for (name, call) in &CREATE_CALLS[1..6] {
         for (kind, path) in suite.all_kinds() {
-            suite.refused(format!("{name}: {kind} has the name"), call(&path, &there), Errno::EXIST);
+            suite.fails(format!("{name}: {kind} exists"), call(&path, &existing), Errno::EXIST);
         }
     }
     let longest = suite.base.join("y".repeat(255));
     suite.works("a name of 255 bytes", create(&longest));
-    suite.works("it is found", stat(&longest));
+    suite.works("stat of that name", stat(&longest));
 }

@@ -1,9 +1,9 @@
-/* Calls name_to_handle_at(2) and open_by_handle_at(2), since only unsafe code can.
- *   handles name FILE HANDLE    writes the handle of FILE, a link itself, to the file HANDLE
+/* Calls name_to_handle_at(2) and open_by_handle_at(2), which would need unsafe code in Rust.
+ *   handles name FILE HANDLE    writes the handle of FILE (symlinks are not followed) to the file HANDLE
  *   handles open POINT HANDLE   opens it on the file system that is mounted on POINT, and prints what it is:
  *                               `file` and its bytes, `directory` and its path, `link` and its target,
  *                               or `errno` and the number
- * Whatever else fails ends the process with a line that says what. */
+ * Any other failure prints an error and exits. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -1,9 +1,9 @@
-//! File handles, as the NFS server of the kernel and overlayfs use them: a name is taken for a handle, and the
-//! handle is opened when the kernel has long forgotten the inode.
+//! File handles as the kernel's NFS server and overlayfs use them: a handle must still open after the kernel
+//! has evicted the inode.
 
 use super::programs::compiled;
-use super::{Mounted, Second};
-use crate::support::Directory;
+use super::{ExtraMount, Mounted};
+use crate::support::TempDir;
 use rustix::fs::RawDir;
 use std::fs;
 use std::mem::MaybeUninit;
@@ -13,29 +13,29 @@ use std::process::Command;
 
 const EPERM: &str = "errno 1";
 const ESTALE: &str = "errno 116";
-/// What handles are taken of, below the directory of the case.
+/// The paths to get handles for, relative to the test's directory.
 const NAMES: [&str; 3] = ["file", "below/directory", "link"];
 
-/// The program that calls what only unsafe code can, and the handles that it has written.
-struct Handles(Directory);
+/// A directory with the C helper (in Rust, these calls need `unsafe`) and the handles that it wrote.
+struct Handles(TempDir);
 
 impl Handles {
-    fn run(&self, verb: &str, path: &Path, name: &str) -> String {
+    fn run(&self, action: &str, path: &Path, name: &str) -> String {
         let handle = self.0.path().join(name.replace('/', "-")).with_extension("handle");
         let mut command = Command::new(self.0.path().join("handles"));
-        let output = command.arg(verb).arg(path).arg(handle).output().expect("it starts");
+        let output = command.arg(action).arg(path).arg(handle).output().expect("spawn");
         let problem = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{verb} {name}: {problem}");
-        String::from_utf8(output.stdout).expect("text")
+        assert!(output.status.success(), "{action} {name}: {problem}");
+        String::from_utf8(output.stdout).expect("UTF-8")
     }
 
-    /// What the handles lead to on this mount.
+    /// Opens each handle on this mount and returns the helper's description of it.
     fn open(&self, point: &Path) -> [String; 3] {
         NAMES.map(|name| self.run("open", point, name))
     }
 }
 
-pub(super) fn handles_outlive_the_cache_of_the_kernel(mounted: &Mounted) {
+pub(super) fn handles_survive_inode_eviction(mounted: &Mounted) {
     let Some(program) = compiled("file handles", "handles", include_str!("handles.c")) else { return };
     let handles = Handles(program);
     mounted.shell(
@@ -49,32 +49,32 @@ pub(super) fn handles_outlive_the_cache_of_the_kernel(mounted: &Mounted) {
         mounted.shell("rm -r handles");
         return eprintln!("skipped: file handles: no CAP_DAC_READ_SEARCH");
     }
-    let wanted = |point: &Path, directory: &str| {
+    let expected = |point: &Path, directory: &str| {
         let directory = format!("directory {}", point.join(directory).display());
         ["file text".to_owned(), directory, "link ../target".to_owned()]
     };
     if let Err(error) = fs::write("/proc/sys/vm/drop_caches", "2") {
-        eprintln!("the kernel's cache stays: {error}");
+        eprintln!("cannot drop the kernel's caches: {error}");
     }
-    assert_eq!(handles.open(here), wanted(here, "handles/below/directory"));
-    // Another mount has never seen any of it, and the directory has moved since.
+    assert_eq!(handles.open(here), expected(here, "handles/below/directory"));
+    // A new mount has none of these inodes cached, and the directory has moved.
     mounted.shell("mkdir handles/other && mv handles/below/directory handles/other/moved");
-    let second = Second::start(&mounted.cluster, &[]);
+    let second = ExtraMount::start(&mounted.cluster, &[]);
     let there = second.point.path();
-    assert_eq!(handles.open(there), wanted(there, "handles/other/moved"));
+    assert_eq!(handles.open(there), expected(there, "handles/other/moved"));
     drop(second);
     mounted.shell("rm -r handles");
-    let second = Second::start(&mounted.cluster, &[]);
+    let second = ExtraMount::start(&mounted.cluster, &[]);
     for point in [here, second.point.path()] {
-        assert_eq!(handles.open(point), [ESTALE; 3], "all of it was removed");
+        assert_eq!(handles.open(point), [ESTALE; 3], "the files were removed");
     }
 }
 
-/// The number beside `..` in a listing.
+/// The inode number of `..` in a listing.
 fn listed_parent(directory: &Path) -> Option<u64> {
-    let open = fs::File::open(directory).expect("it is there");
-    let mut space = [MaybeUninit::uninit(); 1_024];
-    let mut listing = RawDir::new(&open, &mut space);
+    let open = fs::File::open(directory).expect("open");
+    let mut buffer = [MaybeUninit::uninit(); 1_024];
+    let mut listing = RawDir::new(&open, &mut buffer);
     while let Some(entry) = listing.next() {
         let entry = entry.expect("an entry");
         if entry.file_name().to_bytes() == b".." {
@@ -86,7 +86,7 @@ fn listed_parent(directory: &Path) -> Option<u64> {
 
 pub(super) fn parents_are_listed(mounted: &Mounted) {
     mounted.shell("mkdir -p one/directory other");
-    let number = |name: &str| Some(fs::metadata(mounted.path(name)).expect("it is there").ino());
+    let number = |name: &str| Some(fs::metadata(mounted.path(name)).expect("stat").ino());
     assert_eq!(listed_parent(&mounted.path("one/directory")), number("one"));
     mounted.shell("mv one/directory other");
     assert_eq!(listed_parent(&mounted.path("other/directory")), number("other"));

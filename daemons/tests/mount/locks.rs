@@ -1,6 +1,6 @@
 //! File locks between programs on two mounts.
 
-use super::{Mounted, Second, refused};
+use super::{ExtraMount, Mounted, errno};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
@@ -9,128 +9,128 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-const AGAIN: Option<i32> = Some(11);
-/// Much less than a session lives, and more than a busy machine takes.
-const SOON: Duration = Duration::from_secs(60);
+const EAGAIN: Option<i32> = Some(11);
+/// Much shorter than a session's lifetime, but long enough for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Lock = fn(&File, FlockOperation) -> io::Result<()>;
 
 fn open(path: &Path) -> File {
-    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("it is opened")
+    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("open")
 }
 
 #[test]
 fn locks_hold_on_all_mounts() {
     let Some(mounted) = Mounted::start("locks_hold_on_all_mounts") else { return };
     {
-        let second = Second::start(&mounted.cluster, &[]);
+        let second = ExtraMount::start(&mounted.cluster, &[]);
         let (here, there) = (mounted.path("locked"), second.point.path().join("locked"));
         drop(open(&here));
         let by_flock: Lock = |file, how| flock(file, how).map_err(Into::into);
         let by_fcntl: Lock = |file, how| fcntl_lock(file, how).map_err(Into::into);
         for lock in [by_flock, by_fcntl] {
-            one_at_a_time(&here, &there, lock);
-            who_waits_gets_it(&here, &there, lock);
+            conflicting_locks_are_refused(&here, &there, lock);
+            a_waiter_gets_the_released_lock(&here, &there, lock);
         }
-        the_two_kinds_do_not_meet(&here, &there);
-        a_change_of_leader_releases_nothing(&mounted, &here, &there);
+        flock_and_fcntl_are_independent(&here, &there);
+        locks_survive_failover(&mounted, &here, &there);
         programs_are_interrupted_and_killed(&here, &there);
     }
     mounted.stop();
 }
 
-fn one_at_a_time(here: &Path, there: &Path, lock: Lock) {
+fn conflicting_locks_are_refused(here: &Path, there: &Path, lock: Lock) {
     use FlockOperation::{NonBlockingLockExclusive, NonBlockingLockShared, Unlock};
     let (one, other) = (open(here), open(there));
-    lock(&one, NonBlockingLockExclusive).expect("it is free");
-    assert_eq!(refused(lock(&other, NonBlockingLockExclusive)), AGAIN);
-    assert_eq!(refused(lock(&other, NonBlockingLockShared)), AGAIN);
-    lock(&one, NonBlockingLockShared).expect("it is its own");
-    lock(&other, NonBlockingLockShared).expect("it can be shared");
-    assert_eq!(refused(lock(&one, NonBlockingLockExclusive)), AGAIN, "it is shared");
-    lock(&one, Unlock).expect("it is its own");
-    lock(&other, NonBlockingLockExclusive).expect("nobody else has it");
+    lock(&one, NonBlockingLockExclusive).expect("lock");
+    assert_eq!(errno(lock(&other, NonBlockingLockExclusive)), EAGAIN);
+    assert_eq!(errno(lock(&other, NonBlockingLockShared)), EAGAIN);
+    lock(&one, NonBlockingLockShared).expect("downgrade");
+    lock(&other, NonBlockingLockShared).expect("shared lock");
+    assert_eq!(errno(lock(&one, NonBlockingLockExclusive)), EAGAIN, "the lock is shared");
+    lock(&one, Unlock).expect("unlock");
+    lock(&other, NonBlockingLockExclusive).expect("upgrade");
     drop(other);
-    let end = Instant::now() + SOON;
+    let end = Instant::now() + TIMEOUT;
     while lock(&one, NonBlockingLockExclusive).is_err() {
-        assert!(Instant::now() < end, "a close releases it");
+        assert!(Instant::now() < end, "close did not release the lock");
     }
 }
 
-/// And sees what was written under the lock before.
-fn who_waits_gets_it(here: &Path, there: &Path, lock: Lock) {
+/// The waiter must also see the previous holder's writes.
+fn a_waiter_gets_the_released_lock(here: &Path, there: &Path, lock: Lock) {
     use std::os::unix::fs::FileExt;
     let (one, other) = (open(here), open(there));
-    lock(&one, FlockOperation::LockExclusive).expect("it is free");
+    lock(&one, FlockOperation::LockExclusive).expect("lock");
     let mut seen = [0; 5];
-    let _ = other.read_at(&mut seen, 0).expect("it is read");
+    let _ = other.read_at(&mut seen, 0).expect("read");
     let waited = std::thread::scope(|scope| {
         let waiter = scope.spawn(|| {
-            lock(&other, FlockOperation::LockExclusive).expect("it is free some time");
+            lock(&other, FlockOperation::LockExclusive).expect("lock");
             let got = Instant::now();
-            other.read_exact_at(&mut seen, 0).expect("it is written");
+            other.read_exact_at(&mut seen, 0).expect("read");
             (got, seen)
         });
         std::thread::sleep(Duration::from_millis(400));
         let text = format!("{:05}", std::process::id() % 100_000);
-        one.write_all_at(text.as_bytes(), 0).expect("it is written");
+        one.write_all_at(text.as_bytes(), 0).expect("write");
         let released = Instant::now();
-        lock(&one, FlockOperation::Unlock).expect("it is its own");
-        let (got, seen) = waiter.join().expect("it gets the lock");
+        lock(&one, FlockOperation::Unlock).expect("unlock");
+        let (got, seen) = waiter.join().expect("no panic");
         assert_eq!(seen, text.as_bytes());
-        assert!(got >= released, "both had it");
+        assert!(got >= released, "both mounts held the lock");
         got - released
     });
-    assert!(waited < SOON, "{waited:?}");
+    assert!(waited < TIMEOUT, "{waited:?}");
 }
 
-fn the_two_kinds_do_not_meet(here: &Path, there: &Path) {
+fn flock_and_fcntl_are_independent(here: &Path, there: &Path) {
     let (one, other) = (open(here), open(there));
-    flock(&one, FlockOperation::NonBlockingLockExclusive).expect("it is free");
-    fcntl_lock(&other, FlockOperation::NonBlockingLockExclusive).expect("it is another kind");
+    flock(&one, FlockOperation::NonBlockingLockExclusive).expect("lock");
+    fcntl_lock(&other, FlockOperation::NonBlockingLockExclusive).expect("no conflict with flock");
 }
 
-fn a_change_of_leader_releases_nothing(mounted: &Mounted, here: &Path, there: &Path) {
+fn locks_survive_failover(mounted: &Mounted, here: &Path, there: &Path) {
     let (one, other) = (open(here), open(there));
-    flock(&one, FlockOperation::LockExclusive).expect("it is free");
+    flock(&one, FlockOperation::LockExclusive).expect("lock");
     let leader = mounted.cluster.leader().and_then(|leader| mounted.cluster.process(leader));
-    kill_process(leader.expect("there is one"), Signal::KILL).expect("it can be killed");
-    assert_eq!(refused(flock(&other, FlockOperation::NonBlockingLockExclusive).map_err(Into::into)), AGAIN);
-    flock(&one, FlockOperation::Unlock).expect("it is its own");
-    flock(&other, FlockOperation::NonBlockingLockExclusive).expect("it is free");
+    kill_process(leader.expect("a leader"), Signal::KILL).expect("kill");
+    assert_eq!(errno(flock(&other, FlockOperation::NonBlockingLockExclusive).map_err(Into::into)), EAGAIN);
+    flock(&one, FlockOperation::Unlock).expect("unlock");
+    flock(&other, FlockOperation::NonBlockingLockExclusive).expect("lock");
 }
 
-/// A program that takes the lock, and does something then.
-fn program(path: &Path, then: &[&str]) -> Child {
+/// Spawns flock(1), which takes the lock and runs `then`.
+fn spawn_flock(path: &Path, then: &[&str]) -> Child {
     // A shell starts background jobs with SIGINT ignored, and their children inherit that.
     Command::new("env")
         .args(["--default-signal=INT", "flock"])
         .arg(path)
         .args(then)
         .spawn()
-        .expect("util-linux is there")
+        .expect("spawn flock")
 }
 
-fn ends_soon(mut child: Child) {
-    let end = Instant::now() + SOON;
-    while child.try_wait().expect("it is ours").is_none() {
-        assert!(Instant::now() < end, "it does not end");
+fn wait_for_exit(mut child: Child) {
+    let end = Instant::now() + TIMEOUT;
+    while child.try_wait().expect("try_wait").is_none() {
+        assert!(Instant::now() < end, "the child did not exit");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 fn programs_are_interrupted_and_killed(here: &Path, there: &Path) {
     let one = open(here);
-    flock(&one, FlockOperation::LockExclusive).expect("it is free");
+    flock(&one, FlockOperation::LockExclusive).expect("lock");
     for signal in [Signal::INT, Signal::ALARM, Signal::KILL] {
-        let waiter = program(there, &["true"]);
+        let waiter = spawn_flock(there, &["true"]);
         std::thread::sleep(Duration::from_millis(500));
-        kill_process(Pid::from_child(&waiter), signal).expect("it waits");
-        ends_soon(waiter);
+        kill_process(Pid::from_child(&waiter), signal).expect("kill");
+        wait_for_exit(waiter);
     }
-    flock(&one, FlockOperation::Unlock).expect("it is its own");
-    flock(&one, FlockOperation::NonBlockingLockExclusive).expect("who was killed has none");
-    let next = program(there, &["true"]);
+    flock(&one, FlockOperation::Unlock).expect("unlock");
+    flock(&one, FlockOperation::NonBlockingLockExclusive).expect("killed waiters hold no lock");
+    let next = spawn_flock(there, &["true"]);
     drop(one);
-    ends_soon(next);
+    wait_for_exit(next);
 }

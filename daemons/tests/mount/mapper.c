@@ -1,9 +1,9 @@
-/* Reads and writes a file through a shared mapping, since only unsafe code can. Each line on standard
- * input is a request: what to do, where, how much, a byte to begin with, and the file to the line's end.
- *   r OFFSET LENGTH 0 FILE      answers with the bytes
- *   w OFFSET LENGTH BYTE FILE   writes BYTE, BYTE + 1, ... and answers with a dot
+/* Reads and writes a file through a shared mapping, which is unsafe in Rust. Each line on standard
+ * input is a request: operation, offset, length, first byte, and path (the rest of the line).
+ *   r OFFSET LENGTH 0 FILE      replies with the bytes
+ *   w OFFSET LENGTH BYTE FILE   writes BYTE, BYTE + 1, ... and replies with a dot
  *   s OFFSET LENGTH BYTE FILE   the same, with msync
- * The file is as long as the range. Whatever fails ends the process with a line that says what. */
+ * The file must cover the range. Any failure prints an error and exits. */
 #define _FILE_OFFSET_BITS 64
 #include <fcntl.h>
 #include <stdio.h>

@@ -1,9 +1,8 @@
-//! The file system as programs see it: a real mount of a real cluster. Needs root and /dev/fuse; where
-//! they are missing, each case says so and passes.
+//! Tests on a real mount of a real cluster. Without root or /dev/fuse, each test prints a note and passes.
 
 mod access_times;
+mod admin;
 mod conform;
-mod doors;
 mod handles;
 mod kills;
 mod leases;
@@ -12,7 +11,7 @@ mod older;
 mod programs;
 mod verify;
 
-use crate::support::Directory;
+use crate::support::TempDir;
 use crate::{Cluster, process_with};
 use rustix::fs::RawDir;
 use rustix::process::{Pid, Signal, kill_process};
@@ -30,52 +29,52 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Why nothing can be mounted here, if so.
-fn lacking() -> Option<&'static str> {
+/// The reason why mount tests cannot run here, if any.
+fn skip_reason() -> Option<&'static str> {
     if !rustix::process::geteuid().is_root() {
         return Some("not root");
     }
     (!Path::new("/dev/fuse").exists()).then_some("no /dev/fuse")
 }
 
-/// Every thread of these stands still when this returns: on a machine that is busy a process does some
-/// work yet after it was told to stop.
-fn hold_up(processes: &[Pid]) {
-    let stands = |thread: io::Result<fs::DirEntry>| {
-        let said =
+/// Sends SIGSTOP and waits until every thread has stopped. On a busy machine, a process can run on briefly
+/// after the signal is sent.
+fn pause(processes: &[Pid]) {
+    let is_stopped = |thread: io::Result<fs::DirEntry>| {
+        let stat =
             thread.and_then(|thread| fs::read_to_string(thread.path().join("stat"))).unwrap_or_default();
-        // The name, in brackets, may hold anything.
-        said.rsplit_once(") ").is_none_or(|(_, fields)| fields.starts_with('T'))
+        // The command name, in parentheses, may contain any character.
+        stat.rsplit_once(") ").is_none_or(|(_, fields)| fields.starts_with('T'))
     };
     for process in processes {
-        kill_process(*process, Signal::STOP).expect("it can be held up");
+        kill_process(*process, Signal::STOP).expect("SIGSTOP");
         let threads = format!("/proc/{}/task", process.as_raw_nonzero());
         let end = Instant::now() + Duration::from_secs(20);
-        while !fs::read_dir(&threads).expect("it is there").all(stands) {
-            assert!(Instant::now() < end, "it does not stop");
+        while !fs::read_dir(&threads).expect("readdir").all(is_stopped) {
+            assert!(Instant::now() < end, "the process did not stop");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 }
 
-fn go_on(processes: &[Pid]) {
-    processes.iter().for_each(|process| kill_process(*process, Signal::CONT).expect("it goes on"));
+fn resume(processes: &[Pid]) {
+    processes.iter().for_each(|process| kill_process(*process, Signal::CONT).expect("SIGCONT"));
 }
 
 /// A mount point with a cluster mounted on it.
 struct Mounted {
-    point: Directory,
+    point: TempDir,
     cluster: Cluster,
 }
 
 impl Mounted {
-    /// `None`, and a line that says why, where nothing can be mounted.
+    /// Prints the reason and returns `None` if mounting is not possible.
     fn start(case: &str) -> Option<Self> {
-        if let Some(lacking) = lacking() {
-            eprintln!("skipped: {case}: {lacking}");
+        if let Some(reason) = skip_reason() {
+            eprintln!("skipped: {case}: {reason}");
             return None;
         }
-        let point = Directory::fresh();
+        let point = TempDir::fresh();
         let cluster = Cluster::start_mounted(point.path());
         Some(Self { point, cluster })
     }
@@ -88,32 +87,32 @@ impl Mounted {
         process_with("mount", self.point.path())
     }
 
-    /// Runs a script of the shell in the mount.
+    /// Runs a shell script in the mount point and returns its stdout.
     fn shell(&self, script: &str) -> String {
         let mut command = Command::new("sh");
         command.args(["-euc", script]).current_dir(self.point.path());
         let output = command.output().expect("a shell");
         let problem = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{script}\n{}: {problem}", output.status);
-        String::from_utf8(output.stdout).expect("text")
+        String::from_utf8(output.stdout).expect("UTF-8")
     }
 
     fn stop(self) {
         let Self { point, cluster } = self;
         cluster.stop();
-        assert!(fs::read_dir(point.path()).expect("it is there").next().is_none(), "still mounted");
+        assert!(fs::read_dir(point.path()).expect("readdir").next().is_none(), "still mounted");
     }
 }
 
-/// A further mount of the same cluster.
-struct Second {
-    point: Directory,
+/// An additional mount of the same cluster.
+struct ExtraMount {
+    point: TempDir,
     process: Child,
 }
 
-impl Second {
+impl ExtraMount {
     fn start(cluster: &Cluster, options: &[&str]) -> Self {
-        let point = Directory::fresh();
+        let point = TempDir::fresh();
         let servers = cluster.addresses();
         let mut process = Command::new(env!("CARGO_BIN_EXE_mooseng"))
             .args(["mount", "--meta", &servers])
@@ -123,14 +122,14 @@ impl Second {
             .spawn()
             .expect("the binary starts");
         let mut line = String::new();
-        let mut told = io::BufReader::new(process.stdout.take().expect("it was asked for"));
-        io::BufRead::read_line(&mut told, &mut line).expect("a line");
+        let mut stdout = io::BufReader::new(process.stdout.take().expect("piped"));
+        io::BufRead::read_line(&mut stdout, &mut line).expect("a line");
         assert!(line.starts_with("mounted at "), "{line:?}");
         Self { point, process }
     }
 }
 
-impl Drop for Second {
+impl Drop for ExtraMount {
     fn drop(&mut self) {
         let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
         let _ = self.process.wait();
@@ -138,80 +137,80 @@ impl Drop for Second {
 }
 
 #[test]
-fn a_mount_does_what_programs_ask_of_a_file_system() {
-    let Some(mounted) = Mounted::start("a_mount_does_what_programs_ask_of_a_file_system") else { return };
+fn basic_file_system_operations_work() {
+    let Some(mounted) = Mounted::start("basic_file_system_operations_work") else { return };
     names_and_attributes(&mounted);
-    times_stay(&mounted);
+    explicit_times_survive_write_back(&mounted);
     access_times::reads_change_access_times(&mounted);
-    refusals_have_their_errno(&mounted);
-    large_directories_are_listed_whole(&mounted);
+    errors_have_the_right_errno(&mounted);
+    large_directories_are_listed_completely(&mounted);
     two_mounts_agree(&mounted);
-    contents_are_kept(&mounted);
-    holes_are_made_and_found(&mounted);
-    what_is_open_outlives_its_name(&mounted);
-    attributes_are_kept(&mounted);
+    contents_read_back(&mounted);
+    holes_are_punched_and_found(&mounted);
+    open_files_survive_unlink(&mounted);
+    xattrs_work(&mounted);
     handles::parents_are_listed(&mounted);
-    handles::handles_outlive_the_cache_of_the_kernel(&mounted);
-    doors::room_is_told(&mounted);
-    doors::a_mount_says_how_it_is(&mounted);
-    doors::mount_by_fstab(&mounted);
-    doors::what_was_unmounted_stays_so(&mounted);
+    handles::handles_survive_inode_eviction(&mounted);
+    admin::statfs_reports_capacity(&mounted);
+    admin::http_reports_health(&mounted);
+    admin::mount_by_fstab(&mounted);
+    admin::unmount_is_not_undone(&mounted);
     mounted.stop();
 }
 
 fn names_and_attributes(mounted: &Mounted) {
     mounted.shell("mkdir -p d/e/f && touch d/file && ln d/file d/other && mv d/other d/e/moved");
-    assert_eq!(fs::metadata(mounted.path("d/file")).expect("it is there").nlink(), 2);
+    assert_eq!(fs::metadata(mounted.path("d/file")).expect("stat").nlink(), 2);
     symlink("../file", mounted.path("d/e/link")).expect("a link");
     assert_eq!(fs::read_link(mounted.path("d/e/link")).expect("a link"), Path::new("../file"));
-    assert!(fs::metadata(mounted.path("d/e/link")).expect("it leads there").is_file());
+    assert!(fs::metadata(mounted.path("d/e/link")).expect("stat").is_file());
     mounted.shell("mkfifo d/pipe && chmod 640 d/file && chown 7:8 d/file && touch -d @1000000000.5 d/file");
-    assert!(fs::metadata(mounted.path("d/pipe")).expect("it is there").file_type().is_fifo());
-    let attr = fs::metadata(mounted.path("d/file")).expect("it is there");
+    assert!(fs::metadata(mounted.path("d/pipe")).expect("stat").file_type().is_fifo());
+    let attr = fs::metadata(mounted.path("d/file")).expect("stat");
     assert_eq!((attr.permissions().mode() & 0o7_777, attr.uid(), attr.gid()), (0o640, 7, 8));
     assert_eq!((attr.mtime(), attr.mtime_nsec()), (1_000_000_000, 500_000_000));
     mounted.shell("cp -a d copy && diff -r --no-dereference d/e copy/e && rm -r d copy");
     assert_eq!(mounted.shell("ls -A"), "");
 }
 
-/// As archivers and copiers do it: times are set while what was written is on its way.
-fn times_stay(mounted: &Mounted) {
+/// Sets times while writes are uncommitted, as archivers and copy tools do.
+fn explicit_times_survive_write_back(mounted: &Mounted) {
     let path = mounted.path("timed");
-    let mut file = fs::File::create(&path).expect("it is made");
-    file.write_all(b"old").expect("it is written");
+    let mut file = fs::File::create(&path).expect("create");
+    file.write_all(b"old").expect("write");
     let old = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000);
-    file.set_modified(old).expect("it is ours");
+    file.set_modified(old).expect("setattr");
     drop(file);
-    let modified = || fs::metadata(&path).and_then(|attr| attr.modified()).expect("it is there");
-    assert_eq!(modified(), old, "set through what was open");
-    let mut file = fs::OpenOptions::new().append(true).open(&path).expect("it is there");
-    file.write_all(b"new").expect("it is written");
+    let modified = || fs::metadata(&path).and_then(|attr| attr.modified()).expect("stat");
+    assert_eq!(modified(), old, "mtime set by descriptor");
+    let mut file = fs::OpenOptions::new().append(true).open(&path).expect("open");
+    file.write_all(b"new").expect("write");
     let written = modified();
-    assert!(written > old, "it was written to, committed or not");
+    assert!(written > old, "an uncommitted write advances mtime");
     drop(file);
-    assert_eq!(modified(), written, "and not since");
-    let mut file = fs::OpenOptions::new().append(true).open(&path).expect("it is there");
-    file.write_all(b"more").expect("it is written");
+    assert_eq!(modified(), written, "close leaves mtime unchanged");
+    let mut file = fs::OpenOptions::new().append(true).open(&path).expect("open");
+    file.write_all(b"more").expect("write");
     mounted.shell("touch -d @1000000000 timed");
     drop(file);
-    assert_eq!(modified(), old, "set by its name");
-    fs::remove_file(&path).expect("it is there");
+    assert_eq!(modified(), old, "mtime set by path");
+    fs::remove_file(&path).expect("unlink");
 }
 
-/// The errno of what must not work.
-fn refused<T>(done: io::Result<T>) -> Option<i32> {
-    done.err()?.raw_os_error()
+/// The errno of a failed call, or `None` on success.
+fn errno<T>(result: io::Result<T>) -> Option<i32> {
+    result.err()?.raw_os_error()
 }
 
-fn refusals_have_their_errno(mounted: &Mounted) {
-    fs::create_dir_all(mounted.path("full/sub")).expect("it is made");
-    assert_eq!(refused(fs::remove_dir(mounted.path("full"))), Some(39), "ENOTEMPTY");
-    assert_eq!(refused(fs::create_dir(mounted.path("full"))), Some(17), "EEXIST");
-    assert_eq!(refused(fs::metadata(mounted.path("none"))), Some(2), "ENOENT");
+fn errors_have_the_right_errno(mounted: &Mounted) {
+    fs::create_dir_all(mounted.path("full/sub")).expect("create");
+    assert_eq!(errno(fs::remove_dir(mounted.path("full"))), Some(39), "ENOTEMPTY");
+    assert_eq!(errno(fs::create_dir(mounted.path("full"))), Some(17), "EEXIST");
+    assert_eq!(errno(fs::metadata(mounted.path("none"))), Some(2), "ENOENT");
     let into_itself = fs::rename(mounted.path("full"), mounted.path("full/sub/full"));
-    assert_eq!(refused(into_itself), Some(22), "EINVAL");
+    assert_eq!(errno(into_itself), Some(22), "EINVAL");
     let long = mounted.path(&"x".repeat(256));
-    assert_eq!(refused(fs::create_dir(long)), Some(36), "ENAMETOOLONG");
+    assert_eq!(errno(fs::create_dir(long)), Some(36), "ENAMETOOLONG");
     let denied = mounted.shell(
         "chmod 700 full; if setpriv --reuid=65534 --regid=65534 --clear-groups ls full 2>&1; then echo seen; fi",
     );
@@ -222,78 +221,78 @@ fn refusals_have_their_errno(mounted: &Mounted) {
     mounted.shell("rm -r full");
 }
 
-fn large_directories_are_listed_whole(mounted: &Mounted) {
+fn large_directories_are_listed_completely(mounted: &Mounted) {
     const FILES: usize = 2_500;
-    fs::create_dir(mounted.path("large")).expect("it is made");
+    fs::create_dir(mounted.path("large")).expect("create");
     let name = |file: usize| format!("file-{file:05}");
     for file in 0..FILES {
-        fs::File::create_new(mounted.path("large").join(name(file))).expect("it is made");
+        fs::File::create_new(mounted.path("large").join(name(file))).expect("create");
     }
-    let entries = fs::read_dir(mounted.path("large")).expect("it is there");
+    let entries = fs::read_dir(mounted.path("large")).expect("readdir");
     let listed: Vec<String> =
-        entries.map(|entry| entry.expect("an entry").file_name().into_string().expect("text")).collect();
-    assert_eq!(listed.len(), FILES, "each once");
+        entries.map(|entry| entry.expect("an entry").file_name().into_string().expect("UTF-8")).collect();
+    assert_eq!(listed.len(), FILES, "each entry is listed once");
     assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), (0..FILES).map(name).collect());
     mounted.shell("rm -r large");
 }
 
-/// Each sees what the other did at once.
+/// Each mount sees the other's changes at once.
 fn two_mounts_agree(mounted: &Mounted) {
-    let second = Second::start(&mounted.cluster, &[]);
+    let second = ExtraMount::start(&mounted.cluster, &[]);
     let there = |name: &str| second.point.path().join(name);
     for round in 0..50 {
         let name = format!("round-{round}");
-        fs::create_dir(mounted.path(&name)).expect("it is made");
+        fs::create_dir(mounted.path(&name)).expect("create");
         assert!(there(&name).is_dir(), "round {round}");
         let moved = format!("moved-{round}");
-        fs::rename(there(&name), there(&moved)).expect("it is moved");
+        fs::rename(there(&name), there(&moved)).expect("rename");
         assert!(!mounted.path(&name).exists() && mounted.path(&moved).is_dir(), "round {round}");
-        fs::set_permissions(mounted.path(&moved), fs::Permissions::from_mode(0o700)).expect("it is ours");
-        assert_eq!(fs::metadata(there(&moved)).expect("it is there").mode() & 0o777, 0o700);
-        fs::remove_dir(mounted.path(&moved)).expect("it is empty");
+        fs::set_permissions(mounted.path(&moved), fs::Permissions::from_mode(0o700)).expect("setattr");
+        assert_eq!(fs::metadata(there(&moved)).expect("stat").mode() & 0o777, 0o700);
+        fs::remove_dir(mounted.path(&moved)).expect("rmdir");
         assert!(!there(&moved).exists(), "round {round}");
     }
-    names_that_moved_are_looked_up(mounted, second.point.path());
-    what_stays_is_listed_whatever_goes(mounted, second.point.path());
+    renamed_entries_are_revalidated(mounted, second.point.path());
+    listing_survives_concurrent_removals(mounted, second.point.path());
 }
 
-/// The kernel goes on believing a name that it has moved: another mount may give it to another file.
-fn names_that_moved_are_looked_up(mounted: &Mounted, there: &Path) {
+/// The kernel keeps a renamed dentry cached, but another mount may bind that name to a different file.
+fn renamed_entries_are_revalidated(mounted: &Mounted, there: &Path) {
     let (first, second) = (mounted.path("taken"), there.join("taken"));
     for round in 0..20 {
         let (writer, reader) = if round % 2 == 0 { (&first, &second) } else { (&second, &first) };
         let new = writer.with_extension("new");
-        fs::write(&new, format!("round {round}")).expect("it is written");
-        fs::rename(&new, writer).expect("it takes the name");
-        assert_eq!(fs::read_to_string(reader).expect("it is there"), format!("round {round}"));
+        fs::write(&new, format!("round {round}")).expect("write");
+        fs::rename(&new, writer).expect("rename");
+        assert_eq!(fs::read_to_string(reader).expect("read"), format!("round {round}"));
     }
 }
 
-/// What goes while somebody lists is no end of the listing, however much of it goes.
-fn what_stays_is_listed_whatever_goes(mounted: &Mounted, there: &Path) {
+/// Removing many entries during a listing must not end the listing early.
+fn listing_survives_concurrent_removals(mounted: &Mounted, there: &Path) {
     const FILES: usize = 300;
     const LAST: usize = FILES - 10;
-    fs::create_dir(there.join("going")).expect("it is made");
+    fs::create_dir(there.join("going")).expect("create");
     for file in 0..FILES {
-        fs::File::create_new(there.join(format!("going/file-{file:05}"))).expect("it is made");
+        fs::File::create_new(there.join(format!("going/file-{file:05}"))).expect("create");
     }
     let here = mounted.path("going");
-    let entries = fs::read_dir(&here).expect("it is there");
+    let entries = fs::read_dir(&here).expect("readdir");
     let order: Vec<_> = entries.map(|entry| entry.expect("an entry").file_name()).collect();
-    let open = fs::File::open(&here).expect("it is there");
-    // So little is taken at a time.
-    let mut space = [MaybeUninit::uninit(); 256];
-    let mut listing = RawDir::new(&open, &mut space);
+    let open = fs::File::open(&here).expect("open");
+    // A small buffer, so that each call returns few entries.
+    let mut buffer = [MaybeUninit::uninit(); 256];
+    let mut listing = RawDir::new(&open, &mut buffer);
     let (mut seen, mut stay) = (Vec::new(), FILES);
     while let Some(entry) = listing.next() {
         seen.push(OsStr::from_bytes(entry.expect("an entry").file_name().to_bytes()).to_owned());
         if stay == FILES && seen.len() > 10 && listing.is_buffer_empty() {
             // Without `.` and `..`.
             stay = seen.len() - 2;
-            order[stay..LAST].iter().for_each(|name| fs::remove_file(here.join(name)).expect("it is there"));
-            // Until nothing of them is left. The kernel asks with attributes when some have been looked at.
+            order[stay..LAST].iter().for_each(|name| fs::remove_file(here.join(name)).expect("unlink"));
+            // Wait until the inodes are deleted. The stat then makes the kernel use READDIRPLUS.
             std::thread::sleep(Duration::from_secs(3));
-            fs::metadata(here.join(&order[LAST])).expect("it is there");
+            fs::metadata(here.join(&order[LAST])).expect("stat");
         }
     }
     seen.retain(|name| !order[stay..LAST].contains(name));
@@ -301,7 +300,7 @@ fn what_stays_is_listed_whatever_goes(mounted: &Mounted, there: &Path) {
     mounted.shell("rm -r going");
 }
 
-fn contents_are_kept(mounted: &Mounted) {
+fn contents_read_back(mounted: &Mounted) {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     mounted.shell(&format!(
         "cp -a {source} copy && diff -r {source} copy && tar cf - copy | tar xf - -C \"$(mkdir other && echo other)\"
@@ -313,11 +312,11 @@ fn contents_are_kept(mounted: &Mounted) {
     ));
     let bytes: Vec<u8> =
         (0..9_000_000_u32).flat_map(|word| word.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
-    fs::write(mounted.path("long"), &bytes).expect("it is written");
-    let second = Second::start(&mounted.cluster, &[]);
+    fs::write(mounted.path("long"), &bytes).expect("write");
+    let second = ExtraMount::start(&mounted.cluster, &[]);
     assert!(
-        fs::read(second.point.path().join("long")).expect("it is read") == bytes,
-        "closed, so it is seen"
+        fs::read(second.point.path().join("long")).expect("read") == bytes,
+        "a closed file is visible on another mount"
     );
     mounted.shell(
         "printf one > short && printf two >> short && truncate -s 5 short && test \"$(cat short)\" = onetw",
@@ -325,10 +324,10 @@ fn contents_are_kept(mounted: &Mounted) {
     mounted.shell("rm long short");
 }
 
-fn attributes_are_kept(mounted: &Mounted) {
+fn xattrs_work(mounted: &Mounted) {
     use rustix::fs::{XattrFlags, getxattr, listxattr, removexattr, setxattr};
     let path = mounted.path("attributes");
-    fs::write(&path, "x").expect("it is written");
+    fs::write(&path, "x").expect("write");
     let (none, large) = (XattrFlags::empty(), [7; 65_536]);
     let set = |name: &str, value: &[u8], flags| {
         setxattr(&path, name, value, flags).map_err(|error| error.raw_os_error())
@@ -346,10 +345,10 @@ fn attributes_are_kept(mounted: &Mounted) {
         value.truncate(length);
         Ok(value)
     };
-    let second = Second::start(&mounted.cluster, &[]);
+    let second = ExtraMount::start(&mounted.cluster, &[]);
     let there = second.point.path().join("attributes");
     assert_eq!(get(&there, "user.a"), Ok(b"one".to_vec()));
-    assert!(get(&there, "user.large") == Ok(large.to_vec()), "it comes back whole");
+    assert!(get(&there, "user.large") == Ok(large.to_vec()), "the large value is intact");
     assert_eq!(get(&there, "security.capability"), Err(61), "ENODATA");
     let mut short = [0_u8; 2];
     assert_eq!(
@@ -360,66 +359,66 @@ fn attributes_are_kept(mounted: &Mounted) {
     let mut names = [0; 100];
     let length = listxattr(&there, &mut names[..]).expect("names");
     assert_eq!(&names[..length], b"trusted.b\0user.a\0user.large\0");
-    removexattr(&there, "user.a").expect("it is there");
+    removexattr(&there, "user.a").expect("removexattr");
     assert_eq!(get(&path, "user.a"), Err(61), "ENODATA");
     mounted.shell("rm attributes");
 }
 
-fn what_is_open_outlives_its_name(mounted: &Mounted) {
+fn open_files_survive_unlink(mounted: &Mounted) {
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create(true);
-    let mut here = options.open(mounted.path("open")).expect("it is made");
-    here.write_all(b"kept").expect("it is written");
-    here.sync_all().expect("it is on its servers");
-    let second = Second::start(&mounted.cluster, &[]);
-    let mut there = fs::File::open(second.point.path().join("open")).expect("it is seen");
-    fs::remove_file(mounted.path("open")).expect("it has a name");
-    assert_eq!(refused(fs::metadata(mounted.path("open"))), Some(2), "ENOENT");
-    // A leader looks for what nobody has open many times in that while.
+    let mut here = options.open(mounted.path("open")).expect("create");
+    here.write_all(b"kept").expect("write");
+    here.sync_all().expect("fsync");
+    let second = ExtraMount::start(&mounted.cluster, &[]);
+    let mut there = fs::File::open(second.point.path().join("open")).expect("open");
+    fs::remove_file(mounted.path("open")).expect("unlink");
+    assert_eq!(errno(fs::metadata(mounted.path("open"))), Some(2), "ENOENT");
+    // The leader scans for unused orphans many times during this sleep.
     std::thread::sleep(Duration::from_secs(2));
-    here.write_all(b" for both").expect("it is there");
-    here.sync_all().expect("it is on its servers");
-    assert_eq!(here.metadata().expect("it is there").nlink(), 0);
+    here.write_all(b" for both").expect("write");
+    here.sync_all().expect("fsync");
+    assert_eq!(here.metadata().expect("stat").nlink(), 0);
     drop(here);
     std::thread::sleep(Duration::from_secs(2));
-    // Whoever opens it anew sees what was closed before.
+    // A new open sees the data of the last close.
     let again = format!("/proc/self/fd/{}", there.as_raw_fd());
-    assert_eq!(fs::read_to_string(again).expect("it is there"), "kept for both");
+    assert_eq!(fs::read_to_string(again).expect("read"), "kept for both");
     let mut bytes = String::new();
-    io::Read::read_to_string(&mut there, &mut bytes).expect("it is there");
+    io::Read::read_to_string(&mut there, &mut bytes).expect("read");
     assert_eq!(&bytes[..4], "kept");
-    // A temporary file as programs make them: made, removed and used.
+    // The usual temporary file pattern: create, unlink, then use.
     mounted.shell(
         "exec 3<>temporary && rm temporary && printf words >&3 && test \"$(cat /dev/fd/3)\" = words && ls",
     );
 }
 
-fn holes_are_made_and_found(mounted: &Mounted) {
+fn holes_are_punched_and_found(mounted: &Mounted) {
     use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
     let path = mounted.path("holes");
-    fs::write(&path, vec![7; 300_000]).expect("it is written");
-    let file = fs::OpenOptions::new().read(true).write(true).open(&path).expect("it is there");
+    fs::write(&path, vec![7; 300_000]).expect("write");
+    let file = fs::OpenOptions::new().read(true).write(true).open(&path).expect("open");
     fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 100_000, 50_000)
         .expect("a hole");
-    let mut wanted = vec![7; 300_000];
-    wanted[100_000..150_000].fill(0);
-    assert!(fs::read(&path).expect("it is read") == wanted);
+    let mut expected = vec![7; 300_000];
+    expected[100_000..150_000].fill(0);
+    assert!(fs::read(&path).expect("read") == expected);
     assert_eq!(seek(&file, SeekFrom::Hole(0)), Ok(100_000));
     assert_eq!(seek(&file, SeekFrom::Data(100_000)), Ok(150_000));
-    fallocate(&file, FallocateFlags::empty(), 0, 1_000_000).expect("it grows");
-    assert_eq!(fs::metadata(&path).expect("it is there").len(), 1_000_000);
-    fs::remove_file(&path).expect("it is removed");
+    fallocate(&file, FallocateFlags::empty(), 0, 1_000_000).expect("extend");
+    assert_eq!(fs::metadata(&path).expect("stat").len(), 1_000_000);
+    fs::remove_file(&path).expect("unlink");
 }
 
 /// Applications see no error and lose nothing while leaders are killed under them, and a killed mount
 /// is replaced.
 #[test]
-fn a_mount_outlives_its_servers_and_is_replaced_when_it_dies() {
-    let Some(mounted) = Mounted::start("a_mount_outlives_its_servers_and_is_replaced_when_it_dies") else {
+fn a_mount_survives_failover_and_restarts_after_a_crash() {
+    let Some(mounted) = Mounted::start("a_mount_survives_failover_and_restarts_after_a_crash") else {
         return;
     };
     let stop = AtomicBool::new(false);
-    let made = std::thread::scope(|scope| {
+    let counts = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..3)
             .map(|worker| {
                 scope.spawn({
@@ -432,93 +431,93 @@ fn a_mount_outlives_its_servers_and_is_replaced_when_it_dies() {
             std::thread::sleep(Duration::from_millis(800));
             let leader = mounted.cluster.leader().and_then(|leader| mounted.cluster.process(leader));
             if let Some(leader) = leader {
-                kill_process(leader, Signal::KILL).expect("it can be killed");
+                kill_process(leader, Signal::KILL).expect("kill");
             }
         }
         std::thread::sleep(Duration::from_millis(1_500));
         stop.store(true, Ordering::Relaxed);
         workers.into_iter().map(|worker| worker.join().expect("no operation fails")).collect::<Vec<_>>()
     });
-    eprintln!("{made:?} rounds while four leaders died");
-    assert!(made.iter().all(|rounds| *rounds > 10), "hardly anything was done: {made:?}");
-    for (worker, rounds) in made.iter().enumerate() {
-        let left = fs::read_dir(mounted.path(&format!("worker-{worker}"))).expect("it is there").count();
+    eprintln!("{counts:?} rounds while four leaders died");
+    assert!(counts.iter().all(|rounds| *rounds > 10), "too little progress: {counts:?}");
+    for (worker, rounds) in counts.iter().enumerate() {
+        let left = fs::read_dir(mounted.path(&format!("worker-{worker}"))).expect("readdir").count();
         assert_eq!(left as u64, *rounds, "one directory for each round");
     }
-    kill_process(mounted.process().expect("it runs"), Signal::KILL).expect("it can be killed");
+    kill_process(mounted.process().expect("a live process"), Signal::KILL).expect("kill");
     let end = Instant::now() + Duration::from_secs(20);
     while !mounted.path("worker-0").is_dir() {
-        assert!(Instant::now() < end, "it was never mounted again");
+        assert!(Instant::now() < end, "the mount was not restarted");
         std::thread::sleep(Duration::from_millis(100));
     }
     mounted.stop();
 }
 
-/// Leaves one directory a round. Every operation must take effect once, and none may fail.
+/// Leaves one directory per round. Every operation must succeed and take effect exactly once.
 fn work(mounted: &Mounted, worker: usize, stop: &AtomicBool) -> u64 {
     let base = mounted.path(&format!("worker-{worker}"));
-    fs::create_dir(&base).expect("it is new");
+    fs::create_dir(&base).expect("mkdir");
     let mut round = 0;
     while !stop.load(Ordering::Relaxed) {
-        let (made, kept) = (base.join("made"), base.join(format!("kept-{round}")));
-        fs::create_dir(&made).expect("made once");
-        fs::rename(&made, &kept).expect("moved once");
+        let (created, renamed) = (base.join("made"), base.join(format!("kept-{round}")));
+        fs::create_dir(&created).expect("created once");
+        fs::rename(&created, &renamed).expect("moved once");
         let file = base.join("file");
         let bytes = vec![round as u8; 10_000];
         fs::File::create_new(&file).expect("created once").write_all(&bytes).expect("written");
-        assert!(fs::read(&file).expect("it is there") == bytes, "round {round}");
+        assert!(fs::read(&file).expect("read") == bytes, "round {round}");
         fs::remove_file(&file).expect("removed once");
         round += 1;
     }
     round
 }
 
-/// Chunk servers die for good and come back: nothing is lost, what they had is made anew elsewhere, and
-/// what they still have of it goes.
+/// A lost chunk server's parts are rebuilt elsewhere without data loss. When the server returns, its stale
+/// parts are deleted.
 #[test]
-fn a_lost_chunk_server_is_made_up_for() {
-    let Some(lacking) = lacking() else { return chunk_servers_are_lost_and_come_back() };
-    eprintln!("skipped: a_lost_chunk_server_is_made_up_for: {lacking}");
+fn parts_of_a_lost_chunk_server_are_repaired() {
+    let Some(reason) = skip_reason() else { return chunk_servers_are_lost_and_come_back() };
+    eprintln!("skipped: parts_of_a_lost_chunk_server_are_repaired: {reason}");
 }
 
-/// Lost after three seconds, and made up for soon after.
+/// A chunk server counts as lost after this long. Repair follows soon after.
 const LOST_AFTER: &str = "3s";
-const MADE_UP_FOR: Duration = Duration::from_secs(60);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Of a chunk server: its life and how many parts it keeps; and how all slices fare.
-type Seen = (String, Option<u64>, Value);
+/// A chunk server's liveness and part count, and the cluster's slice counters.
+type RepairStatus = (String, Option<u64>, Value);
 
-/// A file in a directory of another class.
+/// Writes a file in an erasure-coded directory.
 fn write_coded(mounted: &Mounted, bytes: &[u8]) {
     let end = Instant::now() + Duration::from_secs(30);
     while mounted.cluster.status()["chunk_servers"].as_array().is_none_or(|servers| servers.len() < 6) {
-        assert!(Instant::now() < end, "six chunk servers were started");
+        assert!(Instant::now() < end, "not all six chunk servers registered");
         std::thread::sleep(Duration::from_millis(100));
     }
     mounted.shell("mkdir coded");
-    assert_eq!(mounted.cluster.told(&["class", "set", "/coded", "ec=3+2"]), "ec=3+2\n");
-    let wide = mounted.cluster.verb(&["class", "set", "/coded", "ec=8+3"]);
+    assert_eq!(mounted.cluster.run_ok(&["class", "set", "/coded", "ec=3+2"]), "ec=3+2\n");
+    let wide = mounted.cluster.run(&["class", "set", "/coded", "ec=8+3"]);
     let line = String::from_utf8_lossy(&wide.stderr).into_owned();
     assert!(line.starts_with("mooseng: class: ec=8+3 has 11 parts"), "{line}");
-    fs::write(mounted.path("coded/file"), bytes).expect("it is written");
+    fs::write(mounted.path("coded/file"), bytes).expect("write");
     loop {
-        let told = mounted.cluster.told(&["file", "info", "/coded/file", "--json"]);
-        let info: Value = serde_json::from_str(&told).expect("JSON");
+        let output = mounted.cluster.run_ok(&["file", "info", "/coded/file", "--json"]);
+        let info: Value = serde_json::from_str(&output).expect("JSON");
         let slice = &info["slices"][0];
         assert_eq!(slice["class"].as_str(), Some("ec=3+2"), "{info:#}");
-        // A part whose server took too long is made up for.
+        // If a server was too slow to store its part, wait for the repair.
         if slice["parts_alive"].as_u64() == Some(5) {
             break;
         }
         assert!(Instant::now() < end, "{info:#}");
         std::thread::sleep(Duration::from_millis(100));
     }
-    let told = mounted.cluster.told(&["file", "info", "/coded/file"]);
-    assert!(told.contains("ec=3+2; 5 parts alive, 3 needed"), "{told}");
+    let output = mounted.cluster.run_ok(&["file", "info", "/coded/file"]);
+    assert!(output.contains("ec=3+2; 5 parts alive, 3 needed"), "{output}");
 }
 
 fn chunk_servers_are_lost_and_come_back() {
-    let point = Directory::fresh();
+    let point = TempDir::fresh();
     let cluster = Cluster::start_with_chunks(point.path(), 6, &["--lost-after", LOST_AFTER]);
     let mounted = Mounted { point, cluster };
     let bytes = |file: u64| -> Vec<u8> {
@@ -527,91 +526,97 @@ fn chunk_servers_are_lost_and_come_back() {
     };
     write_coded(&mounted, &bytes(6));
     for file in 0..6 {
-        fs::write(mounted.path(&format!("file-{file}")), bytes(file)).expect("it is written");
+        fs::write(mounted.path(&format!("file-{file}")), bytes(file)).expect("write");
     }
-    let parts = |server: u64| -> Seen {
+    let parts = |server: u64| -> RepairStatus {
         let status = mounted.cluster.status();
         let servers = status["chunk_servers"].as_array().expect("a list");
-        let found = servers.iter().find(|chunk| chunk["server"] == server).expect("it is registered");
-        (found["life"].as_str().expect("text").to_owned(), found["parts"].as_u64(), status["slices"].clone())
+        let found = servers.iter().find(|chunk| chunk["server"] == server).expect("registered");
+        (
+            found["liveness"].as_str().expect("string").to_owned(),
+            found["parts"].as_u64(),
+            status["slices"].clone(),
+        )
     };
-    let victim = (101..107).max_by_key(|server| parts(*server).1).expect("there are six");
-    let mended = || parts(victim).2["mended"].as_u64().unwrap_or(0);
-    // What was written while a server was slow may be made up for before anything is lost.
-    let (before, kept) = (mended(), parts(victim).1.expect("it answers"));
-    assert!(kept > 0, "it has nothing to lose");
-    // Held up rather than killed: nothing starts it again, and it comes back with all that it had.
-    let process = mounted.cluster.chunk_process(victim).expect("it runs");
-    hold_up(&[process]);
-    let begun = Instant::now();
+    let victim = (101..107).max_by_key(|server| parts(*server).1).expect("six servers");
+    let repaired = || parts(victim).2["repaired"].as_u64().unwrap_or(0);
+    // Writes to a slow server may already have caused repairs.
+    let (before, stored) = (repaired(), parts(victim).1.expect("a part count"));
+    assert!(stored > 0, "the victim stores no parts");
+    // Pause instead of kill, so that the server is not restarted and later returns with all its parts.
+    let process = mounted.cluster.chunk_process(victim).expect("a live process");
+    pause(&[process]);
+    let started = Instant::now();
     let check = |when: &str| {
         for file in 0..6 {
-            let read = fs::read(mounted.path(&format!("file-{file}"))).expect("it is read");
+            let read = fs::read(mounted.path(&format!("file-{file}"))).expect("read");
             assert!(read == bytes(file), "file-{file} {when}");
         }
-        assert!(fs::read(mounted.path("coded/file")).expect("it is read") == bytes(6), "coded {when}");
+        assert!(fs::read(mounted.path("coded/file")).expect("read") == bytes(6), "coded {when}");
     };
     check("while a server hangs");
-    let until = |what: &str, reached: &dyn Fn(&Seen) -> bool| {
-        let end = Instant::now() + MADE_UP_FOR;
+    let until = |what: &str, reached: &dyn Fn(&RepairStatus) -> bool| {
+        let end = Instant::now() + REPAIR_TIMEOUT;
         loop {
             let seen = parts(victim);
             if reached(&seen) {
-                return eprintln!("{what} after {:?}", begun.elapsed());
+                return eprintln!("{what} after {:?}", started.elapsed());
             }
-            assert!(Instant::now() < end, "{what}: not in time: {seen:?}");
+            assert!(Instant::now() < end, "{what}: timed out: {seen:?}");
             std::thread::sleep(Duration::from_millis(200));
         }
     };
-    until("lost", &|(life, ..)| life == "lost");
-    until("made up for", &|(_, _, slices)| {
-        slices["lacking"] == 0 && slices["lost"] == 0 && slices["mended"].as_u64() >= Some(before + kept)
+    until("lost", &|(liveness, ..)| liveness == "lost");
+    until("repaired", &|(_, _, slices)| {
+        slices["under_replicated"] == 0
+            && slices["lost"] == 0
+            && slices["repaired"].as_u64() >= Some(before + stored)
     });
     check("without that server");
-    go_on(&[process]);
-    until("back, and rid of what is elsewhere now", &|(life, parts, _)| life == "alive" && *parts == Some(0));
-    check("when it is back");
-    // Killed with all its data, it is a server with an empty disk: started again, it is put to use.
-    let second = (101..107).max_by_key(|server| parts(*server).1).expect("there are six");
-    fs::remove_dir_all(mounted.cluster.directory().join(format!("chunk-{second}/store")))
-        .expect("it is lost");
-    let process = mounted.cluster.chunk_process(second).expect("it runs");
-    kill_process(process, Signal::KILL).expect("it can be killed");
-    let before = mended();
-    until("an empty disk made up for", &|(.., slices)| slices["lacking"] == 0 && mended() > before);
+    resume(&[process]);
+    until("stale parts deleted", &|(liveness, parts, _)| liveness == "alive" && *parts == Some(0));
+    check("after the server returned");
+    // Wipe and kill a server. It restarts with an empty disk and is used again.
+    let second = (101..107).max_by_key(|server| parts(*server).1).expect("six servers");
+    fs::remove_dir_all(mounted.cluster.directory().join(format!("chunk-{second}/store"))).expect("wipe");
+    let process = mounted.cluster.chunk_process(second).expect("a live process");
+    kill_process(process, Signal::KILL).expect("kill");
+    let before = repaired();
+    until("wiped disk repaired", &|(.., slices)| slices["under_replicated"] == 0 && repaired() > before);
     check("after a disk was lost");
     mounted.stop();
 }
 
-/// Servers that hang hold an application up, which a signal ends, and in the end ETIMEDOUT does.
+/// A call that waits for unresponsive servers can be interrupted by a signal. On a soft mount it eventually
+/// fails with ETIMEDOUT.
 #[test]
 fn a_mount_never_hangs_unkillably() {
     let Some(mounted) = Mounted::start("a_mount_never_hangs_unkillably") else { return };
-    let second = Second::start(&mounted.cluster, &["--soft", "--timeo", "4s"]);
+    let second = ExtraMount::start(&mounted.cluster, &["--soft", "--timeo", "4s"]);
     let servers: Vec<Pid> = (1..=3).filter_map(|server| mounted.cluster.process(server)).collect();
     assert_eq!(servers.len(), 3);
-    hold_up(&servers);
+    pause(&servers);
     for signal in [Signal::KILL, Signal::INT, Signal::TERM] {
-        // Whoever runs the tests in the background lets them ignore SIGINT.
+        // Tests that run as a background job inherit an ignored SIGINT.
         let mut waiting = Command::new("env");
         waiting.args(["--default-signal=INT", "ls"]).arg(second.point.path()).stderr(Stdio::null());
         let mut waiting = waiting.spawn().expect("ls");
         std::thread::sleep(Duration::from_millis(500));
-        let ended = waiting.try_wait().expect("it can be asked");
-        assert!(ended.is_none(), "ls has nothing to wait for before {signal:?}: {ended:?}");
-        let told = Instant::now();
-        kill_process(Pid::from_child(&waiting), signal).expect("it can be told");
-        waiting.wait().expect("it ends");
-        assert!(told.elapsed() < Duration::from_secs(2), "{signal:?} took {:?}", told.elapsed());
+        let ended = waiting.try_wait().expect("try_wait");
+        assert!(ended.is_none(), "ls exited before {signal:?}: {ended:?}");
+        let signalled = Instant::now();
+        kill_process(Pid::from_child(&waiting), signal).expect("kill");
+        waiting.wait().expect("wait");
+        assert!(signalled.elapsed() < Duration::from_secs(2), "{signal:?} took {:?}", signalled.elapsed());
     }
-    let begun = Instant::now();
-    let error = fs::metadata(second.point.path()).expect_err("nobody answers");
+    let started = Instant::now();
+    let error = fs::metadata(second.point.path()).expect_err("the servers are paused");
     assert_eq!(error.raw_os_error(), Some(110), "ETIMEDOUT");
-    assert!((3..8).contains(&begun.elapsed().as_secs()), "it took {:?}", begun.elapsed());
-    go_on(&servers);
+    assert!((3..8).contains(&started.elapsed().as_secs()), "it took {:?}", started.elapsed());
+    resume(&servers);
     let end = Instant::now() + Duration::from_secs(20);
     while fs::metadata(second.point.path()).is_err() {
-        assert!(Instant::now() < end, "it never recovered");
+        assert!(Instant::now() < end, "the mount never recovered");
     }
     drop(second);
     mounted.stop();

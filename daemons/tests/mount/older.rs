@@ -1,10 +1,10 @@
-//! A cluster goes on with the data directory that an older build has written.
+//! A cluster starts from a data directory that an older build wrote.
 //!
-//! `daemons/tests/older/make` makes such a directory. One is kept for each format that was released or that
-//! people may have data in.
+//! `daemons/tests/older/make` creates these fixtures. There is one for each format that was released or that
+//! may hold user data.
 
-use super::{Mounted, lacking};
-use crate::support::Directory;
+use super::{Mounted, skip_reason};
+use crate::support::TempDir;
 use crate::{CHUNKS, Cluster, chunk_port};
 use rustix::fs::getxattr;
 use std::path::Path;
@@ -15,26 +15,26 @@ const PORT: u32 = 9_521;
 
 #[test]
 fn data_directories_of_older_builds_are_read() {
-    if let Some(lacking) = lacking() {
-        return eprintln!("skipped: data_directories_of_older_builds_are_read: {lacking}");
+    if let Some(reason) = skip_reason() {
+        return eprintln!("skipped: data_directories_of_older_builds_are_read: {reason}");
     }
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/older");
-    let mut names: Vec<_> = std::fs::read_dir(&kept)
-        .expect("it is in the repository")
-        .filter_map(|entry| entry.expect("it is listed").file_name().into_string().ok())
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/older");
+    let mut names: Vec<_> = std::fs::read_dir(&fixtures)
+        .expect("readdir")
+        .filter_map(|entry| entry.expect("readdir").file_name().into_string().ok())
         .filter_map(|name| name.strip_suffix(".tar.gz").map(str::to_owned))
         .collect();
     names.sort();
-    assert!(!names.is_empty(), "no data directory in {}", kept.display());
+    assert!(!names.is_empty(), "no data directory in {}", fixtures.display());
     for name in names {
         eprintln!("{name}");
-        opens(&kept, &name);
+        check_fixture(&fixtures, &name);
     }
 }
 
-fn opens(kept: &Path, name: &str) {
-    let unpacked = Directory::fresh();
-    let archive = kept.join(format!("{name}.tar.gz"));
+fn check_fixture(fixtures: &Path, name: &str) {
+    let unpacked = TempDir::fresh();
+    let archive = fixtures.join(format!("{name}.tar.gz"));
     let tar = Command::new("tar")
         .args(["--strip-components=1", "-xzf"])
         .arg(&archive)
@@ -42,41 +42,41 @@ fn opens(kept: &Path, name: &str) {
         .arg(unpacked.path())
         .status();
     assert!(tar.expect("tar starts").success(), "{} is unpacked", archive.display());
-    let expected = std::fs::read_to_string(kept.join(format!("{name}.manifest"))).expect("it is beside it");
+    let expected = std::fs::read_to_string(fixtures.join(format!("{name}.manifest"))).expect("read");
     let mounted = start(unpacked);
-    assert_same(&manifest(kept, &mounted), &expected);
+    assert_same(&manifest(fixtures, &mounted), &expected);
     let mut value = [0; 16];
-    let length = getxattr(mounted.path("tree/small"), "user.colour", &mut value[..]).expect("it was set");
+    let length = getxattr(mounted.path("tree/small"), "user.colour", &mut value[..]).expect("getxattr");
     assert_eq!(&value[..length], b"green");
 
-    // It is written to as well, and a restart finds both.
+    // Modify the tree. Both old and new data must survive a restart.
     mounted.shell("echo new >> tree/numbers && tail -n 2 tree/deep/second-name > tree/new && sync tree/new");
     mounted.shell("rm -r 'tree/a name with spaces' tree/sparse && truncate -s 10 tree/overwritten");
-    let written = manifest(kept, &mounted);
+    let written = manifest(fixtures, &mounted);
     let Mounted { point, cluster } = mounted;
     let mounted = start(cluster.stop());
     drop(point);
-    assert_same(&manifest(kept, &mounted), &written);
+    assert_same(&manifest(fixtures, &mounted), &written);
     assert_eq!(mounted.shell("cat tree/new"), "20000\nnew\n");
     mounted.stop();
 }
 
-fn start(data: Directory) -> Mounted {
-    let point = Directory::fresh();
-    let at = point.path().to_str().expect("a plain name");
-    assert_eq!(chunk_port(PORT), 9_524, "where the chunk servers of the kept directories are");
+fn start(data: TempDir) -> Mounted {
+    let point = TempDir::fresh();
+    let at = point.path().to_str().expect("a UTF-8 path");
+    assert_eq!(chunk_port(PORT), 9_524, "the fixtures' chunk server port");
     let options = ["--mount", at, "--chunks", &CHUNKS.to_string()];
     let cluster = Cluster::start_with(data, PORT, &options, "mounted at ");
     Mounted { point, cluster }
 }
 
-fn manifest(kept: &Path, mounted: &Mounted) -> String {
-    let output = Command::new(kept.join("manifest")).arg(mounted.point.path()).output().expect("a shell");
+fn manifest(fixtures: &Path, mounted: &Mounted) -> String {
+    let output = Command::new(fixtures.join("manifest")).arg(mounted.point.path()).output().expect("a shell");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// Tells the first line that differs: a manifest has hundreds.
+/// Reports only the first differing line, because a manifest has hundreds.
 fn assert_same(found: &str, expected: &str) {
     let differs = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
     assert_eq!(differs, None, "the first line that differs: found, and expected");

@@ -1,9 +1,8 @@
-//! Other people's programs on a mount: version control, compilers, copies, databases, editors. Each has
-//! an idea of its own of what a file system is for. Where one is not installed, its case says so and
-//! passes; with `MOOSENG_PROGRAMS=required`, as in CI, it fails.
+//! Runs third-party programs on a mount: version control, compilers, copy tools, databases and editors. A
+//! case is skipped if its program is not installed, or fails with `MOOSENG_PROGRAMS=required`, as in CI.
 
-use super::{Mounted, Second};
-use crate::support::Directory;
+use super::{ExtraMount, Mounted};
+use crate::support::TempDir;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -12,38 +11,38 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The programs of a case are there, or else it is skipped or fails.
+/// Whether all `programs` are installed. Panics if one is missing and `MOOSENG_PROGRAMS=required`.
 pub(super) fn installed(case: &str, programs: &[&str]) -> bool {
-    let there = |program: &str| {
+    let in_path = |program: &str| {
         let path = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
     };
-    let Some(lacking) = programs.iter().find(|program| !there(program)) else { return true };
+    let Some(missing) = programs.iter().find(|program| !in_path(program)) else { return true };
     let required = std::env::var("MOOSENG_PROGRAMS").is_ok_and(|text| text == "required");
-    assert!(!required, "{case}: {lacking} is not installed, and every program must be there");
-    eprintln!("skipped: {case}: {lacking} is not installed");
+    assert!(!required, "{case}: {missing} is not installed, and MOOSENG_PROGRAMS=required");
+    eprintln!("skipped: {case}: {missing} is not installed");
     false
 }
 
-/// A directory with a program of one source. `None`, and a line that says why, without a C compiler.
-pub(super) fn compiled(case: &str, name: &str, text: &str) -> Option<Directory> {
+/// Compiles one C source into a new directory. Prints a note and returns `None` without a C compiler.
+pub(super) fn compiled(case: &str, name: &str, text: &str) -> Option<TempDir> {
     if !installed(case, &["cc"]) {
         return None;
     }
-    let directory = Directory::fresh();
+    let directory = TempDir::fresh();
     let source = directory.path().join(format!("{name}.c"));
-    fs::write(&source, text).expect("it is written");
+    fs::write(&source, text).expect("write");
     let program = directory.path().join(name);
     let done = Command::new("cc").arg("-O1").arg("-o").arg(program).arg(source).status();
-    assert!(done.expect("it starts").success(), "it compiles");
+    assert!(done.expect("spawn").success(), "compilation failed");
     Some(directory)
 }
 
 #[test]
-fn programs_find_what_they_expect_of_a_file_system() {
-    let Some(mounted) = Mounted::start("programs_find_what_they_expect_of_a_file_system") else { return };
+fn third_party_programs_work() {
+    let Some(mounted) = Mounted::start("third_party_programs_work") else { return };
     if installed("version control", &["git"]) {
-        repositories_are_whole(&mounted);
+        git_repositories_stay_consistent(&mounted);
     }
     if installed("a build", &["make", "cc", "ar"]) {
         sources_are_built(&mounted);
@@ -52,24 +51,24 @@ fn programs_find_what_they_expect_of_a_file_system() {
         copies_are_equal(&mounted);
     }
     if installed("a database", &["sqlite3", "stdbuf"]) {
-        databases_survive_their_writer(&mounted, "delete");
-        databases_survive_their_writer(&mounted, "wal");
+        databases_survive_writer_crashes(&mounted, "delete");
+        databases_survive_writer_crashes(&mounted, "wal");
     }
     if installed("editors", &["sed"]) {
-        saved_files_are_seen_whole(&mounted);
+        saves_are_atomic(&mounted);
     }
     mounted.stop();
 }
 
-/// This project's own history, cloned, added to, merged, packed, and cloned once more to the local disk.
-fn repositories_are_whole(mounted: &Mounted) {
+/// Clones this repository, commits, merges and repacks, then clones the result to the local disk.
+fn git_repositories_stay_consistent(mounted: &Mounted) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let root = root.canonicalize().expect("the sources are there");
-    let outside = Directory::fresh();
-    let told = mounted.shell(&format!(
+    let outside = TempDir::fresh();
+    let output = mounted.shell(&format!(
         r#"
         mkdir home && export HOME="$PWD/home" GIT_CONFIG_NOSYSTEM=1
-        git config --global user.name somebody && git config --global user.email somebody@example.org
+        git config --global user.name tester && git config --global user.email tester@example.org
         git config --global safe.directory '*' && git config --global gc.auto 0
         git config --global init.defaultBranch main && git config --global advice.detachedHead false
         if ! git clone -q "file://{root}" work 2>/dev/null; then
@@ -98,17 +97,17 @@ fn repositories_are_whole(mounted: &Mounted) {
         root = root.display(),
         outside = outside.path().display(),
     ));
-    eprintln!("git: a repository of {} objects", told.trim());
+    eprintln!("git: a repository of {} objects", output.trim());
 }
 
 const MODULES: usize = 24;
 
-/// A program of some dozen files, each of which includes the one before: built, built again when nothing
-/// or one file has changed, and run.
+/// Builds and runs a program whose modules each include the previous one. Checks that incremental builds
+/// compile only the affected files.
 fn sources_are_built(mounted: &Mounted) {
     let directory = mounted.path("build");
-    fs::create_dir(&directory).expect("it is new");
-    let write = |name: String, text: String| fs::write(directory.join(name), text).expect("it is written");
+    fs::create_dir(&directory).expect("mkdir");
+    let write = |name: String, text: String| fs::write(directory.join(name), text).expect("write");
     for module in 0..MODULES {
         write(format!("m{module}.h"), format!("#pragma once\nlong m{module}(long value);\n"));
         let mut text = format!("#include \"m{module}.h\"\n");
@@ -134,20 +133,20 @@ fn sources_are_built(mounted: &Mounted) {
     write("Makefile".to_owned(), rules.to_owned());
     let sum = 1_000 + MODULES * last / 2;
     let compiled = |change: &str| {
-        let told = mounted.shell(&format!("cd build && {change} && make -j2 && make -q && ./program"));
-        assert_eq!(told.lines().last(), Some(sum.to_string().as_str()), "{told}");
-        told.lines().filter(|line| line.contains(" -c ")).count()
+        let output = mounted.shell(&format!("cd build && {change} && make -j2 && make -q && ./program"));
+        assert_eq!(output.lines().last(), Some(sum.to_string().as_str()), "{output}");
+        output.lines().filter(|line| line.contains(" -c ")).count()
     };
     assert_eq!(compiled("true"), MODULES + 1, "everything");
     assert_eq!(compiled("true"), 0, "nothing has changed");
-    assert_eq!(compiled("touch m3.h"), 2, "what includes it");
+    assert_eq!(compiled("touch m3.h"), 2, "the sources that include m3.h");
     assert_eq!(compiled("sed -i 's/value;/value + 0;/' m0.c"), 1, "one source");
     mounted.shell("rm -r build");
 }
 
-/// To the mount and back again, with all that files have; and once more after changes in the middle.
+/// Copies a tree with all attributes to the mount and back, then updates it in place.
 fn copies_are_equal(mounted: &Mounted) {
-    let outside = Directory::fresh();
+    let outside = TempDir::fresh();
     let script = format!(
         r#"
         local="{outside}" && remote="$PWD/copies" && mkdir "$local/there"
@@ -175,9 +174,8 @@ fn copies_are_equal(mounted: &Mounted) {
 /// How often a writer is killed, for each kind of journal.
 const WRITERS: u64 = 6;
 
-/// A writer is killed in the middle of its work, again and again. The database is whole, and has all
-/// that was acknowledged.
-fn databases_survive_their_writer(mounted: &Mounted, journal: &str) {
+/// Repeatedly kills a busy writer. The database must stay consistent and contain every acknowledged row.
+fn databases_survive_writer_crashes(mounted: &Mounted, journal: &str) {
     let name = format!("{journal}.db");
     let tables = "CREATE TABLE rows(number INTEGER PRIMARY KEY, noise BLOB); CREATE TABLE counter(count INTEGER); \
                   CREATE INDEX by_noise ON rows(noise); INSERT INTO counter VALUES(0);";
@@ -185,33 +183,33 @@ fn databases_survive_their_writer(mounted: &Mounted, journal: &str) {
     let mut count = 0;
     for writer in 0..WRITERS {
         let acknowledged = write_rows(mounted, &name, count + 1, Duration::from_millis(150 + 97 * writer));
-        let question = "PRAGMA integrity_check; SELECT count(*) || ' ' || coalesce(max(number), 0) FROM rows; SELECT count FROM counter;";
-        let told = mounted.shell(&format!("sqlite3 {name} \"{question}\""));
-        let lines: Vec<&str> = told.lines().collect();
-        let [whole, rows, counted] = lines[..] else { panic!("{told}") };
-        assert_eq!(whole, "ok", "{journal}: after writer {writer}");
+        let query = "PRAGMA integrity_check; SELECT count(*) || ' ' || coalesce(max(number), 0) FROM rows; SELECT count FROM counter;";
+        let output = mounted.shell(&format!("sqlite3 {name} \"{query}\""));
+        let lines: Vec<&str> = output.lines().collect();
+        let [integrity, rows, counted] = lines[..] else { panic!("{output}") };
+        assert_eq!(integrity, "ok", "{journal}: after writer {writer}");
         assert_eq!(rows, format!("{counted} {counted}"), "{journal}: after writer {writer}");
         count = counted.parse().expect("a number");
-        assert!(acknowledged <= count, "{journal}: {acknowledged} was acknowledged, {count} are there");
+        assert!(acknowledged <= count, "{journal}: {acknowledged} was acknowledged, {count} exist");
     }
     eprintln!("sqlite3 with journal_mode={journal}: {count} rows by {WRITERS} writers that were killed");
     assert!(count >= WRITERS, "each writer has committed a row: {count}");
     mounted.shell(&format!("rm {name}*"));
 }
 
-/// Writes rows from this number on, each in a transaction of its own. The writer is killed this long after its
-/// first commit. Returns the last row that it said was committed.
-fn write_rows(mounted: &Mounted, database: &str, first: u64, life: Duration) -> u64 {
+/// Inserts rows starting at `first`, one per transaction, and kills the writer `lifetime` after its first
+/// commit. Returns the last row reported as committed.
+fn write_rows(mounted: &Mounted, database: &str, first: u64, lifetime: Duration) -> u64 {
     let mut writer = Command::new("stdbuf")
         .args(["-oL", "sqlite3", database])
         .current_dir(mounted.point.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("it starts");
-    let mut input = writer.stdin.take().expect("it was asked for");
-    let output = BufReader::new(writer.stdout.take().expect("it was asked for"));
-    let speaker = std::thread::spawn(move || {
+        .expect("spawn");
+    let mut input = writer.stdin.take().expect("piped");
+    let output = BufReader::new(writer.stdout.take().expect("piped"));
+    let feeder = std::thread::spawn(move || {
         let mut line = "PRAGMA synchronous=FULL; PRAGMA busy_timeout=5000;\n".to_owned();
         for number in first.. {
             let _ = writeln!(
@@ -228,32 +226,32 @@ fn write_rows(mounted: &Mounted, database: &str, first: u64, life: Duration) -> 
     let lines = output.lines().map_while(Result::ok);
     let mut numbers = lines.filter_map(|line| line.strip_prefix("row|")?.parse().ok());
     let committed = numbers.next().expect("a row is committed");
-    let listener = std::thread::spawn(move || numbers.last().unwrap_or(committed));
-    std::thread::sleep(life);
-    writer.kill().expect("it can be killed");
-    writer.wait().expect("it ends");
-    speaker.join().expect("it does not panic");
-    listener.join().expect("it does not panic")
+    let reader = std::thread::spawn(move || numbers.last().unwrap_or(committed));
+    std::thread::sleep(lifetime);
+    writer.kill().expect("kill");
+    writer.wait().expect("wait");
+    feeder.join().expect("no panic");
+    reader.join().expect("no panic")
 }
 
 const SAVES: usize = 120;
 
-/// What stands in a file of this version.
+/// The file's contents at `version`.
 fn text_of(version: usize) -> String {
     format!("version {version}\n").repeat(1 + version * 37 % 4_000)
 }
 
-/// Written beside it, synced, and put in its place, as editors do: whoever opens the file, here or at
-/// another mount, finds one version whole, and never an older one than before.
-fn saved_files_are_seen_whole(mounted: &Mounted) {
-    let second = Second::start(&mounted.cluster, &[]);
-    let (file, beside) = (mounted.path("letter"), mounted.path(".letter.swp"));
+/// Saves as editors do: write a temporary file, sync, rename. Readers on either mount must see a complete
+/// version, and never an older one than before.
+fn saves_are_atomic(mounted: &Mounted) {
+    let second = ExtraMount::start(&mounted.cluster, &[]);
+    let (file, temporary) = (mounted.path("letter"), mounted.path(".letter.swp"));
     let save = |version: usize| {
-        let mut new = fs::File::create(&beside).expect("it is made");
-        new.write_all(text_of(version).as_bytes()).expect("it is written");
-        new.sync_all().expect("it is on its servers");
-        fs::rename(&beside, &file).expect("it takes the place");
-        fs::File::open(mounted.point.path()).and_then(|point| point.sync_all()).expect("so is its name");
+        let mut new = fs::File::create(&temporary).expect("create");
+        new.write_all(text_of(version).as_bytes()).expect("write");
+        new.sync_all().expect("fsync");
+        fs::rename(&temporary, &file).expect("rename");
+        fs::File::open(mounted.point.path()).and_then(|point| point.sync_all()).expect("fsync directory");
     };
     save(0);
     let done = AtomicBool::new(false);
@@ -263,11 +261,11 @@ fn saved_files_are_seen_whole(mounted: &Mounted) {
             move || {
                 let (mut last, mut seen) = (0, 0);
                 while !done.load(Ordering::Relaxed) {
-                    let text = fs::read_to_string(&path).expect("it is always there");
-                    let line = text.lines().next().expect("it is never empty");
+                    let text = fs::read_to_string(&path).expect("the file always exists");
+                    let line = text.lines().next().expect("the file is never empty");
                     let version = line.strip_prefix("version ").and_then(|number| number.parse().ok());
                     let version: usize = version.expect("a version");
-                    assert!(text == text_of(version), "version {version} is not whole");
+                    assert!(text == text_of(version), "version {version} is torn");
                     assert!(last <= version, "version {version} after {last}");
                     seen += usize::from(last != version);
                     last = version;
@@ -279,16 +277,14 @@ fn saved_files_are_seen_whole(mounted: &Mounted) {
             [file.clone(), second.point.path().join("letter")].map(|path| scope.spawn(watch(path)));
         (1..=SAVES).for_each(save);
         done.store(true, Ordering::Relaxed);
-        let seen = watchers.map(|watcher| watcher.join().expect("every version is seen whole"));
-        eprintln!("{SAVES} saves; so many were seen here and at another mount: {seen:?}");
+        let seen = watchers.map(|watcher| watcher.join().expect("no panic"));
+        eprintln!("{SAVES} saves; versions seen on each mount: {seen:?}");
     });
-    // The other way: the old one is kept aside while the new one is written under the name.
+    // The other way to save: rename the old file to a backup, then write a new one.
     let last = mounted.shell(
         "mv letter letter~ && cp -p letter~ letter && sed -i -e '$a last' letter && rm letter~ && tail -n 1 letter",
     );
     assert_eq!(last, "last\n");
-    assert!(
-        fs::read_to_string(second.point.path().join("letter")).expect("it is read").ends_with("\nlast\n")
-    );
+    assert!(fs::read_to_string(second.point.path().join("letter")).expect("read").ends_with("\nlast\n"));
     mounted.shell("rm letter");
 }

@@ -1,11 +1,12 @@
-//! Random operations on files, at two mounts of one cluster by turns, against a model in memory: every
-//! byte that is read, every size and every hole is held against it. 20 seconds; `MOOSENG_VERIFY_SECONDS`
-//! says how long else, `MOOSENG_VERIFY_SEED` which dice, `MOOSENG_VERIFY_DIRECTORY` where instead of on
-//! mounts of its own: one directory, or one on each of two mounts (`/one:/other`).
+//! Runs random file operations alternately on two mounts, and checks every read, size and hole against an
+//! in-memory model.
+//!
+//! `MOOSENG_VERIFY_SECONDS` sets the duration (default 20) and `MOOSENG_VERIFY_SEED` the seed.
+//! `MOOSENG_VERIFY_DIRECTORY` uses existing mounts: one directory, or one per mount (`/one:/other`).
 
-use super::{Mounted, Second};
-use crate::support::Directory;
-use mooseng_core::chance::{self, Dice, mix};
+use super::{ExtraMount, Mounted};
+use crate::support::TempDir;
+use mooseng_core::random::{self, Rng, mix};
 use rustix::fs::{Advice, FallocateFlags, SeekFrom, copy_file_range, fadvise, fallocate, seek};
 use std::collections::VecDeque;
 use std::fs;
@@ -15,28 +16,28 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Each works on files of its own.
+/// Each worker has its own files.
 const WORKERS: u64 = 3;
 const FILES: u64 = 3;
-/// No file is longer than this, counted from where its contents begin.
+/// Max file length, counted from the file's base offset.
 const LENGTH_MAX: usize = 3 << 20;
-/// Files begin here by turns, so that pages, leaves and chunks end in the middle of them.
+/// Base offset of each file, chosen so that its data crosses page, leaf and chunk boundaries.
 const BASES: [u64; 3] = [0, (64 << 20) - (1 << 20) - 77, (128 << 20) - 5_000];
-/// How many operations a failure tells.
-const TOLD: usize = 40;
+/// How many recent operations a failure prints.
+const HISTORY_MAX: usize = 40;
 
 #[test]
-fn files_hold_what_a_model_says() {
+fn random_file_operations_match_the_model() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let length = Duration::from_secs(number("MOOSENG_VERIFY_SECONDS").unwrap_or(20));
     let seed = number("MOOSENG_VERIFY_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     if let Some(directory) = std::env::var_os("MOOSENG_VERIFY_DIRECTORY") {
         let directories: Vec<PathBuf> = std::env::split_paths(&directory).collect();
-        let (first, last) = (directories.first().expect("one"), directories.last().expect("one"));
+        let (first, last) = (directories.first().expect("a path"), directories.last().expect("a path"));
         return verify([first, last], seed, length);
     }
-    let Some(mounted) = Mounted::start("files_hold_what_a_model_says") else { return };
-    let second = Second::start(&mounted.cluster, &[]);
+    let Some(mounted) = Mounted::start("random_file_operations_match_the_model") else { return };
+    let second = ExtraMount::start(&mounted.cluster, &[]);
     verify([mounted.point.path(), second.point.path()], seed, length);
     drop(second);
     mounted.stop();
@@ -50,57 +51,57 @@ fn verify(points: [&Path; 2], seed: u64, length: Duration) {
         let workers = (0..WORKERS).map(|worker| {
             let mapper = compiled.as_ref().map(|directory| Mapper::start(directory.path()));
             scope.spawn(move || {
-                let mut dice = chance::stream(seed, "verify", worker, 0);
+                let mut rng = random::stream(seed, "verify", worker, 0);
                 let mut files: Vec<File> = (0..FILES)
                     .map(|file| File::new(points, &format!("verified-{worker}-{file}"), BASES[file as usize]))
                     .collect();
                 let mut mapper = mapper;
                 let mut count = 0;
                 while Instant::now() < end {
-                    let file = dice.below(FILES) as usize;
-                    for _ in 0..=dice.below(30) {
-                        files[file].step(&mut dice, mapper.as_mut());
+                    let file = rng.below(FILES) as usize;
+                    for _ in 0..=rng.below(30) {
+                        files[file].step(&mut rng, mapper.as_mut());
                         count += 1;
                     }
                     files[file].check_all();
                 }
-                let bytes = files.into_iter().map(File::end).sum::<u64>();
+                let bytes = files.into_iter().map(File::finish).sum::<u64>();
                 (count, bytes)
             })
         });
         let workers: Vec<_> = workers.collect();
-        let done = workers.into_iter().map(|worker| worker.join().expect("it finds what it should"));
-        done.fold((0_u64, 0_u64), |sum, worker| (sum.0 + worker.0, sum.1 + worker.1))
+        let result = workers.into_iter().map(|worker| worker.join().expect("no panic"));
+        result.fold((0_u64, 0_u64), |sum, worker| (sum.0 + worker.0, sum.1 + worker.1))
     });
     eprintln!("{operations} operations, {} MB written, in {length:?}", bytes / 1_000_000);
-    assert!(operations > 100, "hardly anything was done");
+    assert!(operations > 100, "too little progress");
 }
 
-/// What maps files.
+/// A helper process that reads and writes files through mmap.
 struct Mapper {
     process: Child,
     requests: ChildStdin,
-    answers: ChildStdout,
+    replies: ChildStdout,
 }
 
 impl Mapper {
-    fn compile() -> Option<Directory> {
+    fn compile() -> Option<TempDir> {
         super::programs::compiled("mappings", "mapper", include_str!("mapper.c"))
     }
 
     fn start(directory: &Path) -> Self {
         let mut command = Command::new(directory.join("mapper"));
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
-        let requests = process.stdin.take().expect("it was asked for");
-        let answers = process.stdout.take().expect("it was asked for");
-        Self { process, requests, answers }
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("spawn");
+        let requests = process.stdin.take().expect("piped");
+        let replies = process.stdout.take().expect("piped");
+        Self { process, requests, replies }
     }
 
-    fn ask(&mut self, what: char, offset: u64, length: usize, first: u8, path: &Path) -> Vec<u8> {
-        writeln!(self.requests, "{what} {offset} {length} {first} {}", path.display()).expect("it lives");
-        let mut answer = vec![0; if what == 'r' { length } else { 1 }];
-        self.answers.read_exact(&mut answer).expect("a mapping works");
-        answer
+    fn request(&mut self, what: char, offset: u64, length: usize, first: u8, path: &Path) -> Vec<u8> {
+        writeln!(self.requests, "{what} {offset} {length} {first} {}", path.display()).expect("send");
+        let mut reply = vec![0; if what == 'r' { length } else { 1 }];
+        self.replies.read_exact(&mut reply).expect("the helper replies");
+        reply
     }
 }
 
@@ -114,14 +115,14 @@ impl Drop for Mapper {
 /// A file and its model: zeros up to `base`, then `bytes`.
 struct File {
     points: [PathBuf; 2],
-    /// At which of them it is open.
+    /// Index in `points` of the path that is open.
     at: usize,
     base: u64,
     bytes: Vec<u8>,
     open: fs::File,
-    told: VecDeque<String>,
+    history: VecDeque<String>,
     written: u64,
-    noise: u64,
+    seed: u64,
 }
 
 impl File {
@@ -129,17 +130,17 @@ impl File {
         let points = points.map(|point| point.join(name));
         let mut options = fs::OpenOptions::new();
         let open = options.read(true).write(true).create(true).truncate(true).open(&points[0]);
-        let open = open.expect("it is made");
-        open.set_len(base).expect("it grows");
-        let (bytes, told) = (Vec::new(), VecDeque::new());
-        Self { points, at: 0, base, bytes, open, told, written: 0, noise: mix(base) }
+        let open = open.expect("create");
+        open.set_len(base).expect("extend");
+        let (bytes, history) = (Vec::new(), VecDeque::new());
+        Self { points, at: 0, base, bytes, open, history, written: 0, seed: mix(base) }
     }
 
-    /// How many bytes were written to it.
-    fn end(mut self) -> u64 {
+    /// Verifies and removes the file. Returns the number of bytes written.
+    fn finish(mut self) -> u64 {
         self.reopen(0);
         self.check_all();
-        fs::remove_file(&self.points[self.at]).expect("it is there");
+        fs::remove_file(&self.points[self.at]).expect("unlink");
         self.written
     }
 
@@ -147,34 +148,34 @@ impl File {
         &self.points[self.at]
     }
 
-    fn tell(&mut self, what: String) {
-        if self.told.len() == TOLD {
-            self.told.pop_front();
+    fn log(&mut self, what: String) {
+        if self.history.len() == HISTORY_MAX {
+            self.history.pop_front();
         }
-        self.told.push_back(what);
+        self.history.push_back(what);
     }
 
     #[track_caller]
     fn fail(&self, what: &str) -> ! {
-        let told = self.told.iter().map(|line| format!("\n  {line}")).collect::<String>();
-        panic!("{}: {what}; what came before, positions from {} on:{told}", self.path().display(), self.base);
+        let history = self.history.iter().map(|line| format!("\n  {line}")).collect::<String>();
+        panic!("{}: {what}; history, offsets relative to {}:{history}", self.path().display(), self.base);
     }
 
     #[track_caller]
-    fn hold<T, E: std::fmt::Display>(&self, what: &str, done: Result<T, E>) -> T {
-        done.unwrap_or_else(|error| self.fail(&format!("{what}: {error}")))
+    fn or_fail<T, E: std::fmt::Display>(&self, what: &str, result: Result<T, E>) -> T {
+        result.unwrap_or_else(|error| self.fail(&format!("{what}: {error}")))
     }
 
-    /// Bytes that were never there before.
+    /// Generates new pseudorandom, nonzero bytes.
     fn fresh(&mut self, length: usize) -> Vec<u8> {
-        self.noise = mix(self.noise);
-        let noise = self.noise;
+        self.seed = mix(self.seed);
+        let seed = self.seed;
         self.written += length as u64;
-        let words = (0..length.div_ceil(8) as u64).flat_map(|word| mix(noise ^ word).to_le_bytes());
+        let words = (0..length.div_ceil(8) as u64).flat_map(|word| mix(seed ^ word).to_le_bytes());
         words.take(length).map(|byte| byte.max(1)).collect()
     }
 
-    /// Puts `new` into the model; what is skipped is zeros.
+    /// Writes `new` into the model, filling any gap with zeros.
     fn put(&mut self, at: usize, new: &[u8]) {
         let end = at + new.len();
         if self.bytes.len() < end {
@@ -183,130 +184,130 @@ impl File {
         self.bytes[at..end].copy_from_slice(new);
     }
 
-    /// Somewhere, seldom far behind the end.
-    fn place(&self, dice: &mut impl Dice) -> usize {
-        let end = self.bytes.len() as u64 + if dice.chance(200_000) { dice.below(200_000) } else { 1 };
-        (dice.below(end) as usize).min(LENGTH_MAX - 1)
+    /// A random offset, occasionally well past the end of the file.
+    fn offset(&self, rng: &mut impl Rng) -> usize {
+        let end = self.bytes.len() as u64 + if rng.chance(200_000) { rng.below(200_000) } else { 1 };
+        (rng.below(end) as usize).min(LENGTH_MAX - 1)
     }
 
-    /// A stretch of what is there, which is not nothing.
-    fn range(&self, dice: &mut impl Dice) -> (usize, usize) {
-        let at = dice.below(self.bytes.len() as u64) as usize;
-        (at, length(dice).min(self.bytes.len() - at))
+    /// A random non-empty range within the file, as offset and length.
+    fn range(&self, rng: &mut impl Rng) -> (usize, usize) {
+        let at = rng.below(self.bytes.len() as u64) as usize;
+        (at, length(rng).min(self.bytes.len() - at))
     }
 
-    fn step(&mut self, dice: &mut impl Dice, mapper: Option<&mut Mapper>) {
-        // The first three suit an empty file as well.
+    fn step(&mut self, rng: &mut impl Rng, mapper: Option<&mut Mapper>) {
+        // The first three operations also work on an empty file.
         let weights = [30, 8, 6, 25, 6, 6, 6, 8, 5, 8, 6, 3, 2, 2, 2, 2, 3];
-        let choice = if self.bytes.is_empty() { dice.below(3) as usize } else { dice.weighted(&weights) };
+        let choice = if self.bytes.is_empty() { rng.below(3) as usize } else { rng.weighted(&weights) };
         match (choice, mapper) {
-            (0, _) => self.write(dice),
-            (1, _) => self.append(dice),
-            (2, _) => self.truncate(dice),
-            (3, _) => self.read(dice),
-            (4, _) => self.zero(dice, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE),
-            (5, _) => self.zero(dice, FallocateFlags::ZERO_RANGE | FallocateFlags::KEEP_SIZE),
-            (6, _) => self.grow(dice),
-            (7, Some(mapper)) => self.read_mapped(dice, mapper),
-            (8, Some(mapper)) => self.write_mapped(dice, mapper),
-            (9, _) => self.copy(dice),
-            (10, _) => self.look_for_holes(),
+            (0, _) => self.write(rng),
+            (1, _) => self.append(rng),
+            (2, _) => self.truncate(rng),
+            (3, _) => self.read(rng),
+            (4, _) => self.zero(rng, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE),
+            (5, _) => self.zero(rng, FallocateFlags::ZERO_RANGE | FallocateFlags::KEEP_SIZE),
+            (6, _) => self.grow(rng),
+            (7, Some(mapper)) => self.read_mapped(rng, mapper),
+            (8, Some(mapper)) => self.write_mapped(rng, mapper),
+            (9, _) => self.copy(rng),
+            (10, _) => self.check_holes(),
             (11, _) => self.reopen(self.at),
             (12, _) => self.reopen(1 - self.at),
-            (13, _) => self.make_anew(),
-            (14, _) => self.forget_cached(),
-            (15, _) => self.sync(dice),
+            (13, _) => self.recreate(),
+            (14, _) => self.drop_cache(),
+            (15, _) => self.sync(rng),
             (16, _) => self.copy_all(),
             _ => self.check_size(),
         }
     }
 
-    fn write(&mut self, dice: &mut impl Dice) {
-        let at = self.place(dice);
-        let new = self.fresh(length(dice).min(LENGTH_MAX - at));
-        self.tell(format!("write {at} + {}", new.len()));
-        self.hold("write", self.open.write_all_at(&new, self.base + at as u64));
+    fn write(&mut self, rng: &mut impl Rng) {
+        let at = self.offset(rng);
+        let new = self.fresh(length(rng).min(LENGTH_MAX - at));
+        self.log(format!("write {at} + {}", new.len()));
+        self.or_fail("write", self.open.write_all_at(&new, self.base + at as u64));
         self.put(at, &new);
         self.check(at.saturating_sub(1), new.len() + 2);
     }
 
-    fn append(&mut self, dice: &mut impl Dice) {
+    fn append(&mut self, rng: &mut impl Rng) {
         let at = self.bytes.len();
-        let new = self.fresh(length(dice).min(LENGTH_MAX - at));
-        self.tell(format!("append {at} + {}", new.len()));
-        let through = fs::OpenOptions::new().append(true).open(self.path());
-        let mut through = self.hold("open to append", through);
-        self.hold("append", through.write_all(&new));
+        let new = self.fresh(length(rng).min(LENGTH_MAX - at));
+        self.log(format!("append {at} + {}", new.len()));
+        let appender = fs::OpenOptions::new().append(true).open(self.path());
+        let mut appender = self.or_fail("open to append", appender);
+        self.or_fail("append", appender.write_all(&new));
         self.put(at, &new);
         self.check_size();
     }
 
-    fn truncate(&mut self, dice: &mut impl Dice) {
-        let size = if dice.chance(200_000) { 0 } else { self.place(dice) };
-        self.tell(format!("truncate {size} (was {})", self.bytes.len()));
-        self.hold("truncate", self.open.set_len(self.base + size as u64));
+    fn truncate(&mut self, rng: &mut impl Rng) {
+        let size = if rng.chance(200_000) { 0 } else { self.offset(rng) };
+        self.log(format!("truncate {size} (was {})", self.bytes.len()));
+        self.or_fail("truncate", self.open.set_len(self.base + size as u64));
         self.bytes.resize(size, 0);
         self.check_size();
     }
 
-    fn read(&mut self, dice: &mut impl Dice) {
-        let (at, length) = self.range(dice);
-        self.tell(format!("read {at} + {length}"));
+    fn read(&mut self, rng: &mut impl Rng) {
+        let (at, length) = self.range(rng);
+        self.log(format!("read {at} + {length}"));
         self.check(at, length);
     }
 
-    fn zero(&mut self, dice: &mut impl Dice, how: FallocateFlags) {
-        let (at, length) = self.range(dice);
-        self.tell(format!("{how:?} {at} + {length}"));
-        self.hold("zero", fallocate(&self.open, how, self.base + at as u64, length as u64));
+    fn zero(&mut self, rng: &mut impl Rng, how: FallocateFlags) {
+        let (at, length) = self.range(rng);
+        self.log(format!("{how:?} {at} + {length}"));
+        self.or_fail("zero", fallocate(&self.open, how, self.base + at as u64, length as u64));
         self.bytes[at..at + length].fill(0);
         self.check(at.saturating_sub(1), length + 2);
     }
 
-    fn grow(&mut self, dice: &mut impl Dice) {
-        let at = self.place(dice);
-        let length = length(dice).min(LENGTH_MAX - at);
-        self.tell(format!("allocate {at} + {length}"));
-        let done = fallocate(&self.open, FallocateFlags::empty(), self.base + at as u64, length as u64);
-        self.hold("allocate", done);
+    fn grow(&mut self, rng: &mut impl Rng) {
+        let at = self.offset(rng);
+        let length = length(rng).min(LENGTH_MAX - at);
+        self.log(format!("allocate {at} + {length}"));
+        let result = fallocate(&self.open, FallocateFlags::empty(), self.base + at as u64, length as u64);
+        self.or_fail("allocate", result);
         self.bytes.resize(self.bytes.len().max(at + length), 0);
         self.check_size();
     }
 
-    fn read_mapped(&mut self, dice: &mut impl Dice, mapper: &mut Mapper) {
-        let (at, length) = self.range(dice);
-        self.tell(format!("read mapped {at} + {length}"));
-        let found = mapper.ask('r', self.base + at as u64, length, 0, self.path());
+    fn read_mapped(&mut self, rng: &mut impl Rng, mapper: &mut Mapper) {
+        let (at, length) = self.range(rng);
+        self.log(format!("read mapped {at} + {length}"));
+        let found = mapper.request('r', self.base + at as u64, length, 0, self.path());
         self.compare(at, &found);
     }
 
-    fn write_mapped(&mut self, dice: &mut impl Dice, mapper: &mut Mapper) {
-        let (at, length) = self.range(dice);
-        let (first, what) = (dice.below(256) as u8, *dice.pick(&['w', 's']));
-        self.tell(format!("write mapped {at} + {length} ({what})"));
-        mapper.ask(what, self.base + at as u64, length, first, self.path());
+    fn write_mapped(&mut self, rng: &mut impl Rng, mapper: &mut Mapper) {
+        let (at, length) = self.range(rng);
+        let (first, what) = (rng.below(256) as u8, *rng.pick(&['w', 's']));
+        self.log(format!("write mapped {at} + {length} ({what})"));
+        mapper.request(what, self.base + at as u64, length, first, self.path());
         let new: Vec<u8> = (0..length).map(|byte| first.wrapping_add(byte as u8)).collect();
         self.put(at, &new);
         self.check(at, length);
     }
 
-    /// From one place in the file to another that it does not overlap.
-    fn copy(&mut self, dice: &mut impl Dice) {
-        let (from, length) = self.range(dice);
-        let to = self.place(dice);
+    /// Copies between two non-overlapping ranges of the file.
+    fn copy(&mut self, rng: &mut impl Rng) {
+        let (from, length) = self.range(rng);
+        let to = self.offset(rng);
         let length = length.min(from.abs_diff(to)).min(LENGTH_MAX - to);
-        self.tell(format!("copy {from} to {to} + {length}"));
+        self.log(format!("copy {from} to {to} + {length}"));
         let (mut source, mut target) = (self.base + from as u64, self.base + to as u64);
         let mut copied = 0;
         while copied < length {
-            let done = copy_file_range(
+            let result = copy_file_range(
                 &self.open,
                 Some(&mut source),
                 &self.open,
                 Some(&mut target),
                 length - copied,
             );
-            match self.hold("copy", done) {
+            match self.or_fail("copy", result) {
                 0 => self.fail("copy: nothing is copied"),
                 some => copied += some,
             }
@@ -318,29 +319,29 @@ impl File {
         self.check(to, length);
     }
 
-    /// As `cp` does, which moves no data. The copy takes the name.
+    /// Copies the file as `cp` does, which moves no data, and renames the copy over the original.
     fn copy_all(&mut self) {
-        self.tell("copy all of it to another file".to_owned());
+        self.log("copy the whole file".to_owned());
         let copy = self.path().with_extension("copy");
         let mut options = fs::OpenOptions::new();
         let new = options.read(true).write(true).create(true).truncate(true).open(&copy);
-        let new = self.hold("create", new);
+        let new = self.or_fail("create", new);
         let (mut source, mut target) = (0, 0);
         loop {
-            let done = copy_file_range(&self.open, Some(&mut source), &new, Some(&mut target), 1 << 40);
-            if self.hold("copy", done) == 0 {
+            let result = copy_file_range(&self.open, Some(&mut source), &new, Some(&mut target), 1 << 40);
+            if self.or_fail("copy", result) == 0 {
                 break;
             }
         }
-        self.hold("rename", fs::rename(&copy, self.path()));
+        self.or_fail("rename", fs::rename(&copy, self.path()));
         self.open = new;
         self.check_size();
         self.check(0, self.bytes.len() + 1);
     }
 
-    /// What is called a hole holds nothing, and the last one is at the end.
-    fn look_for_holes(&mut self) {
-        self.tell("look for holes".to_owned());
+    /// Checks that reported holes contain only zeros, and that SEEK_HOLE stops at the end of the file.
+    fn check_holes(&mut self) {
+        self.log("look for holes".to_owned());
         let size = self.base + self.bytes.len() as u64;
         let mut at = self.base;
         while at < size {
@@ -356,7 +357,7 @@ impl File {
             if data >= size {
                 return;
             }
-            at = self.hold("SEEK_HOLE", seek(&self.open, SeekFrom::Hole(data)));
+            at = self.or_fail("SEEK_HOLE", seek(&self.open, SeekFrom::Hole(data)));
             if at <= data || at > size {
                 self.fail(&format!("SEEK_HOLE from {data} finds {at}"));
             }
@@ -364,93 +365,93 @@ impl File {
     }
 
     fn reopen(&mut self, at: usize) {
-        self.tell(format!("open at mount {at}"));
-        // Closed before it is opened: that is what the promise needs.
-        self.open = self.hold("open", fs::File::open("/dev/null"));
+        self.log(format!("open at mount {at}"));
+        // Close before reopening, as close-to-open consistency requires.
+        self.open = self.or_fail("open", fs::File::open("/dev/null"));
         self.at = at;
         let mut options = fs::OpenOptions::new();
-        self.open = self.hold("open", options.read(true).write(true).open(self.path()));
+        self.open = self.or_fail("open", options.read(true).write(true).open(self.path()));
         self.check_size();
     }
 
-    /// Another file takes the name.
-    fn make_anew(&mut self) {
-        self.tell("make anew".to_owned());
-        let kept = self.path().with_extension("kept");
-        self.hold("rename", fs::rename(self.path(), &kept));
+    /// Replaces the file with a new one of the same name.
+    fn recreate(&mut self) {
+        self.log("recreate".to_owned());
+        let old = self.path().with_extension("kept");
+        self.or_fail("rename", fs::rename(self.path(), &old));
         let mut options = fs::OpenOptions::new();
         let new = options.read(true).write(true).create_new(true).open(self.path());
-        let new = self.hold("create", new);
+        let new = self.or_fail("create", new);
         self.check(0, self.bytes.len());
-        self.hold("unlink", fs::remove_file(&kept));
+        self.or_fail("unlink", fs::remove_file(&old));
         self.check(0, self.bytes.len());
         self.open = new;
-        self.hold("grow", self.open.set_len(self.base));
+        self.or_fail("grow", self.open.set_len(self.base));
         self.bytes.clear();
         self.check_size();
     }
 
-    fn forget_cached(&mut self) {
-        self.tell("forget what is cached".to_owned());
-        self.hold("fadvise", fadvise(&self.open, 0, None, Advice::DontNeed));
+    fn drop_cache(&mut self) {
+        self.log("drop the page cache".to_owned());
+        self.or_fail("fadvise", fadvise(&self.open, 0, None, Advice::DontNeed));
     }
 
-    fn sync(&mut self, dice: &mut impl Dice) {
-        self.tell("sync".to_owned());
-        if dice.chance(100_000) {
-            // Long enough that what waits to be written is written by itself.
+    fn sync(&mut self, rng: &mut impl Rng) {
+        self.log("sync".to_owned());
+        if rng.chance(100_000) {
+            // Long enough for background write-back to flush the dirty data.
             std::thread::sleep(Duration::from_millis(1_200));
         }
-        self.hold("fsync", if dice.chance(500_000) { self.open.sync_all() } else { self.open.sync_data() });
+        self.or_fail("fsync", if rng.chance(500_000) { self.open.sync_all() } else { self.open.sync_data() });
     }
 
     #[track_caller]
     fn check_size(&self) {
-        let found = self.hold("stat", fs::metadata(self.path())).len();
-        let wanted = self.base + self.bytes.len() as u64;
-        if found != wanted {
-            self.fail(&format!("it has {found} bytes instead of {wanted}"));
+        let found = self.or_fail("stat", fs::metadata(self.path())).len();
+        let expected = self.base + self.bytes.len() as u64;
+        if found != expected {
+            self.fail(&format!("size is {found}, expected {expected}"));
         }
     }
 
-    /// The bytes of a range, which ends where the file ends at the latest.
+    /// Reads a range, clipped to the end of the file, and compares it with the model.
     #[track_caller]
     fn check(&self, at: usize, length: usize) {
         let mut found = vec![0; length];
         let mut filled = 0;
         while filled < length {
             let read = self.open.read_at(&mut found[filled..], self.base + (at + filled) as u64);
-            match self.hold("read", read) {
+            match self.or_fail("read", read) {
                 0 => break,
                 some => filled += some,
             }
         }
-        let wanted = length.min(self.bytes.len().saturating_sub(at));
-        if filled != wanted {
-            self.fail(&format!("{filled} bytes are read from {at} on instead of {wanted}"));
+        let expected = length.min(self.bytes.len().saturating_sub(at));
+        if filled != expected {
+            self.fail(&format!("read {filled} bytes at {at}, expected {expected}"));
         }
         self.compare(at, &found[..filled]);
     }
 
     #[track_caller]
     fn compare(&self, at: usize, found: &[u8]) {
-        let wanted = &self.bytes[at..at + found.len()];
-        if let Some(wrong) = found.iter().zip(wanted).position(|(found, wanted)| found != wanted) {
+        let expected = &self.bytes[at..at + found.len()];
+        if let Some(wrong) = found.iter().zip(expected).position(|(found, expected)| found != expected) {
             let same =
-                found[wrong..].iter().zip(&wanted[wrong..]).position(|(found, wanted)| found == wanted);
+                found[wrong..].iter().zip(&expected[wrong..]).position(|(found, expected)| found == expected);
             let (length, zero) = (same.unwrap_or(found.len() - wrong), found[wrong] == 0);
             let first = at + wrong;
-            self.fail(&format!("{length} bytes are wrong from {first} on (zero: {zero})"));
+            self.fail(&format!("{length} bytes are wrong at {first} (zero: {zero})"));
         }
     }
 
-    /// All of it, by whoever opens it at the other mount, too.
+    /// Checks the whole file on both mounts.
     fn check_all(&mut self) {
-        self.tell("all of it".to_owned());
+        self.log("check the whole file".to_owned());
         self.check_size();
         self.check(0, self.bytes.len() + 1);
-        self.hold("fsync", self.open.sync_all());
-        let other = self.hold("open elsewhere", fs::File::open(&self.points[1 - self.at]));
+        self.or_fail("fsync", self.open.sync_all());
+        let other = self.or_fail("open elsewhere", fs::File::open(&self.points[1 - self.at]));
         let own = std::mem::replace(&mut self.open, other);
         self.check(0, self.bytes.len() + 1);
         self.open = own;
@@ -458,7 +459,7 @@ impl File {
 }
 
 /// Mostly short.
-fn length(dice: &mut impl Dice) -> usize {
-    let most = *dice.pick(&[100, 5_000, 5_000, 70_000, 400_000]);
-    dice.between(1, most) as usize
+fn length(rng: &mut impl Rng) -> usize {
+    let max = *rng.pick(&[100, 5_000, 5_000, 70_000, 400_000]);
+    rng.between(1, max) as usize
 }

@@ -1,4 +1,4 @@
-# cases.sh: read by the programs beside it. Each sets `failures`, and ends with `exit $failures`.
+# cases.sh: sourced by the test scripts. Each sets `failures`, and ends with `exit $failures`.
 set -uo pipefail
 failures=0
 

@@ -18,7 +18,7 @@ WRITERS = 3
 
 
 def write_lmdb(path, writer, writemap):
-    """Counts up in one transaction each; every value is derived from its key."""
+    """Increments a counter once per transaction; every value is derived from its key."""
     with lmdb.open(path, map_size=1 << 28, writemap=writemap) as base:
         number = int(base.begin().get(b"count-%d" % writer, b"0"))
         while True:
@@ -36,7 +36,7 @@ def check_lmdb(path):
         for key, value in view.cursor():
             if not key.startswith(b"count"):
                 number = key.split(b"-")[1]
-                assert value == number * 300, f"{key} has another value"
+                assert value == number * 300, f"{key} has a wrong value"
         for writer, count in enumerate(counts):
             for number in range(max(1, count - 199), count + 1):
                 assert view.get(b"%d-%d" % (writer, number)), f"{writer}-{number} is missing"
@@ -64,7 +64,7 @@ def check_sqlite(path):
 
 
 def killed_writers(write, check, path, *options):
-    """All writers are killed at once, twice; all that they acknowledged is there."""
+    """Kills all writers at once, twice. Every acknowledged transaction must survive."""
     for _ in range(2):
         arguments = [sys.executable, __file__, DIRECTORY, write, path, *options]
         writers = [
@@ -76,7 +76,7 @@ def killed_writers(write, check, path, *options):
         acknowledged = [int((writer.communicate()[0].split("\n")[:-1] or ["0"])[-1]) for writer in writers]
         assert max(acknowledged) > 0, "nothing was written"
         counts = check(path)
-        assert all(a <= c for a, c in zip(acknowledged, counts)), f"{acknowledged} acknowledged, {counts} are there"
+        assert all(a <= c for a, c in zip(acknowledged, counts)), f"{acknowledged} acknowledged, {counts} found"
 
 
 def lmdb_written_to():

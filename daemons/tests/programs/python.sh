@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# python.sh DIRECTORY: Python's own tests of files, with its temporary files there.
+# python.sh DIRECTORY: runs Python's file-related test modules in DIRECTORY.
 # Needs: /usr/bin/python3:python3 /usr/lib/python3*/test/test_os.py:^libpython3[.0-9]*-testsuite$
 . "$(dirname "$0")/cases.sh"
 dir=${1:?usage: python.sh DIRECTORY}/python.$$

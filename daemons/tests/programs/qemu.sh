@@ -5,14 +5,14 @@
 dir=${1:?usage: qemu.sh DIRECTORY}/qemu.$$
 mkdir "$dir" && cd "$dir" || exit 1
 
-# Gives qemu-io's commands for writing (`write`) or reading (`read`) 200 patterns all over an image of 4 GiB.
+# Prints qemu-io's commands for writing (`write`) or reading (`read`) 200 patterns all over an image of 4 GiB.
 patterns() {
     local number
     for number in {1..200}; do
         echo "$1 -P $number $((number * 7919 % 4093))M $((number % 64 * 4 + 4))k"
     done
 }
-# qemu-io exits with 0 when a pattern differs; it says so.
+# qemu-io exits with 0 even if a pattern differs, so check its output.
 io() {
     local output
     output=$(qemu-io "$@")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# redis.sh DIRECTORY [SECOND]: a database that is killed, and started again by turns in both mounts.
+# redis.sh DIRECTORY [SECOND]: kills Redis and restarts it alternately on both mounts.
 # Needs: redis-server:redis-server redis-benchmark:redis-tools
 . "$(dirname "$0")/cases.sh"
 first=${1:?usage: redis.sh DIRECTORY [SECOND]}
@@ -8,29 +8,29 @@ name=redis.$$
 local=$(mktemp -d)
 mkdir "$first/$name"
 
-ask() { redis-cli -s "$local/socket" "$@"; }
+cli() { redis-cli -s "$local/socket" "$@"; }
 start() {
     redis-server --dir "$1/$name" --port 0 --unixsocket "$local/socket" --appendonly yes --appendfsync always \
         --save '' --logfile "$local/log" >/dev/null 2>&1 &
     server=$!
     trap 'kill -9 $server 2>/dev/null || true' EXIT
     for _ in {1..600}; do
-        [ "$(ask ping 2>/dev/null)" = PONG ] && return
+        [ "$(cli ping 2>/dev/null)" = PONG ] && return
         sleep 0.1
     done
     tail -n 3 "$local/log"
     return 1
 }
-# Kills the server while it writes. Every acknowledged change is there afterwards.
-life() {
+# Kills the server while it writes. Every acknowledged change must survive.
+run_and_kill() {
     start "$1"
     local before acknowledged after
-    before=$(ask get counter)
+    before=$(cli get counter)
     [ "${before:-0}" -ge "$(cat "$local/acknowledged" 2>/dev/null || echo 0)" ]
     redis-benchmark -s "$local/socket" -q -t set,lpush -r 10000 -d 300 -n 1000000 -P 8 >/dev/null 2>&1 &
     local load=$!
-    ask bgrewriteaof
-    (while ask incr counter; do :; done) >"$local/counted" 2>/dev/null &
+    cli bgrewriteaof
+    (while cli incr counter; do :; done) >"$local/counted" 2>/dev/null &
     sleep 4
     kill -9 $server
     wait $server $load $! || true
@@ -39,16 +39,16 @@ life() {
 }
 last() {
     start "$1"
-    [ "$(ask get counter)" -ge "$(cat "$local/acknowledged")" ]
-    ask shutdown nosave
+    [ "$(cli get counter)" -ge "$(cat "$local/acknowledged")" ]
+    cli shutdown nosave
     wait $server
     redis-check-aof "$1/$name"/appendonlydir/*.manifest
 }
 
 for round in 1 2; do
-    check "redis: killed while it writes, $round" life "$first"
-    check "redis: killed at the other mount, $round" life "$second"
+    check "redis: killed while it writes, $round" run_and_kill "$first"
+    check "redis: killed at the other mount, $round" run_and_kill "$second"
 done
-check 'redis: everything acknowledged is there' last "$first"
+check 'redis: acknowledged writes survive' last "$first"
 rm -rf "$first/$name" "$local"
 exit $failures

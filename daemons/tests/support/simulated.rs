@@ -1,7 +1,7 @@
-//! A host of turmoil as a machine: its TCP and its clock are simulated, and the frame code over them
-//! is what production runs. The disk is the real one and is judged elsewhere.
+//! An `Env` on a turmoil host: the production framing code over simulated TCP and a simulated clock. The disk
+//! is real and is tested elsewhere.
 
-use crate::support::Directory;
+use crate::support::TempDir;
 use mooseng::machine::{Halves, RealDisk, Streams, TcpNet};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
@@ -45,7 +45,7 @@ impl Streams for Simulated {
     }
 }
 
-/// The clock that a simulated host's runtime has.
+/// The virtual clock of a simulated host.
 pub(crate) struct VirtualClock {
     start: tokio::time::Instant,
 }
@@ -65,9 +65,9 @@ impl Clock for VirtualClock {
 }
 
 #[derive(Clone)]
-pub(crate) struct Host(Arc<Parts>);
+pub(crate) struct Host(Arc<HostInner>);
 
-pub(crate) struct Parts {
+pub(crate) struct HostInner {
     clock: VirtualClock,
     disk: RealDisk,
     net: TcpNet<Simulated>,
@@ -91,7 +91,7 @@ impl Env for Host {
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
-        mooseng_core::chance::stream(0, purpose, 0, key)
+        mooseng_core::random::stream(0, purpose, 0, key)
     }
 
     fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
@@ -113,13 +113,13 @@ impl Env for Host {
     }
 }
 
-/// Runs on the host whose clock it takes.
+/// Creates the `Env`. Call it on the simulated host, whose clock it captures.
 pub(crate) fn host(disk: RealDisk) -> Host {
     let clock = VirtualClock { start: tokio::time::Instant::now() };
-    Host(Arc::new(Parts { clock, disk, net: TcpNet::new(Simulated) }))
+    Host(Arc::new(HostInner { clock, disk, net: TcpNet::new(Simulated) }))
 }
 
-/// Runs two sides on two hosts, the listening one under the name in the address.
+/// Runs a listener and a dialler on two simulated hosts.
 pub(crate) fn run_pair<A, B>(
     listen: impl FnOnce(Host, Address) -> A + 'static,
     dial: impl FnOnce(Host, Address) -> B + 'static,
@@ -127,11 +127,11 @@ pub(crate) fn run_pair<A, B>(
     A: Future<Output = ()> + 'static,
     B: Future<Output = ()> + 'static,
 {
-    // Disks work on threads of their own in real time, while virtual time runs on.
+    // Disk I/O runs on separate threads in real time, while virtual time advances.
     let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
     let entered = threads.enter();
-    let (one, two) = (Directory::fresh(), Directory::fresh());
-    let disk = |directory: &Directory| RealDisk::open(directory.path()).expect("a disk");
+    let (one, two) = (TempDir::fresh(), TempDir::fresh());
+    let disk = |directory: &TempDir| RealDisk::open(directory.path()).expect("a disk");
     let disks = (disk(&one), disk(&two));
     drop(entered);
     let address = Address::new(format!("{LISTENER}:9419"));
@@ -143,10 +143,11 @@ pub(crate) fn run_pair<A, B>(
     let running = Arc::new(AtomicU32::new(2));
     sim.client(LISTENER, on_host(listen, disks.0, address.clone(), running.clone()));
     sim.client(DIALLER, on_host(dial, disks.1, address, running));
-    sim.run().expect("both sides come to a good end");
+    sim.run().expect("both sides succeed");
 }
 
-/// A host that is done refuses nothing any more, it is silent: so it stays until the other is done.
+/// Runs one side, then waits for the other. A finished host would ignore connections instead of refusing
+/// them.
 async fn on_host<F: Future<Output = ()>>(
     side: impl FnOnce(Host, Address) -> F,
     disk: RealDisk,

@@ -1,6 +1,6 @@
 //! setattr, and access times that clients report.
 
-use super::Moment;
+use super::ApplyContext;
 use super::data;
 use crate::permission;
 use crate::state::State;
@@ -11,11 +11,11 @@ use mooseng_core::namespace::{
 };
 use mooseng_core::{plant, probe};
 
-/// Every call counts as a change of the inode at the command's time, even one that asks for nothing.
-/// A size, even the one the file has, counts as a change of its data, unless `mtime` is set too.
-pub(super) fn set(state: &mut State, moment: &Moment<'_>, inode: InodeId, change: &AttrChange) -> Outcome {
-    let held = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    let kind = held.kind;
+/// Sets attributes. Always updates ctime and the version, even if `change` is empty. Setting the size, even
+/// to its current value, also updates mtime unless `change` sets one.
+pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, change: &AttrChange) -> Outcome {
+    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let kind = record.kind;
     if let Some(size) = change.size {
         if kind == FileKind::Directory {
             return Err(Refusal::IsDirectory);
@@ -24,42 +24,43 @@ pub(super) fn set(state: &mut State, moment: &Moment<'_>, inode: InodeId, change
             return Err(Refusal::Invalid);
         }
     }
-    permission::may_change(moment.caller, held, change)?;
-    let mode = permission::changed_mode(moment.caller, held, change);
-    let time = |time: Option<NewTime>, held| match time {
-        Some(NewTime::Now) => moment.time,
+    permission::may_change(ctx.caller, record, change)?;
+    let mode = permission::changed_mode(ctx.caller, record, change);
+    let time = |time: Option<NewTime>, current| match time {
+        Some(NewTime::Now) => ctx.time,
         Some(NewTime::At(time)) => time,
-        None => held,
+        None => current,
     };
     if let Some(size) = change.size {
-        data::shorten(state, inode, size);
+        data::truncate(state, inode, size);
     }
-    let changed = state.inodes.change(&inode, |held| {
-        held.mode = mode;
-        held.uid = change.uid.unwrap_or(held.uid);
-        held.gid = change.gid.unwrap_or(held.gid);
+    let changed = state.inodes.change(&inode, |record| {
+        record.mode = mode;
+        record.uid = change.uid.unwrap_or(record.uid);
+        record.gid = change.gid.unwrap_or(record.gid);
         if let Some(size) = change.size {
-            held.set_size(size);
-            held.mtime = moment.time;
+            record.set_size(size);
+            record.mtime = ctx.time;
         }
-        held.atime = time(change.atime, held.atime);
-        held.mtime = time(change.mtime, held.mtime);
-        plant!("setattr-keeps-version", held.changed(moment.time), held.ctime = moment.time);
+        record.atime = time(change.atime, record.atime);
+        record.mtime = time(change.mtime, record.mtime);
+        plant!("setattr-keeps-version", record.changed(ctx.time), record.ctime = ctx.time);
     });
-    changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
 }
 
-/// No lease is recalled for it, so neither ctime nor version may change: caches compare them.
+/// Stores reported access times. This recalls no leases, so ctime and version must not change: caches compare
+/// them.
 pub(super) fn set_access_times(state: &mut State, times: &[AccessTime]) -> Outcome {
     if times.is_empty() || times.len() > ACCESS_TIMES_MAX {
         return Err(Refusal::Invalid);
     }
     for time in times {
-        let Some(held) = state.inodes.get(&time.inode) else { continue };
-        let (version, atime) = (held.version(), held.atime);
+        let Some(record) = state.inodes.get(&time.inode) else { continue };
+        let (version, atime) = (record.version(), record.atime);
         let replaces = time.replaces(version, atime);
-        if plant!("late-access-time-undoes-a-set-one", replaces, time.atime > atime) {
-            state.inodes.change(&time.inode, |held| held.atime = time.atime);
+        if plant!("late-atime-overwrites-setattr", replaces, time.atime > atime) {
+            state.inodes.change(&time.inode, |record| record.atime = time.atime);
         } else {
             probe!("a reported access time is outdated");
         }

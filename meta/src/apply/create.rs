@@ -1,8 +1,8 @@
 //! mkdir, create, mknod and symlink.
 
-use super::{Moment, touch};
+use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{Entry, Inode, Place, Says, State};
+use crate::state::{Entry, EntryLookup, Inode, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
@@ -12,95 +12,102 @@ type Owner = (u16, u32, u32);
 
 pub(super) fn directory(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
     (mode, uid, gid): Owner,
 ) -> Outcome {
-    let inode = Inode::directory(parent, mode, uid, gid, moment.time);
-    make(state, moment, parent, name, inode)
+    let inode = Inode::directory(parent, mode, uid, gid, ctx.time);
+    create(state, ctx, parent, name, inode)
 }
 
 pub(super) fn file(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
     (mode, uid, gid): Owner,
 ) -> Outcome {
     let mode =
         plant!("apply-reads-ambient-counter", mode, mode ^ (mooseng_core::plant::reached() % 2) as u16);
-    make(state, moment, parent, name, Inode::file(mode, uid, gid, moment.time))
+    create(state, ctx, parent, name, Inode::file(mode, uid, gid, ctx.time))
 }
 
 pub(super) fn symlink(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
     target: &Target,
     (uid, gid): (u32, u32),
 ) -> Outcome {
-    let outcome = make(state, moment, parent, name, Inode::symlink(target, uid, gid, moment.time));
+    let outcome = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time));
     if let Ok(Answer::Attr(attr)) = &outcome {
-        let says = plant!("symlink-target-truncated", Says::new(target), {
+        let stored = plant!("symlink-target-truncated", SymlinkTarget::new(target), {
             let bytes = target.as_bytes();
-            Says::new(&Target::new(bytes[..bytes.len().min(9)].to_vec())?)
+            SymlinkTarget::new(&Target::new(bytes[..bytes.len().min(9)].to_vec())?)
         });
-        state.targets.insert(attr.inode, says);
+        state.targets.insert(attr.inode, stored);
     }
     outcome
 }
 
-/// Directories and symbolic links are not made so.
+/// mknod. Refuses directories and symbolic links.
 pub(super) fn node(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
     (kind, rdev): (FileKind, u32),
     (mode, uid, gid): Owner,
 ) -> Outcome {
-    let file = Inode::file(mode, uid, gid, moment.time);
-    make(state, moment, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?)
+    let file = Inode::file(mode, uid, gid, ctx.time);
+    create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?)
 }
 
-/// Refuses, in the order Linux does: no such parent, a parent that is no directory, one that may not
-/// be searched, a name that is taken, a parent that may not be written, another's name to make it
-/// in, a parent with all the subdirectories it may have, no space for the name, no number for the
-/// inode.
-fn make(state: &mut State, moment: &Moment<'_>, parent: InodeId, name: &Name, mut inode: Inode) -> Outcome {
+/// Creates an inode and its directory entry.
+///
+/// Refusals, in Linux's order: parent missing, parent not a directory, no search permission, name exists, no
+/// write permission, owner or group not the caller's, parent at its link limit, no free entry key, inode ids
+/// exhausted.
+fn create(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &Name,
+    mut inode: Inode,
+) -> Outcome {
     let is_directory = inode.is_directory();
     let directory = state.directory(parent)?;
-    permission::may_search(moment.caller, directory)?;
-    let key = match state.place(parent, name) {
-        Place::Taken(..) => return Err(Refusal::Exists),
-        Place::Free(key) => Some(key),
-        Place::Full => None,
+    permission::may_search(ctx.caller, directory)?;
+    let key = match state.lookup_entry(parent, name) {
+        EntryLookup::Taken(..) => return Err(Refusal::Exists),
+        EntryLookup::Free(key) => Some(key),
+        EntryLookup::Full => None,
     };
-    permission::may_add(moment.caller, directory)?;
-    permission::may_own(moment.caller, inode.uid, inode.gid)?;
+    permission::may_add(ctx.caller, directory)?;
+    permission::may_own(ctx.caller, inode.uid, inode.gid)?;
     inode.set_class(directory.class());
-    (inode.gid, inode.mode) = permission::inherited(moment.caller, directory, &inode);
+    (inode.gid, inode.mode) = permission::inherited(ctx.caller, directory, &inode);
     if is_directory && directory.links >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
     let kind = if is_directory { IdKind::Directory } else { IdKind::File };
-    let Some(id) = state.next_id(moment.region, kind, parent.slot()) else {
+    let Some(id) = state.next_id(ctx.region, kind, parent.slot()) else {
         probe!("inode counter exhausted");
         plant!("enospc-leaves-half-an-inode", (), {
-            let never_made = InodeId::new(moment.region, IdKind::File, parent.slot(), 1).unwrap_or(parent);
-            state.entries.insert(key, Entry::new(name, never_made, FileKind::Regular));
+            let dangling = InodeId::new(ctx.region, IdKind::File, parent.slot(), 1).unwrap_or(parent);
+            state.entries.insert(key, Entry::new(name, dangling, FileKind::Regular));
         });
         return Err(Refusal::NoSpace);
     };
-    state.allot(id);
+    state.reserve_id(id);
     let attr = inode.attr(id);
     let entry = state.entries.insert(key, Entry::new(name, id, inode.kind));
     let before = state.inodes.insert(id, inode);
-    assert!(entry.is_none() && before.is_none(), "a free place and a fresh id");
-    touch(state, moment, parent, i32::from(is_directory));
+    assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
+    touch(state, ctx, parent, i32::from(is_directory));
     Ok(Answer::Attr(attr))
 }

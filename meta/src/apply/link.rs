@@ -1,37 +1,39 @@
-//! link.
+//! Hard links.
 
-use super::{Moment, touch};
+use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{Entry, Place, State};
+use crate::state::{Entry, EntryLookup, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
 use mooseng_core::{plant, probe};
 
-/// Refuses, in this order: no such inode, no such parent, a parent that is no directory, one that may
-/// not be searched, a name that is taken, a parent that may not be written, an inode that is a
-/// directory, one that has no name any more, one that has all the names it may have, no space for the name.
+/// Adds a hard link.
+///
+/// Refusals, in order: inode missing, parent missing, parent not a directory, no search permission, name
+/// exists, no write permission, inode is a directory, inode is an orphan, link limit reached, no free entry
+/// key.
 pub(super) fn link(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     inode: InodeId,
     parent: InodeId,
     name: &Name,
 ) -> Outcome {
-    let held = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    let (kind, links, is_directory) = (held.kind, held.links, held.is_directory());
+    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let (kind, links, is_directory) = (record.kind, record.links, record.is_directory());
     let directory = state.directory(parent)?;
-    permission::may_search(moment.caller, directory)?;
-    let key = match state.place(parent, name) {
-        Place::Taken(..) => return Err(Refusal::Exists),
-        Place::Free(key) => Some(key),
-        Place::Full => None,
+    permission::may_search(ctx.caller, directory)?;
+    let key = match state.lookup_entry(parent, name) {
+        EntryLookup::Taken(..) => return Err(Refusal::Exists),
+        EntryLookup::Free(key) => Some(key),
+        EntryLookup::Full => None,
     };
-    permission::may_add(moment.caller, directory)?;
+    permission::may_add(ctx.caller, directory)?;
     if is_directory {
         plant!("link-to-directory-allowed", return Err(Refusal::NotPermitted), ());
     }
     if links == 0 {
-        probe!("link to what has no name");
+        probe!("link to an orphan");
         return Err(Refusal::NotFound);
     }
     if links >= state.config.links_max {
@@ -40,11 +42,11 @@ pub(super) fn link(
     }
     let key = key.ok_or(Refusal::NoSpace)?;
     let before = state.entries.insert(key, Entry::new(name, inode, kind));
-    assert!(before.is_none(), "the place was free");
-    state.inodes.change(&inode, |held| {
-        held.links += 1;
-        held.changed(moment.time);
+    assert!(before.is_none(), "the entry key must be unused");
+    state.inodes.change(&inode, |record| {
+        record.links += 1;
+        record.changed(ctx.time);
     });
-    touch(state, moment, parent, 0);
+    touch(state, ctx, parent, 0);
     state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
 }

@@ -1,111 +1,115 @@
-//! rename, in its three modes: the one operation that can break a tree.
+//! rename in its three modes. It is the only operation that could create a directory cycle.
 
-use super::unlink::lose_name;
-use super::{Moment, touch};
+use super::unlink::drop_link;
+use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{Entry, EntryKey, Inode, Place, State};
+use crate::state::{Entry, EntryKey, EntryLookup, Inode, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Name, Outcome, Refusal, RenameMode};
 use mooseng_core::{plant, probe};
 
-/// A name that stands, and what it stands for.
-struct Named {
+/// An existing directory entry and its inode.
+struct ResolvedEntry {
     parent: InodeId,
     key: EntryKey,
     id: InodeId,
     inode: Inode,
 }
 
-/// Refuses, in the order Linux does: no such parent (of the source, then of the target), or one that
-/// is no directory, or may not be searched; no source; a target that must not be there, or must be
-/// and is not; a source above its target; a target above its source; names that the caller may not
-/// take away or give; a target of the wrong kind; too many links; a target that is not empty; no
-/// space for the name. Two names of one inode stay as they are.
+/// Renames an entry. Does nothing if both names refer to the same inode.
+///
+/// Refusals, in Linux's order: parent missing, not a directory or not searchable (the source's first); source
+/// missing; target exists (`Keep`) or is missing (`Exchange`); source is an ancestor of the target; target is
+/// an ancestor of the source; no permission; target of the wrong kind; too many links; target not empty; no
+/// free entry key.
 pub(super) fn rename(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     (source_parent, source_name): (InodeId, &Name),
     (target_parent, target_name): (InodeId, &Name),
     mode: RenameMode,
 ) -> Outcome {
-    permission::may_search(moment.caller, state.directory(source_parent)?)?;
-    permission::may_search(moment.caller, state.directory(target_parent)?)?;
+    permission::may_search(ctx.caller, state.directory(source_parent)?)?;
+    permission::may_search(ctx.caller, state.directory(target_parent)?)?;
     let (key, id) = state.find(source_parent, source_name)?;
-    let source = Named { parent: source_parent, key, id, inode: state.named(id)?.clone() };
-    let place = state.place(target_parent, target_name);
-    let target = match (&place, mode) {
-        (Place::Taken(..), RenameMode::Keep) => return Err(Refusal::Exists),
-        (Place::Taken(key, id), _) => {
-            Some(Named { parent: target_parent, key: *key, id: *id, inode: state.named(*id)?.clone() })
-        }
+    let source = ResolvedEntry { parent: source_parent, key, id, inode: state.linked_inode(id)?.clone() };
+    let lookup = state.lookup_entry(target_parent, target_name);
+    let target = match (&lookup, mode) {
+        (EntryLookup::Taken(..), RenameMode::Keep) => return Err(Refusal::Exists),
+        (EntryLookup::Taken(key, id), _) => Some(ResolvedEntry {
+            parent: target_parent,
+            key: *key,
+            id: *id,
+            inode: state.linked_inode(*id)?.clone(),
+        }),
         (_, RenameMode::Exchange) => return Err(Refusal::NotFound),
-        (Place::Free(_) | Place::Full, _) => None,
+        (EntryLookup::Free(_) | EntryLookup::Full, _) => None,
     };
     check_ancestry(state, &source, target_parent, target.as_ref(), mode)?;
-    match (target, place) {
+    match (target, lookup) {
         (Some(target), _) if target.id == source.id => {}
         (Some(target), _) if mode == RenameMode::Exchange => {
-            check_permission(state, moment, &source, target_parent, Some(&target), mode)?;
+            check_permission(state, ctx, &source, target_parent, Some(&target), mode)?;
             check_links(state, &source, &target)?;
-            exchange(state, moment, &source, &target);
+            exchange(state, ctx, &source, &target);
         }
         (Some(target), _) => {
-            check_permission(state, moment, &source, target_parent, Some(&target), mode)?;
+            check_permission(state, ctx, &source, target_parent, Some(&target), mode)?;
             check_replaced(state, &source, &target)?;
-            replace(state, moment, &source, &target);
+            replace(state, ctx, &source, &target);
         }
-        (None, place) => {
-            check_permission(state, moment, &source, target_parent, None, mode)?;
+        (None, lookup) => {
+            check_permission(state, ctx, &source, target_parent, None, mode)?;
             if source.inode.is_directory() {
                 check_limit(state, source_parent, target_parent)?;
             }
-            let Place::Free(key) = place else { return Err(Refusal::NoSpace) };
-            move_to(state, moment, &source, key, target_name);
+            let EntryLookup::Free(key) = lookup else { return Err(Refusal::NoSpace) };
+            move_to(state, ctx, &source, key, target_name);
         }
     }
     Ok(Answer::Done)
 }
 
-/// Neither of the two may lie in the other.
+/// Checks that neither source nor target is an ancestor of the other.
 fn check_ancestry(
     state: &State,
-    source: &Named,
+    source: &ResolvedEntry,
     target_parent: InodeId,
-    target: Option<&Named>,
+    target: Option<&ResolvedEntry>,
     mode: RenameMode,
 ) -> Result<(), Refusal> {
-    // Nothing is above its own parent.
+    // Siblings cannot be ancestors of each other.
     if source.parent == target_parent {
         return Ok(());
     }
     if source.inode.is_directory() && state.is_ancestor(source.id, target_parent) {
-        probe!("rename would make a cycle");
+        probe!("rename would create a cycle");
         return plant!("rename-without-ancestor-check", Err(Refusal::Invalid), Ok(()));
     }
     let Some(target) = target.filter(|target| target.inode.is_directory()) else { return Ok(()) };
     if state.is_ancestor(target.id, source.parent) {
-        probe!("rename onto a directory above");
+        probe!("rename onto an ancestor");
         let exchange = mode == RenameMode::Exchange;
         return Err(if exchange { Refusal::Invalid } else { Refusal::NotEmpty });
     }
     Ok(())
 }
 
-/// May the caller take the names away, and may the directories that come into another one be
-/// changed, for their `..` is?
+/// Checks permission to remove and add the entries. A directory that changes parent must also be writable,
+/// because its `..` changes.
 fn check_permission(
     state: &State,
-    moment: &Moment<'_>,
-    source: &Named,
+    ctx: &ApplyContext<'_>,
+    source: &ResolvedEntry,
     target_parent: InodeId,
-    target: Option<&Named>,
+    target: Option<&ResolvedEntry>,
     mode: RenameMode,
 ) -> Result<(), Refusal> {
-    let caller = moment.caller;
-    permission::may_take(caller, state.directory(source.parent)?, &source.inode)?;
+    let caller = ctx.caller;
+    permission::may_remove(caller, state.directory(source.parent)?, &source.inode)?;
     let directory = state.directory(target_parent)?;
     match target {
-        Some(target) => permission::may_take(caller, directory, &target.inode)?,
+        Some(target) => permission::may_remove(caller, directory, &target.inode)?,
         None => permission::may_add(caller, directory)?,
     }
     if source.parent == target_parent {
@@ -122,7 +126,7 @@ fn check_permission(
     }
 }
 
-/// May a directory that is in `from` come to be in `to`?
+/// Checks that `to` is below its link limit if it gains a subdirectory from `from`.
 fn check_limit(state: &State, from: InodeId, to: InodeId) -> Result<(), Refusal> {
     if from != to && state.directory(to)?.links >= state.config.links_max {
         probe!("link limit of a directory");
@@ -131,7 +135,7 @@ fn check_limit(state: &State, from: InodeId, to: InodeId) -> Result<(), Refusal>
     Ok(())
 }
 
-fn check_links(state: &State, source: &Named, target: &Named) -> Result<(), Refusal> {
+fn check_links(state: &State, source: &ResolvedEntry, target: &ResolvedEntry) -> Result<(), Refusal> {
     match (source.inode.is_directory(), target.inode.is_directory()) {
         (true, false) => check_limit(state, source.parent, target.parent),
         (false, true) => check_limit(state, target.parent, source.parent),
@@ -139,7 +143,7 @@ fn check_links(state: &State, source: &Named, target: &Named) -> Result<(), Refu
     }
 }
 
-fn check_replaced(state: &State, source: &Named, target: &Named) -> Result<(), Refusal> {
+fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry) -> Result<(), Refusal> {
     match (source.inode.is_directory(), target.inode.is_directory()) {
         (true, false) => Err(Refusal::NotDirectory),
         (false, true) => Err(Refusal::IsDirectory),
@@ -148,64 +152,64 @@ fn check_replaced(state: &State, source: &Named, target: &Named) -> Result<(), R
     }
 }
 
-fn move_to(state: &mut State, moment: &Moment<'_>, source: &Named, key: EntryKey, name: &Name) {
-    let left = state.entries.remove(&source.key);
+fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, key: EntryKey, name: &Name) {
+    let removed = state.entries.remove(&source.key);
     let before = state.entries.insert(key, Entry::new(name, source.id, source.inode.kind));
-    assert!(left.is_some() && before.is_none(), "the name stood there, and the target's place was free");
+    assert!(removed.is_some() && before.is_none(), "the source must exist and the target key be unused");
     let moved = i32::from(source.inode.is_directory());
-    settle(state, moment, source, key.directory);
-    touch_parents(state, moment, (source.parent, -moved), (key.directory, moved));
+    update_moved_inode(state, ctx, source, key.directory);
+    touch_parents(state, ctx, (source.parent, -moved), (key.directory, moved));
 }
 
-/// The target's name, with its cookie, goes on standing: a listing under way sees it once.
-fn replace(state: &mut State, moment: &Moment<'_>, source: &Named, target: &Named) {
-    let left = state.entries.remove(&source.key);
-    let taken = state.entries.change(&target.key, |entry| entry.point_to(source.id, source.inode.kind));
-    assert!(left.is_some() && taken.is_some(), "both names stood there");
-    plant!("rename-replace-leaks-target", lose_name(state, moment, target.id), ());
+/// Replaces the target. Its entry keeps its cookie, so a concurrent listing sees the name exactly once.
+fn replace(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, target: &ResolvedEntry) {
+    let removed = state.entries.remove(&source.key);
+    let replaced = state.entries.change(&target.key, |entry| entry.point_to(source.id, source.inode.kind));
+    assert!(removed.is_some() && replaced.is_some(), "both entries must exist");
+    plant!("rename-replace-leaks-target", drop_link(state, ctx, target.id), ());
     let moved = i32::from(source.inode.is_directory());
     if moved == 1 {
         probe!("rename replaced an empty directory");
     }
-    settle(state, moment, source, target.parent);
-    touch_parents(state, moment, (source.parent, -moved), (target.parent, 0));
+    update_moved_inode(state, ctx, source, target.parent);
+    touch_parents(state, ctx, (source.parent, -moved), (target.parent, 0));
 }
 
-fn exchange(state: &mut State, moment: &Moment<'_>, source: &Named, target: &Named) {
-    assert!(source.key != target.key && source.id != target.id, "two names of two inodes");
+fn exchange(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, target: &ResolvedEntry) {
+    assert!(source.key != target.key && source.id != target.id, "entries and inodes must differ");
     state.entries.change(&source.key, |entry| entry.point_to(target.id, target.inode.kind));
     state.entries.change(&target.key, |entry| entry.point_to(source.id, source.inode.kind));
     let leaving = i32::from(source.inode.is_directory());
-    let coming = i32::from(target.inode.is_directory());
-    if leaving + coming == 2 && source.parent != target.parent {
+    let arriving = i32::from(target.inode.is_directory());
+    if leaving + arriving == 2 && source.parent != target.parent {
         probe!("rename exchanged directories of two parents");
     }
-    settle(state, moment, source, target.parent);
-    settle(state, moment, target, source.parent);
-    touch_parents(state, moment, (source.parent, coming - leaving), (target.parent, leaving - coming));
+    update_moved_inode(state, ctx, source, target.parent);
+    update_moved_inode(state, ctx, target, source.parent);
+    touch_parents(state, ctx, (source.parent, arriving - leaving), (target.parent, leaving - arriving));
 }
 
-/// An inode that got another name, perhaps in another directory.
-fn settle(state: &mut State, moment: &Moment<'_>, named: &Named, parent: InodeId) {
-    let changed = state.inodes.change(&named.id, |inode| {
-        inode.changed(moment.time);
+/// Updates a renamed inode's ctime and version and, for a directory, its parent.
+fn update_moved_inode(state: &mut State, ctx: &ApplyContext<'_>, entry: &ResolvedEntry, parent: InodeId) {
+    let changed = state.inodes.change(&entry.id, |inode| {
+        inode.changed(ctx.time);
         if inode.is_directory() {
             plant!("moved-directory-keeps-its-parent", inode.set_parent(parent), ());
         }
     });
-    assert!(changed.is_some(), "{:?} was found by its name", named.id);
+    assert!(changed.is_some(), "{:?} must exist", entry.id);
 }
 
-/// Each parent counts as changed once, even if the two are one.
-fn touch_parents(state: &mut State, moment: &Moment<'_>, source: (InodeId, i32), target: (InodeId, i32)) {
+/// Touches each parent exactly once, even if both are the same directory.
+fn touch_parents(state: &mut State, ctx: &ApplyContext<'_>, source: (InodeId, i32), target: (InodeId, i32)) {
     if source.0 == target.0 {
-        touch(state, moment, source.0, source.1 + target.1);
+        touch(state, ctx, source.0, source.1 + target.1);
         return;
     }
     let (lost, gained) = match (source.1, target.1) {
         (0, 0) => (0, 0),
         counted => plant!("link-count-lost-on-rename", counted, (counted.0.max(0), counted.1.max(0))),
     };
-    touch(state, moment, source.0, lost);
-    touch(state, moment, target.0, gained);
+    touch(state, ctx, source.0, lost);
+    touch(state, ctx, target.0, gained);
 }

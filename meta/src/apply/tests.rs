@@ -1,4 +1,4 @@
-//! The rules of apply: as scripts, one case after the other, and at random beside a naive model.
+//! Tests of `apply`: scripts, individual cases, and random operations checked against a naive model.
 
 mod access_time;
 mod bounds;
@@ -20,15 +20,15 @@ use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Outcome};
 use mooseng_core::time::{Stamp, WallTime};
 
-/// A state with one session that asks for one thing after the other.
+/// A state with one session that sends requests sequentially.
 #[derive(Clone)]
 struct Shard {
     state: State,
     session: SessionId,
     sequence: u64,
-    /// The most extents that a command deletes.
+    /// Max extents deleted per command.
     deleted_max: u32,
-    /// What a script goes on with by its number.
+    /// The inode that a script last opened.
     opened: Option<InodeId>,
 }
 
@@ -37,7 +37,7 @@ impl Shard {
         let mut state = State::new(config);
         let applied =
             apply(&mut state, 1, &command(0, CommandKind::OpenSession { nonce: [1; 16], caches: false }));
-        let Reply::Session { session } = applied.reply else { panic!("a session: {applied:?}") };
+        let Reply::Session { session } = applied.reply else { panic!("expected a session: {applied:?}") };
         Self { state, session, sequence: 0, deleted_max: u32::MAX, opened: None }
     }
 
@@ -48,20 +48,20 @@ impl Shard {
         apply(&mut self.state, index, &command)
     }
 
-    /// Nobody has anything open.
+    /// Collects all orphans, as if no client had them open.
     fn collect(&mut self) {
         let orphans = self.state.orphans_from(None).collect();
         assert_eq!(self.apply(0, CommandKind::Collect { orphans }).reply, Reply::Done);
         assert_eq!((check(&self.state), self.state.orphans_from(None).next()), (Ok(()), None));
     }
 
-    /// The outcome of a fresh request of root's.
-    fn ask(&mut self, time: i64, op: Op) -> Outcome {
-        self.ask_as(&Caller::ROOT, time, op)
+    /// Executes a new request as root.
+    fn run(&mut self, time: i64, op: Op) -> Outcome {
+        self.run_as(&Caller::ROOT, time, op)
     }
 
-    /// A refusal has changed nothing in the tree.
-    fn ask_as(&mut self, caller: &Caller, time: i64, op: Op) -> Outcome {
+    /// Executes a new request. Checks the invariants, and that a refusal leaves the namespace unchanged.
+    fn run_as(&mut self, caller: &Caller, time: i64, op: Op) -> Outcome {
         self.sequence += 1;
         let (session, sequence) = (self.session, self.sequence);
         let tree = |state: &State| (state.inodes.sum(), state.entries.sum(), state.counters.sum());
@@ -73,7 +73,9 @@ impl Shard {
             assert_eq!(self.apply(time, CommandKind::DeleteCut { first: None }).reply, Reply::Done);
             applied = self.apply(time, kind.clone());
         }
-        let Reply::Outcome { outcome, index } = applied.reply else { panic!("an outcome: {applied:?}") };
+        let Reply::Outcome { outcome, index } = applied.reply else {
+            panic!("expected an outcome: {applied:?}")
+        };
         assert_eq!(index, self.state.applied());
         if outcome.is_err() {
             assert_eq!(before, tree(&self.state), "a refusal changed something");

@@ -1,6 +1,6 @@
 //! unlink and rmdir.
 
-use super::{Moment, data, touch};
+use super::{ApplyContext, data, touch};
 use crate::command::Reply;
 use crate::permission;
 use crate::state::{EntryKey, Orphan, State};
@@ -8,75 +8,75 @@ use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
 use mooseng_core::{plant, probe};
 
-/// Refuses a directory; the last name of an inode takes it along.
-pub(super) fn file(state: &mut State, moment: &Moment<'_>, parent: InodeId, name: &Name) -> Outcome {
-    let (key, inode) = victim(state, moment, parent, name)?;
-    if state.named(inode)?.is_directory() {
+/// unlink. Refuses directories. Removing the last link orphans the inode.
+pub(super) fn file(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, name: &Name) -> Outcome {
+    let (key, inode) = find_removable(state, ctx, parent, name)?;
+    if state.linked_inode(inode)?.is_directory() {
         return Err(Refusal::IsDirectory);
     }
-    let left = state.entries.remove(&key);
-    assert!(left.is_some(), "the name stood there");
-    lose_name(state, moment, inode);
-    touch(state, moment, parent, 0);
+    let removed = state.entries.remove(&key);
+    assert!(removed.is_some(), "the entry must exist");
+    drop_link(state, ctx, inode);
+    touch(state, ctx, parent, 0);
     Ok(Answer::Done)
 }
 
-/// Refuses what is no directory, and then what is not empty.
-pub(super) fn directory(state: &mut State, moment: &Moment<'_>, parent: InodeId, name: &Name) -> Outcome {
-    let (key, inode) = victim(state, moment, parent, name)?;
-    if !state.named(inode)?.is_directory() {
+/// rmdir. Refusals, in order: not a directory, not empty.
+pub(super) fn directory(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, name: &Name) -> Outcome {
+    let (key, inode) = find_removable(state, ctx, parent, name)?;
+    if !state.linked_inode(inode)?.is_directory() {
         return Err(Refusal::NotDirectory);
     }
     if !state.is_empty(inode) {
         plant!("rmdir-nonempty-allowed", return Err(Refusal::NotEmpty), ());
     }
-    let left = state.entries.remove(&key);
-    assert!(left.is_some(), "the name stood there");
-    lose_name(state, moment, inode);
-    touch(state, moment, parent, -1);
+    let removed = state.entries.remove(&key);
+    assert!(removed.is_some(), "the entry must exist");
+    drop_link(state, ctx, inode);
+    touch(state, ctx, parent, -1);
     Ok(Answer::Done)
 }
 
-/// The name that goes, if the caller may take it away, and what it stands for.
-fn victim(
+/// Looks up an entry and checks that the caller may remove it.
+fn find_removable(
     state: &State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
 ) -> Result<(EntryKey, InodeId), Refusal> {
     let directory = state.directory(parent)?;
-    permission::may_search(moment.caller, directory)?;
+    permission::may_search(ctx.caller, directory)?;
     let (key, inode) = state.find(parent, name)?;
-    permission::may_take(moment.caller, directory, state.named(inode)?)?;
+    permission::may_remove(ctx.caller, directory, state.linked_inode(inode)?)?;
     Ok((key, inode))
 }
 
-/// One name of the inode is gone already. A directory has no other, and goes with it; anything else
-/// stays until it is known that nobody has it open.
-pub(super) fn lose_name(state: &mut State, moment: &Moment<'_>, inode: InodeId) {
+/// Drops a link after its entry was removed. A directory is deleted immediately. Any other inode that loses
+/// its last link remains as an orphan until no client has it open.
+pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId) {
     if inode.kind() == IdKind::Directory {
-        state.forget(inode);
+        state.remove_inode(inode);
         return;
     }
-    let left = state.inodes.change(&inode, |held| {
-        held.links = held.links.saturating_sub(1);
-        held.changed(moment.time);
+    let changed = state.inodes.change(&inode, |record| {
+        record.links = record.links.saturating_sub(1);
+        record.changed(ctx.time);
     });
-    if left.is_some_and(|held| held.links > 0) {
-        probe!("one of several names is gone");
+    if changed.is_some_and(|record| record.links > 0) {
+        probe!("one of several hard links is removed");
         return;
     }
     state.orphans.insert(inode, Orphan);
 }
 
-/// The leader knows of nobody who has these open. Only those without a name are taken out, and with
-/// them all that they were made of. One with cuts of its own may be left for the next command.
+/// Deletes orphans that no client has open according to the leader, with their extents. Ignores other inodes.
+/// An orphan with cuts may be left to the next command.
 pub(super) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
     for inode in orphans {
-        let may_wait = state.deletable == 0 && state.cuts_in(*inode, 0, u64::MAX).next().is_some();
-        if !may_wait && state.orphans.remove(inode).is_some() {
-            data::drop_all(state, *inode);
-            state.forget(*inode);
+        let deferred = state.deletable == 0 && state.cuts_in(*inode, 0, u64::MAX).next().is_some();
+        if !deferred && state.orphans.remove(inode).is_some() {
+            data::drop_extents(state, *inode);
+            state.remove_inode(*inode);
         }
     }
     Reply::Done

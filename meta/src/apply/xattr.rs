@@ -1,6 +1,6 @@
-//! Extended attributes: setting them and taking them away.
+//! setxattr and removexattr.
 
-use super::Moment;
+use super::ApplyContext;
 use crate::permission;
 use crate::state::{State, Xattr, XattrKey};
 use bytes::Bytes;
@@ -10,17 +10,19 @@ use mooseng_core::namespace::{
 };
 use mooseng_core::{plant, probe};
 
-/// Refuses, in this order: no such inode, who may not, a value that is too long, one that is there or
-/// is not, no room for it among those of the inode.
+/// Sets an extended attribute.
+///
+/// Refusals, in order: inode missing, no permission, value too long, attribute exists (`Create`) or is
+/// missing (`Replace`), per-inode size limit exceeded.
 pub(super) fn set(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     inode: InodeId,
     name: &XattrName,
     (value, mode): (&Bytes, XattrMode),
 ) -> Outcome {
-    let held = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    permission::may_set_xattr(moment.caller, held, name)?;
+    let node = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    permission::may_set_xattr(ctx.caller, node, name)?;
     if value.len() > XATTR_VALUE_BYTES_MAX {
         return Err(Refusal::TooBig);
     }
@@ -35,20 +37,20 @@ pub(super) fn set(
     }
     let replaced = before.map_or(0, |before| before.bytes(&key));
     let record = Xattr(value[..].into());
-    let all: usize = state.xattrs_of(inode).map(|(key, xattr)| xattr.bytes(key)).sum();
-    if all - replaced + record.bytes(&key) > XATTR_BYTES_MAX {
-        probe!("an inode has no room for an extended attribute");
+    let total: usize = state.xattrs_of(inode).map(|(key, xattr)| xattr.bytes(key)).sum();
+    if total - replaced + record.bytes(&key) > XATTR_BYTES_MAX {
+        probe!("an inode has no space for an extended attribute");
         return Err(Refusal::NoSpace);
     }
     state.xattrs.insert(key, record);
-    state.inodes.change(&inode, |held| held.changed(moment.time));
+    state.inodes.change(&inode, |node| node.changed(ctx.time));
     Ok(Answer::Done)
 }
 
-pub(super) fn remove(state: &mut State, moment: &Moment<'_>, inode: InodeId, name: &XattrName) -> Outcome {
-    let held = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    permission::may_set_xattr(moment.caller, held, name)?;
+pub(super) fn remove(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, name: &XattrName) -> Outcome {
+    let node = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    permission::may_set_xattr(ctx.caller, node, name)?;
     state.xattrs.remove(&XattrKey::new(inode, name)).ok_or(Refusal::NoAttribute)?;
-    state.inodes.change(&inode, |held| held.changed(moment.time));
+    state.inodes.change(&inode, |node| node.changed(ctx.time));
     Ok(Answer::Done)
 }

@@ -3,19 +3,19 @@
 use super::*;
 use crate::compaction::{CompactionConfig, Planner};
 use crate::state::{Inode, Pending, State, StateConfig};
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{CommitTerms, FileExtent, SliceInfo};
+use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
 
 const PAGE: u32 = 4 << 10;
 const PAGES: u64 = 4_096;
-/// Pages of a commit, and of a job.
+/// Pages per commit and per job.
 const SLICE_PAGES: u64 = 64;
-/// How long a commit takes without back pressure, and a job.
+/// Durations of a commit without back pressure, and of a job.
 const COMMIT: Duration = Duration::from_millis(5);
 const JOB: Duration = Duration::from_millis(60);
 const WRITTEN: WallTime = WallTime(1_000_000_000_000_000);
@@ -34,7 +34,7 @@ struct File {
 }
 
 impl File {
-    /// Written from beginning to end.
+    /// Creates a sequentially written file.
     fn new() -> Self {
         let mut state = State::new(StateConfig::default());
         let inode = InodeId::new(0, IdKind::File, Slot::default(), 1).unwrap();
@@ -54,47 +54,47 @@ impl File {
         self.state.pending_of.insert((session, slice), ());
         let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
         let info = SliceInfo::stored(slice, StorageClass::default(), pages.len() as u32 * PAGE, parts);
-        self.state.enliven(&info);
+        self.state.make_live(&info);
         for (number, page) in (0..).zip(pages) {
             let offset = page * u64::from(PAGE);
             let new = FileExtent { offset, length: PAGE, slice, slice_offset: number * PAGE };
             let covered: Vec<FileExtent> = self.state.extents_in(self.inode, offset, new.end()).collect();
             covered.iter().for_each(|old| self.state.cut(self.inode, old, offset, new.end()));
-            self.state.lay(self.inode, &new);
+            self.state.insert_extent(self.inode, &new);
         }
         self.state.release(slice);
         info
     }
 
     fn compact(&mut self, job: &CompactionJob) {
-        let there = self.state.still_there(self.inode, &job.extents);
-        let pages: BTreeSet<u64> = there.iter().map(|extent| extent.offset / u64::from(PAGE)).collect();
+        let unchanged = self.state.unchanged_extents(self.inode, &job.extents);
+        let pages: BTreeSet<u64> = unchanged.iter().map(|extent| extent.offset / u64::from(PAGE)).collect();
         if !pages.is_empty() {
             self.put(&pages);
         }
     }
 
-    /// How much its slices take, in percent of its size.
+    /// The size of its slices, in percent of the file size.
     fn stored_percent(&self) -> u64 {
         self.state.usage().stored * 100 / (PAGES * u64::from(PAGE))
     }
 }
 
-/// Overwrites the file six times, by so many writers. Each time: how much it took at most, in percent of its size,
-/// and how long that lasted.
+/// Overwrites the file six times. Returns each round's peak space, in percent of the file size, and its
+/// duration.
 fn overwrite(writers: usize) -> Vec<(u64, Duration)> {
     let (mut file, mut back_pressure) = (File::new(), BackPressure::new(CONFIG));
     let extents_max = SLICE_PAGES as usize;
     let (found_max, pause) = (8 * extents_max, Duration::ZERO);
     let config = CompactionConfig { extents_max, found_max, pause, ..CompactionConfig::default() };
     let mut planner = Planner::new(config);
-    let mut dice = chance::stream(1, "overwrite", 0, 0);
+    let mut rng = random::stream(1, "overwrite", 0, 0);
     let (mut ready, mut worker) = (vec![Instant::ZERO; writers], Instant::ZERO);
     let mut job: Option<CompactionJob> = None;
     let mut rounds = Vec::new();
-    let mut begun = Instant::ZERO;
+    let mut started = Instant::ZERO;
     for _ in 0..6 {
-        let mut most = 0;
+        let mut peak = 0;
         for _ in 0..PAGES / SLICE_PAGES {
             ready.sort_unstable();
             let now = ready[0];
@@ -108,21 +108,21 @@ fn overwrite(writers: usize) -> Vec<(u64, Duration)> {
                 worker = worker + JOB;
             }
             let before = file.state.usage();
-            let slices = vec![file.put(&(0..SLICE_PAGES).map(|_| dice.below(PAGES)).collect())];
+            let slices = vec![file.put(&(0..SLICE_PAGES).map(|_| rng.below(PAGES)).collect())];
             let (inode, terms) = (file.inode, CommitTerms::default());
             let commit = Op::Commit { inode, slices, extents: Vec::new(), mtime: WRITTEN, terms };
             ready[0] = now + COMMIT + back_pressure.pause(&commit, (before, file.state.usage()), 1, now);
-            most = most.max(file.stored_percent());
+            peak = peak.max(file.stored_percent());
         }
         let end = ready.iter().copied().min().unwrap();
-        rounds.push((most, end.since(begun)));
-        begun = end;
+        rounds.push((peak, end.since(started)));
+        started = end;
     }
     rounds
 }
 
 #[test]
-fn a_file_that_is_overwritten_takes_less_than_twice_its_size_at_an_even_speed() {
+fn overwritten_file_stays_below_twice_its_size_at_steady_throughput() {
     for writers in [1, 4] {
         let rounds = &overwrite(writers)[2..];
         let times = rounds.iter().map(|(_, time)| *time);
@@ -133,14 +133,14 @@ fn a_file_that_is_overwritten_takes_less_than_twice_its_size_at_an_even_speed() 
 }
 
 #[test]
-fn writers_that_outrun_compaction_are_seen() {
+fn detects_planted_bug_overwriting_outruns_compaction() {
     mooseng_core::plant::activate(Some("overwriting-outruns-compaction"));
     let rounds = overwrite(1);
     mooseng_core::plant::activate(None);
     assert!(rounds[5].0 > 250, "{rounds:?}");
 }
 
-/// Of a commit of this many bytes, all of which it overwrites or none, when so much is stored and dead.
+/// The pause after a commit of `bytes`, which either all overwrite old data or all extend the file.
 fn pause(
     back_pressure: &mut BackPressure,
     bytes: u32,
@@ -163,7 +163,7 @@ fn clients_wait_in_proportion_to_what_they_overwrite() {
     let millis = Duration::from_millis;
     let new = |compacted| BackPressure { compacted, ..BackPressure::new(CONFIG) };
     let fresh = || new(Some(Instant::ZERO));
-    // 391 thousandths lie almost halfway: four servers take 33 MiB a second.
+    // 391 thousandths is almost halfway: four servers allow 33 MiB/s.
     let half = (1_000 << 20, 391 << 20);
     assert_eq!(pause(&mut fresh(), 4 * MIB, true, half), millis(122));
     assert_eq!(pause(&mut fresh(), 4 * MIB, false, half), Duration::ZERO, "the file has grown");
@@ -173,5 +173,5 @@ fn clients_wait_in_proportion_to_what_they_overwrite() {
     assert_eq!(pause(&mut new(None), 4 * MIB, true, half), Duration::ZERO, "no worker compacts");
     let mut shared = fresh();
     let pauses = [(); 3].map(|()| pause(&mut shared, 4 * MIB, true, half));
-    assert_eq!(pauses, [millis(122), millis(245), millis(368)], "clients share what may be overwritten");
+    assert_eq!(pauses, [millis(122), millis(245), millis(368)], "clients share the overwrite rate");
 }

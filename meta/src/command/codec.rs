@@ -1,5 +1,5 @@
-//! Commands as bytes: the `CommandRecord` of `log.proto`. What comes back is doubted field by
-//! field, because it comes from a disk.
+//! Encodes commands as the `CommandRecord` of `log.proto`. Decoding validates every field, because the bytes
+//! come from disk.
 
 use super::{Command, CommandKind};
 use bytes::Bytes;
@@ -12,25 +12,24 @@ use mooseng_net::convert::{
 use mooseng_net::proto::log as proto;
 use prost::Message;
 
-/// The newest format of a command that this build knows. Format 2 limits how many extents it deletes, format 3
-/// has [`Op::Lengthen`], format 4 says which file's extents are deleted first, format 5 has [`Op::CopyRange`], format 6
-/// [`Op::SetAccessTimes`], format 7 inline slices.
+/// The newest command format this build supports. Format 2 added the deletion limit, 3 [`Op::Lengthen`], 4
+/// the `first` field of `DeleteCut`, 5 [`Op::CopyRange`], 6 [`Op::SetAccessTimes`], and 7 inline slices.
 pub const FORMAT: u32 = 7;
 
-/// Why bytes are not a command that this build can apply.
+/// Why a command cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a newer build: a replica that skipped it would differ from the others, so it
-    /// stops until it is upgraded.
-    #[error("a command of a newer version ({0}): upgrade this server")]
+    /// Written by a newer build. Skipping it would make the replica diverge, so the replica stops until it is
+    /// upgraded.
+    #[error("command from a newer version ({0}): upgrade this server")]
     Newer(String),
-    #[error("a damaged command: {0}")]
+    #[error("malformed command: {0}")]
     Malformed(#[from] Malformed),
 }
 
 impl Command {
     pub fn encode(&self) -> Bytes {
-        assert!(self.region < 64, "a region has six bits in an inode id");
+        assert!(self.region < 64, "the region must fit in six bits of an inode id");
         let record = proto::CommandRecord {
             format: self.format(),
             time: self.time.0,
@@ -42,7 +41,7 @@ impl Command {
         Bytes::from(record.encode_to_vec())
     }
 
-    /// The oldest format that has all of it: builds that know that one go on.
+    /// The oldest format that can express this command, so that older builds keep working where possible.
     fn format(&self) -> u32 {
         match &self.kind {
             CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => 7,
@@ -64,20 +63,23 @@ impl Command {
         let record = proto::CommandRecord::decode(bytes)
             .map_err(|error| Malformed::new("command", error.to_string()))?;
         if record.format > FORMAT {
-            return Err(DecodeError::Newer(format!("format {}, this build knows {FORMAT}", record.format)));
+            return Err(DecodeError::Newer(format!(
+                "format {}, this build supports {FORMAT}",
+                record.format
+            )));
         }
         count("command.format", u64::from(record.format))?;
         let region = u8::try_from(record.region).ok().filter(|region| *region < 64);
         let region = region
             .ok_or_else(|| Malformed::new("command.region", format!("{} is not below 64", record.region)))?;
         // A kind that this build does not know was skipped as an unknown field.
-        let kind = record.kind.ok_or_else(|| DecodeError::Newer("of an unknown kind".into()))?;
+        let kind = record.kind.ok_or_else(|| DecodeError::Newer("unknown kind".into()))?;
         let (time, stamp) = (WallTime(record.time), Stamp(record.stamp));
         Ok(Self { time, stamp, region, deleted_max: record.deleted_max, kind: decode_kind(kind)? })
     }
 }
 
-fn numbers(sessions: &[SessionId]) -> Vec<u64> {
+fn raw_ids(sessions: &[SessionId]) -> Vec<u64> {
     sessions.iter().map(|session| session.0).collect()
 }
 
@@ -93,10 +95,10 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
             Kind::CloseSession(proto::CloseSessionCommand { session: session.0 })
         }
         CommandKind::ExpireSessions { sessions } => {
-            Kind::ExpireSessions(proto::ExpireSessionsCommand { sessions: numbers(sessions) })
+            Kind::ExpireSessions(proto::ExpireSessionsCommand { sessions: raw_ids(sessions) })
         }
         CommandKind::SetCaching { sessions, caches } => {
-            Kind::SetCaching(proto::SetCachingCommand { sessions: numbers(sessions), caches: *caches })
+            Kind::SetCaching(proto::SetCachingCommand { sessions: raw_ids(sessions), caches: *caches })
         }
         CommandKind::Mutate { session, sequence, low_water, slot, op, caller } => {
             Kind::Mutate(proto::MutateCommand {

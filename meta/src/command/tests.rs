@@ -1,14 +1,14 @@
-//! Commands there and back, and what is no command.
+//! Tests of command encoding: round trips and malformed input.
 
 use super::{Command, CommandKind, DecodeError};
 use bytes::Bytes;
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{
     AccessTime, AttrChange, Caller, CommitTerms, FileExtent, FileKind, InlinePlace, Name, NewSlice, NewTime,
     Op, RenameMode, Target, XattrMode, XattrName,
 };
+use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_net::proto::log as proto;
 use prost::Message;
@@ -21,7 +21,7 @@ fn xattr(name: &'static str) -> XattrName {
     XattrName::new(name).unwrap()
 }
 
-#[expect(clippy::too_many_lines, reason = "one of each kind there is")]
+#[expect(clippy::too_many_lines, reason = "lists every command kind")]
 fn every_kind() -> Vec<CommandKind> {
     let parent = InodeId::ROOT;
     let inode = InodeId::from_raw(77).unwrap();
@@ -131,7 +131,7 @@ fn command(kind: CommandKind) -> Command {
 }
 
 #[test]
-fn every_command_comes_back() {
+fn every_command_round_trips() {
     for kind in every_kind() {
         let sent = command(kind);
         let limited = Command { deleted_max: 4_096, ..sent.clone() };
@@ -140,38 +140,38 @@ fn every_command_comes_back() {
     }
 }
 
-fn refused(change: impl FnOnce(&mut proto::CommandRecord)) -> String {
-    let sound = command(CommandKind::OpenSession { nonce: [7; 16], caches: false });
-    let mut record = proto::CommandRecord::decode(sound.encode()).unwrap();
+fn decode_error(change: impl FnOnce(&mut proto::CommandRecord)) -> String {
+    let valid = command(CommandKind::OpenSession { nonce: [7; 16], caches: false });
+    let mut record = proto::CommandRecord::decode(valid.encode()).unwrap();
     change(&mut record);
     Command::decode(Bytes::from(record.encode_to_vec())).unwrap_err().to_string()
 }
 
 #[test]
-fn what_cannot_be_is_called_by_its_name() {
+fn decode_errors_name_the_field() {
     use proto::command_record::Kind;
-    let wrong = refused(|record| record.region = 64);
-    assert_eq!(wrong, "a damaged command: command.region: 64 is not below 64");
-    let wrong = refused(|record| record.format = 0);
-    assert_eq!(wrong, "a damaged command: command.format: counts from 1, and is 0");
+    let error = decode_error(|record| record.region = 64);
+    assert_eq!(error, "malformed command: command.region: 64 is not below 64");
+    let error = decode_error(|record| record.format = 0);
+    assert_eq!(error, "malformed command: command.format: must be at least 1");
     let short = proto::OpenSessionCommand { nonce: Bytes::from_static(b"short") };
-    let wrong = refused(|record| record.kind = Some(Kind::OpenSession(short)));
-    assert_eq!(wrong, "a damaged command: open_session.nonce: a nonce has 16 bytes, not 5");
-    let wrong = refused(|record| record.kind = Some(Kind::Mutate(proto::MutateCommand::default())));
-    assert_eq!(wrong, "a damaged command: mutate.session: no session has number 0");
+    let error = decode_error(|record| record.kind = Some(Kind::OpenSession(short)));
+    assert_eq!(error, "malformed command: open_session.nonce: a nonce has 16 bytes, not 5");
+    let error = decode_error(|record| record.kind = Some(Kind::Mutate(proto::MutateCommand::default())));
+    assert_eq!(error, "malformed command: mutate.session: 0 is not a valid session id");
 }
 
 #[test]
-fn what_a_newer_build_wrote_stops_a_replica_and_says_so() {
-    let wrong = refused(|record| record.format = 8);
-    assert_eq!(wrong, "a command of a newer version (format 8, this build knows 7): upgrade this server");
-    let wrong = refused(|record| record.kind = None);
-    assert_eq!(wrong, "a command of a newer version (of an unknown kind): upgrade this server");
+fn a_command_from_a_newer_build_asks_for_an_upgrade() {
+    let error = decode_error(|record| record.format = 8);
+    assert_eq!(error, "command from a newer version (format 8, this build supports 7): upgrade this server");
+    let error = decode_error(|record| record.kind = None);
+    assert_eq!(error, "command from a newer version (unknown kind): upgrade this server");
 }
 
 /// An older build stops at a command that it would apply differently, and only there.
 #[test]
-fn only_what_is_new_has_a_new_format() {
+fn commands_use_the_oldest_possible_format() {
     let formats = every_kind().into_iter().map(|kind| {
         let expected = match &kind {
             CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => [7, 7],
@@ -194,23 +194,23 @@ fn only_what_is_new_has_a_new_format() {
 }
 
 #[test]
-fn rubbish_is_an_error_and_never_a_panic() {
-    let mut dice = chance::stream(1, "rubbish commands", 0, 0);
+fn malformed_input_never_panics() {
+    let mut rng = random::stream(1, "rubbish commands", 0, 0);
     let kinds = every_kind();
-    let (mut sound, mut damaged) = (0, 0);
+    let (mut valid, mut damaged) = (0, 0);
     for _ in 0..5_000 {
-        let mut bytes = command(dice.pick(&kinds).clone()).encode().to_vec();
-        for _ in 0..dice.between(1, 3) {
-            let at = dice.below(bytes.len() as u64) as usize;
-            bytes[at] ^= 1 << dice.below(8);
+        let mut bytes = command(rng.pick(&kinds).clone()).encode().to_vec();
+        for _ in 0..rng.between(1, 3) {
+            let at = rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << rng.below(8);
         }
-        bytes.truncate(dice.between(1, 2 * bytes.len() as u64) as usize);
+        bytes.truncate(rng.between(1, 2 * bytes.len() as u64) as usize);
         match Command::decode(Bytes::from(bytes)) {
-            // What is read from damaged bytes is still a command that can be applied and written.
-            Ok(command) => sound += u32::from(Command::decode(command.encode()) == Ok(command)),
+            // If damaged bytes decode, the result is still a valid command.
+            Ok(command) => valid += u32::from(Command::decode(command.encode()) == Ok(command)),
             Err(DecodeError::Malformed(_)) => damaged += 1,
             Err(DecodeError::Newer(_)) => {}
         }
     }
-    assert!(sound > 500 && damaged > 500, "{sound} sound, {damaged} damaged");
+    assert!(valid > 500 && damaged > 500, "{valid} valid, {damaged} damaged");
 }

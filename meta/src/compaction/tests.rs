@@ -1,4 +1,4 @@
-//! What is copied, in which jobs, and by how many workers.
+//! Tests which data the planner copies, in which jobs, and how it assigns them to workers.
 
 use super::*;
 use crate::state::{Pending, StateConfig};
@@ -15,14 +15,14 @@ const SMALL: CompactionConfig = CompactionConfig {
     extents_max: 4,
     bytes_max: 1_000,
     pause: Duration::ZERO,
-    looks_max: 100,
+    scan_max: 100,
     found_max: 100,
     job_max: Duration::from_secs(60),
     inline_age: Duration::from_secs(5),
     inline_bytes_urgent: 10_000,
 };
 
-/// When all files were changed last.
+/// The last change time of all files.
 const WRITTEN: WallTime = WallTime(1_000_000_000_000_000);
 
 fn file(counter: u64) -> InodeId {
@@ -54,11 +54,11 @@ impl Files {
     /// An inline slice of a file, committed at this index.
     fn inline(&mut self, inode: InodeId, index: u64, length: u32, class: &str) -> SliceId {
         self.slices += 1;
-        self.state.marks.applied = index;
+        self.state.scalars.applied = index;
         let slice = SliceId::from_raw(self.slices).unwrap();
         let info = SliceInfo::stored(slice, class.parse().unwrap(), length, Vec::new());
-        self.state.enliven(&SliceInfo { inline: vec![7; length as usize].into(), ..info });
-        self.state.lay(inode, &extent(slice, self.slices * 1_000, length, 0));
+        self.state.make_live(&SliceInfo { inline: vec![7; length as usize].into(), ..info });
+        self.state.insert_extent(inode, &extent(slice, self.slices * 1_000, length, 0));
         self.state.release(slice);
         slice
     }
@@ -70,9 +70,9 @@ impl Files {
         self.state.pending.insert(slice, Pending { session: SessionId(1) });
         self.state.pending_of.insert((SessionId(1), slice), ());
         let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
-        self.state.enliven(&SliceInfo::stored(slice, StorageClass::default(), length, parts));
+        self.state.make_live(&SliceInfo::stored(slice, StorageClass::default(), length, parts));
         for (offset, length, slice_offset) in live {
-            self.state.lay(inode, &extent(slice, *offset, *length, *slice_offset));
+            self.state.insert_extent(inode, &extent(slice, *offset, *length, *slice_offset));
         }
         self.state.release(slice);
         slice
@@ -93,7 +93,7 @@ fn slices_of_which_less_than_half_is_live_are_copied_file_by_file() {
     files.slice(file(2), 1_000, &[(0, 1_000, 0)]);
     let third = files.slice(file(3), 100, &[(0, 49, 9)]);
     let mut planner = Planner::new(SMALL);
-    let wanted = [
+    let expected = [
         (
             file(1),
             vec![
@@ -105,13 +105,13 @@ fn slices_of_which_less_than_half_is_live_are_copied_file_by_file() {
         ),
         (file(3), vec![extent(third, 0, 49, 9)]),
     ];
-    assert_eq!(all(&mut planner, &files.state, at(1)), wanted);
-    assert_eq!(all(&mut planner, &files.state, at(2)), [], "workers have them");
-    assert_eq!(all(&mut planner, &files.state, at(61)), wanted, "they have not come back");
+    assert_eq!(all(&mut planner, &files.state, at(1)), expected);
+    assert_eq!(all(&mut planner, &files.state, at(2)), [], "the jobs are assigned");
+    assert_eq!(all(&mut planner, &files.state, at(61)), expected, "the jobs timed out");
 }
 
 #[test]
-fn a_job_that_is_over_may_be_found_again() {
+fn finished_job_can_be_planned_again() {
     let mut files = Files::new(1);
     let slice = files.slice(file(1), 100, &[(0, 10, 0)]);
     let mut planner = Planner::new(SMALL);
@@ -129,7 +129,7 @@ fn a_job_that_is_over_may_be_found_again() {
 }
 
 #[test]
-fn a_worker_that_did_not_hear_of_its_job_is_given_it_again() {
+fn worker_gets_its_job_again_after_a_lost_reply() {
     let mut files = Files::new(1);
     let slice = files.slice(file(1), 100, &[(0, 10, 0)]);
     let mut planner = Planner::new(SMALL);
@@ -140,12 +140,12 @@ fn a_worker_that_did_not_hear_of_its_job_is_given_it_again() {
     let first = next(0, 7).unwrap();
     let second = next(0, 7).unwrap();
     assert_eq!((&first.extents[..], &second.extents), (&[extent(slice, 0, 10, 0)][..], &first.extents));
-    assert_eq!(next(0, 8), None, "the other one has it");
-    assert!(next(second.number, 8).is_some(), "it is to be copied still");
+    assert_eq!(next(0, 8), None, "the other worker has the job");
+    assert!(next(second.number, 8).is_some(), "the slice still needs copying");
 }
 
 #[test]
-fn what_has_changed_since_it_was_found_is_left_out() {
+fn job_omits_ranges_changed_since_the_scan() {
     let mut files = Files::new(1);
     let slice = files.slice(file(1), 1_000, &[(0, 10, 0), (20, 10, 20)]);
     let other = files.slice(file(1), 2_000, &[(40, 990, 0)]);
@@ -158,7 +158,7 @@ fn what_has_changed_since_it_was_found_is_left_out() {
 }
 
 #[test]
-fn a_walk_in_small_steps_finds_the_same() {
+fn scan_in_small_steps_finds_the_same_extents() {
     let mut files = Files::new(9);
     for number in 0..60 {
         let offset = number * 100;
@@ -174,11 +174,11 @@ fn a_walk_in_small_steps_finds_the_same() {
         extents.sort();
         extents
     };
-    let wanted = found(SMALL);
-    assert_eq!(wanted.len(), 120);
-    assert_eq!(found(CompactionConfig { looks_max: 7, ..SMALL }), wanted);
-    assert_eq!(found(CompactionConfig { looks_max: 1, extents_max: 1, ..SMALL }).len(), 120);
-    assert_eq!(found(CompactionConfig { found_max: 1, looks_max: 3, ..SMALL }).len(), 120);
+    let expected = found(SMALL);
+    assert_eq!(expected.len(), 120);
+    assert_eq!(found(CompactionConfig { scan_max: 7, ..SMALL }), expected);
+    assert_eq!(found(CompactionConfig { scan_max: 1, extents_max: 1, ..SMALL }).len(), 120);
+    assert_eq!(found(CompactionConfig { found_max: 1, scan_max: 3, ..SMALL }).len(), 120);
 }
 
 #[test]
@@ -195,8 +195,8 @@ fn a_long_extent_is_copied_piece_by_piece() {
     assert_eq!(lengths(100), [[25, 3, 3]]);
 }
 
-/// Four slices have extents all over a file. They are from 40 to 10 % live, and a walk remembers two of them.
-/// Which ones does each job copy?
+/// Returns the slices that each job copies. Four slices, from 40 to 10 % live, have extents all over a file,
+/// and one scan can collect two of them.
 fn copied_together() -> Vec<Vec<usize>> {
     let mut files = Files::new(1);
     let slices = [20, 15, 10, 5].map(|length: u32| {
@@ -217,7 +217,7 @@ fn the_emptiest_slices_of_a_file_are_copied_first() {
 }
 
 #[test]
-fn a_walk_that_leaves_the_emptiest_slices_alone_is_seen() {
+fn detects_planted_bug_emptiest_slices_left_alone() {
     mooseng_core::plant::activate(Some("emptiest-slices-left-alone"));
     let copied = copied_together();
     mooseng_core::plant::activate(None);
@@ -225,10 +225,10 @@ fn a_walk_that_leaves_the_emptiest_slices_alone_is_seen() {
 }
 
 #[test]
-fn a_region_in_many_pieces_is_copied_when_nobody_writes_any_more() {
+fn fragmented_region_is_copied_once_the_file_is_idle() {
     let mut files = Files::new(1);
     let mib = REGION_BYTES;
-    // Neighbours, and as many that lie apart: copying those would change nothing.
+    // Adjacent extents, and as many with gaps between them, which copying could not merge.
     for (start, step) in [(0, 10), (mib, 20), (2 * mib, 10)] {
         for number in 0..4 {
             files.slice(file(1), 10, &[(start + number * step, 10, 0)]);
@@ -249,14 +249,14 @@ fn slices_follow_the_storage_class_of_their_file_when_there_are_enough_servers()
     let mut files = Files::new(2);
     let slice = files.slice(file(1), 100, &[(0, 100, 0)]);
     files.slice(file(2), 100, &[(0, 100, 0)]);
-    files.state.inodes.change(&file(1), |held| held.set_class("copies=3".parse().unwrap()));
+    files.state.inodes.change(&file(1), |record| record.set_class("copies=3".parse().unwrap()));
     assert_eq!(all(&mut Planner::new(SMALL), &files.state, at(1)), []);
     for server in 1..=3 {
-        let held = crate::state::ChunkServer { address: "c:1".into(), rack: "".into() };
-        files.state.chunk_servers.insert(ServerId(server), held);
+        let record = crate::state::ChunkServer { address: "c:1".into(), rack: "".into() };
+        files.state.chunk_servers.insert(ServerId(server), record);
     }
-    let wanted = [(file(1), vec![extent(slice, 0, 100, 0)])];
-    assert_eq!(all(&mut Planner::new(SMALL), &files.state, at(1)), wanted);
+    let expected = [(file(1), vec![extent(slice, 0, 100, 0)])];
+    assert_eq!(all(&mut Planner::new(SMALL), &files.state, at(1)), expected);
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn fuller_slices_are_copied_while_more_than_a_third_of_all_data_is_dead() {
 }
 
 #[test]
-fn a_walk_that_finds_nothing_is_not_repeated_before_more_has_died() {
+fn empty_scan_is_repeated_only_after_a_pause_or_more_dead_data() {
     let mut files = Files::new(1);
     files.slice(file(1), 10_000, &[(0, 10_000, 0)]);
     let mut planner = Planner::new(CompactionConfig { pause: Duration::from_secs(10), ..SMALL });
@@ -284,11 +284,11 @@ fn a_walk_that_finds_nothing_is_not_repeated_before_more_has_died() {
     assert!(next(&files, 13).is_some());
 }
 
-/// Their slices, in the order of the jobs.
+/// The slices of each inline job, in job order.
 fn inline_jobs(planner: &mut Planner, files: &Files, seconds: u64) -> Vec<Vec<SliceId>> {
     let jobs = std::iter::from_fn(|| planner.next(&files.state, at(seconds), WRITTEN));
     let slices = |job: CompactionJob| job.slices.iter().map(|info| info.slice).collect();
-    jobs.filter(CompactionJob::is_of_inline).map(slices).collect()
+    jobs.filter(CompactionJob::stores_inline).map(slices).collect()
 }
 
 #[test]
@@ -300,10 +300,10 @@ fn inline_slices_are_stored_together_when_they_are_old() {
     assert_eq!(inline_jobs(&mut planner, &files, 1), Vec::<Vec<SliceId>>::new());
     let late = files.inline(file(1), 11, 40, "copies=2");
     assert_eq!(inline_jobs(&mut planner, &files, 5), Vec::<Vec<SliceId>>::new());
-    let wanted = [vec![early[0], early[2], early[3]], vec![early[1]]];
-    assert_eq!(inline_jobs(&mut planner, &files, 6), wanted, "slices of one class, of several files");
+    let expected = [vec![early[0], early[2], early[3]], vec![early[1]]];
+    assert_eq!(inline_jobs(&mut planner, &files, 6), expected, "slices of one class, of several files");
     assert_eq!(inline_jobs(&mut planner, &files, 11), [[late]], "a worker has the others");
-    assert_eq!(inline_jobs(&mut planner, &files, 80).concat().len(), 5, "they have not come back");
+    assert_eq!(inline_jobs(&mut planner, &files, 80).concat().len(), 5, "the jobs timed out");
 }
 
 #[test]
@@ -313,13 +313,13 @@ fn inline_slices_are_stored_at_once_when_they_take_much_memory() {
     let slices: Vec<SliceId> = (0..3).map(|_| files.inline(file(1), 10, 350, "copies=2")).collect();
     assert_eq!(inline_jobs(&mut planner, &files, 1), Vec::<Vec<SliceId>>::new());
     let next = files.inline(file(1), 11, 701, "copies=2");
-    let wanted = [vec![slices[0], slices[1]], vec![slices[2]], vec![next]];
-    assert_eq!(inline_jobs(&mut planner, &files, 1), wanted, "as many as fit a job, and one at least");
+    let expected = [vec![slices[0], slices[1]], vec![slices[2]], vec![next]];
+    assert_eq!(inline_jobs(&mut planner, &files, 1), expected, "as many as fit a job, and one at least");
 }
 
 /// Disks are full, or there are too few chunk servers for the storage class.
 #[test]
-fn one_worker_now_and_then_tries_to_store_what_could_not_be_stored() {
+fn failed_inline_jobs_are_retried_by_one_worker_with_backoff() {
     let mut files = Files::new(1);
     let slices = ["copies=2", "copies=2", "copies=3"].map(|class| files.inline(file(1), 10, 350, class));
     let mut planner = Planner::new(CompactionConfig { live_permille: 0, bytes_max: 400, ..SMALL });
@@ -350,7 +350,7 @@ fn a_shared_slice_is_copied_only_if_all_copies_together_use_less_than_half() {
         let mut files = Files::new(copies);
         let slice = files.slice(file(1), 100, &[(0, 20, 0)]);
         for copy in 2..=copies {
-            files.state.lay(file(copy), &extent(slice, 0, 20, 0));
+            files.state.insert_extent(file(copy), &extent(slice, 0, 20, 0));
         }
         let (mut planner, mut copied) = (Planner::new(SMALL), BTreeSet::new());
         // Enough live data that dead space is not urgent.

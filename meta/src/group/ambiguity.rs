@@ -1,176 +1,172 @@
-//! What a replica does whose journal ends in doubt: somewhere behind its last good record stands
-//! something that may be the beginning of a write nobody was told of (a power cut), or what is left
-//! of records that were synced, and so perhaps acknowledged. Nothing on this disk can tell which.
+//! Recovery of a replica whose journal has an uncertain tail. The bytes after the last good record may be a
+//! torn write that was never acknowledged (a power cut), or the remains of records that were synced and
+//! perhaps acknowledged. The disk alone cannot distinguish the two.
 //!
-//! Such a replica is *mute*: it steps nothing into raft and sends nothing but inquiries. It asks
-//! every other voter of the newest configuration it hears of, until each has answered (as a
-//! serving, a mute or a damaged replica, or as none at all) or is no voter any more. Then:
+//! Such a replica starts out *inquiring*: it steps no messages into Raft and sends only inquiries. It queries
+//! every other voter of the newest configuration it learns of, until each has replied (as serving,
+//! recovering, damaged or absent) or is no longer a voter. Then:
 //!
-//! - It takes the greatest term it was told of for its own, with its vote used up.
-//! - The greatest end of a log it was told of is the *phantom end*: until its own log has reached
-//!   it, it stands in no election, and votes for no candidate whose log ends before it. It takes
-//!   entries from a leader and acknowledges them meanwhile.
-//!   Those whose logs end after its own it goes on asking: a voter that turns out to be lost
-//!   meanwhile claims nothing any more.
-//! - When its log has reached the phantom end, the journal's doubt is settled.
+//! - It adopts the highest reported term and treats its vote in that term as used.
+//! - The highest reported log end is its *required log end*. Until its own log gets there, it does not
+//!   campaign and does not vote for a candidate whose log ends earlier. It still accepts and
+//!   acknowledges entries from a leader. It keeps querying the replicas that are ahead of it, because
+//!   the log end of a voter that has since been lost no longer counts.
+//! - Once its log reaches the required log end, the uncertain tail is resolved.
 //!
-//! Why this is enough. Call a voter failed that lost something it had synced; a group survives a
-//! minority of failed voters, and this replica may be one of them.
+//! Safety argument. A voter has *failed* if it lost data that it had synced. A group tolerates a minority of
+//! failed voters, which may include this replica.
 //!
-//! 1. An entry that was ever acknowledged to a client was synced by a majority before. More voters
-//!    than the failed ones are in it, so one of them, call it V, is not failed and is not this
-//!    replica, if this replica did lose the entry; if it did not, there is nothing to repair. V is
-//!    a voter of the newest configuration, or that configuration's voters got the entry before V
-//!    was let go. So somebody who holds the entry answers, and the phantom end is not before it in
-//!    raft's order: logs with that end or a later one hold the entry, because whoever leads a later
-//!    term holds it already.
-//! 2. Until this replica holds it again, its vote cannot help a candidate without it: such a
-//!    candidate's log ends before V's did when V answered, so before the phantom end.
-//! 3. A vote it gave and lost was for a term that its candidate knows. That candidate answers with
-//!    its term; or it is failed, and then it and this replica are two; or it was replaced under a
-//!    later term that its successors' electors answer with. So the vote was for a term that this
-//!    replica now counts as used.
-//! 4. A claim may be let go when its voter is lost: that voter is then one of the failed ones, and
-//!    whatever was acknowledged is claimed by another, or is held here after all. If it were not
-//!    let go, an entry that only a dead voter ever had would keep the others from electing.
-//! 5. A learner in the place of a lost voter claims nothing, whatever its log ends with: nobody counted
-//!    what it acknowledged. It may have become a voter and not know, by a change of members in its log
-//!    that it has not applied: then it claims what its log holds, unless the log ends with that change,
-//!    or goes through it into a joint configuration, in which the voters of before had to agree as well.
-//!    If a learner did claim, an entry that it alone has would keep all others from electing: it cannot
-//!    stand itself.
-//! 6. That this replica's acknowledgements of *new* entries count meanwhile does no harm: they are
-//!    synced here and follow, by raft's own check, everything before them in the leader's log.
+//! 1. Every entry acknowledged to a client was first synced by a majority. Suppose this replica lost such
+//!    an entry; otherwise there is nothing to repair. The majority outnumbers the failed voters, so it
+//!    contains another voter V that has not failed. Either V votes in the newest configuration, or that
+//!    configuration's voters received the entry before V was removed. So a replica that holds the entry
+//!    replies, and the required log end is at or after the entry in Raft's order. Any log that ends there
+//!    or later holds the entry, because the leader of every later term already holds it.
+//! 2. Until this replica holds the entry again, its vote cannot help a candidate without it: that
+//!    candidate's log ends before the end that V reported, hence before the required log end.
+//! 3. If this replica lost the record of a vote, the candidate knows that vote's term. Either the candidate
+//!    reports its term; or it has failed too, which makes two failed voters; or it was replaced in a
+//!    later term, which its successors' electors report. So the lost vote was for a term in which this
+//!    replica now treats its vote as used.
+//! 4. A lost voter's log end may be dropped. That voter has failed, so every acknowledged entry is either
+//!    covered by another report or still held here. If it were not dropped, an entry that only a dead
+//!    voter ever had would block elections.
+//! 5. The log end of a learner that replaces a lost voter is ignored: its acknowledgements never counted
+//!    toward a quorum. But a membership change that it has logged and not applied may have promoted it.
+//!    Then its log end counts, unless the log ends with that change, or the change enters a joint
+//!    configuration, where the old voters also had to agree. If a learner's log end always counted, an
+//!    entry that only the learner has would block elections, because a learner cannot campaign.
+//! 6. It is safe to count this replica's acknowledgements of *new* entries meanwhile. They are synced
+//!    here, and Raft's log matching check ensures that all earlier entries of the leader precede them.
 //!
-//! If the power fails everywhere, all voters may be mute at once. A mute replica answers with what
-//! it recovered; every log that was acknowledged is in one of the answers, all replicas compute the
-//! same phantom end, and the one whose log is that end is the first that may stand.
+//! After a cluster-wide power failure, all voters may be inquiring at once. Each replies with the log end it
+//! recovered. Every acknowledged entry is covered by some reply, all replicas compute the same required log
+//! end, and the replica whose log ends there is the first that may campaign.
 
 use super::members::Members;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How a replica stands, as others are told.
+/// A replica's health, as reported to its peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum ReplicaHealth {
     Serving,
     Waiting,
     Damaged,
     Absent,
 }
 
-/// What somebody answered to an inquiry.
+/// A reply to an inquiry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answer {
-    /// The replica that answered; `None` if there is none at that address.
+    /// The replying replica; `None` if that address hosts none.
     pub replica: Option<ReplicaId>,
-    pub standing: Standing,
+    pub health: ReplicaHealth,
     pub term: u64,
-    /// The end of its log: term first, as raft compares.
-    pub end: End,
-    /// It votes, or may do so by what its log ends with: its acknowledgements may have counted.
+    pub end: LogEnd,
+    /// Its acknowledgements may have counted toward a quorum: it is a voter, or its log may have promoted it.
     pub counted: bool,
     pub commit: u64,
     pub members: Members,
 }
 
-/// The end of a log, in raft's order.
+/// The last entry of a log. Ordered as in Raft: by term, then by index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct End {
+pub struct LogEnd {
     pub term: u64,
     pub index: u64,
 }
 
-/// What the answers amount to.
+/// The highest term and log end among the replies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Verdict {
+pub struct InquiryResult {
     pub term: u64,
-    pub phantom: End,
+    pub required_end: LogEnd,
 }
 
 #[derive(Clone, Debug)]
 pub struct Inquiry {
     own: ReplicaId,
     members: Members,
-    /// How far the configuration above had been applied by whoever told of it.
-    seen: u64,
-    answers: BTreeMap<ReplicaId, (u64, End)>,
-    /// Those of them who were in no doubt themselves.
-    sure: BTreeSet<ReplicaId>,
+    /// The applied index of the replica that reported `members`.
+    members_index: u64,
+    answers: BTreeMap<ReplicaId, (u64, LogEnd)>,
+    /// The replicas that replied as serving, so without an uncertain tail of their own.
+    serving: BTreeSet<ReplicaId>,
 }
 
 impl Inquiry {
     pub fn new(own: ReplicaId, members: Members, commit: u64) -> Self {
-        Self { own, members, seen: commit, answers: BTreeMap::new(), sure: BTreeSet::new() }
+        Self { own, members, members_index: commit, answers: BTreeMap::new(), serving: BTreeSet::new() }
     }
 
-    /// The newest members it has heard of: where to ask.
+    /// The newest known membership, which has the addresses to query.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Whom to ask still.
-    pub fn open(&self) -> Vec<ReplicaId> {
-        let mut open = self.members.electorate();
-        open.retain(|voter| *voter != self.own && !self.answers.contains_key(voter));
-        open
+    /// The voters that have not replied yet.
+    pub fn unanswered(&self) -> Vec<ReplicaId> {
+        let mut unanswered = self.members.all_voters();
+        unanswered.retain(|voter| *voter != self.own && !self.answers.contains_key(voter));
+        unanswered
     }
 
-    /// Somebody answered the question that was put to `asked`.
+    /// Records the reply to the inquiry sent to `asked`.
     pub fn answered(&mut self, asked: ReplicaId, answer: &Answer) {
-        // A voter that is gone, or has lost what it knew, will never say more than that. Whoever
-        // stands in its place answers for itself.
-        let speaks = matches!(answer.standing, Standing::Serving | Standing::Waiting);
-        let mut told = if speaks { (answer.term, answer.end) } else { (0, End::default()) };
+        // An absent or damaged voter will never report a log. If another replica has replaced it, the reply
+        // counts for the replacement only.
+        let has_log = matches!(answer.health, ReplicaHealth::Serving | ReplicaHealth::Waiting);
+        let mut reported = if has_log { (answer.term, answer.end) } else { (0, LogEnd::default()) };
         if plant!("learner-claims-its-log", !answer.counted, false) {
-            told.1 = End::default();
+            reported.1 = LogEnd::default();
         }
-        if answer.standing == Standing::Serving {
-            self.sure.extend(answer.replica);
+        if answer.health == ReplicaHealth::Serving {
+            self.serving.extend(answer.replica);
         }
         match answer.replica {
             Some(replica) if replica != asked => {
-                self.answers.insert(asked, (0, End::default()));
-                self.answers.insert(replica, told);
+                self.answers.insert(asked, (0, LogEnd::default()));
+                self.answers.insert(replica, reported);
             }
             _ => {
-                self.answers.insert(asked, told);
+                self.answers.insert(asked, reported);
             }
         }
-        if speaks && answer.commit > self.seen && !answer.members.is_empty() {
-            self.seen = answer.commit;
+        if has_log && answer.commit > self.members_index && !answer.members.is_empty() {
+            self.members_index = answer.commit;
             self.members = answer.members.clone();
         }
     }
 
-    /// Those whose logs ended after this.
-    pub fn ahead_of(&self, end: End) -> Vec<ReplicaId> {
-        let ahead = self.answers.iter().filter(|(_, (_, told))| *told > end);
+    /// The replicas that reported a log end after `end`.
+    pub fn ahead_of(&self, end: LogEnd) -> Vec<ReplicaId> {
+        let ahead = self.answers.iter().filter(|(_, (_, reported))| *reported > end);
         ahead.map(|(replica, _)| *replica).collect()
     }
 
-    /// What is known when nobody is left to ask, given this replica's own term and end.
-    pub fn verdict(&self, term: u64, end: End) -> Option<Verdict> {
-        self.open().is_empty().then(|| self.greatest(term, end))
+    /// The result once all voters have replied, given this replica's own term and log end.
+    pub fn result(&self, term: u64, end: LogEnd) -> Option<InquiryResult> {
+        self.unanswered().is_empty().then(|| self.greatest(term, end))
     }
 
-    /// Are fewer than a majority of the voters in doubt, so that what was acknowledged is in one of the
-    /// answers whatever this doubt is about? Otherwise nobody can tell a write that was torn from one that
-    /// was acknowledged and rotted everywhere; a replica that is alone can never.
-    pub fn is_vouched_for(&self) -> bool {
-        let electorate = self.members.electorate();
-        let sure = electorate.iter().filter(|voter| self.sure.contains(voter)).count();
-        2 * sure >= electorate.len()
+    /// Whether fewer than a majority of voters have an uncertain tail, so that some reply is sure to cover
+    /// every acknowledged entry. Otherwise a torn write is indistinguishable from an acknowledged one that
+    /// was corrupted on every replica. Always false for a sole voter.
+    pub fn is_conclusive(&self) -> bool {
+        let all_voters = self.members.all_voters();
+        let serving = all_voters.iter().filter(|voter| self.serving.contains(voter)).count();
+        2 * serving >= all_voters.len()
     }
 
-    /// The greatest of what was told so far.
-    pub fn greatest(&self, term: u64, end: End) -> Verdict {
-        let fold = |verdict: Verdict, (term, end): &(u64, End)| Verdict {
-            term: verdict.term.max(*term),
-            phantom: verdict.phantom.max(*end),
+    /// The highest term and log end reported so far.
+    pub fn greatest(&self, term: u64, end: LogEnd) -> InquiryResult {
+        let fold = |result: InquiryResult, (term, end): &(u64, LogEnd)| InquiryResult {
+            term: result.term.max(*term),
+            required_end: result.required_end.max(*end),
         };
-        self.answers.values().fold(Verdict { term, phantom: end }, fold)
+        self.answers.values().fold(InquiryResult { term, required_end: end }, fold)
     }
 }
 
@@ -185,74 +181,78 @@ mod tests {
         Members::genesis(&ids.iter().map(voter).collect::<Vec<_>>())
     }
 
-    fn answer(replica: u64, standing: Standing, term: u64, end: (u64, u64)) -> Answer {
-        let end = End { term: end.0, index: end.1 };
+    fn answer(replica: u64, health: ReplicaHealth, term: u64, end: (u64, u64)) -> Answer {
+        let end = LogEnd { term: end.0, index: end.1 };
         let members = members(&[1, 2, 3]);
-        Answer { replica: Some(ReplicaId(replica)), standing, term, end, counted: true, commit: 5, members }
+        Answer { replica: Some(ReplicaId(replica)), health, term, end, counted: true, commit: 5, members }
     }
 
-    const OWN_END: End = End { term: 3, index: 7 };
+    const OWN_END: LogEnd = LogEnd { term: 3, index: 7 };
 
     #[test]
-    fn it_waits_for_every_other_voter() {
+    fn inquiry_waits_for_every_other_voter() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, Standing::Serving, 6, (4, 2)));
-        assert_eq!(inquiry.open(), [ReplicaId(3)]);
-        assert_eq!(inquiry.verdict(3, OWN_END), None);
-        inquiry.answered(ReplicaId(3), &answer(3, Standing::Waiting, 4, (3, 9)));
-        let phantom = End { term: 4, index: 2 };
-        assert_eq!(inquiry.verdict(3, OWN_END), Some(Verdict { term: 6, phantom }));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Serving, 6, (4, 2)));
+        assert_eq!(inquiry.unanswered(), [ReplicaId(3)]);
+        assert_eq!(inquiry.result(3, OWN_END), None);
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Waiting, 4, (3, 9)));
+        let required_end = LogEnd { term: 4, index: 2 };
+        assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 6, required_end }));
     }
 
     #[test]
-    fn a_majority_has_to_be_in_no_doubt() {
+    fn inquiry_is_inconclusive_if_a_majority_is_uncertain() {
         let alone = Inquiry::new(ReplicaId(1), members(&[1]), 5);
-        assert!(alone.verdict(3, OWN_END).is_some() && !alone.is_vouched_for());
+        assert!(alone.result(3, OWN_END).is_some() && !alone.is_conclusive());
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, Standing::Serving, 6, (4, 2)));
-        inquiry.answered(ReplicaId(3), &answer(3, Standing::Waiting, 4, (3, 9)));
-        assert!(!inquiry.is_vouched_for());
-        inquiry.answered(ReplicaId(3), &answer(3, Standing::Serving, 4, (3, 9)));
-        assert!(inquiry.is_vouched_for());
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Serving, 6, (4, 2)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Waiting, 4, (3, 9)));
+        assert!(!inquiry.is_conclusive());
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 4, (3, 9)));
+        assert!(inquiry.is_conclusive());
     }
 
     #[test]
-    fn a_damaged_voter_says_nothing_of_its_log() {
+    fn damaged_voters_log_end_is_ignored() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, Standing::Damaged, 90, (90, 90)));
-        inquiry.answered(ReplicaId(3), &answer(3, Standing::Serving, 4, (2, 9)));
-        assert_eq!(inquiry.verdict(3, OWN_END), Some(Verdict { term: 4, phantom: OWN_END }));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Damaged, 90, (90, 90)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 4, (2, 9)));
+        assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 4, required_end: OWN_END }));
     }
 
     #[test]
-    fn a_claim_lasts_as_long_as_its_voter() {
+    fn log_end_is_dropped_when_its_voter_is_lost() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(2), &answer(2, Standing::Serving, 4, (4, 20)));
-        inquiry.answered(ReplicaId(3), &answer(3, Standing::Serving, 4, (3, 9)));
-        assert_eq!(inquiry.ahead_of(End { term: 3, index: 9 }), [ReplicaId(2)]);
-        inquiry.answered(ReplicaId(2), &answer(2, Standing::Damaged, 0, (0, 0)));
-        let phantom = End { term: 3, index: 9 };
-        assert_eq!(inquiry.verdict(3, OWN_END), Some(Verdict { term: 4, phantom }));
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Serving, 4, (4, 20)));
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 4, (3, 9)));
+        assert_eq!(inquiry.ahead_of(LogEnd { term: 3, index: 9 }), [ReplicaId(2)]);
+        inquiry.answered(ReplicaId(2), &answer(2, ReplicaHealth::Damaged, 0, (0, 0)));
+        let required_end = LogEnd { term: 3, index: 9 };
+        assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 4, required_end }));
     }
 
-    /// 2 is lost, and 4 learns in its place.
+    /// Replica 2 is lost, and learner 4 replaces it.
     #[test]
-    fn a_learner_claims_nothing_that_was_not_counted() {
+    fn learners_log_end_is_ignored_unless_it_may_have_counted() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        inquiry.answered(ReplicaId(3), &answer(3, Standing::Serving, 3, (3, 6)));
-        let learner = Answer { counted: false, ..answer(4, Standing::Serving, 5, (3, 8)) };
+        inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 3, (3, 6)));
+        let learner = Answer { counted: false, ..answer(4, ReplicaHealth::Serving, 5, (3, 8)) };
         inquiry.answered(ReplicaId(2), &learner);
-        assert_eq!(inquiry.verdict(3, OWN_END), Some(Verdict { term: 5, phantom: OWN_END }));
-        inquiry.answered(ReplicaId(2), &answer(4, Standing::Serving, 5, (3, 8)));
-        assert_eq!(inquiry.verdict(3, OWN_END).unwrap().phantom, End { term: 3, index: 8 }, "a voter by now");
+        assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 5, required_end: OWN_END }));
+        inquiry.answered(ReplicaId(2), &answer(4, ReplicaHealth::Serving, 5, (3, 8)));
+        assert_eq!(
+            inquiry.result(3, OWN_END).unwrap().required_end,
+            LogEnd { term: 3, index: 8 },
+            "4 is now a voter"
+        );
     }
 
     #[test]
-    fn whoever_was_voted_in_meanwhile_is_asked_too() {
+    fn newly_added_voters_are_queried_too() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
-        let mut newer = answer(3, Standing::Serving, 6, (6, 20));
+        let mut newer = answer(3, ReplicaHealth::Serving, 6, (6, 20));
         (newer.commit, newer.members) = (19, members(&[1, 3, 4]));
         inquiry.answered(ReplicaId(3), &newer);
-        assert_eq!(inquiry.open(), [ReplicaId(4)], "2 was replaced by 4");
+        assert_eq!(inquiry.unanswered(), [ReplicaId(4)], "2 was replaced by 4");
     }
 }

@@ -1,32 +1,32 @@
-//! The limits and times of a group. Daemons and simulator share the defaults; the simulator draws
-//! others, small ones above all.
+//! A group's limits and timeouts. The daemons and the simulator share the defaults; the simulator also picks
+//! random values, mostly small ones.
 
 use super::records;
 use std::time::Duration;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct GroupConfig {
-    /// Decides who stands for election when; any number will do.
+    /// Seeds the election timeouts. Any value works.
     pub seed: u64,
     pub tick: Duration,
     pub heartbeat_ticks: usize,
-    /// Without a leader for this many ticks, drawn between the two, a replica stands for election.
-    pub election_ticks_least: usize,
-    pub election_ticks_most: usize,
-    /// How long a leader may answer reads after it sent what a majority echoed.
+    /// Range of the election timeout: a replica campaigns after this many ticks without a leader.
+    pub election_ticks_min: usize,
+    pub election_ticks_max: usize,
+    /// How long a leader may serve reads after sending a timestamp that a majority echoed.
     pub lease: Duration,
-    /// How wrong a clock's speed may be, in millionths.
+    /// Max clock drift, in parts per million.
     pub drift_ppm: u32,
-    /// Entries in one message, except that one entry always fits.
+    /// Max bytes of entries per message. A single entry may exceed it.
     pub message_bytes_max: u64,
     pub inflight_messages_max: usize,
-    /// Proposed and not committed; beyond it proposals are refused.
+    /// Max bytes proposed but not committed. Further proposals are refused.
     pub uncommitted_bytes_max: u64,
-    /// Handed out to be applied at once.
+    /// Max bytes of entries applied in one batch.
     pub apply_bytes_max: u64,
-    /// The longest record in the journal.
+    /// Max size of a journal record.
     pub record_bytes_max: usize,
-    /// A learner this close to the end of the log is made a voter.
+    /// A learner is promoted once it is within this many entries of the log end.
     pub promotion_lag_max: u64,
 }
 
@@ -36,8 +36,8 @@ impl Default for GroupConfig {
             seed: 0,
             tick: Duration::from_millis(50),
             heartbeat_ticks: 2,
-            election_ticks_least: 9,
-            election_ticks_most: 14,
+            election_ticks_min: 9,
+            election_ticks_max: 14,
             lease: Duration::from_millis(340),
             drift_ppm: 10_000,
             message_bytes_max: 128 << 10,
@@ -51,53 +51,53 @@ impl Default for GroupConfig {
 }
 
 impl GroupConfig {
-    /// One clear line if these times cannot work together.
+    /// Validates the settings; returns a one-line error if they conflict.
     pub fn check(&self) -> Result<(), String> {
-        if self.heartbeat_ticks == 0 || self.heartbeat_ticks * 2 >= self.election_ticks_least {
-            return Err("heartbeat_ticks: two of them must fit into the shortest election timeout".into());
+        if self.heartbeat_ticks == 0 || self.heartbeat_ticks * 2 >= self.election_ticks_min {
+            return Err("heartbeat_ticks: must be above 0 and below half the min election timeout".into());
         }
-        if self.election_ticks_least > self.election_ticks_most {
-            return Err("election_ticks: the least is more than the most".into());
+        if self.election_ticks_min > self.election_ticks_max {
+            return Err("election_ticks_min: must not exceed election_ticks_max".into());
         }
         // A tick may come right after the leader's message, so one of them does not count.
-        let shortest = self.tick * (self.election_ticks_least as u32 - 1);
+        let shortest = self.tick * (self.election_ticks_min as u32 - 1);
         if self.promise() >= shortest {
             return Err(format!(
-                "lease: {:?} and the drift are not less than the shortest election timeout, {shortest:?}",
+                "lease: {:?} plus clock drift must be less than the shortest election timeout, {shortest:?}",
                 self.lease
             ));
         }
         if self.uncommitted_bytes_max < self.message_bytes_max {
-            return Err("uncommitted_bytes_max: less than message_bytes_max".into());
+            return Err("uncommitted_bytes_max: must be at least message_bytes_max".into());
         }
         if self.entry_bytes_max() < 1024 {
-            return Err("record_bytes_max: an entry of 1 KiB must fit a record".into());
+            return Err("record_bytes_max: must be large enough for a 1 KiB entry".into());
         }
         Ok(())
     }
 
-    /// For how long a voter that answered a leader grants nobody a vote, by its own clock.
+    /// How long a voter refuses to vote after replying to a leader, by its own clock.
     pub fn promise(&self) -> Duration {
         self.lease + self.lease * self.drift_ppm / 1_000_000
     }
 
-    /// A leader that was silent for longer is probably gone: three heartbeats in a row and what one
-    /// may be late are missing. Leases have no say in it; they may be shorter than a heartbeat.
-    pub fn silence(&self) -> Duration {
+    /// How long a leader may be silent before it is presumed dead: three heartbeats plus one tick of delay.
+    /// Independent of the lease, which may be shorter than a heartbeat interval.
+    pub fn leader_timeout(&self) -> Duration {
         self.tick * (3 * self.heartbeat_ticks as u32 + 1)
     }
 
-    /// A leader that did nothing for this long cannot say who was not heard of meanwhile.
-    pub fn absence(&self) -> Duration {
-        self.tick * self.election_ticks_least as u32
+    /// A leader that was paused for this long cannot know which sessions were idle meanwhile.
+    pub fn pause_threshold(&self) -> Duration {
+        self.tick * self.election_ticks_min as u32
     }
 
-    /// For how long a voter that was started again grants nobody a vote.
+    /// How long a voter refuses to vote after a restart.
     pub fn restart_wait(&self) -> Duration {
-        self.tick * self.election_ticks_most as u32
+        self.tick * self.election_ticks_max as u32
     }
 
-    /// The most data an entry may hold: it fits one record, and one message.
+    /// Max data size of an entry, such that it fits one record and one message.
     pub fn entry_bytes_max(&self) -> usize {
         self.record_bytes_max.saturating_sub(records::APPEND_BYTES + records::ENTRY_BYTES + 64)
     }
@@ -106,9 +106,9 @@ impl GroupConfig {
         raft::Config {
             id,
             applied,
-            election_tick: self.election_ticks_least - 1,
-            min_election_tick: self.election_ticks_least,
-            max_election_tick: self.election_ticks_most + 1,
+            election_tick: self.election_ticks_min - 1,
+            min_election_tick: self.election_ticks_min,
+            max_election_tick: self.election_ticks_max + 1,
             heartbeat_tick: self.heartbeat_ticks,
             max_size_per_msg: self.message_bytes_max,
             max_inflight_msgs: self.inflight_messages_max,
@@ -117,8 +117,8 @@ impl GroupConfig {
             check_quorum: true,
             pre_vote: true,
             read_only_option: raft::ReadOnlyOption::Safe,
-            // Followers learn what is committed with the next entries or the next heartbeat: a message to each
-            // of them, and its answer, for every change alone cost more than they are worth.
+            // Followers learn the commit index from the next append or heartbeat. An extra round trip to each
+            // follower for every commit costs more than it gains.
             skip_bcast_commit: true,
             ..raft::Config::default()
         }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_work_together_and_a_long_lease_does_not() {
+    fn defaults_are_valid_and_a_long_lease_is_rejected() {
         assert_eq!(GroupConfig::default().check(), Ok(()));
         let long = GroupConfig { lease: Duration::from_millis(399), ..GroupConfig::default() };
         assert!(long.check().unwrap_err().starts_with("lease:"));

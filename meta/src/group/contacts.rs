@@ -1,8 +1,7 @@
-//! When the sessions of a group were last heard of. Only a leader uses it, and only to propose that
-//! sessions end: the table is lost with leadership, and whoever leads next grants every session its
-//! full lifetime anew. A client counts its lifetime from before it asked, this table from after it
-//! granted, so by the client's own clock it never lives longer than it is let. A session whose end has
-//! been proposed is granted nothing more.
+//! Tracks each session's last contact, so that the leader can propose to expire idle sessions. The table is
+//! not replicated: a new leader grants every session a full lifetime. A client counts the lifetime from
+//! before its request and the leader from after the grant, so the client's view always expires first. A
+//! session is not renewed once its expiry has been proposed.
 
 use mooseng_core::id::SessionId;
 use mooseng_core::plant;
@@ -12,69 +11,76 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct Contacts {
-    /// What sessions are granted, and by how much longer they are kept because clocks drift.
+    /// The lifetime granted to sessions. They are kept `grace` longer to cover clock drift.
     lifetime: Duration,
     grace: Duration,
-    heard: BTreeMap<SessionId, Instant>,
-    /// Their end was proposed by this leader; until it is applied, or somebody else leads.
+    last_contact: BTreeMap<SessionId, Instant>,
+    /// Sessions whose expiry this leader has proposed. Kept until it is applied or leadership changes.
     ending: BTreeSet<SessionId>,
 }
 
 impl Contacts {
     pub fn new(lifetime: Duration, drift_ppm: u32) -> Self {
-        // By a clock that is too slow a client counts 1 / (1 - drift) lifetimes, and this one, too
-        // fast, may count all of them 1 + drift times.
+        // A slow client clock stretches the lifetime by 1 / (1 - drift), and a fast leader clock measures
+        // that as (1 + drift) times longer still.
         let grace = lifetime.saturating_mul(2 * drift_ppm) / (1_000_000 - drift_ppm.min(500_000));
-        Self { lifetime, grace, heard: BTreeMap::new(), ending: BTreeSet::new() }
+        Self { lifetime, grace, last_contact: BTreeMap::new(), ending: BTreeSet::new() }
     }
 
     pub fn lifetime(&self) -> Duration {
         self.lifetime
     }
 
-    /// This replica leads from now on, and these sessions live.
+    /// Starts tracking the live sessions when this replica becomes leader.
     pub fn lead(&mut self, sessions: impl Iterator<Item = SessionId>, now: Instant) {
-        let kept: BTreeMap<SessionId, Instant> =
-            plant!("session-expired-by-follower-clock", BTreeMap::new(), std::mem::take(&mut self.heard));
-        self.heard = sessions.map(|session| (session, kept.get(&session).copied().unwrap_or(now))).collect();
+        let previous: BTreeMap<SessionId, Instant> = plant!(
+            "session-expired-by-follower-clock",
+            BTreeMap::new(),
+            std::mem::take(&mut self.last_contact)
+        );
+        self.last_contact =
+            sessions.map(|session| (session, previous.get(&session).copied().unwrap_or(now))).collect();
         self.ending.clear();
     }
 
-    /// Nobody could be heard of for a while, which is not the fault of the sessions.
+    /// Restarts all lifetimes after a pause in which sessions could not reach the leader.
     pub fn wake(&mut self, now: Instant) {
-        for heard in self.heard.values_mut() {
-            *heard = now;
+        for last_contact in self.last_contact.values_mut() {
+            *last_contact = now;
         }
     }
 
-    /// Has its end been proposed? Then it must not be told that it lives on.
+    /// Whether the session's expiry has been proposed. If so, it must not be renewed.
     pub fn is_ending(&self, session: SessionId) -> bool {
         plant!("ending-session-kept-alive", self.ending.contains(&session), false)
     }
 
-    /// A session was heard of: it was opened, or it was granted its lifetime again.
+    /// Records that a session was opened or renewed.
     pub fn heard(&mut self, session: SessionId, now: Instant) {
-        self.heard.insert(session, now);
+        self.last_contact.insert(session, now);
     }
 
     pub fn ended(&mut self, session: SessionId) {
-        self.heard.remove(&session);
+        self.last_contact.remove(&session);
         self.ending.remove(&session);
     }
 
-    /// The sessions that have run out and need not be spared, at most so many. They count as heard of now, so that they
-    /// are not named again at once while their end is being agreed on.
-    pub fn run_out(
+    /// Returns up to `count_max` expired sessions that are not `spared`. Restarts their timers, so that they
+    /// are not returned again while the proposal is in flight.
+    pub fn expire(
         &mut self,
         now: Instant,
         count_max: usize,
         spared: impl Fn(SessionId) -> bool,
     ) -> Vec<SessionId> {
-        let end = |heard: &Instant| *heard + self.lifetime + self.grace;
-        let over = self.heard.iter().filter(|(session, heard)| end(heard) <= now && !spared(**session));
+        let end = |last_contact: &Instant| *last_contact + self.lifetime + self.grace;
+        let over = self
+            .last_contact
+            .iter()
+            .filter(|(session, last_contact)| end(last_contact) <= now && !spared(**session));
         let out: Vec<SessionId> = over.map(|(session, _)| *session).take(count_max).collect();
         for session in &out {
-            self.heard.insert(*session, now);
+            self.last_contact.insert(*session, now);
             self.ending.insert(*session);
         }
         out
@@ -90,59 +96,59 @@ mod tests {
     }
 
     #[test]
-    fn sessions_run_out_after_their_lifetime_and_the_drift() {
+    fn sessions_expire_after_lifetime_plus_drift() {
         let mut contacts = Contacts::new(Duration::from_secs(100), 10_000);
         contacts.lead([SessionId(1), SessionId(2)].into_iter(), at(0));
         contacts.heard(SessionId(2), at(50));
-        assert_eq!(contacts.run_out(at(102), 9, |_| false), []);
+        assert_eq!(contacts.expire(at(102), 9, |_| false), []);
         assert!(!contacts.is_ending(SessionId(1)));
-        assert_eq!(contacts.run_out(at(103), 9, |_| false), [SessionId(1)]);
-        assert_eq!(contacts.run_out(at(104), 9, |_| false), [], "its end is under way");
+        assert_eq!(contacts.expire(at(103), 9, |_| false), [SessionId(1)]);
+        assert_eq!(contacts.expire(at(104), 9, |_| false), [], "its expiry is already in flight");
         assert!(contacts.is_ending(SessionId(1)) && !contacts.is_ending(SessionId(2)));
         contacts.ended(SessionId(1));
         assert!(!contacts.is_ending(SessionId(1)));
-        assert_eq!(contacts.run_out(at(400), 9, |_| false), [SessionId(2)]);
+        assert_eq!(contacts.expire(at(400), 9, |_| false), [SessionId(2)]);
     }
 
     #[test]
-    fn a_lifetime_may_be_longer_than_any_time() {
+    fn huge_lifetimes_do_not_overflow() {
         for lifetime in [Duration::MAX, Duration::from_millis(u64::MAX), Duration::from_hours(1 << 40)] {
             let mut contacts = Contacts::new(lifetime, 10_000);
             contacts.heard(SessionId(1), at(1));
-            assert_eq!(contacts.run_out(at(1 << 33), 10, |_| false), []);
+            assert_eq!(contacts.expire(at(1 << 33), 10, |_| false), []);
         }
     }
 
     #[test]
-    fn a_new_leader_grants_everybody_a_full_lifetime() {
+    fn new_leader_grants_every_session_a_full_lifetime() {
         let mut contacts = Contacts::new(Duration::from_secs(100), 0);
         contacts.heard(SessionId(1), at(0));
         contacts.heard(SessionId(2), at(0));
         contacts.lead([SessionId(1)].into_iter(), at(99));
-        assert_eq!(contacts.run_out(at(198), 9, |_| false), []);
-        assert_eq!(contacts.run_out(at(199), 9, |_| false), [SessionId(1)], "2 had ended before");
+        assert_eq!(contacts.expire(at(198), 9, |_| false), []);
+        assert_eq!(contacts.expire(at(199), 9, |_| false), [SessionId(1)], "2 had ended before");
         assert!(contacts.is_ending(SessionId(1)));
         contacts.lead([SessionId(1)].into_iter(), at(200));
-        assert!(!contacts.is_ending(SessionId(1)), "whoever leads next may know nothing of it");
+        assert!(!contacts.is_ending(SessionId(1)), "a new leader forgets proposed expiries");
     }
 
-    /// A client with the slowest clock that there may be, and a leader with the fastest.
+    /// Worst case: the slowest allowed client clock and the fastest allowed leader clock.
     #[test]
-    fn the_grace_covers_what_clocks_may_drift() {
+    fn grace_period_covers_max_clock_drift() {
         let lifetime = Duration::from_secs(1_000);
         let mut contacts = Contacts::new(lifetime, 10_000);
         contacts.lead([SessionId(1)].into_iter(), at(0));
         let granted = lifetime.as_secs_f64() / 0.99;
         let counted = Instant::ZERO + Duration::from_secs_f64(granted * 1.01 - 1e-6);
-        assert_eq!(contacts.run_out(counted, 9, |_| false), []);
+        assert_eq!(contacts.expire(counted, 9, |_| false), []);
     }
 
     #[test]
-    fn a_leader_that_was_paused_begins_to_count_anew() {
+    fn lifetimes_restart_after_a_leader_pause() {
         let mut contacts = Contacts::new(Duration::from_secs(100), 0);
         contacts.lead([SessionId(1)].into_iter(), at(0));
         contacts.wake(at(500));
-        assert_eq!(contacts.run_out(at(599), 9, |_| false), []);
-        assert_eq!(contacts.run_out(at(600), 9, |_| false), [SessionId(1)]);
+        assert_eq!(contacts.expire(at(599), 9, |_| false), []);
+        assert_eq!(contacts.expire(at(600), 9, |_| false), [SessionId(1)]);
     }
 }

@@ -1,15 +1,15 @@
-//! The task of one group on one server: it moves values between the replica, the journal, the
-//! network and the state, and decides nothing that they could decide.
+//! The task that runs one group on one server. It connects the replica, the journal, the network and the
+//! state, and leaves the decisions to them.
 //!
 //! ```text
 //!   inbox ──┐                ┌──> journal ──> durable ──┐
 //!   ticks ──┼──> replica ────┼──> peers                 │
-//!   durable ┘    ^  outputs  └──> state ──> answers     │
+//!   durable ┘    ^  outputs  └──> state ──> replies     │
 //!                └──────────────────────────────────────┘
 //! ```
 //!
-//! It never waits while it holds work: everything slow (disks, peers, images) is a future it polls
-//! or a helper task that reports through the inbox. So heartbeats go on while a disk stalls.
+//! The task never blocks. Slow work (disks, peers, images) runs in a future that it polls, or in a helper
+//! task that reports through the inbox. So heartbeats continue while a disk stalls.
 
 mod apply;
 mod config;
@@ -22,26 +22,26 @@ mod maps;
 mod peers;
 mod persisting;
 mod reads;
-mod rooms;
 pub mod snapshots;
+mod space;
 
 pub use config::DriverConfig;
 pub use peers::Channels;
 
 use super::contacts::Contacts;
+use super::disk_space::DiskUsage;
 use super::expired::ExpiredSessions;
-use super::handle::{Answering, Denied, Done, Handle, Input, Look, Seen};
+use super::handle::{ChangeReply, Denied, GroupHandle, GroupView, Input, ReadReply, Responder};
 use super::inbox::Inbox;
 use super::leases::Leases;
 use super::lock_waits::{LockWaits, WAITS_MAX};
 use super::members::MEMBERS_MAX;
 use super::opens::Opens;
+use super::recent_hashes::RecentHashes;
 use super::replica::{Notice, Output, Refusal, Replica};
-use super::room::Measured;
-use super::trail::Trail;
 use crate::back_pressure::BackPressure;
 use crate::state::State;
-use leasing::{Leasing, Passage, Proposal};
+use leasing::{ChangeInfo, Leasing, Proposal};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
@@ -52,8 +52,8 @@ use mooseng_storage::{Journal, Manifest, StreamId};
 use peers::Peers;
 use persisting::{Durable, Persisting};
 use reads::Reads;
-use rooms::Rooms;
 use snapshots::Snapshots;
+use space::GroupSpace;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -61,41 +61,41 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-/// What a group's task begins with.
-pub struct Beginning<E: Env> {
+/// The initial state and resources of a group's task.
+pub struct DriverInit<E: Env> {
     pub replica: Replica,
     pub state: State,
     /// The snapshot the state came from.
     pub manifest: Option<Manifest>,
     pub journal: Journal<E>,
     pub channels: Channels<E>,
-    /// Where snapshots lie.
+    /// The snapshot directory.
     pub directory: String,
-    /// What is free on the disk, and how long the journal's segments are.
-    pub disk: Arc<Measured>,
+    /// The disk's free space, which the server keeps up to date.
+    pub disk: Arc<DiskUsage>,
     pub segment_bytes: u64,
-    /// Shared by the groups of a journal that ends in doubt.
-    pub doubt: Option<Doubt>,
+    /// Set if the journal's tail is uncertain. Shared by all groups of the journal.
+    pub uncertain: Option<UncertainTail>,
 }
 
-/// How many groups have yet to account for the end of the journal they share.
+/// Counts the groups that have not yet resolved the uncertain tail of their shared journal.
 #[derive(Clone, Debug)]
-pub struct Doubt(Arc<AtomicUsize>);
+pub struct UncertainTail(Arc<AtomicUsize>);
 
-impl Doubt {
-    pub fn of(groups: usize) -> Self {
+impl UncertainTail {
+    pub fn new(groups: usize) -> Self {
         Self(Arc::new(AtomicUsize::new(groups)))
     }
 
-    /// One group has; says whether it was the last.
-    pub fn account(&self) -> bool {
+    /// Marks one group as resolved. Returns true if it was the last.
+    pub fn resolve_one(&self) -> bool {
         self.0.fetch_sub(1, Ordering::Relaxed) == 1
     }
 }
 
 enum Waiter {
-    Command(Answering<Done>, Passage),
-    Wish(Answering<u64>),
+    Command(Responder<ChangeReply>, ChangeInfo),
+    Membership(Responder<u64>),
 }
 
 pub struct Driver<E: Env> {
@@ -116,24 +116,24 @@ pub struct Driver<E: Env> {
     expired: ExpiredSessions,
     opens: Opens,
     leasing: Leasing,
-    lock_waits: LockWaits<Answering<Seen>>,
-    trail: Trail,
+    lock_waits: LockWaits<Responder<ReadReply>>,
+    recent_hashes: RecentHashes,
     clock: HybridClock,
     snapshots: Snapshots,
-    rooms: Rooms,
+    space: GroupSpace,
     back_pressure: BackPressure,
-    doubt: Option<Doubt>,
+    uncertain: Option<UncertainTail>,
     ticks: u64,
     last_tick: Instant,
-    /// A clock that is not believed when it jumps: only a planted bug looks at it.
+    /// A clock that ignores jumps. Only a planted bug uses it.
     smooth: Instant,
     deletion: maps::Deletion,
-    /// The applied index that was compared last.
+    /// The applied index whose state hash was last sent to followers for comparison.
     compared: u64,
     fenced: Option<String>,
-    /// The machine was asked to stop this server: nothing is done any more.
+    /// The server is halting, so the task does no more work.
     halted: bool,
-    /// The reason to end.
+    /// Once set, `run` returns this reason.
     ended: Option<String>,
 }
 
@@ -144,16 +144,25 @@ enum Wake {
 }
 
 impl<E: Env> Driver<E> {
-    pub fn new(env: E, config: Arc<DriverConfig>, beginning: Beginning<E>) -> (Self, Handle) {
-        let Beginning { replica, state, manifest, journal, channels, directory, disk, segment_bytes, doubt } =
-            beginning;
+    pub fn new(env: E, config: Arc<DriverConfig>, init: DriverInit<E>) -> (Self, GroupHandle) {
+        let DriverInit {
+            replica,
+            state,
+            manifest,
+            journal,
+            channels,
+            directory,
+            disk,
+            segment_bytes,
+            uncertain,
+        } = init;
         let inbox = Arc::new(Inbox::new(config.requests_max, config.messages_max));
-        let handle = Handle::new(replica.group(), inbox.clone());
+        let handle = GroupHandle::new(replica.group(), inbox.clone());
         let peers = Peers::new(env.clone(), channels, replica.group(), replica.id());
         let leasing = Leasing::new(Leases::new(config.leases, config.group.drift_ppm));
         let contacts = Contacts::new(config.session_lifetime, config.group.drift_ppm);
-        let mut trail = Trail::default();
-        trail.begin(replica.applied(), state.hash());
+        let mut recent_hashes = RecentHashes::default();
+        recent_hashes.begin(replica.applied(), state.hash());
         let lock_calls_max = config.lock_calls_max;
         let last_tick = env.clock().now();
         let back_pressure = BackPressure::new(config.back_pressure);
@@ -175,12 +184,12 @@ impl<E: Env> Driver<E> {
             expired: ExpiredSessions::default(),
             opens: Opens::default(),
             leasing,
-            lock_waits: LockWaits::new(Answering::is_canceled, lock_calls_max),
-            trail,
+            lock_waits: LockWaits::new(Responder::is_canceled, lock_calls_max),
+            recent_hashes,
             clock: HybridClock::default(),
-            rooms: Rooms::new(disk, segment_bytes),
+            space: GroupSpace::new(disk, segment_bytes),
             back_pressure,
-            doubt,
+            uncertain,
             ticks: 0,
             last_tick,
             smooth: last_tick,
@@ -193,7 +202,7 @@ impl<E: Env> Driver<E> {
         (driver, handle)
     }
 
-    /// The clock that leases are counted by.
+    /// The current time on the clock that measures leases.
     fn now(&self) -> Instant {
         let clock = self.env.clock();
         plant!(
@@ -203,12 +212,12 @@ impl<E: Env> Driver<E> {
         )
     }
 
-    /// Takes part until the replica is fenced; gives the reason.
+    /// Runs until the replica is fenced, and returns the reason.
     pub async fn run(mut self) -> String {
         let env = self.env.clone();
         self.begin();
         let tick = self.config.group.tick;
-        let mut alarm = pin!(env.clock().sleep_until(env.clock().now() + tick));
+        let mut timer = pin!(env.clock().sleep_until(env.clock().now() + tick));
         loop {
             self.pump();
             if self.halted {
@@ -217,10 +226,10 @@ impl<E: Env> Driver<E> {
             if let Some(reason) = self.ended.take() {
                 return reason;
             }
-            match poll_fn(|context| self.poll(context, alarm.as_mut())).await {
+            match poll_fn(|context| self.poll(context, timer.as_mut())).await {
                 Wake::Tick => {
                     self.tick();
-                    alarm.set(env.clock().sleep_until(env.clock().now() + tick));
+                    timer.set(env.clock().sleep_until(env.clock().now() + tick));
                 }
                 Wake::Durable(durable, position) => self.durable(durable, position),
                 Wake::Inbox => {}
@@ -229,7 +238,7 @@ impl<E: Env> Driver<E> {
         }
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, alarm: Pin<&mut impl Future<Output = ()>>) -> Poll<Wake> {
+    fn poll(&mut self, context: &mut Context<'_>, timer: Pin<&mut impl Future<Output = ()>>) -> Poll<Wake> {
         match self.persisting.poll(context) {
             Poll::Ready(Ok((durable, position))) => return Poll::Ready(Wake::Durable(durable, position)),
             Poll::Ready(Err(why)) => {
@@ -238,7 +247,7 @@ impl<E: Env> Driver<E> {
             }
             Poll::Pending => {}
         }
-        if alarm.poll(context).is_ready() {
+        if timer.poll(context).is_ready() {
             return Poll::Ready(Wake::Tick);
         }
         if self.persisting.len() < self.config.persisting_max && self.inbox.poll(context).is_ready() {
@@ -257,7 +266,7 @@ impl<E: Env> Driver<E> {
             vote: self.replica.vote(),
             last: self.replica.last(),
             applied: self.replica.applied(),
-            waits: self.replica.is_mute(),
+            waits: self.replica.is_inquiring(),
         });
         self.note_members();
         self.offer_recovered();
@@ -265,7 +274,7 @@ impl<E: Env> Driver<E> {
         self.replica.conclude(now);
     }
 
-    /// Takes what waits in the inbox, up to a limit.
+    /// Handles one batch of inputs from the inbox.
     fn drain(&mut self) {
         let tiny = self.env.buggify("group takes one input at a time");
         let count_max = if tiny { 1 } else { self.config.batch_inputs_max };
@@ -278,30 +287,32 @@ impl<E: Env> Driver<E> {
     fn input(&mut self, input: Input) {
         let now = self.now();
         match input {
-            // Nothing may be written behind the fence.
-            Input::Step { .. } | Input::Answered { .. } | Input::Taken(_) | Input::Fetched { .. }
+            // No record may follow the fence record in the journal.
+            Input::Step { .. } | Input::Answered { .. } | Input::SnapshotTaken(_) | Input::Fetched { .. }
                 if self.fenced.is_some() => {}
-            Input::Wish { reply, .. } if self.fenced.is_some() => drop(reply.send(Err(self.not_leader()))),
+            Input::Membership { reply, .. } if self.fenced.is_some() => {
+                drop(reply.send(Err(self.not_leader())))
+            }
             Input::Transfer { reply, .. } if self.fenced.is_some() => {
                 drop(reply.send(Err(self.not_leader())));
             }
             Input::Step { message, sent, echo, full } => {
-                self.peers.told(ReplicaId(message.from), full, now);
+                self.peers.on_message(ReplicaId(message.from), full, now);
                 self.step(message, sent, echo, now);
             }
             Input::Inquire { asker, reply } => {
                 let _ = reply.send(self.replica.answer());
                 if self.fenced.is_none() {
-                    self.replica.doubted(asker, now);
+                    self.replica.reset_progress(asker, now);
                 }
             }
-            Input::Propose { kind, dropped, open, reply } => self.proposed(kind, dropped, open, reply),
-            Input::Read(read) if self.reads.like(&read.asked) >= self.config.requests_max => {
-                probe!("too many questions under way");
+            Input::Propose { kind, client, open, reply } => self.on_proposal(kind, client, open, reply),
+            Input::Read(read) if self.reads.count_like(&read.request) >= self.config.requests_max => {
+                probe!("too many queries in flight");
                 drop(read.reply.send(Err(Denied::Overloaded)));
             }
             Input::Read(read) => self.reads.push(read),
-            Input::Wish { wish, reply } => self.wish(wish, reply),
+            Input::Membership { request, reply } => self.change_members(request, reply),
             Input::Transfer { target, reply } => {
                 let begun = self.hand_over_to(target, now).map_err(|refusal| self.denied(refusal));
                 let _ = reply.send(begun);
@@ -309,21 +320,21 @@ impl<E: Env> Driver<E> {
             Input::FindAnswer { session, sequence, reply } => {
                 drop(reply.send(self.find_answer(session, sequence)))
             }
-            Input::Look { reply } => {
-                let _ = reply.send(self.look());
+            Input::View { reply } => {
+                let _ = reply.send(self.view());
             }
             Input::Copy { reply } => {
-                let _ = reply.send((self.look(), self.state.clone()));
+                let _ = reply.send((self.view(), self.state.clone()));
             }
             Input::Serving { index } => self.snapshots.serving(index, now),
-            Input::Spoiled { index } => self.snapshots.spoiled(index),
-            Input::Answered { asked, answer } => self.answered(asked, answer),
-            Input::Taken(result) => self.snapshot_taken(result),
+            Input::SnapshotDamaged { index } => self.snapshots.mark_damaged(index),
+            Input::Answered { peer, answer } => self.answered(peer, answer),
+            Input::SnapshotTaken(result) => self.snapshot_taken(result),
             Input::Fetched { index, result } => self.snapshot_fetched(index, *result),
         }
     }
 
-    /// Carries out the replica's wishes until it has none.
+    /// Executes the replica's outputs until none is left.
     fn pump(&mut self) {
         if self.fenced.is_some() {
             return self.refuse_all();
@@ -332,7 +343,7 @@ impl<E: Env> Driver<E> {
         self.begin_reads();
         loop {
             while let Some(output) = self.replica.take(self.now()) {
-                self.carry_out(output);
+                self.execute(output);
                 if self.halted {
                     return;
                 }
@@ -340,21 +351,21 @@ impl<E: Env> Driver<E> {
                     return self.refuse_all();
                 }
             }
-            if !self.wake_up() && !self.go_on() {
+            if !self.resume_polls() && !self.retry_parked() {
                 self.finish_reads();
-                // What was given back with a question may be what a change waited for.
-                if !self.wake_up() && !self.go_on() && !self.go_on_deleting() {
+                // A poll may have returned a lease that a parked change waits for.
+                if !self.resume_polls() && !self.retry_parked() && !self.propose_deletions() {
                     break;
                 }
             }
             self.flush_proposals();
         }
-        self.tell_recalls();
+        self.send_recalls();
         self.report_unreachable();
         self.snapshot_if_due();
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn execute(&mut self, output: Output) {
         if !output.records.is_empty() {
             self.write(output.records, Durable::Output);
         }
@@ -382,7 +393,7 @@ impl<E: Env> Driver<E> {
                 let send = self.replica.persisted(position, now);
                 self.send(send);
             }
-            Durable::Checkpoint { index } => self.snapshot_pointed_to(index, position),
+            Durable::Checkpoint { index } => self.checkpoint_durable(index, position),
             Durable::Fence => self.ended = self.fenced.clone(),
         }
     }
@@ -401,7 +412,7 @@ impl<E: Env> Driver<E> {
             }
             Notice::SteppedDown { term } => {
                 self.env.note(Event::SteppedDown { group, replica, term: *term });
-                self.disappoint();
+                self.fail_in_flight();
                 let denied = self.not_leader();
                 self.leasing.refuse(&denied);
                 self.refuse_lock_waits(&denied);
@@ -412,7 +423,7 @@ impl<E: Env> Driver<E> {
             }
             Notice::Cleared { end, vouched } => {
                 self.env.note(Event::Cleared { group, replica, end: *end, vouched: *vouched });
-                self.settle();
+                self.resolve_tail();
             }
             Notice::Members => {
                 self.peers.learn(self.replica.members());
@@ -428,20 +439,20 @@ impl<E: Env> Driver<E> {
         self.env.note(Event::Members { group, replica, voters, learners });
     }
 
-    /// The doubt about the journal's end is over; the journal may say so from now on.
-    fn settle(&mut self) {
-        if !self.doubt.take().is_some_and(|doubt| doubt.account()) {
+    /// Records that this group has resolved the uncertain tail. The last group to do so notifies the journal.
+    fn resolve_tail(&mut self) {
+        if !self.uncertain.take().is_some_and(|uncertain| uncertain.resolve_one()) {
             return;
         }
         let (journal, env) = (self.journal.clone(), self.env.clone());
-        self.env.spawn("journal settled", async move {
-            if let Err(error) = journal.settle().await {
+        self.env.spawn("resolve journal tail", async move {
+            if let Err(error) = journal.resolve_tail().await {
                 env.halt(error.to_string());
             }
         });
     }
 
-    /// This replica differs from its group: it takes part no more under its number.
+    /// Permanently retires this replica id, because its state has diverged from the group's.
     fn fence(&mut self, reason: String) {
         let (group, replica) = (self.replica.group(), self.replica.id());
         if let Some(term) = self.replica.leads() {
@@ -458,9 +469,9 @@ impl<E: Env> Driver<E> {
         self.env.halt(format!("{}: {why}", self.replica.group()));
     }
 
-    fn look(&self) -> Look {
+    fn view(&self) -> GroupView {
         let leader = self.replica.leader();
-        Look {
+        GroupView {
             answer: self.replica.answer(),
             leader: leader.map(|leader| (leader, self.peers.address(leader))),
             committed: self.replica.committed(),
@@ -468,7 +479,7 @@ impl<E: Env> Driver<E> {
             snapshot: self.replica.checkpoint(),
             sessions: self.state.sessions_count() as u64,
             state_hash: self.state.hash(),
-            room: self.rooms.room(),
+            space_level: self.space.level(),
             loads: self.loads(),
         }
     }
@@ -479,22 +490,22 @@ impl<E: Env> Driver<E> {
         let (requests, messages) = self.inbox.waiting();
         [
             ("sessions", state.sessions_count() as u64, state.config().sessions_max),
-            ("answers kept for retries", state.answers_count() as u64, state.answers_max()),
-            ("requests that wait for their turn", requests as u64, requests_max),
-            ("messages that wait for their turn", messages as u64, self.config.messages_max as u64),
-            ("changes under way", self.under_way() as u64, requests_max),
-            ("extents of files", state.extents_count() as u64, self.extents_limit()),
-            ("sessions that wait for recalls", self.leasing.polls() as u64, state.config().sessions_max),
-            ("waits for file locks", self.lock_waits.len() as u64, WAITS_MAX as u64),
-            ("questions under way", self.reads.questions() as u64, requests_max),
-            ("sessions being kept alive", self.reads.keep_alives as u64, requests_max),
+            ("cached replies", state.answers_count() as u64, state.answers_max()),
+            ("queued requests", requests as u64, requests_max),
+            ("queued messages", messages as u64, self.config.messages_max as u64),
+            ("changes in flight", self.in_flight() as u64, requests_max),
+            ("file extents", state.extents_count() as u64, self.extents_limit()),
+            ("recall polls", self.leasing.polls() as u64, state.config().sessions_max),
+            ("file lock waiters", self.lock_waits.len() as u64, WAITS_MAX as u64),
+            ("queries in flight", self.reads.queries() as u64, requests_max),
+            ("keep-alives in flight", self.reads.keep_alives as u64, requests_max),
         ]
         .map(|(what, value, limit)| Load { what, value, limit })
         .to_vec()
     }
 
     fn not_leader(&self) -> Denied {
-        // Sent to a leader that is gone, a client would only find that out the slow way.
+        // Redirect only to a live leader. A dead one would cost the client a timeout.
         let leader = self.replica.live_leader(self.now()).filter(|leader| *leader != self.replica.id());
         Denied::NotLeader(leader.and_then(|leader| self.peers.address(leader)))
     }
@@ -504,7 +515,7 @@ impl<E: Env> Driver<E> {
             Refusal::NotLeader => self.not_leader(),
             Refusal::Busy => Denied::Overloaded,
             Refusal::TooManyMembers => Denied::Unavailable(format!(
-                "{} has {MEMBERS_MAX} replicas, the most there may be; remove one that is gone",
+                "{} already has the maximum of {MEMBERS_MAX} replicas; remove a dead replica first",
                 self.replica.group()
             )),
         }

@@ -1,21 +1,21 @@
-//! When a replica stands for election, and when it must not vote. Both are pure functions of what
-//! the replica was told; there are no dice here.
+//! Decides when a replica campaigns and when it must not vote. Both are deterministic functions of the
+//! replica's inputs.
 //!
-//! A vote is bound by two promises beyond raft's own:
-//! - Who answered a leader's message at moment m grants no vote before m + [`Promise::keep`]: the
-//!   leader's lease counts on it. raft-rs has a check of its own in ticks, but forgets it when it
-//!   hears of a higher term.
-//! - Who has just started may have answered a leader right before, so it grants no vote for one
-//!   election timeout. One that never answered anybody need not wait.
+//! A voter makes two promises in addition to Raft's rules:
+//! - After replying to a leader at time t, it grants no vote before t + [`Promise::duration`]. The
+//!   leader's lease depends on this. raft-rs has a similar tick-based check, but resets it when it
+//!   sees a higher term.
+//! - After a restart, it grants no vote for one election timeout, because it may have replied to a leader
+//!   just before. A new replica that has never replied need not wait.
 
-use mooseng_core::chance;
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::random;
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
-/// After how many ticks without a leader a replica stands for election in a term: a pure function
-/// of its arguments. `rank` is its place among the `voters` of its configuration; replicas that
-/// agree on that never draw the same number (as long as there are enough), so votes do not split.
+/// A replica's election timeout for a term, in ticks. `rank` is its position among the `voters` of its
+/// configuration. If the range is wide enough, replicas with the same configuration get distinct timeouts,
+/// which avoids split votes.
 pub fn timeout_ticks(
     seed: u64,
     group: GroupId,
@@ -24,51 +24,51 @@ pub fn timeout_ticks(
     voters: usize,
     range: (usize, usize),
 ) -> usize {
-    let (least, most) = range;
-    assert!(least <= most, "an empty range of election timeouts");
-    let places = most - least + 1;
-    let start = chance::mix(seed ^ chance::mix(group.0 ^ chance::mix(term))) as usize % places;
-    least + (start + rank * places / voters.max(1)) % places
+    let (min, max) = range;
+    assert!(min <= max, "an empty range of election timeouts");
+    let choices = max - min + 1;
+    let start = random::mix(seed ^ random::mix(group.0 ^ random::mix(term))) as usize % choices;
+    min + (start + rank * choices / voters.max(1)) % choices
 }
 
-/// The rank of a replica among the voters; one that is none stands behind them all.
+/// A replica's position among the voters. A non-voter ranks last.
 pub fn rank(voters: &[ReplicaId], replica: ReplicaId) -> usize {
     voters.iter().position(|voter| *voter == replica).unwrap_or(voters.len())
 }
 
-/// What binds a voter.
+/// Tracks the periods in which a voter has promised not to vote.
 #[derive(Clone, Debug)]
 pub struct Promise {
-    keep: Duration,
+    duration: Duration,
     started: Option<Instant>,
     wait: Duration,
     heard: Option<Instant>,
 }
 
 impl Promise {
-    /// `started`: when it came back from a life in which it may have promised something.
-    pub fn new(keep: Duration, started: Option<Instant>, wait: Duration) -> Self {
-        Self { keep, started, wait, heard: None }
+    /// `started`: the restart time, if an earlier incarnation may have made a promise.
+    pub fn new(duration: Duration, started: Option<Instant>, wait: Duration) -> Self {
+        Self { duration, started, wait, heard: None }
     }
 
-    /// A leader's message was answered.
+    /// Records a reply to a leader's message.
     pub fn heard(&mut self, now: Instant) {
         self.heard = Some(now);
     }
 
-    /// Was a leader heard of within the last `span`?
+    /// Whether a leader's message arrived within the last `span`.
     pub fn heard_within(&self, span: Duration, now: Instant) -> bool {
         self.heard.is_some_and(|heard| now < heard + span)
     }
 
-    pub fn restart_binds(&self, now: Instant) -> bool {
+    pub fn in_restart_wait(&self, now: Instant) -> bool {
         self.started.is_some_and(|started| now < started + self.wait)
     }
 
-    /// May a vote be granted? A transfer is asked for by the leader itself, which has given its
-    /// lease up; only a fresh start binds then.
+    /// Whether a vote may be granted. In a leadership transfer the leader has given up its lease, so only the
+    /// restart wait applies.
     pub fn allows(&self, transfer: bool, now: Instant) -> bool {
-        !self.restart_binds(now) && (transfer || !self.heard_within(self.keep, now))
+        !self.in_restart_wait(now) && (transfer || !self.heard_within(self.duration, now))
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn voters_of_one_configuration_never_wait_equally_long() {
+    fn voters_get_distinct_election_timeouts() {
         for (voters, term) in (1..=5).flat_map(|voters| (1..200).map(move |term| (voters, term))) {
             let drawn = |rank| timeout_ticks(7, GroupId(1), term, rank, voters, (9, 14));
             let mut all: Vec<usize> = (0..voters).map(drawn).collect();
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn promises_are_kept_for_their_time() {
+    fn votes_are_refused_until_the_promise_expires() {
         let ms = Duration::from_millis;
         let start = Instant::ZERO + ms(1_000);
         let mut promise = Promise::new(ms(345), Some(start), ms(700));

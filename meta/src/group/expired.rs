@@ -1,23 +1,23 @@
-//! The last answers of expired sessions. A client that was cut off learns from them which of its changes were
+//! The last replies of expired sessions. A client that was cut off learns from them which of its changes were
 //! applied, and repeats the others under a new session. Pure.
 //!
 //! Each replica fills this table as it applies the log. The table is not in snapshots: a replica may not know a
 //! session, but an expired session changes nothing any more, so what it knows is final.
 
-use crate::state::{AnswerKey, Recorded, State};
+use crate::state::{AnswerKey, CachedReply, State};
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::RequestFate;
 use mooseng_core::plant;
 use std::collections::VecDeque;
 
-/// Max remembered sessions and answers together: about 8 MiB.
+/// Max remembered sessions and replies together: about 8 MiB.
 const RECORDS_MAX: usize = 65_536;
 
 struct ExpiredSession {
     id: SessionId,
-    /// Answers below this sequence number were dropped before the session expired.
+    /// Replies below this sequence number were dropped before the session expired.
     low_water: u64,
-    answers: Vec<(u64, Recorded)>,
+    answers: Vec<(u64, CachedReply)>,
 }
 
 #[derive(Default)]
@@ -50,8 +50,8 @@ impl ExpiredSessions {
         };
         let answer = session.answers.iter().find(|(number, _)| *number == sequence);
         match plant!("applied-commit-repeated", answer, None) {
-            Some((_, Recorded { index, kept })) => {
-                RequestFate::Applied { outcome: kept.outcome(), index: *index }
+            Some((_, CachedReply { index, result })) => {
+                RequestFate::Applied { outcome: result.outcome(), index: *index }
             }
             None => RequestFate::NeverApplied,
         }

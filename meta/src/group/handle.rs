@@ -1,13 +1,12 @@
-//! What others may ask of a group's task, and how they are answered. The task takes the inputs in
-//! the order in which they came.
+//! The interface to a group's task: its inputs and replies. The task handles inputs in arrival order.
 
 use super::ambiguity::Answer;
+use super::disk_space::SpaceLevel;
 use super::inbox::{Full, Inbox, Lane};
-use super::leases::{Lent, Recalls};
+use super::leases::{Grant, Recalls};
 use super::lock_waits::LockWait;
 use super::members::{Members, Newcomer};
-use super::opens::{Meant, Saying};
-use super::room::Room;
+use super::opens::{AttachTarget, OpenUpdate};
 use super::stream;
 use crate::command::{CommandKind, Reply};
 use crate::state::State;
@@ -26,131 +25,131 @@ use std::time::Duration;
 /// Why a request was not served.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Denied {
-    /// Not carried out: somebody else leads, there if anybody knows.
+    /// Not executed: this replica does not lead. Carries the leader's address, if known.
     NotLeader(Option<Address>),
-    /// Not carried out: there is too much to do.
+    /// Not executed: the group is overloaded.
     Overloaded,
-    /// Not carried out: no entry of the log can hold it.
+    /// Not executed: the command does not fit in a log entry.
     TooLarge,
-    /// Not carried out: the tree would grow, and there is no room for that.
+    /// Not executed: the metadata disks, or the memory for file maps, are too full.
     NoSpace,
-    /// Not carried out: the bytes of the commit have to be stored on chunk servers first.
+    /// Not executed: the bytes of the commit have to be stored on chunk servers first.
     StoreFirst,
-    /// Not carried out: not now.
+    /// Not executed: a later retry may succeed.
     Unavailable(String),
-    /// Leadership was lost while it was under way.
+    /// Leadership was lost while the request was in flight. It may still take effect.
     Uncertain,
 }
 
-pub type Answering<T> = oneshot::Sender<Result<T, Denied>>;
+pub type Responder<T> = oneshot::Sender<Result<T, Denied>>;
 
-/// What a read saw.
+/// The result of a [`Read`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seen {
-    /// An outcome, the index up to which the state had applied the log, and the leases that come with it.
-    Outcome(Outcome, u64, Lent),
-    /// The session lives, and was granted this much from now on.
+pub enum ReadReply {
+    /// The outcome, the applied index of the state that was read, and the leases granted with it.
+    Outcome(Outcome, u64, Grant),
+    /// The session was renewed for this long.
     Alive(Duration),
-    /// The session has to attach: the leader, of this term, does not know what it has open.
-    Unattached(Box<Seen>, u64),
+    /// Wraps a reply if the session must attach: the leader of this term does not know its open files.
+    Unattached(Box<ReadReply>, u64),
     Recalls(Recalls),
     UnknownSession,
 }
 
-/// What is to be read, or told to the leader alone.
+/// A request that the leader serves without a log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Asked {
-    /// Only whether the session lives, and that it may live on.
+pub enum ReadRequest {
+    /// Checks that the session exists, and renews it.
     KeepAlive,
     Query {
         caller: Caller,
         query: Query,
         lease_wanted: bool,
-        /// With leases on a directory that is listed: leases on what is in it, too.
+        /// For a directory listing with a lease: also return the entries' attributes, with leases.
         attrs_wanted: bool,
     },
-    /// Waits for leases that are to be given back.
+    /// A long poll for lease recalls.
     Recalls(Poll),
     Open {
-        saying: Saying,
+        update: OpenUpdate,
         caller: Caller,
         inode: InodeId,
         access: Access,
-        /// The session may write to it.
+        /// Opens for writing.
         writes: bool,
     },
     Release {
-        saying: Saying,
+        update: OpenUpdate,
         inodes: Vec<InodeId>,
-        /// What was made open under these numbers.
+        /// Also releases the inodes that were created and opened under these update numbers.
         made: Vec<u64>,
     },
     Attach {
-        saying: Saying,
+        update: OpenUpdate,
         inodes: Vec<InodeId>,
-        /// Those of them that it may write to.
+        /// The subset of `inodes` that is open for writing.
         writes: BTreeSet<InodeId>,
-        meant: Meant,
+        target: AttachTarget,
     },
     /// Waits until a file lock is free.
     LockWait(LockWait),
 }
 
-impl Asked {
-    /// To refuse it would make an overload worse, and there are few of them.
-    pub fn is_vital(&self) -> bool {
+impl ReadRequest {
+    /// True for requests that keep a session alive. They are few, and refusing them would worsen an overload.
+    pub fn is_high_priority(&self) -> bool {
         matches!(self, Self::KeepAlive | Self::Recalls(_))
     }
 }
 
-/// Of which inodes a client has dropped what a change may change before it asked for it, and keeps nothing
-/// of that before it has the answer; and the epoch of the leases that it has on them.
+/// The client's state when it sent a change: its lease epoch, and the inodes whose affected cache entries it
+/// has invalidated. It does not cache those again before the reply arrives.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Dropped {
+pub struct ClientState {
     pub epoch: u64,
-    /// How many changes the client had given up.
+    /// How many changes the client had abandoned.
     pub given_up: u64,
     pub inodes: Vec<InodeId>,
-    /// An earlier attempt may be carried out.
-    pub in_doubt: bool,
+    /// An earlier attempt of this request may take effect.
+    pub uncertain: bool,
 }
 
-/// A command that was applied, or had been before.
+/// The result of an applied command, or of a retry of one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Done {
+pub struct ChangeReply {
     pub reply: Reply,
     pub index: u64,
-    pub lent: Lent,
-    /// What it made is open under the number that was wanted for it.
+    pub granted: Grant,
+    /// The created inode was opened under the requested update number.
     pub held: bool,
     /// For how long back pressure delays its client.
     pub pause: Duration,
 }
 
-impl Done {
-    /// It had been done before: nothing comes with it.
-    pub(super) fn told(reply: Reply, index: u64) -> Self {
-        Self { reply, index, lent: Lent::default(), held: false, pause: Duration::ZERO }
+impl ChangeReply {
+    /// A cached reply to a retry. It grants and opens nothing.
+    pub(super) fn cached(reply: Reply, index: u64) -> Self {
+        Self { reply, index, granted: Grant::default(), held: false, pause: Duration::ZERO }
     }
 }
 
 #[derive(Debug)]
 pub struct Read {
     pub session: SessionId,
-    pub asked: Asked,
-    pub reply: Answering<Seen>,
+    pub request: ReadRequest,
+    pub reply: Responder<ReadReply>,
 }
 
-/// A change of members that an operator, or a server that wants to take part, asks for.
+/// A membership change requested by an operator or a joining server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Wish {
+pub enum MemberRequest {
     Admit(Newcomer),
     Remove(ReplicaId),
 }
 
-/// How a group looks from one of its replicas.
+/// The status of a group as one of its replicas sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Look {
+pub struct GroupView {
     pub answer: Answer,
     pub leader: Option<(ReplicaId, Option<Address>)>,
     pub committed: u64,
@@ -158,21 +157,21 @@ pub struct Look {
     pub snapshot: u64,
     pub sessions: u64,
     pub state_hash: u128,
-    pub room: Room,
-    /// What there may be only so much of.
+    pub space_level: SpaceLevel,
+    /// Usage and limit of each bounded resource.
     pub loads: Vec<Load>,
 }
 
-/// A snapshot of this replica's own state is durable.
+/// A durable snapshot of this replica's own state.
 #[derive(Debug)]
-pub struct Taken {
+pub struct LocalSnapshot {
     pub manifest: Manifest,
     pub hash: u128,
     pub members: Members,
 }
 
-/// A snapshot was fetched and is durable here.
-pub struct Fetched {
+/// A snapshot that was fetched from a peer and is durable locally.
+pub struct FetchedSnapshot {
     pub manifest: Manifest,
     pub hash: u128,
     pub members: Members,
@@ -184,7 +183,7 @@ pub enum Input {
         message: Message,
         sent: u64,
         echo: u64,
-        /// Its disk has no room for a tree that grows.
+        /// The sender's disk is too full for the namespace to grow.
         full: bool,
     },
     Inquire {
@@ -193,58 +192,58 @@ pub enum Input {
     },
     Propose {
         kind: CommandKind,
-        dropped: Dropped,
-        open: Option<Saying>,
-        reply: Answering<Done>,
+        client: ClientState,
+        open: Option<OpenUpdate>,
+        reply: Responder<ChangeReply>,
     },
     Read(Read),
     FindAnswer {
         session: SessionId,
         sequence: u64,
-        reply: Answering<RequestFate>,
+        reply: Responder<RequestFate>,
     },
-    Wish {
-        wish: Wish,
-        reply: Answering<u64>,
+    Membership {
+        request: MemberRequest,
+        reply: Responder<u64>,
     },
     Transfer {
         target: ReplicaId,
-        reply: Answering<()>,
+        reply: Responder<()>,
     },
-    Look {
-        reply: oneshot::Sender<Look>,
+    View {
+        reply: oneshot::Sender<GroupView>,
     },
     Copy {
-        reply: oneshot::Sender<(Look, State)>,
+        reply: oneshot::Sender<(GroupView, State)>,
     },
-    /// Somebody is being given a piece of the snapshot of this index.
+    /// A peer is fetching a piece of the snapshot at this index.
     Serving {
         index: u64,
     },
-    /// The snapshot of this index no longer reads as it was written.
-    Spoiled {
+    /// The snapshot at this index is damaged on disk.
+    SnapshotDamaged {
         index: u64,
     },
-    /// Somebody answered an inquiry, or did not.
+    /// The result of an inquiry. `answer` is `None` if the call failed.
     Answered {
-        asked: ReplicaId,
+        peer: ReplicaId,
         answer: Option<Answer>,
     },
-    Taken(Result<Taken, String>),
+    SnapshotTaken(Result<LocalSnapshot, String>),
     Fetched {
         index: u64,
-        result: Box<Result<Fetched, String>>,
+        result: Box<Result<FetchedSnapshot, String>>,
     },
 }
 
-/// The way to a group's task.
+/// Sends requests to a group's task.
 #[derive(Clone)]
-pub struct Handle {
+pub struct GroupHandle {
     group: GroupId,
     inbox: Arc<Inbox<Input>>,
 }
 
-impl Handle {
+impl GroupHandle {
     pub fn new(group: GroupId, inbox: Arc<Inbox<Input>>) -> Self {
         Self { group, inbox }
     }
@@ -253,7 +252,7 @@ impl Handle {
         self.group
     }
 
-    /// A message of another replica, which may be lost.
+    /// Delivers a Raft message, or drops it if the inbox is full.
     pub fn step(&self, message: Message, sent: u64, echo: u64, full: bool) {
         let _ = self.inbox.put(Lane::Message, Input::Step { message, sent, echo, full });
     }
@@ -262,9 +261,9 @@ impl Handle {
         let _ = self.inbox.put(Lane::Message, Input::Serving { index });
     }
 
-    /// The snapshot of this index was found damaged when somebody asked for it.
-    pub fn spoiled(&self, index: u64) {
-        let _ = self.inbox.put(Lane::Message, Input::Spoiled { index });
+    /// Reports that the snapshot at this index was found damaged while a peer fetched it.
+    pub fn snapshot_damaged(&self, index: u64) {
+        let _ = self.inbox.put(Lane::Message, Input::SnapshotDamaged { index });
     }
 
     pub async fn inquire(&self, asker: ReplicaId) -> Result<Answer, Denied> {
@@ -274,62 +273,62 @@ impl Handle {
     }
 
     pub async fn propose(&self, kind: CommandKind) -> Result<(Reply, u64), Denied> {
-        let done = self.change(kind, Dropped::default(), None).await?;
+        let done = self.change(kind, ClientState::default(), None).await?;
         Ok((done.reply, done.index))
     }
 
-    /// The same, by somebody who may hold leases.
-    /// `open`: what it makes is to be open, as if it had been opened with this.
+    /// Like [`Self::propose`], for a client that may hold leases. If `open` is set, the inode that the change
+    /// creates is also opened.
     pub async fn change(
         &self,
         kind: CommandKind,
-        dropped: Dropped,
-        open: Option<Saying>,
-    ) -> Result<Done, Denied> {
-        self.ask(|reply| Input::Propose { kind, dropped, open, reply }).await
+        client: ClientState,
+        open: Option<OpenUpdate>,
+    ) -> Result<ChangeReply, Denied> {
+        self.ask(|reply| Input::Propose { kind, client, open, reply }).await
     }
 
-    pub async fn read(&self, session: SessionId, asked: Asked) -> Result<Seen, Denied> {
-        let lane = if asked.is_vital() { Lane::KeepAlive } else { Lane::Request };
-        self.ask_in(lane, |reply| Input::Read(Read { session, asked, reply })).await
+    pub async fn read(&self, session: SessionId, request: ReadRequest) -> Result<ReadReply, Denied> {
+        let lane = if request.is_high_priority() { Lane::KeepAlive } else { Lane::Request };
+        self.ask_in(lane, |reply| Input::Read(Read { session, request, reply })).await
     }
 
-    /// What became of a request of an expired session.
+    /// Looks up the outcome of a request of an expired session.
     pub async fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
         self.ask(|reply| Input::FindAnswer { session, sequence, reply }).await
     }
 
-    pub async fn keep_alive(&self, session: SessionId) -> Result<Seen, Denied> {
-        self.read(session, Asked::KeepAlive).await
+    pub async fn keep_alive(&self, session: SessionId) -> Result<ReadReply, Denied> {
+        self.read(session, ReadRequest::KeepAlive).await
     }
 
-    /// The index at which the change took effect.
-    pub async fn wish(&self, wish: Wish) -> Result<u64, Denied> {
-        self.ask(|reply| Input::Wish { wish, reply }).await
+    /// Changes the membership. Returns the log index at which the change took effect.
+    pub async fn change_members(&self, request: MemberRequest) -> Result<u64, Denied> {
+        self.ask(|reply| Input::Membership { request, reply }).await
     }
 
     pub async fn transfer(&self, target: ReplicaId) -> Result<(), Denied> {
         self.ask(|reply| Input::Transfer { target, reply }).await
     }
 
-    pub async fn look(&self) -> Result<Look, Denied> {
-        let (reply, look) = oneshot::channel();
-        self.put(Lane::Request, Input::Look { reply })?;
-        look.await.map_err(|_| stopped())
+    pub async fn view(&self) -> Result<GroupView, Denied> {
+        let (reply, view) = oneshot::channel();
+        self.put(Lane::Request, Input::View { reply })?;
+        view.await.map_err(|_| stopped())
     }
 
-    /// The state as it is now, which costs nothing to copy.
-    pub async fn copy(&self) -> Result<(Look, State), Denied> {
+    /// Returns the status and a cheap copy-on-write clone of the current state.
+    pub async fn copy(&self) -> Result<(GroupView, State), Denied> {
         let (reply, copy) = oneshot::channel();
         self.put(Lane::Report, Input::Copy { reply })?;
         copy.await.map_err(|_| stopped())
     }
 
-    async fn ask<T>(&self, input: impl FnOnce(Answering<T>) -> Input) -> Result<T, Denied> {
+    async fn ask<T>(&self, input: impl FnOnce(Responder<T>) -> Input) -> Result<T, Denied> {
         self.ask_in(Lane::Request, input).await
     }
 
-    async fn ask_in<T>(&self, lane: Lane, input: impl FnOnce(Answering<T>) -> Input) -> Result<T, Denied> {
+    async fn ask_in<T>(&self, lane: Lane, input: impl FnOnce(Responder<T>) -> Input) -> Result<T, Denied> {
         let (reply, answer) = oneshot::channel();
         self.put(lane, input(reply))?;
         answer.await.unwrap_or_else(|_| Err(Denied::Uncertain))
@@ -341,10 +340,10 @@ impl Handle {
 }
 
 fn stopped() -> Denied {
-    Denied::Unavailable("the group has stopped here".into())
+    Denied::Unavailable("the group has stopped on this server".into())
 }
 
-/// What a manifest says beyond storage's own.
+/// Decodes the state hash and the members from a snapshot's manifest.
 pub fn meta(manifest: &Manifest) -> Result<(u128, Members), String> {
     stream::decode_meta(&manifest.meta).map_err(|error| error.to_string())
 }

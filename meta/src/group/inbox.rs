@@ -1,6 +1,5 @@
-//! The queue into a group's task: many put in, one takes out. Requests and messages are counted
-//! apart, each with a limit, so that a flood of one does not drown the other; what the task's own
-//! helpers report is never refused, because the task asked for it.
+//! The multi-producer, single-consumer queue of a group's task. Each lane has its own limit, so that a flood
+//! in one cannot starve the others.
 
 use futures::task::AtomicWaker;
 use std::collections::VecDeque;
@@ -9,13 +8,13 @@ use std::task::{Context, Poll};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
-    /// Of clients and operators: refused when there are too many.
+    /// Requests of clients and operators. Refused when the lane is full.
     Request,
-    /// That sessions live: there are few, and they get through whatever else is asked.
+    /// Session keep-alives. They are few, and must get through during an overload.
     KeepAlive,
-    /// Of other replicas: lost when there are too many.
+    /// Messages of other replicas. Dropped when the lane is full.
     Message,
-    /// Of the group's own helpers.
+    /// Results of helper tasks. Never refused, because the group's task started the work.
     Report,
 }
 
@@ -68,7 +67,7 @@ impl<T> Inbox<T> {
         Ok(())
     }
 
-    /// How many requests and how many messages wait.
+    /// The number of queued requests and of queued messages.
     pub fn waiting(&self) -> (usize, usize) {
         let queue = self.lock();
         (queue.requests, queue.messages)
@@ -86,7 +85,7 @@ impl<T> Inbox<T> {
         Some(item)
     }
 
-    /// Is there something to take? If not, the task is woken when there is.
+    /// Ready if the queue is not empty. Otherwise the next `put` wakes the task.
     pub fn poll(&self, context: &Context<'_>) -> Poll<()> {
         self.waker.register(context.waker());
         if self.lock().items.is_empty() { Poll::Pending } else { Poll::Ready(()) }
@@ -98,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lanes_are_limited_apart_and_keep_their_order() {
+    fn lanes_have_separate_limits_and_preserve_order() {
         let inbox = Inbox::new(1, 2);
         assert_eq!(inbox.put(Lane::Request, 1), Ok(()));
         assert_eq!(inbox.put(Lane::Request, 2), Err(Full));
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_is_woken_by_the_first() {
+    fn the_first_item_wakes_the_consumer() {
         let inbox = Inbox::new(9, 9);
         let (waker, woken) = futures_test_waker();
         let context = Context::from_waker(&waker);

@@ -1,15 +1,14 @@
-//! The leader's lease: the right to answer reads without asking anybody.
+//! The leader lease, which lets the leader serve reads without contacting a quorum.
 //!
-//! Every message carries when its sender `sent` it, by the sender's own clock, and the `echo` of
-//! the last such moment that the receiver's messages carried. A voter that echoes a moment of this
-//! leader's has promised, at that moment or later, to grant no vote for a while
-//! ([`super::election::Promise`]). So from the earliest of the moments that a majority has echoed,
-//! nobody else can be elected for that while, and the leader's lease runs from there: never from
-//! when the answers arrived. Clocks never compare, only their speeds: the lease is shorter than
-//! the promise by more than the drift bound allows.
+//! Every message carries `sent`, a timestamp from the sender's clock, and `echo`, the last timestamp received
+//! from the peer. A voter that echoes a leader's timestamp has promised, at that time or later, not to vote
+//! for a fixed period ([`super::election::Promise`]). So no other leader can be elected for that period after
+//! the earliest timestamp in a majority of echoes. The lease starts at that timestamp, never at the arrival
+//! of the replies. Only clock rates matter, not offsets: the lease is shorter than the promise by more than
+//! the drift bound.
 //!
-//! The lease is forfeited for the rest of the term when a transfer of leadership begins: the
-//! message that makes the successor stand may be late, and a vote that it asks for breaks promises.
+//! Starting a leadership transfer forfeits the lease for the rest of the term: `MsgTimeoutNow` may arrive
+//! late, and the vote requests that it triggers override the promises.
 
 use super::members::Members;
 use mooseng_core::id::ReplicaId;
@@ -21,14 +20,14 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Lease {
     length: Duration,
-    /// Since when this replica leads; `None` while it does not.
+    /// When this replica became leader; `None` if it is not the leader.
     since: Option<Instant>,
     echoes: BTreeMap<ReplicaId, Instant>,
     forfeited: bool,
 }
 
 impl Lease {
-    /// A lease of `length` by a clock that may be wrong by `drift_ppm` millionths.
+    /// Creates a lease of `length`, shortened by the max clock drift in parts per million.
     pub fn new(length: Duration, drift_ppm: u32) -> Self {
         let length = length.saturating_sub(length * drift_ppm / 1_000_000);
         Self { length, since: None, echoes: BTreeMap::new(), forfeited: false }
@@ -49,23 +48,23 @@ impl Lease {
         plant!("lease-kept-over-transfer", self.forfeited = true, {});
     }
 
-    /// A voter echoed a moment, in a message of the term that is led.
+    /// Records a timestamp that a voter echoed in this leader's term.
     pub fn echoed(&mut self, voter: ReplicaId, echo: u64, now: Instant) {
-        let moment = plant!("lease-from-receive-time", Instant::from_nanos(echo), now);
-        // What lies in the future, or before this leadership, was not echoed but made up.
-        if self.since.is_none_or(|since| moment < since) || moment > now {
+        let sent = plant!("lease-from-receive-time", Instant::from_nanos(echo), now);
+        // A timestamp from the future or from before this leadership cannot be a real echo.
+        if self.since.is_none_or(|since| sent < since) || sent > now {
             return;
         }
-        let latest = self.echoes.entry(voter).or_insert(moment);
-        *latest = (*latest).max(moment);
+        let latest = self.echoes.entry(voter).or_insert(sent);
+        *latest = (*latest).max(sent);
     }
 
-    /// The last moment that a voter has echoed.
+    /// The latest timestamp that a voter has echoed.
     pub fn echo(&self, voter: ReplicaId) -> Option<Instant> {
         self.echoes.get(&voter).copied()
     }
 
-    /// Does it hold at this moment?
+    /// Whether the lease is valid at `now`.
     pub fn holds(&self, own: ReplicaId, members: &Members, now: Instant) -> bool {
         if self.since.is_none() {
             return false;
@@ -97,18 +96,18 @@ mod tests {
     }
 
     #[test]
-    fn it_counts_from_what_a_majority_echoed() {
+    fn lease_starts_at_the_timestamp_a_majority_echoed() {
         let mut lease = Lease::new(Duration::from_millis(340), 10_000);
         lease.begin(at(1_000));
         lease.echoed(ReplicaId(2), at(1_100).as_nanos(), at(1_200));
-        assert!(!lease.holds(OWN, &five(), at(1_200)), "two of five are no majority");
+        assert!(!lease.holds(OWN, &five(), at(1_200)), "two of five are not a majority");
         lease.echoed(ReplicaId(3), at(1_050).as_nanos(), at(1_200));
         assert!(lease.holds(OWN, &five(), at(1_386)));
         assert!(!lease.holds(OWN, &five(), at(1_387)), "340 ms less 1 % after 1,050 ms");
     }
 
     #[test]
-    fn it_is_not_made_of_other_leaderships_nor_of_the_future() {
+    fn stale_and_future_echoes_are_ignored() {
         let mut lease = Lease::new(Duration::from_millis(340), 0);
         lease.begin(at(1_000));
         for voter in [2, 3, 4] {
@@ -119,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_forfeits_it_until_the_next_term() {
+    fn transfer_forfeits_the_lease_until_the_next_term() {
         let mut lease = Lease::new(Duration::from_millis(340), 0);
         for start in [1_000, 2_000] {
             lease.begin(at(start));

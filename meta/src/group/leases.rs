@@ -1,20 +1,19 @@
-//! Which session holds a lease on which inode: the right to answer from what it was told of it, until
-//! it is asked to give the lease back, or has not been heard of for a while. Only a leader uses it,
-//! and it is lost with leadership; whoever leads next waits for those who may hold leases of an
-//! earlier leader.
+//! The leader's table of client leases. A lease lets a session serve an inode from its cache until the lease
+//! is recalled or expires. The table is lost with leadership, so a new leader waits for all sessions that may
+//! hold leases of an earlier one.
 //!
 //! ```text
-//!   question ──> granted ──────────────> recalled ──> acknowledged ──> (nobody for a while)
-//!                   └── the session's time runs out: all its leases, and its epoch, are over ──┘
+//!   query ─────> granted ──────────────> recalled ──> acknowledged ──> (not leased for a while)
+//!                   └── not renewed in time: all of the session's leases and its epoch end ────┘
 //! ```
 //!
-//! A client may miss any answer, and anything it says may come late or twice. So what it has dropped
-//! is believed only when it asks under an **epoch** that it was given after that: the client drops
-//! everything before it takes a new epoch on. After a change of leader it may claim leases of the last
-//! epoch instead, whose time has not run out: what it has written under them need not be stored at once.
+//! Replies may be lost, and requests may be delayed or duplicated. So the leader assumes that a client has
+//! dropped its cache only once it polls under a newer **epoch**: a client drops everything before it adopts
+//! an epoch. After a leader change it may instead claim unexpired leases of its last epoch, so that it need
+//! not write back dirty data at once.
 //!
-//! Time is an argument. A session's leases hold for a while after its last answered wait, which the
-//! client counts from before it asked, and this table from when it answers.
+//! Time is an argument. Each reply to a poll renews the session's leases. The client counts their duration
+//! from before it sent the poll, and this table from the reply.
 
 mod changes;
 pub mod touched;
@@ -22,7 +21,7 @@ pub mod touched;
 #[cfg(test)]
 mod tests;
 
-pub use changes::Changer;
+pub use changes::ClientChange;
 
 use super::opens::Opens;
 use changes::Changes;
@@ -34,18 +33,18 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The most inodes one session may hold leases on: beyond that it is given none.
+/// Max leases per session. Further ones are not granted.
 pub const LEASES_MAX: usize = 65_536;
-/// The most recalls in one answer.
+/// Max recalls in one reply.
 pub const RECALLS_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeasesConfig {
-    /// How long leases hold after the session that has them was last answered.
+    /// How long leases last after the last reply to a poll.
     pub lease: Duration,
-    /// How long a session waits for a recall at most: see [`Self::hold`].
+    /// Max time that a poll waits for a recall: see [`Self::hold`].
     pub hold: Duration,
-    /// How long nobody is given a lease on what was just recalled.
+    /// How long a recalled inode is not leased to any session.
     pub contended: Duration,
 }
 
@@ -60,51 +59,52 @@ impl Default for LeasesConfig {
 }
 
 impl LeasesConfig {
-    /// Leases are counted from when a session began to wait: most of their time has to be left then.
+    /// The poll timeout, at most a third of the lease, because clients count the lease from the start of the
+    /// poll.
     pub fn hold(&self) -> Duration {
         self.hold.min(self.lease / 3)
     }
 }
 
-/// On what a session holds leases from the moment of an answer on.
+/// The leases granted with a reply.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Lent {
-    /// 0 with no inodes.
+pub struct Grant {
+    /// May be 0 if `inodes` is empty.
     pub epoch: u64,
     pub inodes: Vec<InodeId>,
-    /// What those of them are like that the answer itself does not tell of.
+    /// Attributes of the leased inodes that the reply itself does not describe.
     pub attrs: Vec<Attr>,
-    /// The session may keep the contents of the file that it opens to itself, as long as its lease lasts.
+    /// The lease on the opened file is a delegation: the session may buffer writes while it lasts.
     pub delegated: bool,
 }
 
-/// What a session that waits is answered.
+/// The reply to a poll.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recalls {
     pub epoch: u64,
     /// The session has the leases that it claimed.
     pub claims_granted: bool,
-    /// The greatest number of a recall that the session was told of.
+    /// The highest recall number sent to the session.
     pub number: u64,
     pub inodes: Vec<InodeId>,
     pub lease: Duration,
 }
 
-/// What becomes of a session's wait.
+/// What the driver must do with a poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Polled {
-    /// It is answered at once.
+pub enum PollAction {
+    /// Reply immediately.
     Answer,
-    /// There is nothing to tell it now.
+    /// Hold the poll: no recall is pending.
     Wait,
-    /// It is none of the sessions that may hold leases: that has to be agreed on first.
-    Sleeps,
+    /// The session may not hold leases until a log entry enables caching for it.
+    Defer,
 }
 
 /// A session's lease on an inode.
 #[derive(Clone, Copy, Debug)]
 struct Lease {
-    /// Under which it was granted last.
+    /// The epoch of the latest grant.
     epoch: u64,
     /// The log index since which no other session has changed the inode: each of them would have had to wait until the
     /// lease was returned.
@@ -112,23 +112,23 @@ struct Lease {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Held {
-    /// 0: it has none.
+struct SessionLeases {
+    /// 0 if the session has no epoch.
     epoch: u64,
-    /// It has asked under its epoch, so it has nothing of an earlier one.
+    /// The session has polled under its epoch, so it caches nothing of an earlier one.
     confirmed: bool,
-    /// When its leases end; before it has any, how long it is waited for that it asks for them.
+    /// When the leases expire. For a new session, the deadline for its first poll.
     until: Instant,
-    /// It was proposed that it may hold none any more, and what becomes of that is not known yet.
-    resting: bool,
+    /// Disabling caching was proposed, and the outcome is not known yet.
+    disabling: bool,
     leases: BTreeMap<InodeId, Lease>,
-    /// Not acknowledged yet, by number and by inode.
+    /// Unacknowledged recalls, by number and by inode.
     recalls: BTreeMap<u64, InodeId>,
     recalled: BTreeMap<InodeId, u64>,
-    /// The number of its last recall, and the last that was acknowledged.
+    /// The number of the last recall.
     number: u64,
     acknowledged: u64,
-    /// How many changes its client has given up, as far as it said.
+    /// How many changes the client has reported as abandoned.
     given_up: u64,
     claims_granted: bool,
 }
@@ -136,31 +136,31 @@ struct Held {
 #[derive(Clone, Debug)]
 pub struct Leases {
     config: LeasesConfig,
-    /// By how much longer leases hold here than the client is told, because clocks drift.
+    /// Margin for clock drift: leases last this much longer here than on the client.
     grace: Duration,
-    /// Epochs of different leaders are different.
+    /// The last epoch issued. It contains the term, so different leaders issue different epochs.
     epoch: u64,
-    sessions: BTreeMap<SessionId, Held>,
+    sessions: BTreeMap<SessionId, SessionLeases>,
     holders: BTreeMap<InodeId, BTreeSet<SessionId>>,
-    /// They may hold leases of an earlier leader, up to a moment.
-    suspects: BTreeSet<SessionId>,
-    suspects_until: Instant,
+    /// Sessions that may hold leases of an earlier leader until `inherited_until`.
+    inherited: BTreeSet<SessionId>,
+    inherited_until: Instant,
     changes: Changes,
-    /// Nobody is given a lease on these before a moment; in the order of the moments, too.
+    /// Inodes that are not leased before the given time. `cooldowns` lists them in time order.
     contended: BTreeMap<InodeId, Instant>,
-    calming: VecDeque<(Instant, InodeId)>,
-    /// The contended inodes for which a change has waited in vain. Their pause lets its next attempt through.
+    cooldowns: VecDeque<(Instant, InodeId)>,
+    /// Contended inodes on which a change has timed out. Their cooldown lets its retry through.
     reserved: BTreeSet<InodeId>,
-    /// What is applied before this may hold changes that nobody looked at.
-    unwatched: u64,
-    /// Have these been told of everything?
-    called: BTreeSet<SessionId>,
-    /// Something is over that a change may have waited for.
-    stirred: bool,
+    /// Changes up to this log index may be untracked, so no lease is granted before it is applied.
+    untracked_until: u64,
+    /// Sessions with recalls that have not been sent yet.
+    unnotified: BTreeSet<SessionId>,
+    /// A parked change may have become unblocked.
+    retry_due: bool,
 }
 
 impl Recalls {
-    /// The same, telling nothing.
+    /// The same reply without any recalls.
     pub fn empty(self) -> Self {
         Self { number: 0, inodes: Vec::new(), ..self }
     }
@@ -168,7 +168,7 @@ impl Recalls {
 
 impl Leases {
     pub fn new(config: LeasesConfig, drift_ppm: u32) -> Self {
-        // As `Contacts` has it: the client's clock too slow, and this one too fast.
+        // Worst case, as in `Contacts`: the client's clock is slow and the leader's is fast.
         let grace = config.lease * (2 * drift_ppm) / (1_000_000 - drift_ppm.min(500_000));
         Self {
             config,
@@ -176,15 +176,15 @@ impl Leases {
             epoch: 0,
             sessions: BTreeMap::new(),
             holders: BTreeMap::new(),
-            suspects: BTreeSet::new(),
-            suspects_until: Instant::ZERO,
+            inherited: BTreeSet::new(),
+            inherited_until: Instant::ZERO,
             changes: Changes::default(),
             contended: BTreeMap::new(),
-            calming: VecDeque::new(),
+            cooldowns: VecDeque::new(),
             reserved: BTreeSet::new(),
-            unwatched: 0,
-            called: BTreeSet::new(),
-            stirred: false,
+            untracked_until: 0,
+            unnotified: BTreeSet::new(),
+            retry_due: false,
         }
     }
 
@@ -192,181 +192,187 @@ impl Leases {
         &self.config
     }
 
-    /// This replica leads in this term from now on, and these sessions keep answers.
+    /// Resets the table for a new term. `sessions` are those with caching enabled.
     pub fn lead(&mut self, term: u64, sessions: impl Iterator<Item = SessionId>, now: Instant) {
-        self.forget();
+        self.clear();
         self.epoch = term << 32;
-        self.sessions = sessions.map(|session| (session, Held::default())).collect();
-        self.suspects = self.sessions.keys().copied().collect();
-        self.suspects_until = now + self.config.lease + self.grace;
+        self.sessions = sessions.map(|session| (session, SessionLeases::default())).collect();
+        self.inherited = self.sessions.keys().copied().collect();
+        self.inherited_until = now + self.config.lease + self.grace;
     }
 
-    /// Leadership is over, and with it all that was known.
-    pub fn forget(&mut self) {
+    /// Clears the table when leadership ends.
+    pub fn clear(&mut self) {
         *self = Self {
             config: self.config,
             grace: self.grace,
-            suspects_until: self.suspects_until,
+            inherited_until: self.inherited_until,
             ..Self::new(self.config, 0)
         };
     }
 
-    /// A session may hold leases from now on; if it may already, that may have been asked for twice, and
-    /// what it holds it holds. `here` says that this leader let it, so it has no leases of
-    /// another. `last` is the end of the log: changes up to it were not looked at, if there
-    /// was nobody to look at them for.
-    pub fn began(&mut self, session: SessionId, here: bool, last: u64, now: Instant) {
+    /// Enables caching for a session. Idempotent: existing leases are kept.
+    ///
+    /// `here` means that this leader enabled it, so the session has no leases of another leader. `last` is
+    /// the end of the log: if no session was caching, the changes up to it are untracked.
+    pub fn enable_caching(&mut self, session: SessionId, here: bool, last: u64, now: Instant) {
         if self.sessions.is_empty() {
-            self.unwatched = self.unwatched.max(last);
+            self.untracked_until = self.untracked_until.max(last);
         }
-        if plant!("session-begins-anew", self.sessions.contains_key(&session), false) {
+        if plant!("enabling-caching-resets-leases", self.sessions.contains_key(&session), false) {
             probe!("a session may hold leases already");
         } else {
-            self.sessions.insert(session, Held { until: now + self.config.lease, ..Held::default() });
+            self.sessions.insert(
+                session,
+                SessionLeases { until: now + self.config.lease, ..SessionLeases::default() },
+            );
         }
         if !here {
-            self.suspects.insert(session);
+            self.inherited.insert(session);
         }
     }
 
-    /// It has given everything up, or its leases had run out before.
+    /// Removes a session whose leases were all returned or have expired.
     pub fn ended(&mut self, session: SessionId) {
-        self.stirred |= self.suspects.remove(&session);
-        self.called.remove(&session);
-        if let Some(held) = self.sessions.remove(&session) {
-            held.leases.keys().for_each(|inode| self.let_go(session, *inode));
+        self.retry_due |= self.inherited.remove(&session);
+        self.unnotified.remove(&session);
+        if let Some(entry) = self.sessions.remove(&session) {
+            entry.leases.keys().for_each(|inode| self.remove_holder(session, *inode));
         }
     }
 
-    /// Is there nobody who could hold a lease?
+    /// True if no session has caching enabled.
     pub fn is_idle(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// May it still answer from what it was told?
+    /// May the session still serve from its cache?
     pub fn is_alive(&self, session: SessionId, now: Instant) -> bool {
-        let suspect = self.suspects.contains(&session) && now < self.suspects_until;
-        suspect || self.sessions.get(&session).is_some_and(|held| held.epoch != 0 && now < held.until)
+        let inherited = self.inherited.contains(&session) && now < self.inherited_until;
+        inherited || self.sessions.get(&session).is_some_and(|entry| entry.epoch != 0 && now < entry.until)
     }
 
-    /// May it hold leases? A session that may not keeps nothing of the files that it has open.
+    /// May the session hold leases? If not, it caches nothing of its open files.
     pub fn may_hold(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session)
     }
 
-    /// Is it one of the sessions that may hold leases, and stays one?
-    pub fn knows(&self, session: SessionId) -> bool {
-        self.sessions.get(&session).is_some_and(|held| !held.resting)
+    /// Is caching enabled for the session, and not being disabled?
+    pub fn is_caching(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|entry| !entry.disabling)
     }
 
-    /// Sessions whose leases have run out, as those of the dead have: it is to be agreed on that they hold
-    /// none, so that whoever leads next does not wait for them. They are given none until it is known what
-    /// becomes of that ([`Self::ended`], [`Self::stays`]), and not named again: if it were agreed on once
-    /// more when they hold leases again, nobody would wait for those.
-    pub fn rest(&mut self, now: Instant, count_max: usize) -> Vec<SessionId> {
-        let asleep = |(session, held): (&SessionId, &Held)| {
-            let over = plant!("session-rests-with-leases", now >= held.until, true)
-                && plant!("session-rests-twice", !held.resting, true);
-            let alive = plant!("session-rests-with-leases", self.is_alive(*session, now), false);
-            (over && !alive).then_some(*session)
+    /// Selects sessions whose leases have expired. The caller proposes to disable their caching, so that the
+    /// next leader does not wait for them.
+    ///
+    /// Until the outcome is known ([`Self::ended`], [`Self::cancel_disable`]) they get no leases and are not
+    /// selected again. A duplicate entry could apply after they hold new leases, and no change would wait for
+    /// those.
+    pub fn begin_disable(&mut self, now: Instant, count_max: usize) -> Vec<SessionId> {
+        let idle = |(session, entry): (&SessionId, &SessionLeases)| {
+            let expired = plant!("caching-disabled-with-leases", now >= entry.until, true)
+                && plant!("caching-disabled-twice", !entry.disabling, true);
+            let alive = plant!("caching-disabled-with-leases", self.is_alive(*session, now), false);
+            (expired && !alive).then_some(*session)
         };
-        let asleep: Vec<SessionId> = self.sessions.iter().filter_map(asleep).take(count_max).collect();
-        for session in &asleep {
-            if let Some(held) = self.sessions.get_mut(session) {
-                held.resting = true;
+        let idle: Vec<SessionId> = self.sessions.iter().filter_map(idle).take(count_max).collect();
+        for session in &idle {
+            if let Some(entry) = self.sessions.get_mut(session) {
+                entry.disabling = true;
             }
         }
-        asleep
+        idle
     }
 
-    /// It will not be agreed on that it holds no leases any more.
-    pub fn stays(&mut self, session: SessionId) {
-        if let Some(held) = self.sessions.get_mut(&session) {
-            held.resting = false;
+    /// Undoes [`Self::begin_disable`] after the proposal has failed.
+    pub fn cancel_disable(&mut self, session: SessionId) {
+        if let Some(entry) = self.sessions.get_mut(&session) {
+            entry.disabling = false;
         }
     }
 
-    /// A session waits for recalls. It acknowledges those up to a number.
-    pub fn poll(&mut self, session: SessionId, poll: &Poll, now: Instant) -> Polled {
-        self.lapse(session, now);
-        let held = self.sessions.get_mut(&session).filter(|held| !held.resting);
-        let Some(held) = held else { return Polled::Sleeps };
-        held.given_up = held.given_up.max(poll.given_up);
-        if poll.epoch == 0 || poll.epoch != held.epoch {
+    /// Handles a poll, which acknowledges recalls up to a number and waits for new ones.
+    pub fn poll(&mut self, session: SessionId, poll: &Poll, now: Instant) -> PollAction {
+        self.expire_if_due(session, now);
+        let entry = self.sessions.get_mut(&session).filter(|entry| !entry.disabling);
+        let Some(entry) = entry else { return PollAction::Defer };
+        entry.given_up = entry.given_up.max(poll.given_up);
+        if poll.epoch == 0 || poll.epoch != entry.epoch {
             probe!("a session begins a new epoch of leases");
             self.epoch += 1;
-            (held.epoch, held.confirmed, held.claims_granted) = (self.epoch, false, false);
-            if plant!("session-believed-before-it-confirms", false, true) {
+            (entry.epoch, entry.confirmed, entry.claims_granted) = (self.epoch, false, false);
+            if plant!("epoch-confirmed-early", false, true) {
                 self.confirm(session);
             }
-            return Polled::Answer;
+            return PollAction::Answer;
         }
-        if !held.confirmed {
+        if !entry.confirmed {
             let granted = self.grant_claims(session, poll, now);
             self.confirm(session);
             if granted {
-                return Polled::Answer;
+                return PollAction::Answer;
             }
         }
         self.acknowledge(session, poll.acknowledged);
         self.take_returned(session, poll);
-        let told = self.sessions.get(&session).is_none_or(|held| held.recalls.is_empty());
-        if told { Polled::Wait } else { Polled::Answer }
+        let no_recalls = self.sessions.get(&session).is_none_or(|entry| entry.recalls.is_empty());
+        if no_recalls { PollAction::Wait } else { PollAction::Answer }
     }
 
-    /// A session that waits is answered now, and its leases are renewed.
+    /// Builds the reply to a session's poll, and renews its leases.
     pub fn answer(&mut self, session: SessionId, now: Instant) -> Recalls {
-        self.called.remove(&session);
+        self.unnotified.remove(&session);
         let lease = self.config.lease;
-        let Some(held) = self.sessions.get_mut(&session) else {
+        let Some(entry) = self.sessions.get_mut(&session) else {
             return Recalls { epoch: 0, claims_granted: false, number: 0, inodes: Vec::new(), lease };
         };
         let until = now + lease + self.grace;
-        held.until = plant!("renewal-not-counted", until, if held.confirmed { held.until } else { until });
-        let told = held.recalls.iter().take(if held.confirmed { RECALLS_MAX } else { 0 });
-        let (mut number, mut inodes) = (held.acknowledged, Vec::new());
-        for (recall, inode) in told {
+        entry.until = plant!("renewal-not-counted", until, if entry.confirmed { entry.until } else { until });
+        let pending = entry.recalls.iter().take(if entry.confirmed { RECALLS_MAX } else { 0 });
+        let (mut number, mut inodes) = (entry.acknowledged, Vec::new());
+        for (recall, inode) in pending {
             number = *recall;
             inodes.push(*inode);
         }
-        Recalls { epoch: held.epoch, claims_granted: held.claims_granted, number, inodes, lease }
+        Recalls { epoch: entry.epoch, claims_granted: entry.claims_granted, number, inodes, lease }
     }
 
-    /// The sessions that there is something new to tell.
-    pub fn take_called(&mut self) -> BTreeSet<SessionId> {
-        std::mem::take(&mut self.called)
+    /// Takes the sessions that have unsent recalls.
+    pub fn take_unnotified(&mut self) -> BTreeSet<SessionId> {
+        std::mem::take(&mut self.unnotified)
     }
 
-    /// Gives a session leases on these, as far as may be: the state told of them is the newest, or
-    /// nobody changes it. `applied`: the log index of that state.
+    /// Grants leases on those inodes that are not being changed, recalled or contended. `applied` is the log
+    /// index of the state that the reply was read from.
     pub fn grant(
         &mut self,
         session: SessionId,
         inodes: impl IntoIterator<Item = InodeId>,
         applied: u64,
         now: Instant,
-    ) -> Lent {
-        self.calm_down(now);
-        let Some(held) = self.sessions.get_mut(&session) else { return Lent::default() };
-        if held.epoch == 0 || now >= held.until || applied < self.unwatched {
-            return Lent::default();
+    ) -> Grant {
+        self.expire_cooldowns(now);
+        let Some(entry) = self.sessions.get_mut(&session) else { return Grant::default() };
+        if entry.epoch == 0 || now >= entry.until || applied < self.untracked_until {
+            return Grant::default();
         }
-        let epoch = held.epoch;
-        let mut lent = Lent { epoch, ..Lent::default() };
+        let epoch = entry.epoch;
+        let mut granted = Grant { epoch, ..Grant::default() };
         for inode in inodes {
-            let changing = plant!("lease-granted-while-changing", self.changes.touch(inode), false);
-            let full = held.leases.len() >= LEASES_MAX && !held.leases.contains_key(&inode);
-            if changing || full || held.recalled.contains_key(&inode) || self.contended.contains_key(&inode) {
+            let changing = plant!("lease-granted-while-changing", self.changes.is_touched(inode), false);
+            let full = entry.leases.len() >= LEASES_MAX && !entry.leases.contains_key(&inode);
+            if changing || full || entry.recalled.contains_key(&inode) || self.contended.contains_key(&inode)
+            {
                 continue;
             }
-            held.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch;
+            entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch;
             self.holders.entry(inode).or_default().insert(session);
-            lent.inodes.push(inode);
+            granted.inodes.push(inode);
         }
-        lent
+        granted
     }
 
-    /// Ends the pause in which a recalled inode is not leased. The next recall starts another one.
+    /// Ends the cooldown in which a recalled inode is not leased. The next recall starts another one.
     pub fn end_contention(&mut self, inode: InodeId) {
         if !self.reserved.contains(&inode) {
             self.contended.remove(&inode);
@@ -374,8 +380,8 @@ impl Leases {
     }
 
     /// A change has waited too long for leases, and its client will send it again.
-    pub fn sent_back(&mut self, number: u64) {
-        let touched = self.over(number);
+    pub fn timed_out(&mut self, number: u64) {
+        let touched = self.finish(number);
         self.reserved.extend(touched.into_iter().filter(|inode| self.contended.contains_key(inode)));
     }
 
@@ -385,41 +391,47 @@ impl Leases {
 
     /// The epoch of a session, 0 if it has none.
     pub fn epoch(&self, session: SessionId) -> u64 {
-        self.sessions.get(&session).map_or(0, |held| held.epoch)
+        self.sessions.get(&session).map_or(0, |entry| entry.epoch)
     }
 
-    /// Is anything over that a change may have waited for?
-    pub fn take_stirred(&mut self) -> bool {
-        std::mem::take(&mut self.stirred)
+    /// Returns whether parked changes should be retried, and clears the flag.
+    pub fn take_retry_due(&mut self) -> bool {
+        std::mem::take(&mut self.retry_due)
     }
 
-    /// Changes that wait look again.
-    pub fn stir(&mut self) {
-        self.stirred = true;
+    /// Requests a retry of the parked changes.
+    pub fn request_retry(&mut self) {
+        self.retry_due = true;
     }
 
-    /// Does nobody hold a lease on this, nor may? If somebody does, it is recalled.
+    /// Returns true if no session can hold a lease on the inode. Recalls any known leases.
     pub fn is_free(&mut self, inode: InodeId, now: Instant) -> bool {
-        !self.is_suspecting(now) && self.recall_all(inode, None, now)
+        !self.has_inherited_leases(now) && self.recall_all(inode, None, now)
     }
 
-    /// A session opens a file. Takes the lease on it back from the others that may cache its contents, or have data
-    /// that are not written back. Says whether none of them has it any more.
-    pub fn take_back(&mut self, opens: &Opens, session: SessionId, inode: InodeId, now: Instant) -> bool {
-        if plant!("open-ignores-earlier-delegations", self.is_suspecting(now), false) {
+    /// Recalls the leases that conflict with an open: those of other sessions that may cache the file's
+    /// contents or have dirty data. Returns true if none is left.
+    pub fn recall_for_open(
+        &mut self,
+        opens: &Opens,
+        session: SessionId,
+        inode: InodeId,
+        now: Instant,
+    ) -> bool {
+        if plant!("open-ignores-earlier-delegations", self.has_inherited_leases(now), false) {
             probe!("open waits for delegations of an earlier leader");
             return false;
         }
-        let rivals = opens.rivals(session, inode);
-        // Of a session that has not told yet what it has open, only the leases are known that it claimed.
+        let conflicting = opens.conflicting(session, inode);
+        // The open files of an unattached session are unknown, so any lease that it has claimed may conflict.
         let unknown =
             |holder: &SessionId| plant!("open-overlooks-claimed-leases", !opens.is_attached(*holder), false);
         let holders = self.holders.get(&inode).into_iter().flatten().copied();
         let others =
-            holders.filter(|holder| *holder != session && (rivals.contains(holder) || unknown(holder)));
+            holders.filter(|holder| *holder != session && (conflicting.contains(holder) || unknown(holder)));
         let mut free = true;
         for holder in others.collect::<Vec<_>>() {
-            if !self.lapse(holder, now) {
+            if !self.expire_if_due(holder, now) {
                 self.recall(holder, inode, now);
                 free = false;
             }
@@ -427,22 +439,22 @@ impl Leases {
         free
     }
 
-    /// May somebody hold leases that this leader knows nothing of?
-    fn is_suspecting(&mut self, now: Instant) -> bool {
-        if !self.suspects.is_empty() && now >= self.suspects_until {
-            probe!("leases of an earlier leader have run out");
-            self.suspects.clear();
+    /// May any session still hold leases of an earlier leader?
+    fn has_inherited_leases(&mut self, now: Instant) -> bool {
+        if !self.inherited.is_empty() && now >= self.inherited_until {
+            probe!("leases of an earlier leader have expired");
+            self.inherited.clear();
         }
-        !self.suspects.is_empty()
+        !self.inherited.is_empty()
     }
 
-    /// Takes a lease back from everybody but `own`; says whether nobody else has it any more.
+    /// Recalls the inode from all sessions except `own`. Returns true if no other holder is left.
     fn recall_all(&mut self, inode: InodeId, own: Option<SessionId>, now: Instant) -> bool {
         let holders: Vec<SessionId> = self.holders.get(&inode).into_iter().flatten().copied().collect();
         let mut free = true;
         for session in holders {
-            // It keeps its lease: what else it was told stays true.
-            if own == Some(session) || self.lapse(session, now) {
+            // The changing session keeps its lease: the rest of its cache stays valid.
+            if own == Some(session) || self.expire_if_due(session, now) {
                 continue;
             }
             self.recall(session, inode, now);
@@ -452,70 +464,72 @@ impl Leases {
     }
 
     fn recall(&mut self, session: SessionId, inode: InodeId, now: Instant) {
-        let Some(held) = self.sessions.get_mut(&session) else { return };
-        if held.recalled.contains_key(&inode) {
+        let Some(entry) = self.sessions.get_mut(&session) else { return };
+        if entry.recalled.contains_key(&inode) {
             return;
         }
         probe!("lease recalled");
-        held.number += 1;
-        held.recalls.insert(held.number, inode);
-        held.recalled.insert(inode, held.number);
-        self.called.insert(session);
+        entry.number += 1;
+        entry.recalls.insert(entry.number, inode);
+        entry.recalled.insert(inode, entry.number);
+        self.unnotified.insert(session);
         if self.config.contended > Duration::ZERO {
-            let calm = now + self.config.contended;
-            self.contended.insert(inode, calm);
-            self.calming.push_back((calm, inode));
+            let until = now + self.config.contended;
+            self.contended.insert(inode, until);
+            self.cooldowns.push_back((until, inode));
         }
     }
 
-    /// What was recalled up to this number is given back.
+    /// Releases the leases of all recalls up to this number.
     fn acknowledge(&mut self, session: SessionId, number: u64) {
-        let Some(held) = self.sessions.get_mut(&session) else { return };
-        held.acknowledged = held.acknowledged.max(number.min(held.number));
-        let left = held.recalls.split_off(&(held.acknowledged + 1));
-        let over = std::mem::replace(&mut held.recalls, left);
-        for inode in over.into_values() {
-            if let Some(held) = self.sessions.get_mut(&session) {
-                held.recalled.remove(&inode);
+        let Some(entry) = self.sessions.get_mut(&session) else { return };
+        entry.acknowledged = entry.acknowledged.max(number.min(entry.number));
+        let left = entry.recalls.split_off(&(entry.acknowledged + 1));
+        let returned = std::mem::replace(&mut entry.recalls, left);
+        for inode in returned.into_values() {
+            if let Some(entry) = self.sessions.get_mut(&session) {
+                entry.recalled.remove(&inode);
             }
             self.release(session, inode);
         }
     }
 
-    /// Some recalls are dealt with before earlier ones, whose data take longer to be stored.
+    /// Releases leases that were returned out of order, because earlier recalls take longer to write back.
     fn take_returned(&mut self, session: SessionId, poll: &Poll) {
         for inode in &poll.returned {
-            let Some(held) = self.sessions.get_mut(&session) else { return };
-            // It may have been granted and recalled again since the client said so.
-            let Some(number) = held.recalled.get(inode).copied().filter(|number| *number <= poll.told) else {
+            let Some(entry) = self.sessions.get_mut(&session) else { return };
+            // The lease may have been granted and recalled again since the client sent this poll.
+            let Some(number) = entry.recalled.get(inode).copied().filter(|number| *number <= poll.received)
+            else {
                 continue;
             };
             probe!("a lease is returned before others that were recalled earlier");
-            held.recalled.remove(inode);
-            held.recalls.remove(&number);
+            entry.recalled.remove(inode);
+            entry.recalls.remove(&number);
             self.release(session, *inode);
         }
     }
 
-    /// Gives the session what it claims: this leader still waits for it, or knows that it has the leases. Otherwise
-    /// another session may have been granted a conflicting lease.
+    /// Grants the claimed leases if this leader still waits for the session, or knows that it holds them.
+    /// Otherwise another session may have been granted a conflicting lease.
     fn grant_claims(&mut self, session: SessionId, poll: &Poll, now: Instant) -> bool {
-        let waited_for = self.suspects.contains(&session) && now < self.suspects_until;
+        let waited_for = self.inherited.contains(&session) && now < self.inherited_until;
         let waited_for = plant!("late-claims-granted", waited_for, true);
         let Some(claims) = poll.claims.as_ref().filter(|claims| claims.len() <= CLAIMS_MAX) else {
             return false;
         };
-        let Some(held) = self.sessions.get_mut(&session) else { return false };
-        if !waited_for && !claims.keys().all(|inode| held.leases.contains_key(inode)) {
+        let Some(entry) = self.sessions.get_mut(&session) else { return false };
+        if !waited_for && !claims.keys().all(|inode| entry.leases.contains_key(inode)) {
             return false;
         }
         probe!("leases of an earlier epoch claimed");
-        held.claims_granted = true;
-        let epoch = held.epoch;
+        entry.claims_granted = true;
+        let epoch = entry.epoch;
         for (inode, since) in claims {
-            let lease = held.leases.entry(*inode).or_insert(Lease { epoch, since: *since });
+            let lease = entry.leases.entry(*inode).or_insert(Lease { epoch, since: *since });
             lease.epoch = epoch;
-            // An earlier leader granted it. What this one has granted itself, it knows better.
+            // Trust the claimed index only for an earlier leader's lease. This leader knows that of its own
+            // grants.
             if waited_for {
                 lease.since = lease.since.min(*since);
             }
@@ -527,54 +541,54 @@ impl Leases {
     /// Has the session held its lease on this since that log index, without a break? A lease that was recalled is held
     /// until it is returned. No other session has changed the file since then.
     pub fn is_held_since(&self, session: SessionId, inode: InodeId, index: u64, now: Instant) -> bool {
-        let held = self.sessions.get(&session).filter(|held| held.epoch != 0 && now < held.until);
-        let lease = held.and_then(|held| held.leases.get(&inode));
+        let entry = self.sessions.get(&session).filter(|entry| entry.epoch != 0 && now < entry.until);
+        let lease = entry.and_then(|entry| entry.leases.get(&inode));
         let unbroken = lease.is_some_and(|lease| lease.since <= index);
         plant!("fence-not-logged", unbroken, true)
     }
 
-    /// The session has taken its epoch on, and has nothing of any before.
+    /// Records that the session has adopted its epoch, and drops its leases of earlier epochs.
     fn confirm(&mut self, session: SessionId) {
-        self.stirred |= self.suspects.remove(&session);
-        let Some(held) = self.sessions.get_mut(&session) else { return };
-        held.confirmed = true;
-        let epoch = held.epoch;
+        self.retry_due |= self.inherited.remove(&session);
+        let Some(entry) = self.sessions.get_mut(&session) else { return };
+        entry.confirmed = true;
+        let epoch = entry.epoch;
         let old: Vec<InodeId> =
-            held.leases.iter().filter(|(_, lease)| lease.epoch != epoch).map(|(inode, _)| *inode).collect();
+            entry.leases.iter().filter(|(_, lease)| lease.epoch != epoch).map(|(inode, _)| *inode).collect();
         for inode in &old {
-            held.leases.remove(inode);
-            if let Some(number) = held.recalled.remove(inode) {
-                held.recalls.remove(&number);
+            entry.leases.remove(inode);
+            if let Some(number) = entry.recalled.remove(inode) {
+                entry.recalls.remove(&number);
             }
         }
-        old.iter().for_each(|inode| self.let_go(session, *inode));
+        old.iter().for_each(|inode| self.remove_holder(session, *inode));
     }
 
-    /// True if the session's time is up: it has no leases any more, and no epoch.
-    fn lapse(&mut self, session: SessionId, now: Instant) -> bool {
-        let Some(held) = self.sessions.get_mut(&session) else { return true };
-        if held.epoch == 0 || now < held.until {
-            return held.epoch == 0;
+    /// Drops the session's leases and epoch if they have expired. Returns true if it has no epoch now.
+    fn expire_if_due(&mut self, session: SessionId, now: Instant) -> bool {
+        let Some(entry) = self.sessions.get_mut(&session) else { return true };
+        if entry.epoch == 0 || now < entry.until {
+            return entry.epoch == 0;
         }
-        probe!("leases run out");
-        let leases = std::mem::take(&mut held.leases);
-        held.recalls.clear();
-        held.recalled.clear();
-        held.epoch = plant!("epoch-outlives-its-leases", 0, held.epoch);
-        self.stirred = true;
-        leases.keys().for_each(|inode| self.let_go(session, *inode));
+        probe!("leases expire");
+        let leases = std::mem::take(&mut entry.leases);
+        entry.recalls.clear();
+        entry.recalled.clear();
+        entry.epoch = plant!("epoch-outlives-its-leases", 0, entry.epoch);
+        self.retry_due = true;
+        leases.keys().for_each(|inode| self.remove_holder(session, *inode));
         true
     }
 
     fn release(&mut self, session: SessionId, inode: InodeId) {
-        let Some(held) = self.sessions.get_mut(&session) else { return };
-        if held.leases.remove(&inode).is_some() {
-            self.let_go(session, inode);
+        let Some(entry) = self.sessions.get_mut(&session) else { return };
+        if entry.leases.remove(&inode).is_some() {
+            self.remove_holder(session, inode);
         }
     }
 
-    fn let_go(&mut self, session: SessionId, inode: InodeId) {
-        self.stirred = true;
+    fn remove_holder(&mut self, session: SessionId, inode: InodeId) {
+        self.retry_due = true;
         if let Some(holders) = self.holders.get_mut(&inode) {
             holders.remove(&session);
             if holders.is_empty() {
@@ -583,12 +597,12 @@ impl Leases {
         }
     }
 
-    fn calm_down(&mut self, now: Instant) {
-        while let Some((calm, inode)) = self.calming.front().copied()
-            && calm <= now
+    fn expire_cooldowns(&mut self, now: Instant) {
+        while let Some((until, inode)) = self.cooldowns.front().copied()
+            && until <= now
         {
-            self.calming.pop_front();
-            if self.contended.get(&inode) == Some(&calm) {
+            self.cooldowns.pop_front();
+            if self.contended.get(&inode) == Some(&until) {
                 self.contended.remove(&inode);
                 self.reserved.remove(&inode);
             }

@@ -1,16 +1,16 @@
-//! The queues for file locks: who waits for which lock, first come, first served in each file. Only a leader
-//! has them, in memory. Nothing is granted here: when a lock is free, its first waiter is told so, and asks
-//! for it with an ordinary change. Until then the lock is kept free for it, for a moment ([`TURN`]).
+//! The leader's in-memory wait queues for file locks, FIFO per file. They grant nothing: when a lock becomes
+//! free, its first waiter is notified and requests it with an ordinary change. Meanwhile the lock is reserved
+//! for that waiter, for at most [`TURN_TIMEOUT`].
 //!
 //! ```text
-//!   wait ──> queued ──> the lock is free: its turn ──> Lock is applied: over
-//!              ^  │                         └── no Lock within TURN: over
-//!              │  └── HOLD has passed: "not yet"
-//!              └───── asked again within PLACE: the same place in the queue
+//!   wait ──> queued ──> the lock is free: its turn ──> Lock is applied: done
+//!              ^  │                         └── no Lock within TURN_TIMEOUT: done
+//!              │  └── CALL_TIMEOUT has passed: "not yet"
+//!              └───── retried within RETRY_TIMEOUT: the same place in the queue
 //! ```
 //!
-//! A waiter stands only behind those whose turn it is, never behind others that still wait: two requests of
-//! one queue can so never wait for each other. Generic over how a waiter is answered; time is an argument.
+//! A waiter yields only to waiters whose turn it is, never to those that still wait. So two requests in one
+//! queue cannot block each other. The reply channel is generic, and time is an argument.
 
 use crate::state::State;
 use mooseng_core::id::{InodeId, SessionId};
@@ -20,20 +20,20 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The most waits at once, of all sessions.
+/// Max waiters across all sessions.
 pub const WAITS_MAX: usize = 65_536;
 /// How long a call waits before it is answered *not yet*.
-const HOLD: Duration = Duration::from_secs(2);
-/// How long the place of a waiter is kept that was answered *not yet* and has not asked again.
-const PLACE: Duration = Duration::from_secs(1);
-/// How long a lock is kept free for the waiter whose turn it is.
-const TURN: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a waiter keeps its queue position after a *not yet* reply.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a lock is reserved for the waiter whose turn it is.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The lock that is waited for.
+/// A request to wait for a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockWait {
     pub session: SessionId,
-    /// Tells the waits of a session apart.
+    /// Identifies the wait within its session.
     pub number: u64,
     pub inode: InodeId,
     pub lock: FileLock,
@@ -49,21 +49,21 @@ impl LockWait {
 
 struct Waiter<R> {
     wait: LockWait,
-    /// A call that waits for an answer.
+    /// The reply channel of the pending call, if any.
     reply: Option<R>,
-    /// The lock is kept free for this one.
+    /// The lock is reserved for this waiter.
     is_its_turn: bool,
-    /// With a call, when that is answered at the latest; without, when the waiter is forgotten.
+    /// The deadline of the pending call. Without a call, the time at which the waiter is removed.
     until: Instant,
 }
 
 pub struct LockWaits<R> {
-    is_gone: fn(&R) -> bool,
-    /// So many calls may wait for a while. With more waiters each is answered soon, keeps its place, and asks again:
-    /// the one who has the lock needs room for a call, too.
+    is_canceled: fn(&R) -> bool,
+    /// Max calls that block. Further waiters get a prompt reply, keep their position and retry, because the
+    /// lock holder needs a call slot too.
     calls_max: usize,
     next: u64,
-    /// In the order in which they came.
+    /// By ticket, which is arrival order.
     waiters: BTreeMap<u64, Waiter<R>>,
     by_number: BTreeMap<(SessionId, u64), u64>,
     by_file: BTreeMap<InodeId, BTreeSet<u64>>,
@@ -71,11 +71,11 @@ pub struct LockWaits<R> {
 }
 
 impl<R> LockWaits<R> {
-    /// `is_gone`: does nobody wait for this answer any more?
-    pub fn new(is_gone: fn(&R) -> bool, calls_max: usize) -> Self {
+    /// `is_canceled` returns whether the caller has stopped waiting for a reply.
+    pub fn new(is_canceled: fn(&R) -> bool, calls_max: usize) -> Self {
         let (waiters, by_number) = (BTreeMap::new(), BTreeMap::new());
         Self {
-            is_gone,
+            is_canceled,
             calls_max,
             next: 0,
             waiters,
@@ -93,14 +93,14 @@ impl<R> LockWaits<R> {
         self.waiters.len()
     }
 
-    /// Somebody waits for a lock, or waits on. Gives the answers that are due.
+    /// Starts or resumes a wait. Returns the replies that are due.
     pub fn wait(&mut self, wait: LockWait, reply: R, state: &State, now: Instant) -> Vec<(R, Outcome)> {
         if plant!("deadlock-not-seen", self.closes_cycle(&wait, state), false) {
             probe!("two owners wait for each other's locks");
             self.forget_number(wait.session, wait.number);
             return vec![(reply, Err(Refusal::Deadlock))];
         }
-        let hold = if self.waiters.len() < self.calls_max { HOLD } else { Duration::ZERO };
+        let hold = if self.waiters.len() < self.calls_max { CALL_TIMEOUT } else { Duration::ZERO };
         let known = self.by_number.get(&(wait.session, wait.number)).copied();
         if let Some(waiter) = known.and_then(|ticket| self.waiters.get_mut(&ticket))
             && waiter.wait == wait
@@ -112,7 +112,7 @@ impl<R> LockWaits<R> {
         } else {
             return vec![(reply, Err(Refusal::TooManyLocks))];
         }
-        let mut answers = self.look(wait.inode, state, now);
+        let mut answers = self.wake(wait.inode, state, now);
         if hold.is_zero() {
             answers.extend(self.tick(state, now));
         }
@@ -142,48 +142,48 @@ impl<R> LockWaits<R> {
         reply
     }
 
-    /// Locks of this file have changed: gives the answers of those whose locks are free now.
-    pub fn look(&mut self, inode: InodeId, state: &State, now: Instant) -> Vec<(R, Outcome)> {
+    /// Returns the replies for this file's waiters whose locks are now free.
+    pub fn wake(&mut self, inode: InodeId, state: &State, now: Instant) -> Vec<(R, Outcome)> {
         let tickets: Vec<u64> = self.by_file.get(&inode).into_iter().flatten().copied().collect();
         let mut answers = Vec::new();
         for ticket in tickets {
             let Some(waiter) = self.waiters.get(&ticket) else { continue };
             let Some(reply) = &waiter.reply else { continue };
-            if (self.is_gone)(reply) {
+            if (self.is_canceled)(reply) {
                 probe!("a wait for a lock was given up");
                 self.remove(ticket);
                 continue;
             }
             let wait = waiter.wait;
             if state.conflicting_lock(inode, wait.session, &wait.lock).is_some()
-                || self.is_kept_free(inode, wait.session, &wait.lock)
+                || self.is_reserved(inode, wait.session, &wait.lock)
             {
                 continue;
             }
             if let Some(waiter) = self.waiters.get_mut(&ticket) {
-                (waiter.is_its_turn, waiter.until) = (true, now + TURN);
+                (waiter.is_its_turn, waiter.until) = (true, now + TURN_TIMEOUT);
                 answers.extend(waiter.reply.take().map(|reply| (reply, Ok(Answer::Done))));
             }
         }
         answers
     }
 
-    /// The same of all files.
-    pub fn look_at_all(&mut self, state: &State, now: Instant) -> Vec<(R, Outcome)> {
+    /// Calls [`Self::wake`] for every file.
+    pub fn wake_all(&mut self, state: &State, now: Instant) -> Vec<(R, Outcome)> {
         let files: Vec<InodeId> = self.by_file.keys().copied().collect();
-        files.into_iter().flat_map(|inode| self.look(inode, state, now)).collect()
+        files.into_iter().flat_map(|inode| self.wake(inode, state, now)).collect()
     }
 
-    /// Is it the turn of somebody else who wants a conflicting lock?
-    pub fn is_kept_free(&self, inode: InodeId, session: SessionId, lock: &FileLock) -> bool {
+    /// Is a conflicting lock reserved for another owner?
+    pub fn is_reserved(&self, inode: InodeId, session: SessionId, lock: &FileLock) -> bool {
         let waiters = self.by_file.get(&inode).into_iter().flatten().filter_map(|at| self.waiters.get(at));
         let mut turns = waiters.filter(|waiter| waiter.is_its_turn).map(|waiter| &waiter.wait);
         turns.any(|turn| turn.owner() != (session, lock.owner) && turn.lock.conflicts(lock))
     }
 
-    /// A change that asked for this lock was applied: if it was its turn, that is over. Who was refused keeps
-    /// its place for a moment.
-    pub fn asked(
+    /// Ends a waiter's turn after its `Lock` was applied. If the lock was refused, the waiter keeps its
+    /// position for [`RETRY_TIMEOUT`].
+    pub fn on_lock_applied(
         &mut self,
         inode: InodeId,
         session: SessionId,
@@ -201,12 +201,12 @@ impl<R> LockWaits<R> {
             if granted {
                 self.remove(ticket);
             } else {
-                (waiter.is_its_turn, waiter.until) = (false, now + PLACE);
+                (waiter.is_its_turn, waiter.until) = (false, now + RETRY_TIMEOUT);
             }
         }
     }
 
-    /// Answers those that have waited long enough, and forgets those that have not asked again.
+    /// Replies to calls that have timed out, and removes waiters that have not retried.
     pub fn tick(&mut self, state: &State, now: Instant) -> Vec<(R, Outcome)> {
         let due: Vec<u64> = self
             .waiters
@@ -218,8 +218,8 @@ impl<R> LockWaits<R> {
         for ticket in due {
             let Some(waiter) = self.waiters.get_mut(&ticket) else { continue };
             // A client that stopped waiting and still wants the lock has asked again by now.
-            if let Some(reply) = waiter.reply.take_if(|reply| !(self.is_gone)(reply)) {
-                waiter.until = now + PLACE;
+            if let Some(reply) = waiter.reply.take_if(|reply| !(self.is_canceled)(reply)) {
+                waiter.until = now + RETRY_TIMEOUT;
                 answers.push((reply, Err(Refusal::Locked)));
                 continue;
             }
@@ -227,27 +227,27 @@ impl<R> LockWaits<R> {
             self.remove(ticket);
             if was_its_turn {
                 probe!("a lock was free for a waiter that did not take it");
-                answers.extend(self.look(inode, state, now));
+                answers.extend(self.wake(inode, state, now));
             }
         }
         answers
     }
 
-    /// The session is over; gives those who waited for it.
+    /// Removes the waiters of an ended session, and returns their pending calls.
     pub fn ended(&mut self, session: SessionId) -> Vec<R> {
         let of_session = self.by_number.range((session, 0)..=(session, u64::MAX));
         let tickets: Vec<u64> = of_session.map(|(_, ticket)| *ticket).collect();
         tickets.into_iter().filter_map(|ticket| self.remove(ticket)).collect()
     }
 
-    /// Leadership is over; gives everybody who waited.
+    /// Removes all waiters when leadership ends, and returns their pending calls.
     pub fn clear(&mut self) -> Vec<R> {
-        let waiters = std::mem::replace(self, Self::new(self.is_gone, self.calls_max)).waiters;
+        let waiters = std::mem::replace(self, Self::new(self.is_canceled, self.calls_max)).waiters;
         waiters.into_values().filter_map(|waiter| waiter.reply).collect()
     }
 
-    /// Would the owner wait for itself? Follows owner, lock, owner. Only of fcntl, as on Linux. A program that was
-    /// interrupted waits for nothing; its place is kept, because a client whose connection broke asks again.
+    /// Would this wait close a cycle in the wait-for graph? As on Linux, only fcntl locks are checked.
+    /// Canceled waits do not count. They stay queued because a client whose connection broke will retry.
     fn closes_cycle(&self, wait: &LockWait, state: &State) -> bool {
         if wait.lock.owner.kind != LockKind::Fcntl {
             return false;
@@ -263,7 +263,8 @@ impl<R> LockWaits<R> {
                 if seen.insert(holder) {
                     let tickets = self.by_owner.get(&holder).into_iter().flatten();
                     let waiters = tickets.filter_map(|ticket| self.waiters.get(ticket));
-                    let waiting = waiters.filter(|waiter| !waiter.reply.as_ref().is_some_and(self.is_gone));
+                    let waiting =
+                        waiters.filter(|waiter| !waiter.reply.as_ref().is_some_and(self.is_canceled));
                     open.extend(waiting.map(|waiter| waiter.wait));
                 }
             }

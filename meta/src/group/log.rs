@@ -1,5 +1,5 @@
-//! The log of one replica in memory: what the journal holds of it, or is about to. raft-rs reads
-//! it; only [`super::replica::Replica`] and recovery write it.
+//! A replica's in-memory Raft log: the entries that are in the journal or about to be written to it. raft-rs
+//! reads it; only [`super::replica::Replica`] and recovery write it.
 //!
 //! ```text
 //!   durable state            entries
@@ -7,8 +7,8 @@
 //!           |base |  ...                            last |
 //! ```
 //!
-//! `base` is the last entry that is not here any more, `S` the one the newest durable snapshot
-//! ends with: `base <= S`. It knows no file and no journal.
+//! `base` is the last compacted entry and `S` the last entry of the newest durable snapshot: `base <= S`.
+//! This module does no I/O.
 
 use super::members::Members;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A durable snapshot as other replicas are told of it.
+/// A durable snapshot, as offered to other replicas.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Offer {
     pub index: u64,
@@ -34,7 +34,7 @@ pub struct Log {
     hard_state: HardState,
     conf_state: ConfState,
     offer: Option<Offer>,
-    /// raft-rs asked for a snapshot that there is not.
+    /// Set when raft-rs asks for a snapshot and none is usable.
     wanted: AtomicBool,
 }
 
@@ -79,17 +79,17 @@ impl Log {
         self.entries.get(offset as usize).map(|entry| entry.term)
     }
 
-    /// Appends entries, which follow one another, in the place of any that stand there.
+    /// Appends consecutive entries, first truncating the log at their start.
     pub fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
-        assert!(first.index > self.base.0, "entry {} lies in the snapshot {:?}", first.index, self.base);
+        assert!(first.index > self.base.0, "entry {} is in the snapshot {:?}", first.index, self.base);
         assert!(first.index <= self.last() + 1, "entry {} leaves a gap after {}", first.index, self.last());
         self.entries.truncate((first.index - self.base.0 - 1) as usize);
         self.entries.extend(entries);
     }
 
-    /// A snapshot that ends with (index, term) stands in the place of all entries up to it. What
-    /// follows is kept only if this log held that very entry.
+    /// Replaces all entries up to (index, term) with a snapshot. Later entries are kept only if the log
+    /// contains that exact entry.
     pub fn install(&mut self, index: u64, term: u64) {
         if self.term_of(index) == Some(term) {
             self.compact(index);
@@ -99,12 +99,12 @@ impl Log {
         self.base = (index, term);
     }
 
-    /// Forgets entries up to `index`, which is one of them.
+    /// Discards entries up to and including `index`, which must not be past the log end.
     pub fn compact(&mut self, index: u64) {
         if index <= self.base.0 {
             return;
         }
-        let term = self.term_of(index).expect("only entries that are here are forgotten");
+        let term = self.term_of(index).expect("the compaction index is in the log");
         self.entries.drain(..(index - self.base.0) as usize);
         self.base = (index, term);
     }
@@ -117,7 +117,7 @@ impl Log {
         self.offer.as_ref()
     }
 
-    /// Did raft-rs ask for a snapshot that there was not, since the last time somebody asked this?
+    /// Whether raft-rs has asked for an unavailable snapshot since the last call.
     pub fn take_wanted(&self) -> bool {
         self.wanted.swap(false, Ordering::Relaxed)
     }
@@ -144,15 +144,15 @@ impl Storage for Log {
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let (start, end) = ((low - self.base.0 - 1) as usize, (high - self.base.0 - 1) as usize);
         let mut bytes = 0_u64;
-        let mut taken = Vec::with_capacity((end - start).min(64));
+        let mut batch = Vec::with_capacity((end - start).min(64));
         for entry in self.entries.range(start..end) {
             bytes += entry_bytes(entry);
-            if bytes > bytes_max && !taken.is_empty() {
+            if bytes > bytes_max && !batch.is_empty() {
                 break;
             }
-            taken.push(entry.clone());
+            batch.push(entry.clone());
         }
-        Ok(taken)
+        Ok(batch)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -172,9 +172,10 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // Whoever joined later than the snapshot was taken cannot find itself in it.
-        let usable =
-            |offer: &&Offer| offer.index >= request_index.max(self.base.0) && names(&offer.conf_state, to);
+        // A snapshot is unusable for a replica that joined after it was taken.
+        let usable = |offer: &&Offer| {
+            offer.index >= request_index.max(self.base.0) && has_member(&offer.conf_state, to)
+        };
         let Some(offer) = self.offer.as_ref().filter(usable) else {
             self.wanted.store(true, Ordering::Relaxed);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
@@ -190,13 +191,13 @@ impl Storage for Log {
 }
 
 /// Is the replica a member of this configuration?
-pub fn names(conf: &ConfState, replica: u64) -> bool {
+pub fn has_member(conf: &ConfState, replica: u64) -> bool {
     [conf.get_voters(), conf.get_learners(), conf.get_voters_outgoing()]
         .iter()
         .any(|list| list.contains(&replica))
 }
 
-/// What an entry costs in a message, closely.
+/// The approximate size of an entry in a message.
 pub fn entry_bytes(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len() + 16) as u64
 }
@@ -219,14 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn new_entries_take_the_place_of_old_ones() {
+    fn append_overwrites_conflicting_entries() {
         let mut log = log();
         log.append(vec![entry(4, 3)]);
         assert_eq!((log.last(), log.last_term(), log.term_of(3)), (4, 3, Some(2)));
     }
 
     #[test]
-    fn an_installed_snapshot_keeps_only_what_continues_it() {
+    fn install_keeps_later_entries_only_if_the_log_matches() {
         let mut same = log();
         same.install(4, 2);
         assert_eq!((same.base(), same.last()), (4, 6));
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_in_vain_is_remembered_once() {
+    fn unavailable_snapshot_is_reported_once() {
         let mut log = log();
         assert!(log.snapshot(0, 2).is_err());
         assert!(log.take_wanted() && !log.take_wanted());

@@ -1,14 +1,14 @@
-//! Who belongs to a group: raft's configuration and, beside it, the server and the address of every
-//! replica in it. It changes only by configuration entries of the log, whose context carries the
-//! newcomers' addresses, so every replica has the same at the same index; a snapshot carries it.
+//! Group membership: the Raft configuration plus each replica's server and address. It changes only through
+//! configuration entries, whose context carries the addresses of new members, so all replicas agree on it at
+//! each index. Snapshots include it.
 //!
 //! ```text
-//!  u8 auto_leave | u32 count | count of: u64 replica | u64 server | u8 seats | u32 length | address
-//!  seats: 1 voter, 2 voter of the outgoing configuration, 4 learner, 8 learner once that is left,
-//!         16 is to become a voter when it has caught up
+//!  u8 auto_leave | u32 count | count of: u64 replica | u64 server | u8 roles | u32 length | address
+//!  roles: 1 voter, 2 voter of the outgoing configuration, 4 learner, 8 learner after the joint configuration,
+//!         16 promote to voter once caught up
 //! ```
 //!
-//! It does not know who is alive, nor how far anybody's log has come.
+//! Liveness and replication progress are tracked elsewhere.
 
 mod change;
 
@@ -21,32 +21,31 @@ use mooseng_core::id::{ReplicaId, ServerId};
 use raft::eraftpb::ConfState;
 use std::collections::BTreeMap;
 
-/// The most replicas one configuration may name. Raft groups have three or five voters.
+/// Max replicas in a configuration. Raft groups have three or five voters.
 pub const MEMBERS_MAX: usize = 32;
-/// The longest address.
 pub const ADDRESS_BYTES_MAX: usize = 1024;
 
 const VOTER: u8 = 1;
 const OUTGOING: u8 = 2;
 const LEARNER: u8 = 4;
 const LEARNER_NEXT: u8 = 8;
-const SEAT_WANTED: u8 = 16;
+const AUTO_PROMOTE: u8 = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     pub server: ServerId,
     pub address: Address,
-    seats: u8,
+    roles: u8,
 }
 
 impl Member {
-    /// Does it vote, in the configuration that holds or in the one that is being left?
+    /// Whether it is a voter in the incoming or the outgoing configuration.
     pub fn votes(&self) -> bool {
-        self.seats & (VOTER | OUTGOING) != 0
+        self.roles & (VOTER | OUTGOING) != 0
     }
 
     pub fn is_learner(&self) -> bool {
-        self.seats & LEARNER != 0
+        self.roles & LEARNER != 0
     }
 }
 
@@ -57,20 +56,19 @@ pub struct Members {
 }
 
 impl Members {
-    /// A first configuration.
+    /// A group's initial configuration.
     pub fn genesis(voters: &[(ReplicaId, ServerId, Address)]) -> Self {
-        let seat = |(replica, server, address): &(ReplicaId, ServerId, Address)| {
-            (*replica, Member { server: *server, address: address.clone(), seats: VOTER })
+        let voter = |(replica, server, address): &(ReplicaId, ServerId, Address)| {
+            (*replica, Member { server: *server, address: address.clone(), roles: VOTER })
         };
-        Self { members: voters.iter().map(seat).collect(), auto_leave: false }
+        Self { members: voters.iter().map(voter).collect(), auto_leave: false }
     }
 
-    /// The same replicas and addresses, of whom nobody has a seat: what a newcomer that has no
-    /// configuration yet knows of its group.
-    pub fn as_hearsay(&self) -> Self {
-        let seatless =
-            |(replica, member): (&ReplicaId, &Member)| (*replica, Member { seats: 0, ..member.clone() });
-        Self { members: self.members.iter().map(seatless).collect(), auto_leave: false }
+    /// The same replicas and addresses without roles, for a new replica that has no configuration yet.
+    pub fn without_roles(&self) -> Self {
+        let clear_roles =
+            |(replica, member): (&ReplicaId, &Member)| (*replica, Member { roles: 0, ..member.clone() });
+        Self { members: self.members.iter().map(clear_roles).collect(), auto_leave: false }
     }
 
     pub fn get(&self, replica: ReplicaId) -> Option<&Member> {
@@ -85,42 +83,42 @@ impl Members {
         self.members.is_empty()
     }
 
-    fn with(&self, seat: u8) -> impl Iterator<Item = ReplicaId> {
-        self.iter().filter(move |(_, member)| member.seats & seat != 0).map(|(replica, _)| replica)
+    fn with_role(&self, role: u8) -> impl Iterator<Item = ReplicaId> {
+        self.iter().filter(move |(_, member)| member.roles & role != 0).map(|(replica, _)| replica)
     }
 
-    /// Those who vote in the configuration that holds, in order.
+    /// The voters of the incoming configuration, sorted.
     pub fn voters(&self) -> Vec<ReplicaId> {
-        self.with(VOTER).collect()
+        self.with_role(VOTER).collect()
     }
 
     pub fn learners(&self) -> Vec<ReplicaId> {
-        self.with(LEARNER | LEARNER_NEXT).collect()
+        self.with_role(LEARNER | LEARNER_NEXT).collect()
     }
 
-    /// Those who vote in either configuration, in order.
-    pub fn electorate(&self) -> Vec<ReplicaId> {
-        self.with(VOTER | OUTGOING).collect()
+    /// The voters of the incoming and outgoing configurations, sorted.
+    pub fn all_voters(&self) -> Vec<ReplicaId> {
+        self.with_role(VOTER | OUTGOING).collect()
     }
 
     pub fn is_joint(&self) -> bool {
-        self.with(OUTGOING).next().is_some()
+        self.with_role(OUTGOING).next().is_some()
     }
 
     pub fn votes(&self, replica: ReplicaId) -> bool {
         self.get(replica).is_some_and(Member::votes)
     }
 
-    /// Is this the only voter there is? It can elect itself and commit alone.
-    pub fn is_alone(&self, replica: ReplicaId) -> bool {
-        self.electorate() == [replica]
+    /// Whether `replica` is the sole voter, which can elect itself and commit alone.
+    pub fn is_sole_voter(&self, replica: ReplicaId) -> bool {
+        self.all_voters() == [replica]
     }
 
-    /// The latest moment that a majority of every configuration in force has reached, each voter
-    /// having reached what `reached` says.
+    /// The highest value that a majority of each active configuration has reached. `reached` gives each
+    /// voter's value.
     pub fn quorum<T: Copy + Ord>(&self, reached: impl Fn(ReplicaId) -> Option<T>) -> Option<T> {
-        let majority = |seat| {
-            let mut all: Vec<Option<T>> = self.with(seat).map(&reached).collect();
+        let majority = |role| {
+            let mut all: Vec<Option<T>> = self.with_role(role).map(&reached).collect();
             all.sort_unstable_by(|one, other| other.cmp(one));
             all.get(all.len() / 2).copied().flatten()
         };
@@ -128,9 +126,9 @@ impl Members {
         if self.is_joint() { Some(incoming.min(majority(OUTGOING)?)) } else { Some(incoming) }
     }
 
-    /// As raft-rs has it.
+    /// Converts to raft-rs's representation.
     pub fn conf_state(&self) -> ConfState {
-        let raw = |seat| self.with(seat).map(|replica| replica.0).collect::<Vec<u64>>();
+        let raw = |role| self.with_role(role).map(|replica| replica.0).collect::<Vec<u64>>();
         let mut conf = ConfState::default();
         conf.set_voters(raw(VOTER));
         conf.set_voters_outgoing(raw(OUTGOING));
@@ -140,34 +138,34 @@ impl Members {
         conf
     }
 
-    /// What this becomes when raft-rs has gone over to `conf`; `None` if it names a replica whose
-    /// address nobody has told.
+    /// The membership after raft-rs switches to `conf`; `None` if a replica's address is unknown or there are
+    /// too many members.
     pub fn after(&self, conf: &ConfState, newcomers: &[Newcomer]) -> Option<Members> {
         let mut next = Members { members: BTreeMap::new(), auto_leave: conf.auto_leave };
-        let seats = [
+        let roles = [
             (conf.get_voters(), VOTER),
             (conf.get_voters_outgoing(), OUTGOING),
             (conf.get_learners(), LEARNER),
             (conf.get_learners_next(), LEARNER_NEXT),
         ];
-        for (replicas, seat) in seats {
+        for (replicas, role) in roles {
             for replica in replicas.iter().map(|raw| ReplicaId(*raw)) {
                 if let Some(member) = next.members.get_mut(&replica) {
-                    member.seats |= seat;
+                    member.roles |= role;
                     continue;
                 }
-                let mut member = self.known(replica, newcomers)?;
-                member.seats = (member.seats & SEAT_WANTED) | seat;
+                let mut member = self.lookup(replica, newcomers)?;
+                member.roles = (member.roles & AUTO_PROMOTE) | role;
                 next.members.insert(replica, member);
             }
         }
         (next.members.len() <= MEMBERS_MAX).then_some(next)
     }
 
-    fn known(&self, replica: ReplicaId, newcomers: &[Newcomer]) -> Option<Member> {
+    fn lookup(&self, replica: ReplicaId, newcomers: &[Newcomer]) -> Option<Member> {
         if let Some(newcomer) = newcomers.iter().find(|newcomer| newcomer.replica == replica) {
-            let seats = if newcomer.seat_wanted { SEAT_WANTED } else { 0 };
-            return Some(Member { server: newcomer.server, address: newcomer.address.clone(), seats });
+            let roles = if newcomer.auto_promote { AUTO_PROMOTE } else { 0 };
+            return Some(Member { server: newcomer.server, address: newcomer.address.clone(), roles });
         }
         self.get(replica).cloned()
     }
@@ -178,7 +176,7 @@ impl Members {
         for (replica, member) in &self.members {
             out.extend_from_slice(&replica.0.to_le_bytes());
             out.extend_from_slice(&member.server.0.to_le_bytes());
-            out.push(member.seats);
+            out.push(member.roles);
             put_string(&mut out, member.address.as_str().as_bytes());
         }
         out.into()
@@ -186,28 +184,28 @@ impl Members {
 
     pub fn decode(bytes: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
-        let auto_leave = match reader.byte("members.auto_leave")? {
+        let auto_leave = match reader.read_u8("members.auto_leave")? {
             0 => false,
             1 => true,
-            other => return malformed("members.auto_leave", format!("{other} is neither yes nor no")),
+            other => return malformed("members.auto_leave", format!("expected 0 or 1, got {other}")),
         };
-        let count = reader.word("members.count")? as usize;
+        let count = reader.read_u32("members.count")? as usize;
         if count > MEMBERS_MAX {
             return malformed("members.count", format!("{count} is more than {MEMBERS_MAX}"));
         }
         let mut members = BTreeMap::new();
         for _ in 0..count {
-            let replica = ReplicaId(reader.long("members.replica")?);
-            let server = ServerId(reader.long("members.server")?);
-            let seats = reader.byte("members.seats")?;
+            let replica = ReplicaId(reader.read_u64("members.replica")?);
+            let server = ServerId(reader.read_u64("members.server")?);
+            let roles = reader.read_u8("members.roles")?;
             let address = decode_address(&mut reader)?;
-            if members.insert(replica, Member { server, address, seats }).is_some() {
-                return malformed("members.replica", format!("{replica} is named twice"));
+            if members.insert(replica, Member { server, address, roles }).is_some() {
+                return malformed("members.replica", format!("{replica} is listed twice"));
             }
         }
         reader.end("members")?;
         let members = Members { members, auto_leave };
-        sound(&members.conf_state())?;
+        validate(&members.conf_state())?;
         Ok(members)
     }
 }
@@ -215,7 +213,7 @@ impl Members {
 fn decode_address(reader: &mut Reader) -> Result<Address, Malformed> {
     let raw = reader.string("members.address")?;
     if raw.len() > ADDRESS_BYTES_MAX {
-        return malformed("members.address", format!("{} bytes are too many", raw.len()));
+        return malformed("members.address", format!("{} bytes is too long", raw.len()));
     }
     match std::str::from_utf8(&raw) {
         Ok(address) => Ok(Address::new(address)),
@@ -223,36 +221,36 @@ fn decode_address(reader: &mut Reader) -> Result<Address, Malformed> {
     }
 }
 
-/// Can this configuration exist? raft-rs panics on one that cannot. The empty one can: a newcomer
-/// starts with it.
-pub fn sound(conf: &ConfState) -> Result<(), Malformed> {
+/// Rejects invalid configurations, on which raft-rs would panic. The empty configuration is valid: a new
+/// replica starts with it.
+pub fn validate(conf: &ConfState) -> Result<(), Malformed> {
     let refuse = |why: &str| malformed("configuration", why);
     let lists =
         [conf.get_voters(), conf.get_voters_outgoing(), conf.get_learners(), conf.get_learners_next()];
     if lists.iter().map(|list| list.len()).sum::<usize>() > 2 * MEMBERS_MAX {
-        return refuse("it names too many replicas");
+        return refuse("too many replicas");
     }
     for list in lists {
         if list.contains(&0) {
-            return refuse("it names replica 0");
+            return refuse("0 is not a valid replica ID");
         }
         if (1..list.len()).any(|at| list[..at].contains(&list[at])) {
-            return refuse("it names a replica twice");
+            return refuse("a replica is listed twice");
         }
     }
     let [voters, outgoing, learners, learners_next] = lists;
-    let meet = |one: &[u64], other: &[u64]| one.iter().any(|replica| other.contains(replica));
+    let overlap = |one: &[u64], other: &[u64]| one.iter().any(|replica| other.contains(replica));
     if voters.is_empty() && !(outgoing.is_empty() && learners.is_empty()) {
-        return refuse("nobody votes");
+        return refuse("no voters");
     }
-    if meet(learners, voters) || meet(learners, outgoing) || meet(learners_next, voters) {
-        return refuse("a learner votes");
+    if overlap(learners, voters) || overlap(learners, outgoing) || overlap(learners_next, voters) {
+        return refuse("a learner is also a voter");
     }
     if learners_next.iter().any(|replica| !outgoing.contains(replica)) {
-        return refuse("a voter-to-be-learner never voted");
+        return refuse("a replica in learners_next is not an outgoing voter");
     }
     if outgoing.is_empty() && (conf.auto_leave || !learners_next.is_empty()) {
-        return refuse("it leaves a configuration that there is not");
+        return refuse("auto_leave or learners_next is set outside a joint configuration");
     }
     Ok(())
 }
@@ -272,28 +270,28 @@ mod tests {
             replica: ReplicaId(replica),
             server: ServerId(server),
             address: Address::new(format!("s{server}:9420")),
-            seat_wanted: true,
+            auto_promote: true,
         }
     }
 
     #[test]
-    fn bytes_come_back_as_they_were() {
+    fn encoding_round_trips() {
         let mut conf = three().conf_state();
         conf.set_learners(vec![4]);
         let members = three().after(&conf, &[newcomer(4, 3)]).unwrap();
         assert_eq!(Members::decode(members.encode()), Ok(members.clone()));
         assert_eq!(members.conf_state(), conf);
         for cut in 0..members.encode().len() {
-            assert!(Members::decode(members.encode().slice(..cut)).is_err(), "cut at {cut}");
+            assert!(Members::decode(members.encode().slice(..cut)).is_err(), "truncated at {cut}");
         }
     }
 
     #[test]
-    fn hearsay_seats_nobody_and_comes_back() {
-        let hearsay = three().as_hearsay();
-        assert_eq!((hearsay.electorate(), hearsay.iter().count()), (vec![], 3));
-        assert_eq!(hearsay.conf_state(), ConfState::default());
-        assert_eq!(Members::decode(hearsay.encode()), Ok(hearsay));
+    fn members_without_roles_have_no_voters_and_round_trip() {
+        let addresses = three().without_roles();
+        assert_eq!((addresses.all_voters(), addresses.iter().count()), (vec![], 3));
+        assert_eq!(addresses.conf_state(), ConfState::default());
+        assert_eq!(Members::decode(addresses.encode()), Ok(addresses));
     }
 
     #[test]
@@ -307,8 +305,8 @@ mod tests {
             conf.set_auto_leave(auto_leave);
             conf
         };
-        assert_eq!(sound(&conf(&[1, 2], &[1, 3], &[4], &[3], true)), Ok(()));
-        assert_eq!(sound(&conf(&[], &[], &[], &[], false)), Ok(()));
+        assert_eq!(validate(&conf(&[1, 2], &[1, 3], &[4], &[3], true)), Ok(()));
+        assert_eq!(validate(&conf(&[], &[], &[], &[], false)), Ok(()));
         for bad in [
             conf(&[0], &[], &[], &[], false),
             conf(&[1, 1], &[], &[], &[], false),
@@ -318,7 +316,7 @@ mod tests {
             conf(&[1], &[2], &[], &[3], false),
             conf(&[1], &[], &[], &[], true),
         ] {
-            assert!(sound(&bad).is_err(), "{bad:?}");
+            assert!(validate(&bad).is_err(), "{bad:?}");
         }
     }
 
@@ -343,11 +341,11 @@ mod tests {
         assert_eq!(change, Change::Promote { learner: ReplicaId(4), replaced: vec![ReplicaId(3)] });
         assert!(
             change.conf_change(ConfChangeTransition::Auto).enter_joint().is_some(),
-            "one voter in, one out: both or none"
+            "swapping voters must be atomic"
         );
         let second = members.admit(newcomer(5, 3)).unwrap();
-        let leftovers = vec![ReplicaId(4)];
-        assert_eq!(second, Change::Admit { newcomer: newcomer(5, 3), leftovers });
+        let stale_learners = vec![ReplicaId(4)];
+        assert_eq!(second, Change::Admit { newcomer: newcomer(5, 3), stale_learners });
         assert_eq!(
             decode_newcomers(second.conf_change(ConfChangeTransition::Auto).take_context()),
             Ok(vec![newcomer(5, 3)])

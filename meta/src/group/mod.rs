@@ -1,15 +1,14 @@
-//! A Raft group: several replicas, on as many servers, that apply one log. The pure ring is
-//! [`replica::Replica`] and what it is made of; [`driver`] moves values between it, the journal,
-//! the network and the state that the log is about.
+//! A Raft group: replicas on different servers that apply the same log. [`replica::Replica`] and its parts
+//! are pure. [`driver`] connects them to the journal, the network and the state machine.
 //!
-//! The pure ring knows no clock, no dice, no disk and no network; time is an argument, wishes come
-//! out as values. raft-rs rolls dice of its own for election timeouts, which are overwritten after
-//! every call into it.
+//! The pure code uses no clock, randomness, disk or network: time is an argument, and actions are returned as
+//! values. raft-rs randomizes its own election timeouts, so they are overwritten after every call into it.
 
 pub mod ambiguity;
 pub mod check;
 pub mod config;
 pub mod contacts;
+pub mod disk_space;
 pub mod driver;
 pub mod election;
 pub mod expired;
@@ -21,12 +20,11 @@ pub mod lock_waits;
 pub mod log;
 pub mod members;
 pub mod opens;
+pub mod recent_hashes;
 pub mod records;
 pub mod recovery;
 pub mod replica;
-pub mod room;
 pub mod stream;
-pub mod trail;
 pub mod wire;
 
 pub use config::GroupConfig;

@@ -1,25 +1,24 @@
-//! What a group writes to the journal. The journal keeps and checks the bytes; what they say is
-//! known only here.
+//! The format of a group's journal records. The journal stores and verifies them as opaque bytes.
 //!
 //! ```text
 //!  u8 version (1) | u8 kind | body
 //!
 //!  kind 1, checkpoint: u64 group | u64 replica | hard state | u64 index | u64 term | u32 n | members
 //!  kind 2, append:     hard state | u64 first index | u32 count | count of entry
-//!  kind 3, fenced:     the reason, in words
+//!  kind 3, fenced:     the reason, as text
 //!  kind 4, installed:  as a checkpoint
 //!
 //!  hard state: u64 term | u64 vote | u64 commit
 //!  entry:      u8 kind | u64 term | u32 n | context | u32 n | data
 //! ```
 //!
-//! A checkpoint says: the state as of (index, term) is durable elsewhere, entries up to it are not
-//! needed. It repeats who the replica is and what it promised, so everything before it may go.
-//! An installed one says so of a state that came from elsewhere: entries before it are of no use,
-//! wherever they stand in the log.
+//! A checkpoint records that the state as of (index, term) is durable in a snapshot, so entries up to it are
+//! not needed. It repeats the replica's identity and hard state, so earlier records may be released. An
+//! installed checkpoint refers to a snapshot from another replica and invalidates all previously written
+//! entries, whatever their index.
 //!
-//! Every record that holds entries holds the commit index as it was known then: a replica that
-//! comes back must know that a configuration was committed if it holds the entry of the next one.
+//! Every append record includes the commit index known at the time. A restarted replica that holds a
+//! configuration entry must know that the previous one was committed.
 
 use super::members::Members;
 use super::wire::{Malformed, Reader, malformed, put_string};
@@ -33,9 +32,8 @@ const APPEND: u8 = 2;
 const FENCED: u8 = 3;
 const INSTALLED: u8 = 4;
 
-/// The most entries one record may hold.
 const RECORD_ENTRIES_MAX: usize = 1 << 16;
-/// What a record of entries costs beside them, and an entry beside its context and data.
+/// Fixed overhead of an append record, and of each entry in it.
 pub const APPEND_BYTES: usize = 38;
 pub const ENTRY_BYTES: usize = 17;
 
@@ -44,16 +42,16 @@ pub struct Checkpoint {
     pub group: GroupId,
     pub replica: ReplicaId,
     pub hard_state: HardState,
-    /// The last entry that the durable state holds.
+    /// The last entry included in the snapshot.
     pub index: u64,
     pub term: u64,
     pub members: Members,
-    /// The state came from another replica: the log before it is void.
+    /// The snapshot came from another replica, so previously written entries are invalid.
     pub installed: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub enum Record {
+pub enum GroupRecord {
     Checkpoint(Checkpoint),
     Append { hard_state: HardState, entries: Vec<Entry> },
     Fenced { reason: String },
@@ -84,8 +82,8 @@ pub fn encode_checkpoint(checkpoint: &Checkpoint) -> Bytes {
     out.into()
 }
 
-/// Cuts entries into as many runs as there must be records of so many bytes: one at least, so that a
-/// hard state is written alone.
+/// Splits entries into runs that each fit a record of `bytes_max`. Returns at least one run, so that the hard
+/// state is written even without entries.
 pub fn runs(entries: &[Entry], bytes_max: usize) -> Vec<&[Entry]> {
     let mut runs = Vec::with_capacity(1);
     let (mut start, mut bytes) = (0, APPEND_BYTES);
@@ -101,8 +99,8 @@ pub fn runs(entries: &[Entry], bytes_max: usize) -> Vec<&[Entry]> {
     runs
 }
 
-/// The entries must follow one another. What is not yet written of the log cannot be committed for
-/// this record: it is true without those after it.
+/// Encodes consecutive entries. The commit index must not cover entries that are not yet written: the record
+/// must be valid without the ones after it.
 pub fn encode_append(hard_state: &HardState, entries: &[Entry]) -> Bytes {
     assert!(entries.len() <= RECORD_ENTRIES_MAX, "{} entries in one record", entries.len());
     let first = entries.first().map_or(0, |entry| entry.index);
@@ -113,7 +111,7 @@ pub fn encode_append(hard_state: &HardState, entries: &[Entry]) -> Bytes {
     out.extend_from_slice(&first.to_le_bytes());
     out.extend_from_slice(&(entries.len() as u32).to_le_bytes());
     for (offset, entry) in entries.iter().enumerate() {
-        assert_eq!(entry.index, first + offset as u64, "a record's entries follow one another");
+        assert_eq!(entry.index, first + offset as u64, "a record's entries must be consecutive");
         out.push(entry.get_entry_type() as u8);
         out.extend_from_slice(&entry.term.to_le_bytes());
         put_string(&mut out, &entry.context);
@@ -128,34 +126,32 @@ pub fn encode_fenced(reason: &str) -> Bytes {
     out.into()
 }
 
-/// Is this a record that this build can know? What a newer one wrote is no damage, and nothing may be
-/// concluded from it. Says what it is instead.
-pub fn known(bytes: &[u8]) -> Result<(), String> {
+/// Checks that this build supports the record's version and kind. A record from a newer build must not be
+/// interpreted or treated as corruption.
+pub fn check_supported(bytes: &[u8]) -> Result<(), String> {
     match bytes {
         [VERSION, CHECKPOINT..=INSTALLED, ..] => Ok(()),
-        [VERSION, kind, ..] => {
-            Err(format!("this record is of kind {kind}, which this program does not know"))
-        }
+        [VERSION, kind, ..] => Err(format!("unsupported record kind {kind}")),
         [version, ..] => {
-            Err(format!("this record has format version {version}, and this program knows {VERSION}"))
+            Err(format!("unsupported record format version {version} (this build supports {VERSION})"))
         }
-        [] => Err("this record is empty, which this program does not know".into()),
+        [] => Err("unsupported empty record".into()),
     }
 }
 
-pub fn decode(bytes: Bytes) -> Result<Record, Malformed> {
+pub fn decode(bytes: Bytes) -> Result<GroupRecord, Malformed> {
     let mut reader = Reader::new(bytes);
-    match reader.byte("record.version")? {
+    match reader.read_u8("record.version")? {
         VERSION => {}
-        other => return malformed("record.version", format!("{other} is unknown, {VERSION} is known")),
+        other => return malformed("record.version", format!("expected {VERSION}, got {other}")),
     }
-    match reader.byte("record.kind")? {
+    match reader.read_u8("record.kind")? {
         CHECKPOINT => decode_checkpoint(reader, false),
         INSTALLED => decode_checkpoint(reader, true),
         APPEND => decode_append(reader),
         FENCED => {
             let reason = String::from_utf8_lossy(&reader.rest()).into_owned();
-            Ok(Record::Fenced { reason })
+            Ok(GroupRecord::Fenced { reason })
         }
         other => malformed("record.kind", format!("{other} is unknown")),
     }
@@ -163,50 +159,50 @@ pub fn decode(bytes: Bytes) -> Result<Record, Malformed> {
 
 fn decode_hard_state(reader: &mut Reader) -> Result<HardState, Malformed> {
     let mut hard_state = HardState::default();
-    hard_state.set_term(reader.long("record.term")?);
-    hard_state.set_vote(reader.long("record.vote")?);
-    hard_state.set_commit(reader.long("record.commit")?);
+    hard_state.set_term(reader.read_u64("record.term")?);
+    hard_state.set_vote(reader.read_u64("record.vote")?);
+    hard_state.set_commit(reader.read_u64("record.commit")?);
     Ok(hard_state)
 }
 
-fn decode_checkpoint(mut reader: Reader, installed: bool) -> Result<Record, Malformed> {
-    let group = GroupId(reader.long("checkpoint.group")?);
-    let replica = ReplicaId(reader.long("checkpoint.replica")?);
+fn decode_checkpoint(mut reader: Reader, installed: bool) -> Result<GroupRecord, Malformed> {
+    let group = GroupId(reader.read_u64("checkpoint.group")?);
+    let replica = ReplicaId(reader.read_u64("checkpoint.replica")?);
     let hard_state = decode_hard_state(&mut reader)?;
-    let index = reader.long("checkpoint.index")?;
-    let term = reader.long("checkpoint.term")?;
+    let index = reader.read_u64("checkpoint.index")?;
+    let term = reader.read_u64("checkpoint.term")?;
     let members = Members::decode(reader.string("checkpoint.members")?)?;
     reader.end("checkpoint")?;
     if replica.0 == 0 {
-        return malformed("checkpoint.replica", "0 is nobody");
+        return malformed("checkpoint.replica", "must not be 0");
     }
-    Ok(Record::Checkpoint(Checkpoint { group, replica, hard_state, index, term, members, installed }))
+    Ok(GroupRecord::Checkpoint(Checkpoint { group, replica, hard_state, index, term, members, installed }))
 }
 
-fn decode_append(mut reader: Reader) -> Result<Record, Malformed> {
+fn decode_append(mut reader: Reader) -> Result<GroupRecord, Malformed> {
     let hard_state = decode_hard_state(&mut reader)?;
-    let first = reader.long("append.first")?;
-    let count = reader.word("append.count")? as usize;
+    let first = reader.read_u64("append.first")?;
+    let count = reader.read_u32("append.count")? as usize;
     if count > RECORD_ENTRIES_MAX || first > super::check::NUMBER_MAX {
         return malformed("append.count", format!("{count} entries from {first}"));
     }
     let mut entries = Vec::with_capacity(count.min(1024));
     for offset in 0..count as u64 {
         let mut entry = Entry::default();
-        entry.set_entry_type(match reader.byte("entry.kind")? {
+        entry.set_entry_type(match reader.read_u8("entry.kind")? {
             0 => EntryType::EntryNormal,
             1 => EntryType::EntryConfChange,
             2 => EntryType::EntryConfChangeV2,
             other => return malformed("entry.kind", format!("{other} is unknown")),
         });
         entry.set_index(first + offset);
-        entry.set_term(reader.long("entry.term")?);
+        entry.set_term(reader.read_u64("entry.term")?);
         entry.set_context(reader.string("entry.context")?);
         entry.set_data(reader.string("entry.data")?);
         entries.push(entry);
     }
     reader.end("append")?;
-    Ok(Record::Append { hard_state, entries })
+    Ok(GroupRecord::Append { hard_state, entries })
 }
 
 #[cfg(test)]
@@ -223,7 +219,7 @@ mod tests {
         hard_state
     }
 
-    fn samples() -> [(Bytes, Record); 4] {
+    fn samples() -> [(Bytes, GroupRecord); 4] {
         let members = Members::genesis(&[(ReplicaId(3), ServerId(1), Address::new("a:1"))]);
         let checkpoint = Checkpoint {
             group: GroupId(1),
@@ -247,23 +243,23 @@ mod tests {
         let entries = vec![entry, next];
         let append = encode_append(&hard_state(), &entries);
         [
-            (encode_checkpoint(&checkpoint), Record::Checkpoint(checkpoint)),
-            (append, Record::Append { hard_state: hard_state(), entries }),
-            (encode_checkpoint(&install), Record::Checkpoint(install)),
-            (encode_fenced("why"), Record::Fenced { reason: "why".into() }),
+            (encode_checkpoint(&checkpoint), GroupRecord::Checkpoint(checkpoint)),
+            (append, GroupRecord::Append { hard_state: hard_state(), entries }),
+            (encode_checkpoint(&install), GroupRecord::Checkpoint(install)),
+            (encode_fenced("why"), GroupRecord::Fenced { reason: "why".into() }),
         ]
     }
 
     #[test]
-    fn records_come_back_as_they_were() {
+    fn records_round_trip() {
         for (bytes, record) in samples() {
             assert_eq!(decode(bytes), Ok(record));
         }
     }
 
-    /// These bytes are on disks.
+    /// This is the on-disk format; it must not change.
     #[test]
-    fn the_bytes_are_pinned() {
+    fn on_disk_format_is_stable() {
         let hex = |bytes: &Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let append = &samples()[1].0;
         assert_eq!(
@@ -275,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn long_runs_of_entries_are_cut() {
+    fn long_runs_of_entries_are_split() {
         let entry = |index| {
             let mut entry = Entry::default();
             entry.set_index(index);
@@ -290,20 +286,17 @@ mod tests {
     }
 
     #[test]
-    fn bytes_cut_short_are_an_error() {
+    fn truncated_and_unsupported_records_are_rejected() {
         for (bytes, _) in &samples()[..3] {
             for cut in 0..bytes.len() {
-                assert!(decode(bytes.slice(..cut)).is_err(), "cut at {cut}");
+                assert!(decode(bytes.slice(..cut)).is_err(), "truncated at {cut}");
             }
         }
-        assert!(decode(Bytes::from_static(&[2, 1])).is_err(), "a version of the future");
-        assert_eq!(known(&encode_fenced("why")), Ok(()));
-        let version = "this record has format version 2, and this program knows 1";
-        assert_eq!(known(&[2, 1]), Err(version.to_owned()));
-        assert_eq!(
-            known(&[1, 5]),
-            Err("this record is of kind 5, which this program does not know".to_owned())
-        );
-        assert!(known(&[]).is_err() && known(&[1, 0]).is_err());
+        assert!(decode(Bytes::from_static(&[2, 1])).is_err(), "a newer version");
+        assert_eq!(check_supported(&encode_fenced("why")), Ok(()));
+        let version = "unsupported record format version 2 (this build supports 1)";
+        assert_eq!(check_supported(&[2, 1]), Err(version.to_owned()));
+        assert_eq!(check_supported(&[1, 5]), Err("unsupported record kind 5".to_owned()));
+        assert!(check_supported(&[]).is_err() && check_supported(&[1, 0]).is_err());
     }
 }

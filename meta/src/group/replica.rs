@@ -1,6 +1,5 @@
-//! One replica of a group: raft-rs behind a door of ours. Inputs are ticks, messages, proposals,
-//! and that something is durable now; outputs are values: records to write, messages to send,
-//! entries to apply. The same inputs always give the same outputs.
+//! One replica of a group: a deterministic wrapper around raft-rs. Inputs are ticks, messages, proposals and
+//! write completions. Outputs are values: records to write, messages to send, entries to apply.
 //!
 //! ```text
 //!   tick, step, propose ...            take() -> Output ──┬─ records ──> journal ──> persisted()
@@ -11,16 +10,16 @@
 //!   +-----------------+                +-----------+
 //! ```
 //!
-//! Nothing that promises something leaves before what it promises is durable: votes, answers to
-//! entries, requests for votes. A leader's entries may leave before its own disk has them, and
-//! answers to heartbeats promise nothing about the log, so they never wait for a disk.
+//! Votes, vote requests and append responses are held until the state they depend on is durable. A leader may
+//! send entries before they are on its own disk. Heartbeat responses promise nothing about the log, so they
+//! never wait for the disk.
 //!
-//! It knows no clock, no journal and no network, and nothing of what the entries say.
+//! It does not access the clock, the journal or the network, and does not interpret entries.
 
 pub use output::{Committed, Envelope, Fetch, Notice, Output, Refusal, Stepped};
 
-use super::ambiguity::{Answer, End, Inquiry, Standing};
-use super::check::{self, Refused, View};
+use super::ambiguity::{Answer, Inquiry, LogEnd, ReplicaHealth};
+use super::check::{self, ReceiverState, RejectReason};
 use super::config::GroupConfig;
 use super::election::{self, Promise};
 use super::lease::Lease;
@@ -39,21 +38,21 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 enum Mode {
     Serving,
-    /// In doubt and asking: see [`super::ambiguity`].
-    Mute(Inquiry),
-    /// In doubt, and its log has to reach the phantom end.
-    Watchful {
+    /// The log tail is uncertain; querying the other voters. See [`super::ambiguity`].
+    Inquiring(Inquiry),
+    /// The log tail is uncertain; waiting for the log to reach `required_end`.
+    CatchingUp {
         inquiry: Inquiry,
-        phantom: End,
+        required_end: LogEnd,
     },
     Fenced(String),
 }
 
-/// A ready that raft-rs has given out and that is not known to be durable.
+/// A raft-rs `Ready` that is not yet known to be durable.
 #[derive(Debug)]
 struct Pending {
     ready: u64,
-    /// Has it records of its own? If not, it is durable when everything before it is.
+    /// Whether it has records of its own. If not, it is durable once all earlier ones are.
     recorded: bool,
     last: Option<u64>,
     hard_state: HardState,
@@ -66,24 +65,24 @@ pub struct Replica {
     config: GroupConfig,
     node: RawNode<Log>,
     members: Members,
-    /// Its rank among the voters, and how many they are.
-    place: (usize, usize),
+    /// (Rank among the voters, number of voters).
+    voter_rank: (usize, usize),
     mode: Mode,
     promise: Promise,
     lease: Lease,
-    /// The leader that was heard last, and with which moment of its own, in the current term.
+    /// (Term, leader, leader's timestamp) of the last message from a leader.
     echo: (u64, ReplicaId, u64),
-    led: Option<u64>,
-    /// The commit index that was told of, while it leads.
-    told: u64,
+    leader_term: Option<u64>,
+    /// The last commit index reported in a notice, while leading.
+    notified_commit: u64,
     last_tick: Instant,
     pending: VecDeque<Pending>,
     durable: (u64, u64),
-    votes_asked: u64,
-    /// For which term it last told another that it may stand, and when.
-    nodded: Option<(u64, Instant)>,
-    /// The last word of a leader that has lost its quorum.
-    parting: Option<Message>,
+    campaign_term: u64,
+    /// The term and time of the last pre-vote that this replica granted.
+    last_pre_vote: Option<(u64, Instant)>,
+    /// The `MsgTimeoutNow` to send after stepping down for lack of a quorum.
+    timeout_now: Option<Message>,
     tickets: u64,
     incoming: Option<Message>,
     announced: Option<Members>,
@@ -95,19 +94,25 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// A replica as it was recovered; `doubt`: its journal ends ambiguously.
-    pub fn new(group: GroupId, recovered: Recovered, doubt: bool, config: GroupConfig, now: Instant) -> Self {
+    /// Creates a replica from recovered state. `uncertain`: its journal has an uncertain tail.
+    pub fn new(
+        group: GroupId,
+        recovered: Recovered,
+        uncertain: bool,
+        config: GroupConfig,
+        now: Instant,
+    ) -> Self {
         let Recovered { replica, log, members, spans, checkpoint, fenced } = recovered;
         let (base, hard_state) = (log.base(), log.hard_state().clone());
         let fresh = log.last() <= 1 && hard_state.term <= 1 && hard_state.vote == 0;
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config.raft(replica.0, base), log, &logger)
-            .expect("a recovered log and a checked configuration make a node");
+            .expect("raft-rs accepts a recovered log and a validated configuration");
         let mode = match fenced {
             Some(reason) => Mode::Fenced(reason),
-            None if doubt => plant!(
+            None if uncertain => plant!(
                 "ambiguous-tail-votes-at-once",
-                Mode::Mute(Inquiry::new(replica, members.clone(), hard_state.commit)),
+                Mode::Inquiring(Inquiry::new(replica, members.clone(), hard_state.commit)),
                 Mode::Serving
             ),
             None => Mode::Serving,
@@ -121,17 +126,17 @@ impl Replica {
             config,
             node,
             members: Members::default(),
-            place: (0, 0),
+            voter_rank: (0, 0),
             mode,
             echo: (0, ReplicaId(0), 0),
-            led: None,
-            told: 0,
+            leader_term: None,
+            notified_commit: 0,
             last_tick: now,
             pending: VecDeque::new(),
             durable: (hard_state.term, hard_state.vote),
-            votes_asked: 0,
-            nodded: None,
-            parting: None,
+            campaign_term: 0,
+            last_pre_vote: None,
+            timeout_now: None,
             tickets: 0,
             incoming: None,
             announced: None,
@@ -142,56 +147,57 @@ impl Replica {
             notices: Vec::new(),
         };
         replica.set_members(members);
-        replica.after(now);
+        replica.after_step(now);
         replica
     }
 
-    /// Time has passed. Calls that come too early are no ticks: leases count on how long an
-    /// election timeout takes.
+    /// Advances time by one tick. Early calls are ignored, because leases depend on the real duration of an
+    /// election timeout.
     pub fn tick(&mut self, now: Instant) {
         if now < self.last_tick + self.config.tick {
             return;
         }
         self.last_tick = now;
         match self.mode {
-            Mode::Mute(_) | Mode::Fenced(_) => return,
-            _ if self.may_stand() => {
-                let heir = self.heir();
+            Mode::Inquiring(_) | Mode::Fenced(_) => return,
+            _ if self.may_campaign() => {
+                let handover_target = self.handover_target();
                 self.node.tick();
-                self.resign(heir);
+                self.resign(handover_target);
             }
-            // Time passes for the promise not to vote, but nobody stands.
+            // Advance raft-rs's timer for refusing votes, but do not campaign.
             _ => self.node.raft.election_elapsed += 1,
         }
-        self.after(now);
+        self.after_step(now);
     }
 
-    /// May it stand for election now, as far as raft-rs does not know?
-    fn may_stand(&self) -> bool {
-        if self.led.is_some() {
+    /// Checks the conditions for campaigning that raft-rs does not know about.
+    fn may_campaign(&self) -> bool {
+        if self.leader_term.is_some() {
             return true;
         }
-        // Until an installed snapshot is durable raft-rs takes its entries for unapplied ones.
+        // Until an installed snapshot is durable, raft-rs treats its entries as unapplied.
         let installing = self.installing.is_some();
-        // Who elects itself alone leads at once; raft-rs wants everything durable before that.
-        let hasty = self.members.is_alone(self.own) && !(self.pending.is_empty() && self.all_durable());
-        !installing && !hasty && !matches!(self.mode, Mode::Watchful { .. })
+        // A sole voter becomes leader at once, and raft-rs requires its whole log to be durable by then.
+        let awaits_sync =
+            self.members.is_sole_voter(self.own) && !(self.pending.is_empty() && self.all_durable());
+        !installing && !awaits_sync && !matches!(self.mode, Mode::CatchingUp { .. })
     }
 
     fn all_durable(&self) -> bool {
         self.node.raft.raft_log.persisted == self.node.raft.raft_log.last_index()
     }
 
-    /// A message came, with its sender's clock and the echo of this replica's.
+    /// Handles a peer's message. `sent` is the sender's timestamp; `echo` is an echo of this replica's.
     pub fn step(
         &mut self,
         mut message: Message,
         sent: u64,
         echo: u64,
         now: Instant,
-    ) -> Result<Stepped, Refused> {
-        if matches!(self.mode, Mode::Mute(_) | Mode::Fenced(_)) {
-            return Err("takes no part");
+    ) -> Result<Stepped, RejectReason> {
+        if matches!(self.mode, Mode::Inquiring(_) | Mode::Fenced(_)) {
+            return Err("replica is inquiring or fenced");
         }
         let view = self.view(&message);
         check::admit(&mut message, &view)?;
@@ -199,9 +205,9 @@ impl Replica {
         let kind = message.get_msg_type();
         let (source, term) = (ReplicaId(message.from), message.term);
         if kind == MessageType::MsgSnapshot {
-            if self.is_news(&message) {
+            if self.needs_snapshot(&message) {
                 let fetch = self.begin_fetch(message);
-                self.heard(source, term, sent, now);
+                self.on_leader_message(source, term, sent, now);
                 return fetch;
             }
             self.admit_known_snapshot(&message)?;
@@ -209,25 +215,25 @@ impl Replica {
         if kind == MessageType::MsgAppend {
             self.rewrite_term(&mut message);
         }
-        // raft-rs refuses what it has no use for; that is no error of ours.
+        // raft-rs returns an error for messages that it ignores, which is harmless.
         let _ = self.node.step(message);
         let from_leader =
             matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
         if from_leader {
-            self.heard(source, term, sent, now);
+            self.on_leader_message(source, term, sent, now);
         }
-        self.after(now);
-        if self.led == Some(term) && echo != 0 && self.members.votes(source) {
+        self.after_step(now);
+        if self.leader_term == Some(term) && echo != 0 && self.members.votes(source) {
             self.lease.echoed(source, echo, now);
         }
-        Ok(Stepped::Taken)
+        Ok(Stepped::Accepted)
     }
 
-    /// Two that ask in the same moment whether they may stand would both hear yes and split the votes,
-    /// which costs a whole election timeout. Of two that ask for the same term within one tick, the one
-    /// with the lesser log, or else the lower number, gives way. Later the other may well be the only
-    /// one whom anybody answers.
-    fn stands_against(&self, message: &Message, end: End) -> bool {
+    /// Breaks ties between simultaneous pre-candidates. Otherwise both would win the pre-vote and split the
+    /// vote, which costs a full election timeout. If two ask for the same term within one tick, the one with
+    /// the older log, or else the lower ID, yields. This lasts only one tick, since the rival may be the only
+    /// candidate that gets replies.
+    fn outranks_rival(&self, message: &Message, end: LogEnd) -> bool {
         let raft = &self.node.raft;
         message.get_msg_type() == MessageType::MsgRequestPreVote
             && raft.state == StateRole::PreCandidate
@@ -236,10 +242,10 @@ impl Replica {
             && (end, message.from) < (self.end(), self.own.0)
     }
 
-    /// Whom it told within this tick that it may stand in a later term asks for its vote in a moment. If it
-    /// stood itself, because the last word of this term's leader names it, each would have its own vote.
-    fn backs_a_rival(&self, term: u64, now: Instant) -> bool {
-        self.nodded.is_some_and(|(later, at)| later > term && now < at + self.config.tick)
+    /// Whether this replica granted a pre-vote for a later term within the last tick. That candidate is about
+    /// to request its vote, so campaigning on `MsgTimeoutNow` would split the vote.
+    fn just_granted_pre_vote(&self, term: u64, now: Instant) -> bool {
+        self.last_pre_vote.is_some_and(|(later, at)| later > term && now < at + self.config.tick)
     }
 
     fn rewrite_term(&self, message: &mut Message) {
@@ -249,53 +255,53 @@ impl Replica {
         }
     }
 
-    fn view(&self, message: &Message) -> View {
+    fn view(&self, message: &Message) -> ReceiverState {
         let raft = &self.node.raft;
-        View {
+        ReceiverState {
             own: self.own.0,
             term: raft.term,
             leader: raft.leader_id,
             last: raft.raft_log.last_index(),
             committed: raft.raft_log.committed,
-            votes_asked: self.votes_asked,
+            campaign_term: self.campaign_term,
             is_member: self.members.get(ReplicaId(message.from)).is_some(),
             entry_bytes_max: self.config.record_bytes_max - records::APPEND_BYTES - records::ENTRY_BYTES,
         }
     }
 
-    /// The promises that bind a vote, and who may make this replica stand.
-    fn admit_vote(&self, message: &Message, now: Instant) -> Result<(), Refused> {
+    /// Applies the extra restrictions on vote requests and `MsgTimeoutNow`.
+    fn admit_vote(&self, message: &Message, now: Instant) -> Result<(), RejectReason> {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
                 let transfer = message.context == raft::CAMPAIGN_TRANSFER;
                 if !self.promise.allows(transfer, now) {
                     probe!("vote refused to keep a promise");
-                    return Err("bound by a promise");
+                    return Err("promised not to vote yet");
                 }
-                let end = End { term: message.log_term, index: message.index };
-                if let Mode::Watchful { phantom, .. } = &self.mode
-                    && end < *phantom
+                let end = LogEnd { term: message.log_term, index: message.index };
+                if let Mode::CatchingUp { required_end, .. } = &self.mode
+                    && end < *required_end
                 {
-                    probe!("vote refused below the phantom end");
-                    return Err("ends before the phantom end");
+                    probe!("vote refused below the required log end");
+                    return Err("candidate is behind the required log end");
                 }
-                if self.stands_against(message, end) {
+                if self.outranks_rival(message, end) {
                     probe!("pre-vote refused to a rival");
-                    return Err("stands itself, and has the better claim");
+                    return Err("this replica is the better pre-candidate");
                 }
                 Ok(())
             }
-            MessageType::MsgTimeoutNow if !self.may_stand() => Err("cannot stand"),
-            MessageType::MsgTimeoutNow if self.backs_a_rival(message.term, now) => {
-                probe!("last word comes after a nod to a rival");
-                Err("has just told another that it may stand")
+            MessageType::MsgTimeoutNow if !self.may_campaign() => Err("cannot campaign"),
+            MessageType::MsgTimeoutNow if self.just_granted_pre_vote(message.term, now) => {
+                probe!("TimeoutNow ignored after granting a pre-vote");
+                Err("just granted a pre-vote to another replica")
             }
             _ => Ok(()),
         }
     }
 
-    /// Notes that a leader's message was answered: no vote for a while, and an echo for the leader.
-    fn heard(&mut self, source: ReplicaId, term: u64, sent: u64, now: Instant) {
+    /// Records a message from the leader: renews the promise not to vote and saves the timestamp to echo.
+    fn on_leader_message(&mut self, source: ReplicaId, term: u64, sent: u64, now: Instant) {
         let raft = &mut self.node.raft;
         if raft.term == term && raft.leader_id == source.0 {
             raft.election_elapsed = 0;
@@ -304,12 +310,12 @@ impl Replica {
         }
     }
 
-    /// Proposes entries to the group, all or none; gives the index of the first.
+    /// Proposes entries, all or none. Returns the index of the first.
     pub fn propose(&mut self, entries: Vec<(Bytes, Bytes)>, now: Instant) -> Result<u64, Refusal> {
-        if self.led.is_none() {
+        if self.leader_term.is_none() {
             return Err(Refusal::NotLeader);
         }
-        assert!(!entries.is_empty(), "nothing is proposed");
+        assert!(!entries.is_empty(), "empty proposal");
         let first = self.node.raft.raft_log.last_index() + 1;
         let raw = |(context, data): (Bytes, Bytes)| {
             let mut entry = Entry::default();
@@ -322,29 +328,29 @@ impl Replica {
         message.set_from(self.own.0);
         message.set_entries(entries.into_iter().map(raw).collect::<Vec<_>>().into());
         let proposed = self.node.step(message);
-        self.after(now);
+        self.after_step(now);
         proposed.map(|()| first).map_err(|_| Refusal::Busy)
     }
 
-    /// Proposes a change of the members; gives its index.
+    /// Proposes a membership change. Returns its index.
     pub fn propose_change(&mut self, change: &Change, now: Instant) -> Result<u64, Refusal> {
-        self.propose_change_left(change, ConfChangeTransition::Auto, now)
+        self.propose_change_with(change, ConfChangeTransition::Auto, now)
     }
 
-    /// The same; `leave` says how a joint configuration that comes of it is left.
-    pub fn propose_change_left(
+    /// Like `propose_change`; `leave` selects how a resulting joint configuration is left.
+    pub fn propose_change_with(
         &mut self,
         change: &Change,
         leave: ConfChangeTransition,
         now: Instant,
     ) -> Result<u64, Refusal> {
-        if self.led.is_none() {
+        if self.leader_term.is_none() {
             return Err(Refusal::NotLeader);
         }
-        let leads_on = !matches!(change, Change::Remove(replica) if *replica == self.own);
-        // raft-rs would put an empty entry in its place and say nothing.
-        let in_between = self.members.is_joint() && *change != Change::Settle;
-        if self.node.raft.has_pending_conf() || in_between || !leads_on {
+        let keeps_leader = !matches!(change, Change::Remove(replica) if *replica == self.own);
+        // raft-rs would silently replace the change with an empty entry.
+        let blocked_by_joint = self.members.is_joint() && *change != Change::LeaveJoint;
+        if self.node.raft.has_pending_conf() || blocked_by_joint || !keeps_leader {
             return Err(Refusal::Busy);
         }
         let entry = change.conf_change(leave);
@@ -355,14 +361,14 @@ impl Replica {
         }
         let index = self.node.raft.raft_log.last_index() + 1;
         let proposed = self.node.propose_conf_change(Vec::new(), entry);
-        self.after(now);
+        self.after_step(now);
         proposed.map(|()| index).map_err(|_| Refusal::Busy)
     }
 
-    /// The change of members that a leader should propose by itself, if any.
+    /// The next membership change that the leader should propose on its own, if any.
     pub fn next_change(&self) -> Option<Change> {
         let raft = &self.node.raft;
-        if self.led.is_none() || raft.has_pending_conf() || !raft.apply_to_current_term() {
+        if self.leader_term.is_none() || raft.has_pending_conf() || !raft.apply_to_current_term() {
             return None;
         }
         let goal = raft.raft_log.last_index().saturating_sub(self.config.promotion_lag_max);
@@ -372,9 +378,9 @@ impl Replica {
         self.members.next_change(self.own, caught_up)
     }
 
-    /// Begins to hand leadership over. The lease ends here, for the whole term.
+    /// Starts a leadership transfer. Forfeits the lease for the rest of the term.
     pub fn transfer(&mut self, target: ReplicaId, now: Instant) -> Result<(), Refusal> {
-        if self.led.is_none() {
+        if self.leader_term.is_none() {
             return Err(Refusal::NotLeader);
         }
         if target == self.own || !self.members.votes(target) {
@@ -382,20 +388,20 @@ impl Replica {
         }
         self.lease.forfeit();
         self.node.transfer_leader(target.0);
-        self.after(now);
+        self.after_step(now);
         Ok(())
     }
 
-    /// May reads be answered by the applied state at this very moment?
+    /// Whether reads may be served from the applied state at `now`.
     pub fn holds_lease(&self, now: Instant) -> bool {
-        self.led.is_some()
+        self.leader_term.is_some()
             && self.node.raft.apply_to_current_term()
             && self.lease.holds(self.own, &self.members, now)
     }
 
-    /// Asks the others whether this replica still leads; [`Output::reads`] will name the ticket.
+    /// Starts a read index round to confirm leadership. The returned ticket appears in [`Output::reads`].
     pub fn read(&mut self, now: Instant) -> Result<u64, Refusal> {
-        if self.led.is_none() {
+        if self.leader_term.is_none() {
             return Err(Refusal::NotLeader);
         }
         if !self.node.raft.commit_to_current_term() {
@@ -403,60 +409,61 @@ impl Replica {
         }
         self.tickets += 1;
         self.node.read_index(self.tickets.to_le_bytes().to_vec());
-        self.after(now);
+        self.after_step(now);
         Ok(self.tickets)
     }
 
-    /// Messages to this replica are known not to arrive.
+    /// Reports that messages to `replica` are not being delivered.
     pub fn unreachable(&mut self, replica: ReplicaId, now: Instant) {
         self.node.report_unreachable(replica.0);
-        self.after(now);
+        self.after_step(now);
     }
 
-    /// The snapshot that was offered to this replica was not fetched in time.
+    /// Reports that `replica` did not fetch the offered snapshot in time.
     pub fn snapshot_unfetched(&mut self, replica: ReplicaId, now: Instant) {
         self.node.report_snapshot(replica.0, SnapshotStatus::Failure);
-        self.after(now);
+        self.after_step(now);
     }
 
-    /// What raft-rs's dice said is overwritten, and what changed is noticed.
-    fn after(&mut self, now: Instant) {
+    /// Runs after every call into raft-rs: overrides its random election timeout and queues notices of
+    /// changes.
+    fn after_step(&mut self, now: Instant) {
         let term = self.node.raft.term;
-        let range = (self.config.election_ticks_least, self.config.election_ticks_most);
-        let (rank, voters) = self.place;
+        let range = (self.config.election_ticks_min, self.config.election_ticks_max);
+        let (rank, voters) = self.voter_rank;
         let ticks = election::timeout_ticks(self.config.seed, self.group, term, rank, voters, range);
         self.node.raft.set_randomized_election_timeout(ticks);
         let leads = self.node.raft.state == StateRole::Leader;
         if leads {
             plant!("commit-of-old-term", {}, self.commit_any_term());
         }
-        if self.led != leads.then_some(term) {
-            if let Some(term) = self.led.take() {
+        if self.leader_term != leads.then_some(term) {
+            if let Some(term) = self.leader_term.take() {
                 self.lease.end();
                 self.notices.push(Notice::SteppedDown { term });
             }
             if leads {
-                self.led = Some(term);
-                self.told = self.node.raft.raft_log.committed;
+                self.leader_term = Some(term);
+                self.notified_commit = self.node.raft.raft_log.committed;
                 self.lease.begin(now);
                 self.notices.push(Notice::Elected { term });
             }
         }
-        self.tell_committed();
-        self.clear_if_whole();
+        self.notify_committed();
+        self.clear_if_caught_up();
     }
 
-    fn tell_committed(&mut self) {
+    fn notify_committed(&mut self) {
         let log = &self.node.raft.raft_log;
-        let (Some(term), index) = (self.led, log.committed) else { return };
-        if index > self.told {
+        let (Some(term), index) = (self.leader_term, log.committed) else { return };
+        if index > self.notified_commit {
             let counted = log.term(index).unwrap_or(0);
-            self.told = index;
+            self.notified_commit = index;
             self.notices.push(Notice::Committed { term, index, counted });
         }
     }
 
-    /// What a leader must not do: count replicas for an entry of an earlier term.
+    /// Planted bug: commits an entry of an earlier term by counting replicas.
     #[allow(dead_code, reason = "only a planted bug does it")]
     fn commit_any_term(&mut self) {
         let index = self.node.raft.mut_prs().maximal_committed_index().0;
@@ -465,13 +472,12 @@ impl Replica {
     }
 
     fn set_members(&mut self, members: Members) {
-        let voters = members.electorate();
-        self.place = (election::rank(&voters, self.own), voters.len());
+        let voters = members.all_voters();
+        self.voter_rank = (election::rank(&voters, self.own), voters.len());
         self.members = members;
     }
 }
 
-mod doubt;
 mod output;
 mod ready;
 mod resignation;
@@ -479,3 +485,4 @@ mod snapshot;
 mod status;
 #[cfg(test)]
 mod tests;
+mod uncertain_tail;

@@ -1,5 +1,5 @@
-//! What a snapshot's bytes are: the chunks of the state's image, each behind its length, and beside
-//! them, in the snapshot's meta, who the members are.
+//! The snapshot format: the state image as length-prefixed chunks, plus metadata that holds the state hash
+//! and the membership.
 //!
 //! ```text
 //!   image:  (u32 length | chunk) ...
@@ -12,13 +12,12 @@ use crate::image::Restorer;
 use crate::state::State;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// No chunk of an image is longer.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 
-/// What stands before a chunk.
+/// Size of a chunk's length prefix.
 pub const FRAME_BYTES: usize = 4;
 
-/// A chunk as it stands in the image.
+/// Prefixes a chunk with its length.
 pub fn frame(chunk: &[u8]) -> Bytes {
     let length = u32::try_from(chunk.len()).expect("chunks are small");
     let mut framed = Vec::with_capacity(4 + chunk.len());
@@ -35,19 +34,19 @@ pub fn encode_meta(hash: u128, members: &Members) -> Bytes {
 
 pub fn decode_meta(meta: &Bytes) -> Result<(u128, Members), Malformed> {
     let Some((hash, _)) = meta.split_first_chunk::<16>() else {
-        return malformed("snapshot.meta", "it is too short");
+        return malformed("snapshot.meta", "too short");
     };
     Ok((u128::from_le_bytes(*hash), Members::decode(meta.slice(16..))?))
 }
 
-/// Puts a state together from pieces of an image, of any length.
+/// Rebuilds a state from an image that arrives in pieces of any length.
 #[derive(Default)]
-pub struct Assembly {
+pub struct Assembler {
     rest: BytesMut,
     restorer: Restorer,
 }
 
-impl Assembly {
+impl Assembler {
     pub fn new() -> Self {
         Self::default()
     }
@@ -57,7 +56,7 @@ impl Assembly {
         while let Some((length, _)) = self.rest.split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
             if length > CHUNK_BYTES_MAX {
-                return malformed("snapshot.chunk", format!("{length} bytes are too many"));
+                return malformed("snapshot.chunk", format!("{length} bytes is too long"));
             }
             if self.rest.len() < 4 + length {
                 break;
@@ -69,14 +68,14 @@ impl Assembly {
         Ok(())
     }
 
-    /// The state, if the image is whole and is the one that its meta speaks of.
+    /// Returns the state if the image is complete and matches `hash`.
     pub fn finish(self, hash: u128) -> Result<State, Malformed> {
         if !self.rest.is_empty() {
-            return malformed("snapshot.chunk", "the last one is cut short");
+            return malformed("snapshot.chunk", "the last chunk is truncated");
         }
         let state = self.restorer.finish().or_else(|error| malformed("snapshot", error.to_string()))?;
         if state.hash() != hash {
-            return malformed("snapshot", "the state is not the one its meta names");
+            return malformed("snapshot", "the state hash does not match the snapshot metadata");
         }
         Ok(state)
     }
@@ -93,31 +92,31 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_put_together_from_pieces_of_any_length() {
+    fn state_is_rebuilt_from_pieces_of_any_length() {
         let state = State::new(StateConfig::default());
         let bytes = image(&state);
         for length in [1, 7, bytes.len()] {
-            let mut assembly = Assembly::new();
-            bytes.chunks(length).for_each(|piece| assembly.piece(piece).unwrap());
-            assert_eq!(assembly.finish(state.hash()).unwrap().hash(), state.hash());
+            let mut assembler = Assembler::new();
+            bytes.chunks(length).for_each(|piece| assembler.piece(piece).unwrap());
+            assert_eq!(assembler.finish(state.hash()).unwrap().hash(), state.hash());
         }
     }
 
     #[test]
-    fn what_is_cut_short_or_another_state_is_refused() {
+    fn truncated_image_or_wrong_hash_is_rejected() {
         let state = State::new(StateConfig::default());
         let bytes = image(&state);
-        let mut short = Assembly::new();
+        let mut short = Assembler::new();
         short.piece(&bytes[..bytes.len() - 1]).unwrap();
         assert!(short.finish(state.hash()).is_err());
-        let mut other = Assembly::new();
+        let mut other = Assembler::new();
         other.piece(&bytes).unwrap();
         assert!(other.finish(state.hash() + 1).is_err());
-        assert!(Assembly::new().piece(&[0xff; 8]).is_err());
+        assert!(Assembler::new().piece(&[0xff; 8]).is_err());
     }
 
     #[test]
-    fn meta_comes_back() {
+    fn meta_round_trips() {
         let meta = encode_meta(7, &Members::default());
         assert_eq!(decode_meta(&meta), Ok((7, Members::default())));
         assert!(decode_meta(&meta.slice(..15)).is_err());

@@ -1,10 +1,11 @@
-//! From chunks back to a state. They come from disks and networks, so nothing in them is believed:
-//! what is damaged, missing, out of order or of another version is refused in one line.
+//! Rebuilds a state from image chunks. They come from disk or the network, so they are validated: damaged,
+//! missing, reordered or unsupported chunks give a one-line error.
 
-use super::{FORMAT, FORMAT_OLDEST, HEAD, HEADER_BYTES, MAGIC, TRAILER, header, is_read};
+use super::{FORMAT, FORMAT_OLDEST, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, is_supported};
 use crate::state::{
-    Allotted, Caches, ChunkServer, Condemned, Counter, Cut, Entry, Extent, Inline, Inode, Live, Lock, Marks,
-    Orphan, Pending, Reader, Record, Recorded, Says, Session, SliceCounter, State, StateConfig, Table, Xattr,
+    AllocatedReplica, CachedReply, CachingSession, ChunkServer, Counter, Cut, Entry, Extent, Garbage, Inline,
+    Inode, Live, Lock, Orphan, Pending, Reader, Scalars, Session, SliceCounter, State, StateConfig,
+    StateRecord, StateTable, SymlinkTarget, Xattr,
 };
 use bytes::Bytes;
 
@@ -13,11 +14,11 @@ use bytes::Bytes;
 #[error("image refused: {0}")]
 pub struct ImageError(pub String);
 
-fn refuse<T>(why: impl Into<String>) -> Result<T, ImageError> {
-    Err(ImageError(why.into()))
+fn refuse<T>(reason: impl Into<String>) -> Result<T, ImageError> {
+    Err(ImageError(reason.into()))
 }
 
-/// The state of a whole image.
+/// Restores the state from a complete image.
 pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<State, ImageError> {
     let mut restorer = Restorer::new();
     for chunk in chunks {
@@ -26,12 +27,12 @@ pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<State, ImageEr
     restorer.finish()
 }
 
-/// Takes the chunks of an image in order.
+/// Restores a state incrementally from an image's chunks, in order.
 #[derive(Default)]
 pub struct Restorer {
     state: Option<State>,
     chunks: u32,
-    /// The hash in the trailer, after which nothing comes.
+    /// The state hash from the trailer. No record may follow the trailer.
     hash: Option<u128>,
     refused: bool,
 }
@@ -41,80 +42,80 @@ impl Restorer {
         Self::default()
     }
 
-    /// Takes the next chunk. After an error nothing more is taken.
+    /// Adds the next chunk. After an error, all further chunks are refused.
     pub fn chunk(&mut self, chunk: &[u8]) -> Result<(), ImageError> {
         if self.refused {
             return refuse("an earlier chunk was refused");
         }
         let ordinal = self.chunks;
-        let taken = self.take(chunk);
-        self.refused = taken.is_err();
+        let result = self.decode_chunk(chunk);
+        self.refused = result.is_err();
         self.chunks += 1;
-        taken.map_err(|why| ImageError(format!("chunk {ordinal}: {why}")))
+        result.map_err(|reason| ImageError(format!("chunk {ordinal}: {reason}")))
     }
 
-    /// The state, if the image is whole.
+    /// Returns the state if the image is complete and its hash matches.
     pub fn finish(self) -> Result<State, ImageError> {
         let (Some(mut state), Some(hash), false) = (self.state, self.hash, self.refused) else {
-            return refuse(format!("it ends after {} chunks, without its last record", self.chunks));
+            return refuse(format!("truncated after {} chunks: no trailer", self.chunks));
         };
         if state.hash() != hash {
-            return refuse("what it holds does not have the hash it names");
+            return refuse("the state hash does not match the trailer");
         }
-        assert_eq!(state.sessions.len(), state.nonces.len(), "every session is found by its nonce");
-        state.count_all();
+        assert_eq!(state.sessions.len(), state.nonces.len(), "every session must have a nonce entry");
+        state.rebuild_derived();
         Ok(state)
     }
 
-    fn take(&mut self, chunk: &[u8]) -> Result<(), String> {
-        let Some((head, records)) = chunk.split_first_chunk::<HEADER_BYTES>() else {
-            return Err(format!("{} bytes are no chunk", chunk.len()));
+    fn decode_chunk(&mut self, chunk: &[u8]) -> Result<(), String> {
+        let Some((raw_header, records)) = chunk.split_first_chunk::<HEADER_BYTES>() else {
+            return Err(format!("{} bytes is too short for a chunk header", chunk.len()));
         };
-        if !head.starts_with(MAGIC) {
-            return Err("not a chunk of an image".into());
+        if !raw_header.starts_with(MAGIC) {
+            return Err("not an image chunk".into());
         }
-        if !is_read(head[7]) {
+        if !is_supported(raw_header[7]) {
             return Err(format!(
                 "format {}, this build reads {FORMAT_OLDEST} to {FORMAT}: use the build that wrote it",
-                head[7]
+                raw_header[7]
             ));
         }
-        if *head != header(head[7], self.chunks, records) {
+        if *raw_header != header(raw_header[7], self.chunks, records) {
             return Err("damaged, or out of order".into());
         }
         let mut reader = Reader::new(records);
         while !reader.is_empty() {
-            self.record(&mut reader).map_err(|field| format!("{field} is not what it can be"))?;
+            self.record(&mut reader).map_err(|field| format!("invalid {field}"))?;
         }
         Ok(())
     }
 
     fn record(&mut self, reader: &mut Reader<'_>) -> Result<(), &'static str> {
         if self.hash.is_some() {
-            return Err("what follows the last record");
+            return Err("data after the trailer");
         }
         let table = reader.u8("table")?;
         let Some(state) = &mut self.state else {
-            if table != HEAD {
-                return Err("the first record");
+            if table != PREAMBLE {
+                return Err("first record");
             }
             let config = StateConfig::take(reader)?;
-            self.state = Some(State::empty(config, Marks::take(reader)?));
+            self.state = Some(State::empty(config, Scalars::take(reader)?));
             return Ok(());
         };
         match table {
             Inode::TABLE => put(&mut state.inodes, reader),
             Entry::TABLE => put(&mut state.entries, reader),
             Counter::TABLE => put(&mut state.counters, reader),
-            Recorded::TABLE => put(&mut state.answers, reader),
-            Allotted::TABLE => put(&mut state.replicas, reader),
+            CachedReply::TABLE => put(&mut state.answers, reader),
+            AllocatedReplica::TABLE => put(&mut state.replicas, reader),
             Extent::TABLE => {
                 let (key, extent) = Extent::take(reader)?;
-                state.extents.insert(key, extent).map_or(Ok(()), |_| Err("a record that comes twice"))
+                state.extents.insert(key, extent).map_or(Ok(()), |_| Err("record (duplicate key)"))
             }
             Cut::TABLE => put(&mut state.cuts, reader),
             Live::TABLE => put(&mut state.live, reader),
-            Condemned::TABLE => put(&mut state.condemned, reader),
+            Garbage::TABLE => put(&mut state.garbage, reader),
             Inline::TABLE => put(&mut state.inline, reader),
             SliceCounter::TABLE => put(&mut state.slice_counters, reader),
             ChunkServer::TABLE => put(&mut state.chunk_servers, reader),
@@ -122,18 +123,18 @@ impl Restorer {
                 let (slice, pending) = Pending::take(reader)?;
                 state.pending_of.insert((pending.session, slice), ());
                 match state.pending.insert(slice, pending) {
-                    Some(_) => Err("a record that comes twice"),
+                    Some(_) => Err("record (duplicate key)"),
                     None => Ok(()),
                 }
             }
-            Says::TABLE => put(&mut state.targets, reader),
-            Caches::TABLE => {
-                let (id, caches) = Caches::take(reader)?;
+            SymlinkTarget::TABLE => put(&mut state.targets, reader),
+            CachingSession::TABLE => {
+                let (id, caches) = CachingSession::take(reader)?;
                 if state.sessions.get(&id).is_none() {
-                    return Err("a session that caches");
+                    return Err("caching session (unknown id)");
                 }
                 match state.caching.insert(id, caches) {
-                    Some(_) => Err("a record that comes twice"),
+                    Some(_) => Err("record (duplicate key)"),
                     None => Ok(()),
                 }
             }
@@ -141,15 +142,15 @@ impl Restorer {
             Xattr::TABLE => put(&mut state.xattrs, reader),
             Lock::TABLE => {
                 let (key, lock) = Lock::take(reader)?;
-                if state.locks.insert(key, lock) { Ok(()) } else { Err("a record that comes twice") }
+                if state.locks.insert(key, lock) { Ok(()) } else { Err("record (duplicate key)") }
             }
             Session::TABLE => {
                 let (id, session) = Session::take(reader)?;
                 if state.nonces.insert(session.nonce, id).is_some() {
-                    return Err("a nonce of two sessions");
+                    return Err("session (duplicate nonce)");
                 }
                 match state.sessions.insert(id, session) {
-                    Some(_) => Err("a record that comes twice"),
+                    Some(_) => Err("record (duplicate key)"),
                     None => Ok(()),
                 }
             }
@@ -162,7 +163,7 @@ impl Restorer {
     }
 }
 
-fn put<R: Record>(table: &mut Table<R>, reader: &mut Reader<'_>) -> Result<(), &'static str> {
+fn put<R: StateRecord>(table: &mut StateTable<R>, reader: &mut Reader<'_>) -> Result<(), &'static str> {
     let (key, record) = R::take(reader)?;
-    if table.insert(key, record).is_some() { Err("a record that comes twice") } else { Ok(()) }
+    if table.insert(key, record).is_some() { Err("record (duplicate key)") } else { Ok(()) }
 }

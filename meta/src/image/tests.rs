@@ -1,24 +1,24 @@
-//! Images there and back, damaged and foreign.
+//! Tests of images: round trips, damage and unsupported formats.
 
-use super::{CHUNK_BYTES_MIN, FORMAT, HEADER_BYTES, Image, MARK_BYTES, RECORD_BYTES_MAX, Restorer};
-use super::{header, image, restore, unread_format};
+use super::{CHUNK_BYTES_MIN, FORMAT, HEADER_BYTES, Image, PREFIX_BYTES, RECORD_BYTES_MAX, Restorer};
+use super::{header, image, restore, unsupported_format};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind};
 use crate::state::{State, StateConfig, check};
 use bytes::Bytes;
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{
     Caller, CommitTerms, FileExtent, Name, NewSlice, Op, Target, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
     XattrMode, XattrName,
 };
+use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Stamp, WallTime};
 
-/// A state with something in every table, names of every length among them.
+/// A state with records in every table and names of varied lengths.
 fn populated(files: u64) -> State {
     let mut state = State::new(StateConfig { name_hash_bits: 9, ..Default::default() });
-    let mut dice = chance::stream(files, "image", 0, 0);
+    let mut rng = random::stream(files, "image", 0, 0);
     let session = SessionId(1);
     let mut kinds = vec![
         CommandKind::OpenSession { nonce: [1; 16], caches: false },
@@ -29,13 +29,13 @@ fn populated(files: u64) -> State {
     let mut before = Name::new(&b"nothing"[..]).unwrap();
     for sequence in 1..=files {
         let mut name = sequence.to_string().into_bytes();
-        name.resize(name.len().max(dice.between(1, 255) as usize), b'x');
+        name.resize(name.len().max(rng.between(1, 255) as usize), b'x');
         let (parent, name) = (InodeId::ROOT, Name::new(name).unwrap());
-        let op = match dice.below(4) {
+        let op = match rng.below(4) {
             0 => Op::Mkdir { parent, name, mode: 0o755, uid: 3, gid: 4 },
             1 => Op::Create { parent, name, mode: 0o644, uid: 3, gid: 4 },
             2 => {
-                let target = Target::new(vec![b't'; dice.between(1, 4_095) as usize]).unwrap();
+                let target = Target::new(vec![b't'; rng.between(1, 4_095) as usize]).unwrap();
                 Op::Symlink { parent, name, target, uid: 3, gid: 4 }
             }
             _ => Op::Unlink { parent, name: before.clone() },
@@ -59,13 +59,13 @@ fn populated(files: u64) -> State {
         apply(&mut state, index, &command);
     }
     assert_eq!(check(&state), Ok(()));
-    assert!(files < 50 || state.orphans_from(None).next().is_some(), "something lost its name");
+    assert!(files < 50 || state.orphans_from(None).next().is_some(), "expected an orphan");
     state
 }
 
-/// Slices in every state, of a second session's file.
+/// Commands with which a second session creates a file that has slices in every state.
 fn data(seed: u64) -> Vec<CommandKind> {
-    let mut dice = chance::stream(seed, "image data", 0, 0);
+    let mut rng = random::stream(seed, "image data", 0, 0);
     let (session, parent) = (SessionId(2), InodeId::ROOT);
     let file = InodeId::new(2, IdKind::File, parent.slot(), 2).unwrap();
     let slice = |counter| SliceId::new(2, parent.slot(), counter).unwrap();
@@ -78,7 +78,7 @@ fn data(seed: u64) -> Vec<CommandKind> {
     for counter in 1..=30 {
         let parts = (0..62).map(|part| (part != 3).then_some(ServerId(1 + part))).collect();
         let info = NewSlice::stored(slice(counter), class, 1_000, parts);
-        let offset = dice.below(40_000);
+        let offset = rng.below(40_000);
         let extent = FileExtent { offset, length: 900, slice: info.slice, slice_offset: 100 };
         let (slices, extents) = (vec![info], vec![extent]);
         ops.push(Op::Commit {
@@ -89,7 +89,7 @@ fn data(seed: u64) -> Vec<CommandKind> {
             terms: CommitTerms::default(),
         });
     }
-    // The longest record that there can be.
+    // The longest possible record.
     let attribute = XattrName::new([&b"user."[..], &[b'n'; XATTR_NAME_BYTES_MAX - 5]].concat()).unwrap();
     let value = vec![b'v'; XATTR_VALUE_BYTES_MAX].into();
     ops.push(Op::SetXattr { inode: file, name: attribute, value, mode: XattrMode::Set });
@@ -121,10 +121,10 @@ fn data(seed: u64) -> Vec<CommandKind> {
 }
 
 #[test]
-fn what_is_restored_is_the_same() {
+fn an_image_round_trips() {
     for files in [0, 1, 200, 3_000] {
         let state = populated(files);
-        assert!(state.extents().count() > 5 && state.condemned().count() > 0 && state.pending().count() == 8);
+        assert!(state.extents().count() > 5 && state.garbage().count() > 0 && state.pending().count() == 8);
         for chunk_bytes in [CHUNK_BYTES_MIN, 5_000, 1 << 20] {
             let chunks: Vec<Bytes> = Image::new(state.clone(), chunk_bytes).collect();
             let bytes_max = chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
@@ -132,7 +132,7 @@ fn what_is_restored_is_the_same() {
             assert!(longest.is_some_and(|bytes| bytes <= bytes_max));
             assert!(
                 chunk_bytes > RECORD_BYTES_MAX || longest == Some(bytes_max),
-                "one has the longest record"
+                "one chunk holds the longest record"
             );
             let restored = restore(chunks).unwrap();
             assert_eq!(restored.hash(), state.hash());
@@ -145,7 +145,7 @@ fn what_is_restored_is_the_same() {
 }
 
 #[test]
-fn a_restored_state_goes_on_as_the_original() {
+fn a_restored_state_applies_commands_like_the_original() {
     let mut original = populated(300);
     let mut restored = restore(image(&original)).unwrap();
     let session = SessionId(1);
@@ -162,14 +162,14 @@ fn a_restored_state_goes_on_as_the_original() {
         };
         let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: u32::MAX, kind };
         let index = original.applied() + 1;
-        // The first few are retries of what was applied before the image was taken.
+        // The first few retry requests from before the image was taken.
         assert_eq!(apply(&mut original, index, &command), apply(&mut restored, index, &command));
         assert_eq!(original.hash(), restored.hash());
     }
 }
 
 #[test]
-fn an_image_is_of_the_moment_it_was_asked_for() {
+fn an_image_excludes_later_changes() {
     let mut state = populated(500);
     let hash = state.hash();
     let mut chunks = Image::new(state.clone(), CHUNK_BYTES_MIN);
@@ -204,11 +204,11 @@ fn refusal(chunks: &[Bytes]) -> String {
 }
 
 #[test]
-fn what_is_not_whole_is_refused_in_one_line() {
+fn invalid_images_are_refused_with_a_one_line_error() {
     let chunks: Vec<Bytes> = Image::new(populated(200), 4_096).collect();
     assert!(chunks.len() > 4);
-    assert_eq!(refusal(&[]), "image refused: it ends after 0 chunks, without its last record");
-    assert_eq!(refusal(&chunks[..2]), "image refused: it ends after 2 chunks, without its last record");
+    assert_eq!(refusal(&[]), "image refused: truncated after 0 chunks: no trailer");
+    assert_eq!(refusal(&chunks[..2]), "image refused: truncated after 2 chunks: no trailer");
     assert_eq!(refusal(&chunks[1..]), "image refused: chunk 0: damaged, or out of order");
     let mut swapped = chunks.clone();
     swapped.swap(1, 2);
@@ -219,40 +219,39 @@ fn what_is_not_whole_is_refused_in_one_line() {
     assert_eq!(refusal(&longer), format!("image refused: chunk {ordinal}: damaged, or out of order"));
     let mut newer = chunks.clone();
     newer[0] = Bytes::from([&b"mng-img\x04"[..], &chunks[0][8..]].concat());
-    let wanted = "image refused: chunk 0: format 4, this build reads 2 to 3: use the build that wrote it";
-    assert_eq!(refusal(&newer), wanted);
+    let expected = "image refused: chunk 0: format 4, this build reads 2 to 3: use the build that wrote it";
+    assert_eq!(refusal(&newer), expected);
     let mut restorer = Restorer::new();
-    assert!(restorer.chunk(b"rubbish").is_err());
-    assert!(restorer.chunk(&chunks[0]).is_err(), "after an error nothing is taken");
+    assert!(restorer.chunk(b"garbage").is_err());
+    assert!(restorer.chunk(&chunks[0]).is_err(), "chunks after an error are refused");
     assert!(restorer.finish().is_err());
 }
 
 #[test]
-fn any_flipped_bit_is_seen() {
+fn any_flipped_bit_is_detected() {
     let chunks: Vec<Bytes> = Image::new(populated(60), 2_048).collect();
-    let mut dice = chance::stream(3, "flips", 0, 0);
+    let mut rng = random::stream(3, "flips", 0, 0);
     for _ in 0..2_000 {
         let mut damaged = chunks.clone();
-        let which = dice.below(chunks.len() as u64) as usize;
+        let which = rng.below(chunks.len() as u64) as usize;
         let mut bytes = damaged[which].to_vec();
-        let at = dice.below(bytes.len() as u64) as usize;
-        bytes[at] ^= 1 << dice.below(8);
+        let at = rng.below(bytes.len() as u64) as usize;
+        bytes[at] ^= 1 << rng.below(8);
         damaged[which] = Bytes::from(bytes);
         assert!(restore(damaged).is_err(), "byte {at} of chunk {which}");
     }
 }
 
-/// Rubbish under a sound checksum: refused, or at least without a panic.
 #[test]
-fn rubbish_with_a_sound_checksum_does_not_panic() {
+fn malformed_records_with_a_valid_checksum_are_refused() {
     let chunks: Vec<Bytes> = Image::new(populated(60), 1 << 20).collect();
-    let mut dice = chance::stream(4, "rubbish", 0, 0);
+    let mut rng = random::stream(4, "rubbish", 0, 0);
     for _ in 0..3_000 {
         let mut records = chunks[0][HEADER_BYTES..].to_vec();
-        for _ in 0..dice.between(1, 4) {
-            let at = dice.below(records.len() as u64) as usize;
-            match dice.below(3) {
-                0 => records[at] = dice.word() as u8,
+        for _ in 0..rng.between(1, 4) {
+            let at = rng.below(records.len() as u64) as usize;
+            match rng.below(3) {
+                0 => records[at] = rng.word() as u8,
                 1 => records.truncate(at.max(1)),
                 _ => drop(records.drain(at..(at + 3).min(records.len()))),
             }
@@ -262,12 +261,12 @@ fn rubbish_with_a_sound_checksum_does_not_panic() {
         }
         let chunk = [&header(2, 0, &records)[..], &records].concat();
         let restored = restore([Bytes::from(chunk)]);
-        let unharmed = records == chunks[0][HEADER_BYTES..];
-        assert_eq!(restored.is_ok(), unharmed, "a changed image was believed");
+        let intact = records == chunks[0][HEADER_BYTES..];
+        assert_eq!(restored.is_ok(), intact, "a changed image was accepted");
     }
 }
 
-/// One slice that is live, one that is condemned, one that is pending, and the server of them.
+/// Commands that leave one live, one garbage and one pending slice, and register a chunk server.
 fn written_twice() -> Vec<CommandKind> {
     let inode = InodeId::new(1, IdKind::File, InodeId::ROOT.slot(), 2).unwrap();
     let slice = |counter| SliceId::new(1, inode.slot(), counter).unwrap();
@@ -291,17 +290,17 @@ fn written_twice() -> Vec<CommandKind> {
     let mut kinds: Vec<CommandKind> = (2..).zip(ops).map(mutate).collect();
     let (address, rack) = ("h:1".into(), "r".into());
     kinds.push(CommandKind::RegisterServer { server: ServerId(6), address, rack });
-    // And a file that has lost its name.
+    // Add an orphan and an extended attribute.
     let (parent, name) = (InodeId::ROOT, Name::new(&b"g"[..]).unwrap());
-    let make = Op::Create { parent, name: name.clone(), mode: 0o600, uid: 0, gid: 0 };
+    let create = Op::Create { parent, name: name.clone(), mode: 0o600, uid: 0, gid: 0 };
     let attribute = XattrName::new(&b"user.a"[..]).unwrap();
     let value = Bytes::from_static(b"v");
-    let says = Op::SetXattr { inode, name: attribute, value, mode: XattrMode::Set };
-    kinds.extend((5..).zip([make, Op::Unlink { parent, name }, says]).map(mutate));
+    let set_xattr = Op::SetXattr { inode, name: attribute, value, mode: XattrMode::Set };
+    kinds.extend((5..).zip([create, Op::Unlink { parent, name }, set_xattr]).map(mutate));
     kinds
 }
 
-/// On disks and in archives: the bytes never change within a format.
+/// Images persist on disk and in archives, so a format's encoding must never change.
 #[test]
 fn the_bytes_of_a_small_image_are_pinned() {
     let mut state = State::new(StateConfig::default());
@@ -357,15 +356,15 @@ const PINNED: [&str; 22] = [
     "0000ffd4328c15e622dd6fce9c0bc9d3eee9d7",
 ];
 
-/// Builds that know no inline slices read images without them.
+/// Builds that predate inline slices can read images that have none.
 #[test]
 fn only_an_image_with_inline_slices_has_a_new_format() {
-    let format = |state: &State| image(state).next().expect("a first chunk")[MARK_BYTES - 1];
+    let format = |state: &State| image(state).next().expect("a first chunk")[PREFIX_BYTES - 1];
     assert_eq!((format(&State::new(StateConfig::default())), format(&populated(1))), (2, 3));
 }
 
 #[test]
-fn an_image_without_the_bytes_of_inline_slices_is_seen() {
+fn missing_inline_data_changes_the_hash() {
     let state = populated(9);
     let same = |bug| {
         mooseng_core::plant::activate(bug);
@@ -376,14 +375,13 @@ fn an_image_without_the_bytes_of_inline_slices_is_seen() {
     assert!(same(None) && !same(Some("image-without-inline-data")));
 }
 
-/// Which format it is can be told from the first bytes, whatever follows.
 #[test]
-fn an_image_of_another_format_is_known_by_its_beginning() {
+fn an_unsupported_format_is_detected_from_the_prefix() {
     let whole: Bytes = image(&State::new(StateConfig::default())).next().expect("a first chunk");
-    assert_eq!(unread_format(&whole[..MARK_BYTES]), None);
-    let mut newer = whole[..MARK_BYTES].to_vec();
-    newer[MARK_BYTES - 1] = FORMAT + 1;
-    assert_eq!(unread_format(&newer), Some(FORMAT + 1));
-    assert_eq!(unread_format(&newer[..MARK_BYTES - 1]), None, "cut short is damage");
-    assert_eq!(unread_format(b"something else"), None);
+    assert_eq!(unsupported_format(&whole[..PREFIX_BYTES]), None);
+    let mut newer = whole[..PREFIX_BYTES].to_vec();
+    newer[PREFIX_BYTES - 1] = FORMAT + 1;
+    assert_eq!(unsupported_format(&newer), Some(FORMAT + 1));
+    assert_eq!(unsupported_format(&newer[..PREFIX_BYTES - 1]), None, "truncation counts as damage");
+    assert_eq!(unsupported_format(b"something else"), None);
 }

@@ -1,4 +1,4 @@
-//! What may be taken away, and what must be there.
+//! Tests the detection of stray and missing parts.
 
 use super::*;
 use crate::repair::tests::Cluster;
@@ -8,16 +8,16 @@ fn part(slice: SliceId, index: u8) -> PartId {
     PartId { slice, index }
 }
 
-fn held(part: PartId) -> Held {
-    Held { part, incarnation: 7, damaged: false }
+fn listed(part: PartId) -> ListedPart {
+    ListedPart { part, incarnation: 7, damaged: false }
 }
 
 fn page(server: u64, after: Option<PartId>, parts: &[PartId], complete: bool) -> Page {
-    let parts = parts.iter().copied().map(held).collect();
+    let parts = parts.iter().copied().map(listed).collect();
     Page { server: ServerId(server), after, parts, complete }
 }
 
-/// Slices 1 to 3 are in two copies at servers 1 and 2, the third at 3 and 2.
+/// Three slices with two copies each: the first two on servers 1 and 2, the third on 3 and 2.
 fn cluster() -> (Cluster, [SliceId; 3]) {
     let mut cluster = Cluster::new();
     let slices = [(1, [1, 2]), (2, [1, 2]), (3, [3, 2])];
@@ -26,41 +26,42 @@ fn cluster() -> (Cluster, [SliceId; 3]) {
 }
 
 #[test]
-fn parts_are_where_they_should_be_or_elsewhere_or_absent() {
+fn parts_are_classified_as_present_stray_or_absent() {
     let (cluster, [first, second, third]) = cluster();
     let all = page(1, None, &[part(first, 0), part(first, 1), part(third, 0)], true);
-    let wanted = Findings {
-        elsewhere: vec![held(part(first, 1)), held(part(third, 0))],
+    let expected = Findings {
+        strays: vec![listed(part(first, 1)), listed(part(third, 0))],
         absent: vec![part(second, 0)],
         present: vec![part(first, 0)],
         ..Findings::default()
     };
-    assert_eq!(compare(&cluster.state, &all, 100), wanted);
+    assert_eq!(compare(&cluster.state, &all, 100), expected);
 }
 
-/// A part is missing from one listing and there in the next.
-fn is_missed_when_it_is_back() -> bool {
+/// Is a part still marked as damaged when it is missing from one listing and present in the next?
+fn stays_damaged_after_return() -> bool {
     let (mut cluster, [first, second, _]) = cluster();
     for parts in [vec![part(first, 0)], vec![part(first, 0), part(second, 0)]] {
         let found = compare(&cluster.state, &page(1, None, &parts, true), 100);
-        let doubtful = tell(&cluster.state, &mut cluster.census, cluster.now, (ServerId(1), 1), &found);
-        assert_eq!(doubtful, []);
-        assert!(parts.len() > 1 || cluster.census.is_damaged(part(second, 0), ServerId(1)));
+        let to_verify =
+            record_findings(&cluster.state, &mut cluster.registry, cluster.now, (ServerId(1), 1), &found);
+        assert_eq!(to_verify, []);
+        assert!(parts.len() > 1 || cluster.registry.is_damaged(part(second, 0), ServerId(1)));
     }
-    cluster.census.is_damaged(part(second, 0), ServerId(1))
+    cluster.registry.is_damaged(part(second, 0), ServerId(1))
 }
 
 #[test]
-fn what_is_back_is_missed_no_more() {
-    assert!(!is_missed_when_it_is_back());
+fn part_that_returns_is_no_longer_marked_damaged() {
+    assert!(!stays_damaged_after_return());
     mooseng_core::plant::activate(Some("part-that-is-back-stays-missing"));
-    let missed = is_missed_when_it_is_back();
+    let missed = stays_damaged_after_return();
     mooseng_core::plant::activate(None);
-    assert!(missed, "the planted bug goes unseen");
+    assert!(missed, "the planted bug was not detected");
 }
 
 #[test]
-fn what_is_listed_as_damaged_is_as_good_as_absent() {
+fn part_listed_as_damaged_counts_as_absent() {
     let (cluster, [first, second, _]) = cluster();
     let mut all = page(1, None, &[part(first, 0), part(second, 0)], true);
     all.parts[1].damaged = true;
@@ -69,7 +70,7 @@ fn what_is_listed_as_damaged_is_as_good_as_absent() {
 }
 
 #[test]
-fn a_page_says_nothing_of_what_is_behind_its_end() {
+fn parts_after_the_end_of_a_page_are_not_reported() {
     let (cluster, [first, second, third]) = cluster();
     let found = compare(&cluster.state, &page(2, None, &[part(first, 1)], false), 100);
     let present = vec![part(first, 1)];
@@ -78,11 +79,11 @@ fn a_page_says_nothing_of_what_is_behind_its_end() {
     let (absent, present) = (vec![part(second, 1)], vec![part(third, 1)]);
     assert_eq!(found, Findings { absent, present, ..Findings::default() });
     let nothing = page(2, None, &[], false);
-    assert_eq!(compare(&cluster.state, &nothing, 100), Findings::default(), "it says nothing at all");
+    assert_eq!(compare(&cluster.state, &nothing, 100), Findings::default(), "an empty partial page");
 }
 
 #[test]
-fn only_so_many_slices_are_looked_at() {
+fn comparison_stops_at_the_slice_limit() {
     let (cluster, [first, second, third]) = cluster();
     let found = compare(&cluster.state, &page(2, None, &[part(third, 1)], true), 2);
     let absent = vec![part(first, 1), part(second, 1)];
@@ -92,44 +93,46 @@ fn only_so_many_slices_are_looked_at() {
 }
 
 #[test]
-fn what_a_slice_that_lacks_something_could_be_made_from_stays() {
+fn stray_part_of_a_degraded_slice_is_kept() {
     let (mut cluster, [first, second, _]) = cluster();
-    let may_go = |cluster: &Cluster, part: PartId, server| {
-        may_go(&cluster.state, &cluster.census, cluster.now, part, ServerId(server))
+    let can_delete_stray = |cluster: &Cluster, part: PartId, server| {
+        can_delete_stray(&cluster.state, &cluster.registry, cluster.now, part, ServerId(server))
     };
-    assert!(may_go(&cluster, part(first, 0), 4) && may_go(&cluster, part(first, 0), 2));
-    assert!(!may_go(&cluster, part(first, 0), 1), "it is needed there");
-    cluster.census.damaged(part(first, 1), ServerId(2));
-    assert!(!may_go(&cluster, part(first, 0), 4) && may_go(&cluster, part(second, 0), 4));
+    assert!(can_delete_stray(&cluster, part(first, 0), 4) && can_delete_stray(&cluster, part(first, 0), 2));
+    assert!(!can_delete_stray(&cluster, part(first, 0), 1), "it is assigned to server 1");
+    cluster.registry.mark_damaged(part(first, 1), ServerId(2));
+    assert!(!can_delete_stray(&cluster, part(first, 0), 4) && can_delete_stray(&cluster, part(second, 0), 4));
     cluster.wait(4, &[1, 3, 4]);
-    assert!(!may_go(&cluster, part(second, 0), 4), "server 2 is silent");
+    assert!(!can_delete_stray(&cluster, part(second, 0), 4), "server 2 is silent");
 }
 
 #[test]
-fn a_part_must_have_been_seen_for_long() {
-    let mut sightings = Sightings::default();
-    let (slice, long) = (cluster().1[0], Duration::from_secs(60));
+fn stray_part_must_be_observed_for_the_grace_period() {
+    let mut tracker = StrayTracker::default();
+    let (slice, grace) = (cluster().1[0], Duration::from_secs(60));
     let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-    let (server, one) = (ServerId(1), held(part(slice, 0)));
-    assert!(!sightings.seen(server, one, at(0), long) && !sightings.seen(server, one, at(59), long));
-    assert!(sightings.seen(server, one, at(60), long));
-    let other = Held { incarnation: 8, ..one };
-    assert!(!sightings.seen(server, other, at(61), long), "it was put there anew");
-    sightings.passed(server, at(62));
-    assert!(!sightings.seen(server, other, at(200), long), "it was gone in between");
+    let (server, one) = (ServerId(1), listed(part(slice, 0)));
+    assert!(!tracker.observe(server, one, at(0), grace) && !tracker.observe(server, one, at(59), grace));
+    assert!(tracker.observe(server, one, at(60), grace));
+    let other = ListedPart { incarnation: 8, ..one };
+    assert!(!tracker.observe(server, other, at(61), grace), "the part has a new incarnation");
+    tracker.finish_scan(server, at(62));
+    assert!(!tracker.observe(server, other, at(200), grace), "it was gone in between");
 }
 
-/// A server with very many of them dies for good.
+/// A server with very many stray parts fails permanently.
 #[test]
-fn parts_at_dead_servers_do_not_keep_others_from_being_seen() {
-    let mut sightings = Sightings::default();
-    let (at, long) = (Instant::ZERO, Duration::ZERO);
-    let one = |number: usize| held(part(SliceId::from_raw(number as u64 + 1).unwrap(), 0));
-    (0..SIGHTINGS_MAX).for_each(|number| assert!(sightings.seen(ServerId(1), one(number), at, long)));
-    assert!(!sightings.seen(ServerId(2), one(0), at, long), "the table is full");
-    sightings.deleted(ServerId(1), one(7).part);
-    assert!(sightings.seen(ServerId(2), one(0), at, long) && !sightings.seen(ServerId(2), one(1), at, long));
-    sightings.keep_only(&BTreeSet::from([ServerId(2)]));
-    assert!(sightings.seen(ServerId(2), one(1), at, long));
-    assert_eq!(sightings.parts.len(), 2);
+fn strays_on_dead_servers_do_not_fill_the_tracker() {
+    let mut tracker = StrayTracker::default();
+    let (at, grace) = (Instant::ZERO, Duration::ZERO);
+    let one = |number: usize| listed(part(SliceId::from_raw(number as u64 + 1).unwrap(), 0));
+    (0..STRAYS_MAX).for_each(|number| assert!(tracker.observe(ServerId(1), one(number), at, grace)));
+    assert!(!tracker.observe(ServerId(2), one(0), at, grace), "the table is full");
+    tracker.deleted(ServerId(1), one(7).part);
+    assert!(
+        tracker.observe(ServerId(2), one(0), at, grace) && !tracker.observe(ServerId(2), one(1), at, grace)
+    );
+    tracker.retain_servers(&BTreeSet::from([ServerId(2)]));
+    assert!(tracker.observe(ServerId(2), one(1), at, grace));
+    assert_eq!(tracker.parts.len(), 2);
 }

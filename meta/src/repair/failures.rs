@@ -1,7 +1,7 @@
-//! Remembers which repairs failed lately, so that the planner tries other targets and lets other slices go
-//! first. Kept in the leader's memory only: a new leader begins with none.
+//! Tracks recently failed repairs, so that the planner tries other targets and other slices first. Not
+//! replicated: a new leader starts with none.
 //!
-//! Knows no clock: the time is an argument.
+//! Pure: the time is an argument.
 
 use super::{Order, Reason};
 use mooseng_core::id::{ServerId, SliceId};
@@ -13,33 +13,34 @@ use std::time::Duration;
 const AGE_MAX: Duration = Duration::from_secs(300);
 /// Max failures remembered; the oldest are forgotten first.
 const FAILURES_MAX: usize = 65_536;
-/// A target that fails so many times in a row is avoided for every slice.
+/// A target that fails this many times in a row is avoided for every slice.
 const IN_A_ROW_MAX: u32 = 3;
 
 #[derive(Clone, Debug, Default)]
 pub struct Failures {
-    /// When a target last failed to make a part of a slice.
+    /// When a target last failed to rebuild a part of a slice.
     slices: BTreeMap<(SliceId, ServerId), Instant>,
     /// How many times in a row a target has failed, and when it last did.
     targets: BTreeMap<ServerId, (u32, Instant)>,
 }
 
 impl Failures {
-    /// Takes in which of these orders their targets have carried out.
-    pub fn record(&mut self, orders: &[Order], made: &[bool], now: Instant) {
-        assert_eq!(orders.len(), made.len(), "every order has ended");
-        let ended = |how: bool| orders.iter().zip(made).filter(move |(_, made)| **made == how);
-        for (order, _) in ended(false) {
+    /// Records the result of each order.
+    pub fn record(&mut self, orders: &[Order], succeeded: &[bool], now: Instant) {
+        assert_eq!(orders.len(), succeeded.len(), "every order has a result");
+        let with_result =
+            |result: bool| orders.iter().zip(succeeded).filter(move |(_, succeeded)| **succeeded == result);
+        for (order, _) in with_result(false) {
             self.slices.insert((order.slice.slice, order.target), now);
-            // There may be nothing left to make it from, and that is no fault of the target.
+            // The sources may be too damaged, which is not the target's fault.
             if order.reason == Reason::Damaged {
                 continue;
             }
             let (in_a_row, last) = self.targets.entry(order.target).or_insert((0, now));
             (*in_a_row, *last) = (in_a_row.saturating_add(1), now);
         }
-        // A target that has made one part works, whatever became of others.
-        for (order, _) in ended(true) {
+        // One success shows that a target works, even if other orders failed.
+        for (order, _) in with_result(true) {
             self.targets.remove(&order.target);
         }
         while self.slices.len() > FAILURES_MAX {

@@ -1,7 +1,9 @@
-//! What is made anew, where, and in which order.
+//! Tests which parts are rebuilt, where, and in which order.
 
-use super::{Bounds, FREE_BYTES_MIN, Failures, Found, Order, Plan, Reason, forget_lost, note_damaged};
-use crate::census::{Census, CensusConfig, Space};
+use super::{
+    FREE_BYTES_MIN, Failures, Order, Plan, Reason, RepairLimits, SliceCounts, forget_lost, note_damaged,
+};
+use crate::registry::{Registry, RegistryConfig, ServerSpace};
 use crate::state::{State, StateConfig};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, PartId, ServerId, SessionId, SliceId};
@@ -9,12 +11,12 @@ use mooseng_core::namespace::{FileExtent, SliceInfo};
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
-const WIDE: Bounds = Bounds { slices_max: 1_000, orders_max: 1_000 };
+const WIDE: RepairLimits = RepairLimits { slices_max: 1_000, orders_max: 1_000 };
 
-/// Six registered servers in three racks, all heard of at once.
+/// Six registered servers in three racks, all alive at the start.
 pub(crate) struct Cluster {
     pub(crate) state: State,
-    pub(crate) census: Census,
+    pub(crate) registry: Registry,
     pub(crate) now: Instant,
     failures: Failures,
 }
@@ -23,30 +25,35 @@ impl Cluster {
     pub(crate) fn new() -> Self {
         let mut state = State::new(StateConfig::default());
         let now = Instant::ZERO + Duration::from_secs(1_000);
-        let mut census = Census::new(CensusConfig::default());
-        census.lead(1, now);
+        let mut registry = Registry::new(RegistryConfig::default());
+        registry.lead(1, now);
         for server in 1..=6 {
             let (address, rack) = (format!("c{server}:1").into(), format!("r{}", server % 3).into());
             state.chunk_servers.insert(ServerId(server), crate::state::ChunkServer { address, rack });
         }
-        let mut cluster = Self { state, census, now, failures: Failures::default() };
-        cluster.hear(&[1, 2, 3, 4, 5, 6]);
+        let mut cluster = Self { state, registry, now, failures: Failures::default() };
+        cluster.heartbeats(&[1, 2, 3, 4, 5, 6]);
         cluster
     }
 
-    fn hear(&mut self, servers: &[u64]) {
-        servers.iter().for_each(|server| self.hear_free(*server, 1 << 39));
+    fn heartbeats(&mut self, servers: &[u64]) {
+        servers.iter().for_each(|server| self.report_free(*server, 1 << 39));
     }
 
-    /// A server announces how much space it has.
-    fn hear_free(&mut self, server: u64, free: u64) {
-        self.census.heard(ServerId(server), 1, Space { total: 1 << 40, free, disk: 0 }, self.now);
+    /// Sends a heartbeat that reports this much free space.
+    fn report_free(&mut self, server: u64, free: u64) {
+        self.registry.record_heartbeat(
+            ServerId(server),
+            1,
+            ServerSpace { total: 1 << 40, free, disk: 0 },
+            self.now,
+        );
     }
 
-    /// Time passes, in which only these say that they live.
-    pub(crate) fn wait(&mut self, seconds: u64, living: &[u64]) {
+    /// Advances time. Only the `alive` servers send heartbeats.
+    pub(crate) fn wait(&mut self, seconds: u64, alive: &[u64]) {
         self.now = self.now + Duration::from_secs(seconds);
-        self.hear(living);
+        self.heartbeats(alive);
     }
 
     pub(crate) fn slice(&mut self, counter: u64, class: &str, parts: &[u64]) -> SliceId {
@@ -55,14 +62,14 @@ impl Cluster {
         let parts = parts.iter().map(|server| (*server != 0).then_some(ServerId(*server))).collect();
         self.state.pending.insert(slice, crate::state::Pending { session: SessionId(1) });
         self.state.pending_of.insert((SessionId(1), slice), ());
-        self.state.enliven(&SliceInfo::stored(slice, class, 100, parts));
+        self.state.make_live(&SliceInfo::stored(slice, class, 100, parts));
         let offset = 100 * counter;
-        self.state.lay(InodeId::ROOT, &FileExtent { offset, length: 9, slice, slice_offset: 0 });
+        self.state.insert_extent(InodeId::ROOT, &FileExtent { offset, length: 9, slice, slice_offset: 0 });
         slice
     }
 
-    /// Nothing refers to a slice any more.
-    pub(crate) fn condemn(&mut self, slice: SliceId) {
+    /// Drops the last reference to a slice.
+    pub(crate) fn mark_garbage(&mut self, slice: SliceId) {
         let offset = 100 * slice.counter();
         let extent = FileExtent { offset, length: 9, slice, slice_offset: 0 };
         self.state.cut(InodeId::ROOT, &extent, offset, extent.end());
@@ -73,56 +80,57 @@ impl Cluster {
         self.plan_from(None, WIDE)
     }
 
-    fn plan_from(&self, from: Option<SliceId>, bounds: Bounds) -> Plan {
-        super::plan(&self.state, &self.census, &self.failures, self.now, from, bounds)
+    fn plan_from(&self, from: Option<SliceId>, limits: RepairLimits) -> Plan {
+        super::plan(&self.state, &self.registry, &self.failures, self.now, from, limits)
     }
 
-    /// A second passes, in which orders are carried out, except at targets that fail.
-    fn carry_out(&mut self, plan: &Plan, failing: &[u64]) {
+    /// Advances time by a second and executes the orders, except those for `failing` targets.
+    fn execute(&mut self, plan: &Plan, failing: &[u64]) {
         self.wait(1, &[1, 2, 3, 4, 5, 6]);
-        let made: Vec<bool> = plan.orders.iter().map(|order| !failing.contains(&order.target.0)).collect();
-        for (order, _) in plan.orders.iter().zip(&made).filter(|(_, made)| **made) {
+        let succeeded: Vec<bool> =
+            plan.orders.iter().map(|order| !failing.contains(&order.target.0)).collect();
+        for (order, _) in plan.orders.iter().zip(&succeeded).filter(|(_, succeeded)| **succeeded) {
             let (index, target) = (order.index, Some(order.target));
             self.state.live.change(&order.slice.slice, |live| live.servers.set(index, target));
         }
-        self.failures.record(&plan.orders, &made, self.now);
+        self.failures.record(&plan.orders, &succeeded, self.now);
         self.failures.expire(self.now);
     }
 }
 
-fn places(plan: &Plan) -> Vec<(u64, u8, Option<u64>)> {
-    let place =
+fn ordered_parts(plan: &Plan) -> Vec<(u64, u8, Option<u64>)> {
+    let part =
         |order: &Order| (order.slice.slice.counter(), order.index, order.source.map(|server| server.0));
-    plan.orders.iter().map(place).collect()
+    plan.orders.iter().map(part).collect()
 }
 
 #[track_caller]
-fn assert_whole(plan: &Plan) {
-    let found = Found { live: plan.found.live, ..Found::default() };
-    assert_eq!(*plan, Plan { found, ..Plan::default() });
+fn assert_healthy(plan: &Plan) {
+    let counts = SliceCounts { live: plan.counts.live, ..SliceCounts::default() };
+    assert_eq!(*plan, Plan { counts, ..Plan::default() });
 }
 
 #[test]
-fn what_is_whole_is_left_alone() {
+fn healthy_slices_need_no_repair() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=2", &[1, 2]);
     cluster.slice(2, "ec=2+1", &[4, 5, 6]);
-    assert_whole(&cluster.plan());
+    assert_healthy(&cluster.plan());
 }
 
 #[test]
-fn a_server_that_comes_back_in_time_causes_nothing() {
+fn server_that_returns_in_time_causes_no_repair() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=2", &[1, 2]);
     cluster.wait(59, &[2, 3, 4, 5, 6]);
-    assert_whole(&cluster.plan());
+    assert_healthy(&cluster.plan());
     cluster.wait(0, &[1]);
     cluster.wait(30, &[1, 2, 3, 4, 5, 6]);
-    assert_whole(&cluster.plan());
+    assert_healthy(&cluster.plan());
 }
 
 #[test]
-fn the_most_endangered_come_first() {
+fn slices_most_at_risk_are_repaired_first() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=3", &[1, 2, 3]);
     cluster.slice(2, "copies=2", &[1, 2]);
@@ -132,12 +140,12 @@ fn the_most_endangered_come_first() {
     let plan = cluster.plan();
     let lost = Some(1);
     assert_eq!(
-        places(&plan),
+        ordered_parts(&plan),
         [(2, 0, lost), (3, 0, lost), (3, 1, None), (4, 0, lost), (4, 4, None), (1, 0, lost),]
     );
     for order in &plan.orders {
-        let held: Vec<ServerId> = order.slice.parts.iter().flatten().copied().collect();
-        assert!(!held.contains(&order.target), "{order:?}");
+        let assigned: Vec<ServerId> = order.slice.parts.iter().flatten().copied().collect();
+        assert!(!assigned.contains(&order.target), "{order:?}");
         assert!(order.from.iter().all(|(_, server)| *server != ServerId(1)), "{order:?}");
         assert!(order.from.len() >= usize::from(order.slice.class.data()));
     }
@@ -148,70 +156,70 @@ fn the_most_endangered_come_first() {
         .map(|order| order.target)
         .collect();
     assert_ne!(targets[0], targets[1], "two parts of one slice go to two servers");
-    assert_eq!(plan.found, Found { live: 4, lacking: 4, endangered: 3, lost: 0 });
-    let few = cluster.plan_from(None, Bounds { orders_max: 1, ..WIDE });
-    assert_eq!(places(&few), [(2, 0, lost)]);
+    assert_eq!(plan.counts, SliceCounts { live: 4, under_replicated: 4, at_risk: 3, lost: 0 });
+    let few = cluster.plan_from(None, RepairLimits { orders_max: 1, ..WIDE });
+    assert_eq!(ordered_parts(&few), [(2, 0, lost)]);
 }
 
 #[test]
-fn what_cannot_be_made_up_for_is_said_and_what_is_silent_is_waited_for() {
+fn lost_slices_are_reported_and_repair_waits_for_silent_servers() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "ec=2+1", &[1, 2, 3]);
     cluster.wait(60, &[3, 4, 5, 6]);
     let plan = cluster.plan();
-    assert_eq!((plan.orders, plan.lost, plan.found.lost), (vec![], vec![slice], 1));
+    assert_eq!((plan.orders, plan.lost, plan.counts.lost), (vec![], vec![slice], 1));
     cluster.wait(0, &[2]);
-    assert_eq!(places(&cluster.plan()), [(1, 0, Some(1))]);
+    assert_eq!(ordered_parts(&cluster.plan()), [(1, 0, Some(1))]);
     cluster.wait(4, &[3, 4, 5, 6]);
     let plan = cluster.plan();
     assert!(plan.orders.is_empty() && plan.lost.is_empty(), "one of the two parts that are needed is silent");
-    assert_eq!(plan.found, Found { live: 1, lacking: 1, endangered: 1, lost: 0 });
+    assert_eq!(plan.counts, SliceCounts { live: 1, under_replicated: 1, at_risk: 1, lost: 0 });
 }
 
 #[test]
 fn a_damaged_part_goes_to_another_server() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
-    cluster.census.damaged(PartId { slice, index: 1 }, ServerId(2));
+    cluster.registry.mark_damaged(PartId { slice, index: 1 }, ServerId(2));
     let plan = cluster.plan();
-    assert_eq!(places(&plan), [(1, 1, Some(2))]);
+    assert_eq!(ordered_parts(&plan), [(1, 1, Some(2))]);
     let order = &plan.orders[0];
     assert!(order.target != ServerId(1) && order.target != ServerId(2));
     assert_eq!(order.from, [(0, ServerId(1))]);
-    cluster.census.mended(PartId { slice, index: 1 }, ServerId(2));
-    assert_whole(&cluster.plan());
+    cluster.registry.clear_damage(PartId { slice, index: 1 }, ServerId(2));
+    assert_healthy(&cluster.plan());
 }
 
-/// A server may have got another disk.
+/// The server's disk may have been replaced.
 #[test]
-fn a_damaged_part_is_made_where_it_was_if_there_is_nowhere_else() {
+fn damaged_part_is_rebuilt_in_place_without_another_server() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
     cluster.wait(60, &[1, 2]);
-    cluster.census.damaged(PartId { slice, index: 1 }, ServerId(2));
+    cluster.registry.mark_damaged(PartId { slice, index: 1 }, ServerId(2));
     let plan = cluster.plan();
-    assert_eq!((places(&plan), plan.orders[0].target), (vec![(1, 1, Some(2))], ServerId(2)));
+    assert_eq!((ordered_parts(&plan), plan.orders[0].target), (vec![(1, 1, Some(2))], ServerId(2)));
 }
 
 #[test]
-fn a_retired_server_has_lost_what_it_had_and_gets_nothing() {
+fn retired_server_counts_as_lost_and_is_not_a_target() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=2", &[1, 2]);
     cluster.state.chunk_servers.remove(&ServerId(1));
     let plan = cluster.plan();
-    assert_eq!(places(&plan), [(1, 0, Some(1))]);
+    assert_eq!(ordered_parts(&plan), [(1, 0, Some(1))]);
     assert_ne!(plan.orders[0].target, ServerId(1));
 }
 
 #[test]
-fn a_look_goes_on_where_the_last_one_ended() {
+fn scan_resumes_where_the_last_one_ended() {
     let mut cluster = Cluster::new();
     (1..=5).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
-    let bounds = Bounds { slices_max: 2, orders_max: 9 };
+    let limits = RepairLimits { slices_max: 2, orders_max: 9 };
     let (mut from, mut seen) = (None, Vec::new());
     loop {
-        let plan = cluster.plan_from(from, bounds);
-        seen.extend(places(&plan).into_iter().map(|(counter, ..)| counter));
+        let plan = cluster.plan_from(from, limits);
+        seen.extend(ordered_parts(&plan).into_iter().map(|(counter, ..)| counter));
         from = plan.next;
         if from.is_none() {
             break;
@@ -224,7 +232,7 @@ fn targets(plan: &Plan) -> Vec<u64> {
     plan.orders.iter().map(|order| order.target.0).collect()
 }
 
-/// Rack r0 has servers 3 and 6, r1 has 1 and 4, r2 has 2 and 5. Carries out plans until nothing is ordered.
+/// Executes plans until no order is left. Rack r0 has servers 3 and 6, r1 has 1 and 4, r2 has 2 and 5.
 fn spread(cluster: &mut Cluster, slice: SliceId) -> Vec<u64> {
     for _ in 0..10 {
         let plan = cluster.plan();
@@ -232,9 +240,9 @@ fn spread(cluster: &mut Cluster, slice: SliceId) -> Vec<u64> {
             let parts = cluster.state.slice(slice).unwrap().parts;
             return parts.into_iter().flatten().map(|server| server.0 % 3).collect();
         }
-        assert_eq!(plan.found, Found { live: 1, ..Found::default() }, "the slice is whole all the while");
+        assert_eq!(plan.counts, SliceCounts { live: 1, ..SliceCounts::default() }, "the slice stays healthy");
         assert!(plan.orders.iter().all(|order| order.reason == Reason::Crowded && order.from.len() > 1));
-        cluster.carry_out(&plan, &[]);
+        cluster.execute(&plan, &[]);
     }
     panic!("parts move back and forth: {:?}", cluster.plan());
 }
@@ -257,16 +265,16 @@ fn parts_that_crowd_in_a_rack_move_to_others() {
 fn parts_stay_in_one_rack_while_no_other_can_take_them() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=2", &[1, 4]);
-    [2, 3, 5, 6].into_iter().for_each(|server| cluster.hear_free(server, 0));
-    assert_whole(&cluster.plan());
-    cluster.hear_free(5, 1 << 39);
+    [2, 3, 5, 6].into_iter().for_each(|server| cluster.report_free(server, 0));
+    assert_healthy(&cluster.plan());
+    cluster.report_free(5, 1 << 39);
     let plan = cluster.plan();
-    assert_eq!((places(&plan), targets(&plan)), (vec![(1, 1, Some(4))], vec![5]));
+    assert_eq!((ordered_parts(&plan), targets(&plan)), (vec![(1, 1, Some(4))], vec![5]));
     cluster.failures.record(&plan.orders, &[false], cluster.now);
-    assert_whole(&cluster.plan());
-    cluster.hear(&[2, 3, 6]);
+    assert_healthy(&cluster.plan());
+    cluster.heartbeats(&[2, 3, 6]);
     cluster.wait(4, &[2, 3, 4, 5, 6]);
-    assert_whole(&cluster.plan());
+    assert_healthy(&cluster.plan());
 }
 
 #[test]
@@ -276,7 +284,7 @@ fn crowded_parts_move_after_all_repairs() {
     cluster.slice(2, "copies=3", &[1, 2, 0]);
     let plan = cluster.plan();
     cluster.failures.record(&plan.orders[..1], &[false], cluster.now);
-    assert_eq!(places(&cluster.plan()), [(2, 2, None), (1, 1, Some(4))]);
+    assert_eq!(ordered_parts(&cluster.plan()), [(2, 2, None), (1, 1, Some(4))]);
 }
 
 /// Its store could not prepare another segment, and would refuse.
@@ -284,24 +292,24 @@ fn crowded_parts_move_after_all_repairs() {
 fn a_nearly_full_server_is_no_target() {
     let mut cluster = Cluster::new();
     (1..=50).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
-    cluster.hear_free(3, FREE_BYTES_MIN);
+    cluster.report_free(3, FREE_BYTES_MIN);
     assert!(targets(&cluster.plan()).contains(&3));
-    cluster.hear_free(3, FREE_BYTES_MIN - 1);
+    cluster.report_free(3, FREE_BYTES_MIN - 1);
     let plan = cluster.plan();
     assert!(plan.orders.len() == 50 && !targets(&plan).contains(&3), "{plan:?}");
 }
 
 #[test]
-fn targets_that_fail_do_not_stop_the_repair_of_anything() {
+fn failing_targets_do_not_block_repair() {
     let mut cluster = Cluster::new();
     (1..=50).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
     for round in 0.. {
-        let plan = cluster.plan_from(None, Bounds { orders_max: 2, ..WIDE });
+        let plan = cluster.plan_from(None, RepairLimits { orders_max: 2, ..WIDE });
         if plan.orders.is_empty() {
             break;
         }
         assert!(round < 35, "{plan:?}");
-        cluster.carry_out(&plan, &[3, 6]);
+        cluster.execute(&plan, &[3, 6]);
     }
 }
 
@@ -311,11 +319,11 @@ fn a_slice_that_failed_lets_others_go_first_and_is_tried_again() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=5", &[1, 2, 4, 5, 0]);
     cluster.slice(2, "copies=5", &[1, 3, 4, 5, 0]);
-    cluster.hear_free(6, 0);
-    let first = cluster.plan_from(None, Bounds { orders_max: 1, ..WIDE });
-    assert_eq!((places(&first), targets(&first)), (vec![(1, 4, None)], vec![3]));
-    cluster.carry_out(&first, &[3]);
-    cluster.hear_free(6, 0);
+    cluster.report_free(6, 0);
+    let first = cluster.plan_from(None, RepairLimits { orders_max: 1, ..WIDE });
+    assert_eq!((ordered_parts(&first), targets(&first)), (vec![(1, 4, None)], vec![3]));
+    cluster.execute(&first, &[3]);
+    cluster.report_free(6, 0);
     assert_eq!(targets(&cluster.plan()), [2, 3]);
     cluster.wait(300, &[1, 2, 3, 4, 5]);
     cluster.failures.expire(cluster.now);
@@ -323,11 +331,11 @@ fn a_slice_that_failed_lets_others_go_first_and_is_tried_again() {
 }
 
 #[test]
-fn a_part_is_made_where_it_was_before_a_target_that_fails_is_tried_again() {
+fn rebuilding_in_place_is_preferred_to_a_failed_target() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
-    cluster.census.damaged(PartId { slice, index: 1 }, ServerId(2));
-    (4..=6).for_each(|server| cluster.hear_free(server, 0));
+    cluster.registry.mark_damaged(PartId { slice, index: 1 }, ServerId(2));
+    (4..=6).for_each(|server| cluster.report_free(server, 0));
     let plan = cluster.plan();
     assert_eq!(targets(&plan), [3]);
     cluster.failures.record(&plan.orders, &[false], cluster.now);
@@ -352,20 +360,20 @@ fn a_target_that_keeps_failing_is_avoided_for_every_slice_until_it_works() {
 
 /// A lost disk full of slices without a second copy.
 #[test]
-fn slices_beyond_repair_do_not_keep_damage_from_being_repaired() {
+fn unrepairable_slices_do_not_block_other_repairs() {
     let mut cluster = Cluster::new();
     let lost = 65_536;
     for counter in 1..=lost {
         let slice = cluster.slice(counter, "copies=1", &[1]);
         let part = PartId { slice, index: 0 };
-        note_damaged(&cluster.state, &mut cluster.census, cluster.now, part, ServerId(1));
+        note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(1));
     }
     let slice = cluster.slice(lost + 1, "copies=2", &[1, 2]);
     let part = PartId { slice, index: 0 };
-    note_damaged(&cluster.state, &mut cluster.census, cluster.now, part, ServerId(1));
-    let plan = cluster.plan_from(None, Bounds { slices_max: 100_000, ..WIDE });
-    assert_eq!(places(&plan), [(lost + 1, 0, Some(1))]);
-    assert_eq!(plan.found, Found { live: lost + 1, lacking: 1, endangered: 1, lost });
+    note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(1));
+    let plan = cluster.plan_from(None, RepairLimits { slices_max: 100_000, ..WIDE });
+    assert_eq!(ordered_parts(&plan), [(lost + 1, 0, Some(1))]);
+    assert_eq!(plan.counts, SliceCounts { live: lost + 1, under_replicated: 1, at_risk: 1, lost });
 }
 
 #[test]
@@ -374,14 +382,13 @@ fn a_slice_beyond_repair_is_repaired_when_a_lost_server_is_back() {
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
     cluster.wait(60, &[1, 3, 4, 5, 6]);
     let part = PartId { slice, index: 0 };
-    note_damaged(&cluster.state, &mut cluster.census, cluster.now, part, ServerId(1));
+    note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(1));
     assert_eq!(cluster.plan().lost, [slice]);
     cluster.wait(0, &[2]);
-    assert_eq!(places(&cluster.plan()), [(1, 0, Some(1))]);
+    assert_eq!(ordered_parts(&cluster.plan()), [(1, 0, Some(1))]);
 }
 
-/// Otherwise a compaction would have to make as many parts as the map names, and there may be no server for
-/// them.
+/// Otherwise compaction would have to write as many parts as the map lists, and there may be too few servers.
 #[test]
 fn parts_at_lost_servers_are_taken_out_of_a_map() {
     let mut cluster = Cluster::new();
@@ -389,7 +396,7 @@ fn parts_at_lost_servers_are_taken_out_of_a_map() {
     cluster.state.chunk_servers.remove(&ServerId(3));
     let parts = |cluster: &Cluster| {
         let mut info = cluster.state.slice(slice).unwrap();
-        forget_lost(&cluster.state, &cluster.census, cluster.now, &mut info);
+        forget_lost(&cluster.state, &cluster.registry, cluster.now, &mut info);
         info.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect::<Vec<_>>()
     };
     cluster.wait(59, &[1]);
@@ -400,17 +407,17 @@ fn parts_at_lost_servers_are_taken_out_of_a_map() {
 
 /// Clients can read the slice, too, if the copies are damaged in different places.
 #[test]
-fn a_copy_is_made_from_damaged_ones_at_each_other_server_once() {
+fn salvage_from_damaged_copies_is_tried_once_per_other_server() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
     for (index, server) in [(0, 1), (1, 2)] {
         let part = PartId { slice, index };
-        note_damaged(&cluster.state, &mut cluster.census, cluster.now, part, ServerId(server));
+        note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(server));
     }
     let mut tried = Vec::new();
     loop {
         let plan = cluster.plan();
-        assert_eq!((plan.lost, plan.found.lost), (vec![slice], 1));
+        assert_eq!((plan.lost, plan.counts.lost), (vec![slice], 1));
         let [order] = &plan.orders[..] else { break };
         assert_eq!((order.index, order.source, order.from.len()), (0, Some(ServerId(1)), 2));
         tried.push(order.target.0);

@@ -1,19 +1,19 @@
-//! What operators, and servers that want to take part, ask.
+//! The `Cluster` service, used by operators and by joining servers.
 
 use super::Server;
 use super::metadata::status;
 use super::slots::Slot;
 use crate::command::{CommandKind, Reply};
-use crate::group::ambiguity::Standing;
-use crate::group::handle::{Handle, Wish};
+use crate::group::ambiguity::ReplicaHealth;
+use crate::group::disk_space::SpaceLevel;
+use crate::group::handle::{GroupHandle, MemberRequest};
 use crate::group::members::{ADDRESS_BYTES_MAX, Newcomer};
-use crate::group::room::Room;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_net::convert;
 use mooseng_net::proto::cluster::{
-    ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServersReply, ChunkServersRequest, Cluster, DiskRoom,
-    GroupStatus, JoinReplicaReply, JoinReplicaRequest, NextJobReply, NextJobRequest,
+    ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServersReply, ChunkServersRequest, Cluster,
+    DiskSpaceLevel, GroupStatus, JoinReplicaReply, JoinReplicaRequest, NextJobReply, NextJobRequest,
     RegisterChunkServerReply, RegisterChunkServerRequest, RemoveReplicaReply, RemoveReplicaRequest,
     StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
 };
@@ -21,22 +21,22 @@ use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use std::sync::Arc;
 
-pub(super) struct Service<E: Env> {
+pub(super) struct ClusterService<E: Env> {
     server: Arc<Server<E>>,
 }
 
-impl<E: Env> Clone for Service<E> {
+impl<E: Env> Clone for ClusterService<E> {
     fn clone(&self) -> Self {
         Self { server: self.server.clone() }
     }
 }
 
-impl<E: Env> Service<E> {
+impl<E: Env> ClusterService<E> {
     pub(super) fn new(server: Arc<Server<E>>) -> Self {
         Self { server }
     }
 
-    async fn look(&self, group: GroupId) -> GroupStatus {
+    async fn status_of(&self, group: GroupId) -> GroupStatus {
         let state =
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
         match self.server.slots.get(group) {
@@ -46,72 +46,76 @@ impl<E: Env> Service<E> {
                 let replica = replica.map_or(0, |replica| replica.0);
                 GroupStatus { replica, ..state(ReplicaState::Damaged) }
             }
-            Some(Slot::Serving(handle)) => match handle.look().await {
-                Ok(look) => group_status(group, &look),
+            Some(Slot::Serving(handle)) => match handle.view().await {
+                Ok(view) => group_status(group, &view),
                 Err(_) => state(ReplicaState::Unspecified),
             },
         }
     }
 }
 
-fn group_status(group: GroupId, look: &crate::group::handle::Look) -> GroupStatus {
+fn group_status(group: GroupId, view: &crate::group::handle::GroupView) -> GroupStatus {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
-    let state = match look.answer.standing {
-        Standing::Serving => ReplicaState::Serving,
-        Standing::Waiting => ReplicaState::Waiting,
-        Standing::Damaged => ReplicaState::Damaged,
-        Standing::Absent => ReplicaState::Absent,
+    let state = match view.answer.health {
+        ReplicaHealth::Serving => ReplicaState::Serving,
+        ReplicaHealth::Waiting => ReplicaState::Waiting,
+        ReplicaHealth::Damaged => ReplicaState::Damaged,
+        ReplicaHealth::Absent => ReplicaState::Absent,
     };
-    let (leader, leader_address) = match &look.leader {
+    let (leader, leader_address) = match &view.leader {
         Some((leader, address)) => (leader.0, address.as_ref().map(|address| address.as_str().to_owned())),
         None => (0, None),
     };
     GroupStatus {
         group: group.0,
-        replica: look.answer.replica.map_or(0, |replica| replica.0),
+        replica: view.answer.replica.map_or(0, |replica| replica.0),
         state: state as i32,
         leader,
         leader_address: leader_address.unwrap_or_default(),
-        term: look.answer.term,
-        commit: look.committed,
-        applied: look.applied,
-        last_index: look.answer.end.index,
-        voters: raw(look.answer.members.voters()),
-        learners: raw(look.answer.members.learners()),
-        snapshot_index: look.snapshot,
-        sessions: look.sessions,
-        state_hash: look.state_hash.to_le_bytes().to_vec().into(),
-        room: match look.room {
-            Room::Enough => DiskRoom::Enough,
-            Room::NearlyFull => DiskRoom::NearlyFull,
-            Room::Full => DiskRoom::Full,
+        term: view.answer.term,
+        commit: view.committed,
+        applied: view.applied,
+        last_index: view.answer.end.index,
+        voters: raw(view.answer.members.voters()),
+        learners: raw(view.answer.members.learners()),
+        snapshot_index: view.snapshot,
+        sessions: view.sessions,
+        state_hash: view.state_hash.to_le_bytes().to_vec().into(),
+        space_level: match view.space_level {
+            SpaceLevel::Enough => DiskSpaceLevel::Enough,
+            SpaceLevel::NearlyFull => DiskSpaceLevel::NearlyFull,
+            SpaceLevel::Full => DiskSpaceLevel::Full,
         } as i32,
     }
 }
 
 fn replica(raw: u64) -> Result<ReplicaId, Status> {
     if raw == 0 {
-        return Err(Status::new(Code::Invalid, "replica: 0 is nobody"));
+        return Err(Status::new(Code::Invalid, "replica: must be at least 1"));
     }
     Ok(ReplicaId(raw))
 }
 
-async fn allot(handle: &Handle, server: ServerId, nonce: [u8; 16]) -> Result<ReplicaId, Status> {
+async fn allocate_replica(
+    handle: &GroupHandle,
+    server: ServerId,
+    nonce: [u8; 16],
+) -> Result<ReplicaId, Status> {
     match handle.propose(CommandKind::AllotReplica { server, nonce }).await.map_err(status)? {
         (Reply::Replica { replica }, _) => Ok(replica),
-        (other, _) => Err(Status::new(Code::Internal, format!("{other:?} is no replica"))),
+        (other, _) => Err(Status::new(Code::Internal, format!("expected a replica id, got {other:?}"))),
     }
 }
 
-impl<E: Env> Cluster<E> for Service<E> {
+impl<E: Env> Cluster<E> for ClusterService<E> {
     async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
         let mut groups = Vec::new();
         for group in self.server.slots.groups() {
-            groups.push(self.look(group).await);
+            groups.push(self.status_of(group).await);
         }
         let identity = self.server.identity;
         let build = self.server.config.rpc.build.to_owned();
-        let (disk_bytes, disk_bytes_free) = self.server.disk.told().unwrap_or_default();
+        let (disk_bytes, disk_bytes_free) = self.server.disk.total_and_free().unwrap_or_default();
         let (cluster, server) = (identity.cluster.0, identity.server.0);
         Ok(StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free })
     }
@@ -119,14 +123,14 @@ impl<E: Env> Cluster<E> for Service<E> {
     async fn join_replica(&self, _: Call, request: JoinReplicaRequest) -> Result<JoinReplicaReply, Status> {
         let nonce = convert::nonce("nonce", &request.nonce)?;
         if request.address.is_empty() || request.address.len() > ADDRESS_BYTES_MAX {
-            return Err(Status::new(Code::Invalid, "address: it is empty or too long"));
+            return Err(Status::new(Code::Invalid, "address: empty or too long"));
         }
         let handle = self.server.slots.serving(GroupId(request.group))?;
         let server = ServerId(request.server);
-        let replica = allot(&handle, server, nonce).await?;
+        let replica = allocate_replica(&handle, server, nonce).await?;
         let address = Address::new(request.address);
-        let newcomer = Newcomer { replica, server, address, seat_wanted: true };
-        let index = handle.wish(Wish::Admit(newcomer)).await.map_err(status)?;
+        let newcomer = Newcomer { replica, server, address, auto_promote: true };
+        let index = handle.change_members(MemberRequest::Admit(newcomer)).await.map_err(status)?;
         Ok(JoinReplicaReply { replica: replica.0, index })
     }
 
@@ -136,7 +140,8 @@ impl<E: Env> Cluster<E> for Service<E> {
         request: RemoveReplicaRequest,
     ) -> Result<RemoveReplicaReply, Status> {
         let handle = self.server.slots.serving(GroupId(request.group))?;
-        let index = handle.wish(Wish::Remove(replica(request.replica)?)).await.map_err(status)?;
+        let index =
+            handle.change_members(MemberRequest::Remove(replica(request.replica)?)).await.map_err(status)?;
         Ok(RemoveReplicaReply { index })
     }
 

@@ -1,11 +1,11 @@
-//! The limits of a metadata server. Daemons and simulator share the defaults.
+//! Configuration of a metadata server. Daemons and simulator share the defaults.
 
-use super::keeper::KeeperConfig;
-use crate::census::CensusConfig;
+use super::maintenance::MaintenanceConfig;
 use crate::compaction::CompactionConfig;
 use crate::group::driver::DriverConfig;
-use crate::group::handle::Handle;
+use crate::group::handle::GroupHandle;
 use crate::group::members::ADDRESS_BYTES_MAX;
+use crate::registry::RegistryConfig;
 use crate::state::StateConfig;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
@@ -17,41 +17,41 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     pub server: ServerId,
-    /// Whose it has to be; whose its disk is, or whoever it joins, if nobody says so.
+    /// The expected cluster. If `None`, it is taken from the data directory or from the servers in `join`.
     pub cluster: Option<ClusterId>,
-    /// Where it listens, and where others find it.
+    /// The address to listen on and to advertise.
     pub address: Address,
-    /// The groups it has replicas of.
+    /// The groups of which this server hosts replicas.
     pub groups: Vec<GroupId>,
-    /// Servers to ask when it has no replica, or lost the one it had.
+    /// Servers to contact if this one has no replica, or has lost it.
     pub join: Option<Vec<Address>>,
-    /// May it come back as another replica by itself when its own is lost?
+    /// Whether to rejoin automatically as a new replica after losing the old one.
     pub rejoin: bool,
     pub driver: DriverConfig,
     pub journal: JournalConfig,
     pub channel: rpc::ChannelConfig,
     pub rpc: rpc::ServerConfig,
-    pub census: CensusConfig,
-    pub keeper: KeeperConfig,
+    pub registry: RegistryConfig,
+    pub maintenance: MaintenanceConfig,
     pub compaction: CompactionConfig,
     pub tap: Tap,
 }
 
-/// Told of the way to each group's task when it begins to serve, and of the room that the server has
-/// for callers: how oracles look at what a replica holds. Nobody is told by default.
+/// An optional hook through which oracles inspect replicas. When a group starts serving, it receives the
+/// group's handle and the server's admission control.
 #[derive(Clone, Default)]
-pub struct Tap(Option<Arc<Told>>);
+pub struct Tap(Option<Arc<TapFn>>);
 
-type Told = dyn Fn(Handle, rpc::Rooms) + Send + Sync;
+type TapFn = dyn Fn(GroupHandle, rpc::Admission) + Send + Sync;
 
 impl Tap {
-    pub fn new(told: impl Fn(Handle, rpc::Rooms) + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(told)))
+    pub fn new(hook: impl Fn(GroupHandle, rpc::Admission) + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(hook)))
     }
 
-    pub(super) fn tell(&self, handle: &Handle, rooms: &rpc::Rooms) {
-        if let Some(told) = &self.0 {
-            told(handle.clone(), rooms.clone());
+    pub(super) fn notify(&self, handle: &GroupHandle, admission: &rpc::Admission) {
+        if let Some(hook) = &self.0 {
+            hook(handle.clone(), admission.clone());
         }
     }
 }
@@ -75,20 +75,20 @@ impl ServerConfig {
             journal: JournalConfig::default(),
             channel: rpc::ChannelConfig::default(),
             rpc: rpc::ServerConfig::default(),
-            census: CensusConfig::default(),
-            keeper: KeeperConfig::default(),
+            registry: RegistryConfig::default(),
+            maintenance: MaintenanceConfig::default(),
             compaction: CompactionConfig::default(),
             tap: Tap::default(),
         }
     }
 
-    /// One clear line if it makes no sense.
+    /// Validates the configuration. The error names the invalid field.
     pub fn check(&self) -> Result<(), String> {
         if self.groups.is_empty() {
-            return Err("groups: a server with none has nothing to do".into());
+            return Err("groups: at least one group is required".into());
         }
         check_address(&self.address)?;
-        self.census.check()?;
+        self.registry.check()?;
         self.compaction.check()?;
         self.driver.check()
     }
@@ -96,12 +96,12 @@ impl ServerConfig {
 
 fn check_address(address: &Address) -> Result<(), String> {
     if address.as_str().is_empty() || address.as_str().len() > ADDRESS_BYTES_MAX {
-        return Err(format!("address: it must have 1 to {ADDRESS_BYTES_MAX} bytes"));
+        return Err(format!("address: must have 1 to {ADDRESS_BYTES_MAX} bytes"));
     }
     Ok(())
 }
 
-/// How a group's first replicas are made: the same on every server but for `server`.
+/// Describes a group's initial replicas. Identical on all servers except for `server`.
 #[derive(Clone, Debug)]
 pub struct FormatConfig {
     pub cluster: ClusterId,
@@ -113,7 +113,7 @@ pub struct FormatConfig {
 }
 
 impl FormatConfig {
-    /// This server's replica, or one clear line if the group makes no sense.
+    /// Validates the configuration and returns this server's replica id.
     pub fn check(&self) -> Result<ReplicaId, String> {
         self.state.check()?;
         if self.voters.len() > crate::group::members::MEMBERS_MAX {
@@ -122,15 +122,13 @@ impl FormatConfig {
         for (at, (replica, server, address)) in self.voters.iter().enumerate() {
             check_address(address)?;
             if replica.0 == 0 || replica.0 >= self.state.first_replica {
-                return Err(format!("voters: {replica} is not from 1 to {}", self.state.first_replica - 1));
+                return Err(format!("voters: {replica} must be from 1 to {}", self.state.first_replica - 1));
             }
             if self.voters[..at].iter().any(|(other, host, _)| other == replica || host == server) {
                 return Err(format!("voters: {replica} or {server} is named twice"));
             }
             if self.voters[..at].iter().any(|(_, _, other)| other == address) {
-                return Err(format!(
-                    "voters: {address} is named twice; each server has an address of its own"
-                ));
+                return Err(format!("voters: {address} is named twice; give each server its own address"));
             }
         }
         let own = self.voters.iter().find(|(_, server, _)| *server == self.server);
@@ -157,33 +155,33 @@ mod tests {
     #[test]
     fn a_server_finds_its_own_replica_among_the_voters() {
         assert_eq!(format_config().check(), Ok(ReplicaId(2)));
-        let stranger = FormatConfig { server: ServerId(9), ..format_config() };
-        assert_eq!(stranger.check(), Err("voters: s9 is not among them".into()));
+        let non_voter = FormatConfig { server: ServerId(9), ..format_config() };
+        assert_eq!(non_voter.check(), Err("voters: s9 is not among them".into()));
     }
 
     #[test]
-    fn voters_that_cannot_be_are_refused_by_name() {
+    fn invalid_voters_are_named_in_the_error() {
         let mut twice = format_config();
         twice.voters[2].0 = ReplicaId(1);
         assert_eq!(twice.check(), Err("voters: r1 or s3 is named twice".into()));
-        let mut together = format_config();
-        together.voters[2].2 = Address::new("s1:9421");
-        let wanted = "voters: s1:9421 is named twice; each server has an address of its own";
-        assert_eq!(together.check(), Err(wanted.into()));
-        let mut allotted = format_config();
-        allotted.voters[0].0 = ReplicaId(1_000);
-        assert_eq!(allotted.check(), Err("voters: r1000 is not from 1 to 999".into()));
-        let mut nowhere = format_config();
-        nowhere.voters[0].2 = Address::new("");
-        assert!(nowhere.check().is_err_and(|line| line.starts_with("address:")));
+        let mut same_address = format_config();
+        same_address.voters[2].2 = Address::new("s1:9421");
+        let expected = "voters: s1:9421 is named twice; give each server its own address";
+        assert_eq!(same_address.check(), Err(expected.into()));
+        let mut out_of_range = format_config();
+        out_of_range.voters[0].0 = ReplicaId(1_000);
+        assert_eq!(out_of_range.check(), Err("voters: r1000 must be from 1 to 999".into()));
+        let mut no_address = format_config();
+        no_address.voters[0].2 = Address::new("");
+        assert!(no_address.check().is_err_and(|line| line.starts_with("address:")));
     }
 
     #[test]
-    fn limits_that_stop_everything_are_refused_by_name() {
+    fn invalid_limits_are_named_in_the_error() {
         let mut config = ServerConfig::new(ServerId(1), Address::new("s1:9421"));
         assert_eq!(config.check(), Ok(()));
         config.driver.inquiry_ticks = 0;
-        assert_eq!(config.check(), Err("inquiry_ticks: it must be at least 1".into()));
+        assert_eq!(config.check(), Err("inquiry_ticks: must be at least 1".into()));
         config.groups.clear();
         assert!(config.check().is_err_and(|line| line.starts_with("groups:")));
     }

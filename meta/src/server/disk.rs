@@ -1,28 +1,30 @@
-//! What lies where in a metadata server's data directory.
+//! The layout of a metadata server's data directory.
 //!
 //! ```text
-//!   identity           whose directory this is
+//!   identity           the cluster and server that own the directory
 //!   journal/           the journal all groups share
 //!   group-1/           snapshots of group 1
-//!   journal-is-void    while it is there, nothing in the journal counts
+//!   journal-is-void    marker: while it exists, the journal is invalid
 //! ```
 
 use super::ServerError;
-use crate::group::room::Measured;
+use crate::group::disk_space::DiskUsage;
 use crate::group::{records, stream};
 use crate::image;
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, Space, sleep};
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Env, File, OpenMode, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::probe;
-use mooseng_storage::{Journal, JournalConfig, Record, Recovered, SnapshotReader, StorageError, snapshot};
+use mooseng_storage::{
+    Journal, JournalConfig, JournalRecord, Recovered, SnapshotReader, StorageError, snapshot,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const JOURNAL: &str = "journal";
-/// How much comes in between at the most is small against what is kept.
-const MEASURED_EVERY: Duration = Duration::from_millis(250);
-const ANOTHER_VERSION: &str = "start the version of MooseNG that wrote it";
-const VOID: &str = "journal-is-void";
+/// Short enough that the data written between two measurements is small compared to the reserve.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+const VERSION_REMEDY: &str = "start the version of MooseNG that wrote it";
+const VOID_MARKER: &str = "journal-is-void";
 
 pub(super) fn group_directory(group: GroupId) -> String {
     format!("group-{}", group.0)
@@ -32,13 +34,13 @@ fn failed(error: impl ToString) -> ServerError {
     ServerError(error.to_string())
 }
 
-/// Measures what is free, again and again.
-pub(super) async fn watch<E: Env>(env: E, measured: Arc<Measured>) {
+/// Measures the free space periodically.
+pub(super) async fn watch<E: Env>(env: E, measured: Arc<DiskUsage>) {
     loop {
-        if let Ok(Space { total, free }) = env.disk().space().await {
+        if let Ok(DiskSpace { total, free }) = env.disk().space().await {
             measured.set(total, free);
         }
-        sleep(&env, MEASURED_EVERY).await;
+        sleep(&env, MEASURE_INTERVAL).await;
     }
 }
 
@@ -58,15 +60,15 @@ pub(super) async fn empty<E: Env>(env: &E, directory: &str) -> Result<(), Server
     env.disk().sync_dir(directory).await.map_err(failed)
 }
 
-/// Opens the journal. One that cannot be opened, or is gone, is replaced by an empty one: what it
-/// held is lost here, and who its replicas were with it. `None` says so.
+/// Opens the journal. A missing or damaged one is replaced by an empty one, and `None` is returned with it:
+/// the records and the replica ids are lost.
 pub(super) async fn open_journal<E: Env>(
     env: &E,
     config: &JournalConfig,
 ) -> Result<(Journal<E>, Option<Recovered>), ServerError> {
-    let void = env.disk().open(VOID, OpenMode::Existing).await.is_ok();
+    let void = env.disk().open(VOID_MARKER, OpenMode::Existing).await.is_ok();
     if !void {
-        match Journal::open_checked(env, JOURNAL, config.clone(), all_known).await {
+        match Journal::open_checked(env, JOURNAL, config.clone(), check_record_formats).await {
             Ok((journal, recovered)) => return Ok((journal, Some(recovered))),
             Err(StorageError::Absent { .. } | StorageError::Damaged { .. }) => {
                 probe!("journal replaced");
@@ -79,22 +81,22 @@ pub(super) async fn open_journal<E: Env>(
     Ok((journal, None))
 }
 
-/// Nothing that another version wrote is in the journal.
-fn all_known(kept: &[Record]) -> Result<(), StorageError> {
-    for record in kept {
-        records::known(&record.bytes).map_err(|why| StorageError::Refused {
+/// Fails if the journal contains a record in an unsupported format.
+fn check_record_formats(journal: &[JournalRecord]) -> Result<(), StorageError> {
+    for record in journal {
+        records::check_supported(&record.bytes).map_err(|why| StorageError::Refused {
             file: format!("{JOURNAL}, at {}", record.position),
             why,
-            remedy: ANOTHER_VERSION,
+            remedy: VERSION_REMEDY,
         })?;
     }
     Ok(())
 }
 
-/// A snapshot that another version wrote is no damage: the server does not start, and nothing is
-/// changed. Fenced for it, the replica would be lost to the version that can read it, too. What else
-/// is wrong with a snapshot is seen when it is wanted.
-pub(super) async fn survey<E: Env>(env: &E, groups: &[GroupId]) -> Result<(), ServerError> {
+/// Refuses to start, without changing anything, if a snapshot has an unsupported format. Treating it as
+/// damage would fence a replica that another version can still read. Other defects are detected when the
+/// snapshot is loaded.
+pub(super) async fn check_snapshot_formats<E: Env>(env: &E, groups: &[GroupId]) -> Result<(), ServerError> {
     for group in groups {
         let directory = group_directory(*group);
         for index in snapshot::list(env, &directory).await.unwrap_or_default() {
@@ -102,13 +104,13 @@ pub(super) async fn survey<E: Env>(env: &E, groups: &[GroupId]) -> Result<(), Se
                 Err(error @ StorageError::Refused { .. }) => return Err(failed(error)),
                 Err(_) => {}
                 Ok((reader, _)) => {
-                    let start = reader.read_at(0, stream::FRAME_BYTES + image::MARK_BYTES).await;
+                    let start = reader.read_at(0, stream::FRAME_BYTES + image::PREFIX_BYTES).await;
                     let start = start.unwrap_or_default();
-                    let format = start.get(stream::FRAME_BYTES..).and_then(image::unread_format);
+                    let format = start.get(stream::FRAME_BYTES..).and_then(image::unsupported_format);
                     if let Some(format) = format {
                         return Err(ServerError(format!(
                             "{directory}: the image in snapshot {index} has format version {format}, and this \
-                             program knows {}; {ANOTHER_VERSION}",
+                             program knows {}; {VERSION_REMEDY}",
                             image::FORMAT
                         )));
                     }
@@ -119,11 +121,11 @@ pub(super) async fn survey<E: Env>(env: &E, groups: &[GroupId]) -> Result<(), Se
     Ok(())
 }
 
-/// The mark comes first: files of the old journal, were some of them left by a crash, could look
-/// like an older state of it.
+/// Replaces the journal with an empty one. The marker is written first: after a crash, leftover files could
+/// look like a valid older journal.
 async fn replace_journal<E: Env>(env: &E, config: &JournalConfig) -> Result<(), ServerError> {
     let disk = env.disk();
-    match disk.open(VOID, OpenMode::New).await {
+    match disk.open(VOID_MARKER, OpenMode::New).await {
         Ok(file) => file.sync().await.map_err(failed)?,
         Err(DiskError::Exists { .. }) => {}
         Err(error) => return Err(failed(error)),
@@ -131,7 +133,7 @@ async fn replace_journal<E: Env>(env: &E, config: &JournalConfig) -> Result<(), 
     disk.sync_dir("").await.map_err(failed)?;
     empty(env, JOURNAL).await?;
     Journal::<E>::format(env, JOURNAL, config).await.map_err(failed)?;
-    match disk.remove(VOID).await {
+    match disk.remove(VOID_MARKER).await {
         Ok(()) | Err(DiskError::NotFound { .. }) => {}
         Err(error) => return Err(failed(error)),
     }

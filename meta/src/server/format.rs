@@ -1,4 +1,4 @@
-//! Making a server's first disk: the only way a group comes into being.
+//! Formats a data directory. This is the only way to create a group.
 
 use super::config::FormatConfig;
 use super::{ServerError, disk};
@@ -12,11 +12,11 @@ use mooseng_core::env::{Disk, Env};
 use mooseng_storage::{Identity, Journal, Role, StreamId, snapshot};
 use raft::eraftpb::HardState;
 
-/// Where every group's log begins: its first state is a snapshot of this index and term.
+/// Index and term of every group's initial snapshot.
 const GENESIS: (u64, u64) = (1, 1);
 
-/// Makes the data directory this server's, with its replica of a group that begins now. The
-/// identity is written last: a directory without one was never finished, and is begun again.
+/// Initializes the data directory with this server's replica of a new group. The identity is written last, so
+/// an interrupted format can be repeated.
 pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), ServerError> {
     let replica = config.check().map_err(ServerError)?;
     let failed = |error: mooseng_storage::StorageError| ServerError(error.to_string());
@@ -31,8 +31,8 @@ pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), ServerEr
     let members = Members::genesis(&config.voters);
     let state = State::new(config.state);
     let meta = stream::encode_meta(state.hash(), &members);
-    let place = (config.group, GENESIS.0, GENESIS.1);
-    write_image(&env, &directory, place, meta, state, image::CHUNK_BYTES).await.map_err(ServerError)?;
+    let id = (config.group, GENESIS.0, GENESIS.1);
+    write_image(&env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(ServerError)?;
     let mut hard_state = HardState::default();
     hard_state.set_term(GENESIS.1);
     hard_state.set_commit(GENESIS.0);

@@ -1,10 +1,10 @@
-//! Recovers the replicas of a server and tends them: when one is lost another is asked for.
+//! Recovers and supervises a server's replicas, and replaces lost ones.
 
-use super::place::{Found, found};
-use super::rejoin::{self, Lost};
+use super::address::{Reachability, reachability};
+use super::rejoin::{self, LostReplica};
 use super::slots::Slot;
 use super::{Server, ServerError, disk};
-use crate::group::driver::{Beginning, Doubt, Driver};
+use crate::group::driver::{Driver, DriverInit, UncertainTail};
 use crate::group::recovery::{Recovered, Recovery, recover};
 use crate::group::{Replica, handle, stream};
 use crate::state::{State, StateConfig};
@@ -17,16 +17,16 @@ use mooseng_storage::{Journal, Manifest, SnapshotReader, StorageError, StreamId,
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What a group begins with on this server.
-pub(super) enum Begin {
+/// The state in which a group starts on this server.
+pub(super) enum GroupStart {
     Replica(Box<Recovered>),
-    Lost(Lost),
+    Lost(LostReplica),
 }
 
-/// Opens the journal and sets every group going.
+/// Opens the journal and starts every group.
 pub(super) async fn groups<E: Env>(server: Arc<Server<E>>) -> Result<(), ServerError> {
-    disk::survey(&server.env, &server.config.groups).await?;
-    // The journal may need the room that unfinished snapshots take.
+    disk::check_snapshot_formats(&server.env, &server.config.groups).await?;
+    // The journal may need the space that unfinished snapshots take.
     for group in &server.config.groups {
         let removed = snapshot::remove_unfinished(&server.env, &disk::group_directory(*group)).await;
         removed.map_err(|error| ServerError(error.to_string()))?;
@@ -36,54 +36,55 @@ pub(super) async fn groups<E: Env>(server: Arc<Server<E>>) -> Result<(), ServerE
         Some(recovered) => (by_stream(recovered.records), recovered.tail),
         None => (BTreeMap::new(), Tail::Clean),
     };
-    let mut doubt = None;
+    let mut uncertain = None;
     let mut damage = None;
     match tail {
-        // To doubt a sound journal costs a few questions and is never wrong.
+        // Treating a clean tail as uncertain is always safe, and costs only a few inquiries.
         Tail::Clean if server.env.buggify("sound journal doubted") => {
-            doubt = Some(Doubt::of(server.config.groups.len()));
+            uncertain = Some(UncertainTail::new(server.config.groups.len()));
         }
         Tail::Clean => {}
         Tail::Ambiguous { why, .. } => {
-            server.env.note(Event::Note(format!("the journal's end is in doubt: {why}")));
-            doubt = Some(Doubt::of(server.config.groups.len()));
+            server.env.note(Event::Note(format!("the journal's tail is uncertain: {why}")));
+            uncertain = Some(UncertainTail::new(server.config.groups.len()));
         }
         Tail::Damaged { why, .. } => {
             plant!("damaged-journal-ignored", damage = Some(why), {});
-            doubt = damage.is_some().then(|| Doubt::of(server.config.groups.len()));
+            uncertain = damage.is_some().then(|| UncertainTail::new(server.config.groups.len()));
         }
     }
     for group in server.config.groups.clone() {
         let records = records.remove(&StreamId(group.0)).unwrap_or_default();
         let recovery = recover(group, records);
-        where_it_is_found(&server, group, &recovery)?;
-        let begin = begin(recovery, damage.as_ref());
-        let tending = tend(server.clone(), journal.clone(), group, begin, doubt.clone());
+        check_listen_address(&server, group, &recovery)?;
+        let start = classify(recovery, damage.as_ref());
+        let supervisor = supervise(server.clone(), journal.clone(), group, start, uncertain.clone());
         server.env.spawn("group", async move {
-            tending.await;
+            supervisor.await;
         });
     }
     Ok(())
 }
 
-/// A server that its group looks for elsewhere would run, and nobody would ever reach it.
-fn where_it_is_found<E: Env>(
+/// Checks the listen address against the one in the membership. On a mismatch, the server would run but be
+/// unreachable.
+fn check_listen_address<E: Env>(
     server: &Server<E>,
     group: GroupId,
     recovery: &Recovery,
 ) -> Result<(), ServerError> {
     let Recovery::Replica(recovered) = recovery else { return Ok(()) };
     let Some(own) = recovered.members.get(recovered.replica) else { return Ok(()) };
-    let (listens, told) = (&server.config.address, &own.address);
-    match found(listens, told) {
-        Found::There => {}
-        Found::Perhaps => server.env.note(Event::Note(format!(
-            "listen: the others of {group} look for this server at {told}, and it listens at {listens}: unless \
-             something leads from there to here, it is never reached"
+    let (listens, advertised) = (&server.config.address, &own.address);
+    match reachability(listens, advertised) {
+        Reachability::Direct => {}
+        Reachability::IfForwarded => server.env.note(Event::Note(format!(
+            "listen: {group} expects this server at {advertised}, but it listens at {listens}; it is unreachable unless \
+             traffic is forwarded"
         ))),
-        Found::Never => {
+        Reachability::Never => {
             return Err(ServerError(format!(
-                "listen: the others of {group} look for this server at {told}, and not at {listens}; listen there, or \
+                "listen: {group} expects this server at {advertised}, not at {listens}; listen there, or \
                  empty the data directory and let the server join again"
             )));
         }
@@ -91,7 +92,7 @@ fn where_it_is_found<E: Env>(
     Ok(())
 }
 
-fn by_stream(records: Vec<mooseng_storage::Record>) -> BTreeMap<StreamId, Vec<(u64, Bytes)>> {
+fn by_stream(records: Vec<mooseng_storage::JournalRecord>) -> BTreeMap<StreamId, Vec<(u64, Bytes)>> {
     let mut streams: BTreeMap<StreamId, Vec<(u64, Bytes)>> = BTreeMap::new();
     for record in records {
         streams.entry(record.stream).or_default().push((record.position.0, record.bytes));
@@ -99,42 +100,43 @@ fn by_stream(records: Vec<mooseng_storage::Record>) -> BTreeMap<StreamId, Vec<(u
     streams
 }
 
-fn begin(recovery: Recovery, damage: Option<&String>) -> Begin {
-    let lost = |old, members, why: String, fenced| Begin::Lost(Lost { old, members, why, fenced });
+fn classify(recovery: Recovery, damage: Option<&String>) -> GroupStart {
+    let lost =
+        |old, members, why: String, fenced| GroupStart::Lost(LostReplica { old, members, why, fenced });
     match (recovery, damage) {
         (Recovery::Absent, None) => {
             lost(None, Default::default(), "there is none in the journal".into(), false)
         }
         (Recovery::Absent, Some(why)) => lost(None, Default::default(), why.clone(), false),
-        (Recovery::Unsound { replica, members, why }, _) => lost(replica, members, why, false),
+        (Recovery::Inconsistent { replica, members, why }, _) => lost(replica, members, why, false),
         (Recovery::Replica(recovered), damage) => {
             let Recovered { replica, members, fenced, .. } = &*recovered;
             match (fenced, damage) {
                 (Some(why), _) => lost(Some(*replica), members.clone(), why.clone(), true),
                 (None, Some(why)) => lost(Some(*replica), members.clone(), why.clone(), false),
-                (None, None) => Begin::Replica(recovered),
+                (None, None) => GroupStart::Replica(recovered),
             }
         }
     }
 }
 
-/// Keeps a replica of the group on this server, whatever becomes of the ones before.
-async fn tend<E: Env>(
+/// Runs the group's replica on this server, and rejoins as a new one whenever it is lost.
+async fn supervise<E: Env>(
     server: Arc<Server<E>>,
     journal: Journal<E>,
     group: GroupId,
-    mut begin: Begin,
-    mut doubt: Option<Doubt>,
+    mut start: GroupStart,
+    mut uncertain: Option<UncertainTail>,
 ) {
     let env = &server.env;
     loop {
-        let recovered = match begin {
-            Begin::Replica(recovered) => recovered,
-            Begin::Lost(lost) => {
+        let recovered = match start {
+            GroupStart::Replica(recovered) => recovered,
+            GroupStart::Lost(lost) => {
                 server.slots.set(group, Slot::Lost(lost.old));
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
-                if doubt.take().is_some_and(|doubt| doubt.account())
-                    && let Err(error) = journal.settle().await
+                if uncertain.take().is_some_and(|uncertain| uncertain.resolve_one())
+                    && let Err(error) = journal.resolve_tail().await
                 {
                     return env.halt(error.to_string());
                 }
@@ -142,43 +144,45 @@ async fn tend<E: Env>(
             }
         };
         let (replica, members) = (recovered.replica, recovered.members.clone());
-        let again =
-            |why, fenced| Begin::Lost(Lost { old: Some(replica), members: members.clone(), why, fenced });
+        let lost_replica = |why, fenced| {
+            GroupStart::Lost(LostReplica { old: Some(replica), members: members.clone(), why, fenced })
+        };
         let (state, manifest) = match load(env, group, &recovered).await {
             Ok(loaded) => loaded,
-            Err(Unloaded::Gone(why)) => {
-                begin = again(why, false);
+            Err(LoadError::Gone(why)) => {
+                start = lost_replica(why, false);
                 continue;
             }
-            Err(Unloaded::Failed(why)) => return env.halt(why),
+            Err(LoadError::Failed(why)) => return env.halt(why),
         };
-        let (driver, handle) = drive(&server, &journal, group, *recovered, (state, manifest), doubt.clone());
-        server.config.tap.tell(&handle, &server.rooms);
+        let (driver, handle) =
+            new_driver(&server, &journal, group, *recovered, (state, manifest), uncertain.clone());
+        server.config.tap.notify(&handle, &server.admission);
         server.slots.set(group, Slot::Serving(handle));
         let why = driver.run().await;
-        begin = again(why, true);
+        start = lost_replica(why, true);
     }
 }
 
-fn drive<E: Env>(
+fn new_driver<E: Env>(
     server: &Server<E>,
     journal: &Journal<E>,
     group: GroupId,
     recovered: Recovered,
     (state, manifest): (State, Option<Manifest>),
-    doubt: Option<Doubt>,
-) -> (Driver<E>, handle::Handle) {
+    uncertain: Option<UncertainTail>,
+) -> (Driver<E>, handle::GroupHandle) {
     let env = &server.env;
     let mut config = server.config.driver.clone();
     config.group.record_bytes_max = config.group.record_bytes_max.min(journal.append_bytes_max() - 16);
     let clients = &server.config.rpc.clients;
     config.lock_calls_max = config.lock_calls_max.min(clients.calls_max.min(clients.connections_max) / 4);
-    // The journal gives up whole segments: asking for less would take one snapshot after the other.
+    // The journal frees only whole segments. A lower limit would trigger snapshots continuously.
     config.journal_pinned_bytes_max =
         config.journal_pinned_bytes_max.max(2 * server.config.journal.segment_bytes);
     let now = env.clock().now();
-    let replica = Replica::new(group, recovered, doubt.is_some(), config.group.clone(), now);
-    let beginning = Beginning {
+    let replica = Replica::new(group, recovered, uncertain.is_some(), config.group.clone(), now);
+    let init = DriverInit {
         replica,
         state,
         manifest,
@@ -187,26 +191,26 @@ fn drive<E: Env>(
         directory: disk::group_directory(group),
         disk: server.disk.clone(),
         segment_bytes: server.config.journal.segment_bytes,
-        doubt,
+        uncertain,
     };
-    Driver::new(env.clone(), Arc::new(config), beginning)
+    Driver::new(env.clone(), Arc::new(config), init)
 }
 
-/// Why a replica cannot begin with its state.
-enum Unloaded {
-    /// It is not there, or not whole: the replica is lost.
+/// Why a replica's state could not be loaded.
+enum LoadError {
+    /// The snapshot is missing or damaged, so the replica is lost.
     Gone(String),
-    /// The disk did not do what it was asked to, or the state is whole and makes no sense here. Neither
-    /// says that it is lost: the server, or the version that wrote it, may well read it.
+    /// An I/O error, or an intact snapshot that cannot be decoded. The replica is not lost: a restart, or the
+    /// version that wrote the snapshot, may be able to read it.
     Failed(String),
 }
 
-impl From<StorageError> for Unloaded {
+impl From<StorageError> for LoadError {
     fn from(error: StorageError) -> Self {
         match error {
             StorageError::Absent { file } => Self::Gone(format!(
-                "{file}: the snapshot that the journal builds upon is not there; if its group has other voters \
-                 they give the state to a new replica, and if not, a copy of the data directory is wanted"
+                "{file}: the snapshot that the journal refers to is missing; if the group has other voters, \
+                 a new replica gets the state from them; otherwise restore the data directory from a backup"
             )),
             StorageError::Damaged { .. } => Self::Gone(error.to_string()),
             other => Self::Failed(other.to_string()),
@@ -214,25 +218,25 @@ impl From<StorageError> for Unloaded {
     }
 }
 
-/// The state that the replica's checkpoint speaks of, and what it is when it is passed on. A
-/// replica that has just joined has none yet.
+/// Loads the state and manifest of the snapshot that the checkpoint points to. A replica that has just joined
+/// has no snapshot yet.
 async fn load<E: Env>(
     env: &E,
     group: GroupId,
     recovered: &Recovered,
-) -> Result<(State, Option<Manifest>), Unloaded> {
+) -> Result<(State, Option<Manifest>), LoadError> {
     let directory = disk::group_directory(group);
     let index = recovered.log.base();
-    let tidied = tidy(env, &directory, index).await;
-    tidied.map_err(|error| Unloaded::Failed(format!("{directory}: {error}")))?;
+    let removed = remove_other_snapshots(env, &directory, index).await;
+    removed.map_err(|error| LoadError::Failed(format!("{directory}: {error}")))?;
     if index == 0 {
         return Ok((State::new(StateConfig::default()), None));
     }
     read(env, group, &directory, recovered).await
 }
 
-/// Nothing but the snapshot of this index is wanted.
-async fn tidy<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
+/// Removes all snapshots except the one at `index`.
+async fn remove_other_snapshots<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
     snapshot::open_directory(env, directory).await?;
     for other in snapshot::list(env, directory).await? {
         if other > index {
@@ -250,18 +254,18 @@ async fn read<E: Env>(
     group: GroupId,
     directory: &str,
     recovered: &Recovered,
-) -> Result<(State, Option<Manifest>), Unloaded> {
+) -> Result<(State, Option<Manifest>), LoadError> {
     let index = recovered.log.base();
     let (mut reader, manifest) = SnapshotReader::open(env, directory, index).await?;
     if manifest.group != group || Some(manifest.term) != recovered.log.term_of(index) {
         let why = format!("snapshot {index} is not the one the journal points to");
-        return Err(Unloaded::Gone(why));
+        return Err(LoadError::Gone(why));
     }
-    let senseless =
-        |why: String| Unloaded::Failed(format!("{directory}: snapshot {index} is whole, but {why}"));
-    let (hash, _) = handle::meta(&manifest).map_err(senseless)?;
-    let mut assembly = Ok(stream::Assembly::new());
-    // What makes no sense is read to its end, to know whether it is what was written.
+    let undecodable =
+        |why: String| LoadError::Failed(format!("{directory}: snapshot {index} is intact, but {why}"));
+    let (hash, _) = handle::meta(&manifest).map_err(undecodable)?;
+    let mut assembly = Ok(stream::Assembler::new());
+    // Keep reading after a decode error: the checksums show whether the file is damaged.
     while let Some(piece) = reader.next().await? {
         assembly = match assembly {
             Ok(mut assembly) => {
@@ -272,6 +276,6 @@ async fn read<E: Env>(
         };
     }
     let state = assembly.and_then(|assembly| assembly.finish(hash));
-    let state = state.map_err(|error| senseless(error.to_string()))?;
+    let state = state.map_err(|error| undecodable(error.to_string()))?;
     Ok((state, Some(manifest)))
 }

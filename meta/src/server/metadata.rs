@@ -1,11 +1,11 @@
-//! What mounts ask: from messages to commands and questions, and back.
+//! The `Metadata` service: converts client requests to commands and queries, and their results to replies.
 
 use super::Server;
 use crate::command::{CommandKind, Reply};
-use crate::group::handle::{Asked, Denied, Done, Dropped, Handle, Seen};
-use crate::group::leases::Lent;
+use crate::group::handle::{ChangeReply, ClientState, Denied, GroupHandle, ReadReply, ReadRequest};
+use crate::group::leases::Grant;
 use crate::group::lock_waits::LockWait;
-use crate::group::opens::{Meant, Saying};
+use crate::group::opens::{AttachTarget, OpenUpdate};
 use mooseng_core::env::Env;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Op, Query, RequestFate};
@@ -21,23 +21,23 @@ use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) struct Service<E: Env> {
+pub(super) struct MetadataService<E: Env> {
     server: Arc<Server<E>>,
 }
 
-impl<E: Env> Clone for Service<E> {
+impl<E: Env> Clone for MetadataService<E> {
     fn clone(&self) -> Self {
         Self { server: self.server.clone() }
     }
 }
 
-impl<E: Env> Service<E> {
+impl<E: Env> MetadataService<E> {
     pub(super) fn new(server: Arc<Server<E>>) -> Self {
         Self { server }
     }
 
-    /// The group that holds every slot as long as there is but one.
-    fn group(&self) -> Result<Handle, Status> {
+    /// The group that holds all slots. For now there is only one group.
+    fn group(&self) -> Result<GroupHandle, Status> {
         let first = self.server.config.groups.first().copied().unwrap_or_default();
         self.server.slots.serving(first)
     }
@@ -50,50 +50,51 @@ impl<E: Env> Service<E> {
 pub(super) fn status(denied: Denied) -> Status {
     match denied {
         Denied::NotLeader(leader) => Status::not_leader(leader),
-        Denied::Overloaded => Status::overloaded("the group has too much to do"),
-        Denied::TooLarge => Status::new(Code::Invalid, "the request is larger than an entry of the log"),
-        Denied::NoSpace => {
-            Status::new(Code::NoSpace, "they are nearly full; remove files, or make them larger")
-        }
-        Denied::StoreFirst => Status::new(Code::StoreFirst, "the data belong on chunk servers"),
+        Denied::Overloaded => Status::overloaded("the group is overloaded"),
+        Denied::TooLarge => Status::new(Code::Invalid, "the request does not fit in a log entry"),
+        Denied::NoSpace => Status::new(
+            Code::NoSpace,
+            "metadata disk space or file map memory is low; remove files or add capacity",
+        ),
+        Denied::StoreFirst => Status::new(Code::StoreFirst, "store the data on chunk servers first"),
         Denied::Unavailable(why) => Status::new(Code::Unavailable, why),
-        Denied::Uncertain => Status::new(Code::Uncertain, "leadership was lost meanwhile"),
+        Denied::Uncertain => Status::new(Code::Uncertain, "leadership was lost during the request"),
     }
 }
 
 fn unknown_session() -> Status {
-    Status::new(Code::UnknownSession, "no such session, or it has run out")
+    Status::new(Code::UnknownSession, "no such session, or it has expired")
 }
 
-/// A reply that no command of this kind gives, or a refusal that any may give.
+/// Converts a general refusal, or an unexpected reply, to a status.
 fn refused(reply: &Reply) -> Status {
     match reply {
         Reply::UnknownSession => unknown_session(),
-        Reply::AnswerGone => Status::new(Code::AnswerGone, "the session gave this answer up"),
-        Reply::TooManyInFlight => Status::overloaded("too many requests of the session are under way"),
-        Reply::HasToWait => Status::overloaded("what was cut out of the file is still being deleted"),
-        Reply::TooManySessions => Status::overloaded("there are as many sessions as there may be"),
-        other => Status::new(Code::Internal, format!("{other:?} answers nothing that was asked")),
+        Reply::AnswerGone => Status::new(Code::AnswerGone, "the reply is no longer cached"),
+        Reply::TooManyInFlight => Status::overloaded("the session has too many requests in flight"),
+        Reply::HasToWait => Status::overloaded("old extents of the file are still being deleted"),
+        Reply::TooManySessions => Status::overloaded("the session limit is reached"),
+        other => Status::new(Code::Internal, format!("unexpected reply: {other:?}")),
     }
 }
 
-/// What was seen, and the term of the leader that the session has to attach to, or 0.
-fn attached(seen: Seen) -> (Seen, u64) {
-    match seen {
-        Seen::Unattached(seen, term) => (*seen, term),
-        seen => (seen, 0),
+/// Splits a reply into its result and the term for which the session must attach (0 if none).
+fn split_attach(result: ReadReply) -> (ReadReply, u64) {
+    match result {
+        ReadReply::Unattached(result, term) => (*result, term),
+        result => (result, 0),
     }
 }
 
-fn leased(lent: &Lent) -> (u64, Vec<u64>) {
-    (lent.epoch, lent.inodes.iter().map(|inode| inode.raw()).collect())
+fn leased(granted: &Grant) -> (u64, Vec<u64>) {
+    (granted.epoch, granted.inodes.iter().map(|inode| inode.raw()).collect())
 }
 
 fn milliseconds(lifetime: Duration) -> u64 {
     u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl<E: Env> Metadata<E> for Service<E> {
+impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn open_session(&self, _: Call, request: OpenSessionRequest) -> Result<OpenSessionReply, Status> {
         let nonce = convert::nonce("nonce", &request.nonce)?;
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
@@ -109,8 +110,8 @@ impl<E: Env> Metadata<E> for Service<E> {
 
     async fn keep_alive(&self, _: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
-        match attached(self.group()?.keep_alive(session).await.map_err(status)?) {
-            (Seen::Alive(lifetime), attach_term) => {
+        match split_attach(self.group()?.keep_alive(session).await.map_err(status)?) {
+            (ReadReply::Alive(lifetime), attach_term) => {
                 let lifetime_ms = milliseconds(lifetime);
                 Ok(KeepAliveReply { lifetime_ms, attach_wanted: attach_term != 0, attach_term })
             }
@@ -143,19 +144,19 @@ impl<E: Env> Metadata<E> for Service<E> {
             caller: convert::caller("caller", request.caller)?,
         };
         let inodes = convert::inodes("dropped", request.dropped)?;
-        let MutateRequest { given_up, in_doubt, .. } = request;
-        let dropped = Dropped { epoch: request.lease_epoch, given_up, inodes, in_doubt };
-        let saying = Saying { session, number: request.hold_number, low_water: request.hold_low_water };
-        let open = (request.hold_number != 0).then_some(saying);
-        match self.group()?.change(kind, dropped, open).await.map_err(status)? {
-            Done { reply: Reply::Outcome { outcome, index }, lent, held, pause, .. } => {
-                let (lease_epoch, leased) = leased(&lent);
-                let attrs = lent.attrs.iter().map(Into::into).collect();
-                let (outcome, delegated) = (Some((&outcome).into()), lent.delegated);
+        let MutateRequest { given_up, uncertain, .. } = request;
+        let client = ClientState { epoch: request.lease_epoch, given_up, inodes, uncertain };
+        let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
+        let open = (request.hold_number != 0).then_some(update);
+        match self.group()?.change(kind, client, open).await.map_err(status)? {
+            ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
+                let (lease_epoch, leased) = leased(&granted);
+                let attrs = granted.attrs.iter().map(Into::into).collect();
+                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
                 let pause_ms = milliseconds(pause);
                 Ok(MutateReply { outcome, index, lease_epoch, leased, attrs, held, delegated, pause_ms })
             }
-            Done { reply, .. } => Err(refused(&reply)),
+            ChangeReply { reply, .. } => Err(refused(&reply)),
         }
     }
 
@@ -175,13 +176,13 @@ impl<E: Env> Metadata<E> for Service<E> {
         let session = convert::session("session", request.session)?;
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
-        let asked = Asked::Query { caller, query, lease_wanted, attrs_wanted };
-        match attached(self.group()?.read(session, asked).await.map_err(status)?) {
-            (Seen::Outcome(outcome, index, lent), attach_term) => {
+        let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
+        match split_attach(self.group()?.read(session, read).await.map_err(status)?) {
+            (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let attach_wanted = attach_term != 0;
                 let outcome = Some((&outcome).into());
-                let (lease_epoch, leased) = leased(&lent);
-                let attrs = lent.attrs.iter().map(Into::into).collect();
+                let (lease_epoch, leased) = leased(&granted);
+                let attrs = granted.attrs.iter().map(Into::into).collect();
                 Ok(QueryReply { outcome, index, attach_wanted, lease_epoch, leased, attrs, attach_term })
             }
             _ => Err(unknown_session()),
@@ -191,10 +192,10 @@ impl<E: Env> Metadata<E> for Service<E> {
     async fn hold(&self, _: Call, request: HoldRequest) -> Result<HoldReply, Status> {
         let session = convert::session("session", request.session)?;
         let number = convert::count("number", request.number)?;
-        let saying = Saying { session, number, low_water: request.low_water };
-        let asked = match convert::required("what", request.what)? {
-            What::Open(open) => Asked::Open {
-                saying,
+        let update = OpenUpdate { session, number, low_water: request.low_water };
+        let read = match convert::required("what", request.what)? {
+            What::Open(open) => ReadRequest::Open {
+                update,
                 caller: convert::caller("caller", request.caller)?,
                 inode: convert::inode("open.inode", open.inode)?,
                 access: convert::access("open.access", open.access)?,
@@ -202,23 +203,23 @@ impl<E: Env> Metadata<E> for Service<E> {
             },
             What::Release(release) => {
                 let inodes = convert::inodes("release.inodes", release.inodes)?;
-                Asked::Release { saying, inodes, made: release.made }
+                ReadRequest::Release { update, inodes, made: release.made }
             }
             What::Attach(attach) => {
                 let inodes = convert::inodes("attach.inodes", attach.inodes)?;
                 let writes = convert::inodes("attach.writes", attach.writes)?.into_iter().collect();
-                let meant = match attach.term {
-                    _ if attach.unasked => Meant::Beside,
-                    0 => Meant::ForAnybody,
-                    term => Meant::ForTerm(term),
+                let target = match attach.term {
+                    _ if attach.unsolicited => AttachTarget::Unsolicited,
+                    0 => AttachTarget::AnyTerm,
+                    term => AttachTarget::Term(term),
                 };
-                Asked::Attach { saying, inodes, writes, meant }
+                ReadRequest::Attach { update, inodes, writes, target }
             }
         };
-        match attached(self.group()?.read(session, asked).await.map_err(status)?) {
-            (Seen::Outcome(outcome, index, lent), _) => {
-                let (lease_epoch, leased) = leased(&lent);
-                let (outcome, delegated) = (Some((&outcome).into()), lent.delegated);
+        match split_attach(self.group()?.read(session, read).await.map_err(status)?) {
+            (ReadReply::Outcome(outcome, index, granted), _) => {
+                let (lease_epoch, leased) = leased(&granted);
+                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
                 Ok(HoldReply { outcome, index, lease_epoch, leased, delegated })
             }
             _ => Err(unknown_session()),
@@ -229,9 +230,9 @@ impl<E: Env> Metadata<E> for Service<E> {
         let session = convert::session("session", request.session)?;
         let inode = convert::inode("inode", request.inode)?;
         let lock = convert::required("lock", request.lock)?.try_into()?;
-        let asked = Asked::LockWait(LockWait { session, number: request.number, inode, lock });
-        match attached(self.group()?.read(session, asked).await.map_err(status)?) {
-            (Seen::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
+        let read = ReadRequest::LockWait(LockWait { session, number: request.number, inode, lock });
+        match split_attach(self.group()?.read(session, read).await.map_err(status)?) {
+            (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
         }
     }
@@ -245,12 +246,12 @@ impl<E: Env> Metadata<E> for Service<E> {
             epoch: request.epoch,
             acknowledged: request.acknowledged,
             given_up: request.given_up,
-            told: request.told,
+            received: request.received,
             returned,
             claims: request.claiming.then_some(claims),
         };
-        match attached(self.group()?.read(session, Asked::Recalls(poll)).await.map_err(status)?) {
-            (Seen::Recalls(recalls), attach_term) => {
+        match split_attach(self.group()?.read(session, ReadRequest::Recalls(poll)).await.map_err(status)?) {
+            (ReadReply::Recalls(recalls), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));
                 let claims_granted = recalls.claims_granted;

@@ -1,36 +1,36 @@
 //! A metadata server: one process, one data directory, one journal, replicas of one or more groups,
-//! and the services they are reached by.
+//! and their RPC services.
 //!
-//! [`format()`] makes a first disk; [`run()`] serves from one. A server whose replica is lost (its disk
-//! empty, its journal damaged, its state unlike its group's) never takes part under the old number
-//! again: it asks the group's leader for a new one and catches up as a learner ([`rejoin`]).
+//! [`format()`] initializes a data directory, and [`run()`] serves from one. A lost replica (empty disk,
+//! damaged journal or diverged state) never returns under its old id. The server gets a new id from the
+//! leader and catches up as a learner ([`rejoin`]).
 //!
-//! It knows nothing of Raft, namespaces or sessions beyond carrying requests to the group's task.
+//! This module has no Raft, namespace or session logic. It forwards requests to the group's task.
 
+mod address;
 mod chunk_servers;
 mod cluster;
 mod config;
 mod disk;
 mod format;
 mod host;
-mod keeper;
+mod maintenance;
 mod metadata;
-mod place;
 mod raft;
 mod rejoin;
 mod slots;
 
+pub use address::{Reachability, reachability};
 pub use config::{FormatConfig, ServerConfig, Tap};
 pub use format::format;
-pub use keeper::KeeperConfig;
-pub use place::{Found, found};
+pub use maintenance::MaintenanceConfig;
 
-use crate::census::Census;
 use crate::compaction::{CompactionConfig, Planner};
+use crate::group::disk_space::DiskUsage;
 use crate::group::driver::Channels;
-use crate::group::room::Measured;
 use crate::map_memory::EXTENT_BYTES;
-use keeper::Progress;
+use crate::registry::Registry;
+use maintenance::Progress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
@@ -51,27 +51,27 @@ impl From<DiskError> for ServerError {
     }
 }
 
-/// What the parts of a server share.
+/// State shared by a server's tasks and services.
 struct Server<E: Env> {
     env: E,
     config: ServerConfig,
     identity: Identity,
     channels: Channels<E>,
     slots: Slots<E>,
-    rooms: rpc::Rooms,
-    census: Mutex<Census>,
+    admission: rpc::Admission,
+    registry: Mutex<Registry>,
     progress: Mutex<Progress>,
     planner: Arc<Mutex<Planner>>,
-    disk: Arc<Measured>,
+    disk: Arc<DiskUsage>,
 }
 
 impl<E: Env> Server<E> {
-    fn with_progress<T>(&self, look: impl FnOnce(&mut Progress) -> T) -> T {
-        look(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_progress<T>(&self, access: impl FnOnce(&mut Progress) -> T) -> T {
+        access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn with_census<T>(&self, look: impl FnOnce(&mut Census) -> T) -> T {
-        look(&mut self.census.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
+        access(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -86,9 +86,9 @@ pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError
     let listener = env.net().listen(address).await.map_err(|error| ServerError(error.to_string()))?;
     let slots = Slots::new(&config.groups);
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
-    let rooms = rpc::Rooms::new(&rpc_config);
-    let census = Mutex::new(Census::new(config.census));
-    let own = rooms.clone();
+    let admission = rpc::Admission::new(&rpc_config);
+    let registry = Mutex::new(Registry::new(config.registry));
+    let own = admission.clone();
     let progress = Mutex::default();
     let inline_bytes_urgent = config.driver.inline_bytes_max / 2;
     let extents_urgent = config.driver.extent_bytes_max / EXTENT_BYTES / 2;
@@ -101,25 +101,25 @@ pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError
         identity,
         channels,
         slots,
-        rooms: own,
-        census,
+        admission: own,
+        registry,
         progress,
         planner,
         disk,
     };
     let server = Arc::new(server);
-    let metadata = MetadataHandler::new(metadata::Service::new(server.clone()));
-    let raft = RaftHandler::new(raft::Service::new(server.clone()));
-    let cluster = ClusterHandler::new(cluster::Service::new(server.clone()));
+    let metadata = MetadataHandler::new(metadata::MetadataService::new(server.clone()));
+    let raft = RaftHandler::new(raft::RaftService::new(server.clone()));
+    let cluster = ClusterHandler::new(cluster::ClusterService::new(server.clone()));
     let services = (raft, (metadata, cluster));
-    env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, rooms));
-    env.spawn("keeper", keeper::keep(server.clone()));
+    env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
+    env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
     host::groups(server).await?;
     futures::future::pending().await
 }
 
-/// Whose disk this is. An empty one becomes this server's only if it is told whom to join.
+/// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.
 async fn identity<E: Env>(
     env: &E,
     config: &ServerConfig,
@@ -141,12 +141,12 @@ async fn identity<E: Env>(
             let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
             if seeds.is_empty() {
                 return Err(ServerError(format!(
-                    "{file}: not there; format the data directory, or name servers to join"
+                    "{file}: not found; format the data directory, or name servers to join"
                 )));
             }
-            if place::is_everywhere(&config.address) {
+            if address::is_wildcard(&config.address) {
                 return Err(ServerError(format!(
-                    "listen: the server joins a group, which is to find it at {}, where nobody does; listen at an \
+                    "listen: cannot join a group with the wildcard address {}; listen at an \
                      address of this computer",
                     config.address
                 )));

@@ -1,8 +1,8 @@
-//! What replicas say to each other, from the network to the group's task.
+//! The `Raft` service: passes calls of other replicas to the group's task, and serves snapshots.
 
-use super::slots::{Slot, without};
+use super::slots::{Slot, no_replica};
 use super::{Server, disk};
-use crate::group::ambiguity::Standing;
+use crate::group::ambiguity::ReplicaHealth;
 use crate::group::driver::inquire;
 use bytes::Bytes;
 use mooseng_core::env::{Body, Env, sleep};
@@ -17,37 +17,37 @@ use raft::eraftpb::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most bytes of a snapshot in one answer.
+/// Max snapshot bytes in one reply.
 const PIECE_BYTES_MAX: u32 = 4 << 20;
 
-/// How late a message may be on a whim.
-const LATE: Duration = Duration::from_millis(15);
+/// The delay that buggify may add to a message.
+const BUGGIFY_DELAY: Duration = Duration::from_millis(15);
 
-pub(super) struct Service<E: Env> {
+pub(super) struct RaftService<E: Env> {
     server: Arc<Server<E>>,
 }
 
-impl<E: Env> Clone for Service<E> {
+impl<E: Env> Clone for RaftService<E> {
     fn clone(&self) -> Self {
         Self { server: self.server.clone() }
     }
 }
 
-impl<E: Env> Service<E> {
+impl<E: Env> RaftService<E> {
     pub(super) fn new(server: Arc<Server<E>>) -> Self {
         Self { server }
     }
 }
 
-impl<E: Env> Raft<E> for Service<E> {
+impl<E: Env> Raft<E> for RaftService<E> {
     async fn step(&self, _: Call, request: RaftMessage) {
         let Some(Slot::Serving(handle)) = self.server.slots.get(GroupId(request.group)) else { return };
-        // What is not even a message is nobody's.
+        // Drop malformed messages.
         let Ok(message) = Message::parse_from_carllerche_bytes(&request.payload) else { return };
         if (message.from, message.to) == (request.source, request.target) {
             // Messages may overtake one another.
             if self.server.env.buggify("raft message handled late") {
-                sleep(&self.server.env, LATE).await;
+                sleep(&self.server.env, BUGGIFY_DELAY).await;
             }
             handle.step(message, request.sent, request.echo, request.full);
         }
@@ -56,8 +56,8 @@ impl<E: Env> Raft<E> for Service<E> {
     async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         let group = GroupId(request.group);
         let answer = match self.server.slots.get(group) {
-            None => without(None, Standing::Absent),
-            Some(Slot::Lost(replica)) => without(replica, Standing::Damaged),
+            None => no_replica(None, ReplicaHealth::Absent),
+            Some(Slot::Lost(replica)) => no_replica(replica, ReplicaHealth::Damaged),
             Some(Slot::Starting) => {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }
@@ -65,7 +65,7 @@ impl<E: Env> Raft<E> for Service<E> {
                 handle.inquire(ReplicaId(request.replica)).await.map_err(super::metadata::status)?
             }
         };
-        Ok(inquire::reply(&answer))
+        Ok(inquire::to_reply(&answer))
     }
 
     async fn fetch_snapshot(
@@ -78,7 +78,7 @@ impl<E: Env> Raft<E> for Service<E> {
         let gone = |error: StorageError| {
             if matches!(error, StorageError::Damaged { .. }) {
                 self.server.slots.drop_snapshot(group, index);
-                handle.spoiled(index);
+                handle.snapshot_damaged(index);
             }
             Status::new(Code::NotHere, error.to_string())
         };
@@ -95,7 +95,7 @@ impl<E: Env> Raft<E> for Service<E> {
         handle.serving(index);
         let (reader, manifest) = &*open;
         if request.offset >= manifest.bytes {
-            return Err(Status::new(Code::Invalid, "offset: the snapshot ends before it"));
+            return Err(Status::new(Code::Invalid, "offset: beyond the end of the snapshot"));
         }
         let length = request.bytes_max.clamp(1, PIECE_BYTES_MAX) as usize;
         let piece: Bytes = reader.read_at(request.offset, length).await.map_err(gone)?;

@@ -1,21 +1,22 @@
-//! How a server gets a replica of a group when it has none, or has lost the one it had. A replica
-//! that forgot something it had promised is worse than one that is gone: the number is given up for
-//! good, in the journal first, and the leader is asked for another, which begins with nothing, as
-//! a learner. The old state is deleted only when the leader has answered: while a majority of the
-//! replicas is lost nobody answers, and every server keeps what it has.
+//! Joins a group as a new replica when the server has none, or has lost its own.
+//!
+//! A replica that has forgotten a vote or an acknowledgement is unsafe. So the old id is first fenced
+//! permanently in the journal. Then the leader assigns a new id, which starts as an empty learner. The old
+//! state is deleted only after the leader's reply: while a majority is lost there is no leader, and every
+//! server keeps its data.
 
-use super::place::is_everywhere;
+use super::address::is_wildcard;
 use super::{Server, ServerConfig, disk};
 use crate::group::Members;
 use crate::group::driver::{Channels, inquire};
 use crate::group::records::{Checkpoint, encode_checkpoint, encode_fenced};
 use crate::group::recovery::{Recovered, Recovery, recover};
-use mooseng_core::chance::Dice;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId};
+use mooseng_core::random::Rng;
 use mooseng_core::{plant, probe};
-use mooseng_net::belonging;
+use mooseng_net::discovery;
 use mooseng_net::proto::cluster::{ClusterClient, JoinReplicaRequest};
 use mooseng_net::proto::raft::{InquireRequest, RaftClient};
 use mooseng_net::rpc::{CallError, Code};
@@ -23,26 +24,26 @@ use mooseng_storage::{Journal, StreamId};
 use raft::eraftpb::HardState;
 use std::time::Duration;
 
-const CALL_TIME: Duration = Duration::from_secs(2);
-const PAUSE_LEAST: Duration = Duration::from_millis(100);
-const PAUSE_SPREAD_MS: u64 = 200;
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_JITTER_MS: u64 = 200;
 
-/// A replica that takes part no more.
-pub(super) struct Lost {
+/// A replica that can no longer take part in its group.
+pub(super) struct LostReplica {
     pub(super) old: Option<ReplicaId>,
-    /// As far as is known: where to ask for another.
+    /// The last known members, which are contacted to rejoin.
     pub(super) members: Members,
     pub(super) why: String,
-    /// The journal says so already, and so does an event.
+    /// The fence is already in the journal, and its event was emitted.
     pub(super) fenced: bool,
 }
 
-/// `None` if the server may not come back by itself, or has been halted.
+/// Returns the new replica, or `None` if the server may not rejoin automatically or has halted.
 pub(super) async fn rejoin<E: Env>(
     server: &Server<E>,
     journal: &Journal<E>,
     group: GroupId,
-    lost: &Lost,
+    lost: &LostReplica,
 ) -> Option<Box<Recovered>> {
     let env = &server.env;
     announce(env, group, lost);
@@ -59,11 +60,11 @@ pub(super) async fn rejoin<E: Env>(
     }
     let old = plant!("rejoins-under-old-id", None, lost.old);
     let (replica, members) = match old {
-        Some(old) => (old, lost.members.as_hearsay()),
+        Some(old) => (old, lost.members.without_roles()),
         None => ask_replica(server, group, own_address(&server.config, lost), &seeds).await,
     };
-    // The answer is a committed entry: a majority has the group's state. Before that, what lies here may be
-    // the best copy there is.
+    // The reply follows a commit, so a majority has the group's state. Until now, the local copy might have
+    // been the best one left.
     if let Err(error) = disk::empty(env, &disk::group_directory(group)).await {
         env.halt(error.0);
         return None;
@@ -78,14 +79,14 @@ pub(super) async fn rejoin<E: Env>(
     };
     probe!("replica rejoined");
     let Recovery::Replica(recovered) = recover(group, [(position.0, bytes)]) else {
-        unreachable!("one checkpoint of our own makes a replica")
+        unreachable!("a fresh checkpoint always recovers")
     };
     Some(recovered)
 }
 
-fn announce<E: Env>(env: &E, group: GroupId, lost: &Lost) {
+fn announce<E: Env>(env: &E, group: GroupId, lost: &LostReplica) {
     let reason = lost.why.clone();
-    if plant!("lost-replica-says-nothing", false, true) {
+    if plant!("lost-replica-not-reported", false, true) {
         return;
     }
     match lost.old {
@@ -95,7 +96,7 @@ fn announce<E: Env>(env: &E, group: GroupId, lost: &Lost) {
     }
 }
 
-/// A replica that knows nothing but its number, and where its group is.
+/// The checkpoint of an empty replica, with only its id and the members' addresses.
 fn blank(group: GroupId, replica: ReplicaId, members: Members) -> Checkpoint {
     let mut hard_state = HardState::default();
     hard_state.set_term(1);
@@ -111,16 +112,16 @@ fn seeds(config: &ServerConfig, members: &Members) -> Vec<Address> {
     seeds
 }
 
-/// Where the group is to find it. Who listens everywhere is where it was.
-fn own_address<'a>(config: &'a ServerConfig, lost: &'a Lost) -> &'a Address {
+/// The address to advertise. A server that listens on a wildcard address keeps its previous one.
+fn own_address<'a>(config: &'a ServerConfig, lost: &'a LostReplica) -> &'a Address {
     let former = lost.old.and_then(|old| lost.members.get(old));
-    match former.filter(|_| is_everywhere(&config.address)) {
+    match former.filter(|_| is_wildcard(&config.address)) {
         Some(former) => &former.address,
         None => &config.address,
     }
 }
 
-/// Asks until some server has given this one a number, and whoever it knows to be members.
+/// Retries until the leader assigns a replica id. Returns the id and the group's members.
 async fn ask_replica<E: Env>(
     server: &Server<E>,
     group: GroupId,
@@ -128,23 +129,23 @@ async fn ask_replica<E: Env>(
     seeds: &[Address],
 ) -> (ReplicaId, Members) {
     let env = &server.env;
-    // A number must not be given twice to one server: no two lives may draw the same nonce, so
-    // what is drawn depends on when.
-    let moment = env.clock().now().as_nanos() ^ (env.clock().wall().0 as u64).rotate_left(32);
-    let mut dice = env.rng("join", moment);
-    let nonce = [dice.word().to_le_bytes(), dice.word().to_le_bytes()].concat();
+    // A server must never get the same id twice, so each incarnation needs a different nonce. The seed
+    // therefore depends on the time.
+    let time = env.clock().now().as_nanos() ^ (env.clock().wall().0 as u64).rotate_left(32);
+    let mut rng = env.rng("join", time);
+    let nonce = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
     let request = JoinReplicaRequest {
         group: group.0,
         server: server.identity.server.0,
         address: own.as_str().to_owned(),
         nonce: nonce.into(),
     };
-    let mut next = dice.below(seeds.len() as u64) as usize;
+    let mut next = rng.below(seeds.len() as u64) as usize;
     let mut hint: Option<Address> = None;
     loop {
         let address = hint.take().unwrap_or_else(|| seeds[next % seeds.len()].clone());
         let client = ClusterClient::new(server.channels.to(&address));
-        match client.join_replica(&request, env.clock().now() + CALL_TIME).await {
+        match client.join_replica(&request, env.clock().now() + CALL_TIMEOUT).await {
             Ok(reply) if reply.replica != 0 => {
                 return (ReplicaId(reply.replica), ask_members(server, group, &address, seeds).await);
             }
@@ -153,13 +154,13 @@ async fn ask_replica<E: Env>(
             }
             _ => next += 1,
         }
-        let pause = PAUSE_LEAST + Duration::from_millis(dice.below(PAUSE_SPREAD_MS));
+        let pause = PAUSE_MIN + Duration::from_millis(rng.below(PAUSE_JITTER_MS));
         sleep(env, pause).await;
     }
 }
 
-/// Asks until somebody has said who the members are: a newcomer that does not know where to answer
-/// is never heard.
+/// Retries until a server returns the members. Without their addresses, the new replica could not reply to
+/// the leader.
 async fn ask_members<E: Env>(
     server: &Server<E>,
     group: GroupId,
@@ -171,22 +172,22 @@ async fn ask_members<E: Env>(
     loop {
         for address in std::iter::once(leader).chain(seeds) {
             let client = RaftClient::new(server.channels.to(address));
-            let reply = client.inquire(&request, env.clock().now() + CALL_TIME).await.ok();
-            let members = reply.and_then(|reply| inquire::answer(&reply)).map(|answer| answer.members);
+            let reply = client.inquire(&request, env.clock().now() + CALL_TIMEOUT).await.ok();
+            let members = reply.and_then(|reply| inquire::parse_reply(&reply)).map(|answer| answer.members);
             if let Some(members) = members.filter(|members| !members.is_empty()) {
-                return members.as_hearsay();
+                return members.without_roles();
             }
         }
-        sleep(env, PAUSE_LEAST).await;
+        sleep(env, PAUSE_MIN).await;
     }
 }
 
-/// Asks until some server has said which cluster this is.
+/// Retries until a server returns the cluster id.
 pub(super) async fn ask_cluster<E: Env>(env: &E, channels: &Channels<E>, seeds: &[Address]) -> ClusterId {
     let servers: Vec<_> = seeds.iter().map(|seed| channels.to(seed)).collect();
-    let tell = |last: &str| {
-        let line = format!("no replica here: nobody has said yet which cluster this is; {last}");
+    let log = |last: &str| {
+        let line = format!("no replica here: waiting for a server to report the cluster id; {last}");
         env.note(Event::Note(line));
     };
-    belonging::ask_cluster(env, &servers, tell).await
+    discovery::ask_cluster(env, &servers, log).await
 }

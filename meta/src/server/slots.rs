@@ -1,8 +1,8 @@
-//! Which replicas a server has, and how they stand: where its services look up whom to ask.
+//! The table of a server's replicas, in which the services look up a group's task.
 
 use crate::group::Members;
-use crate::group::ambiguity::{Answer, End, Standing};
-use crate::group::handle::Handle;
+use crate::group::ambiguity::{Answer, LogEnd, ReplicaHealth};
+use crate::group::handle::GroupHandle;
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_net::rpc::{Code, Status};
@@ -10,21 +10,21 @@ use mooseng_storage::{Manifest, SnapshotReader};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// An open snapshot, for whoever fetches it.
-pub(super) type Open<E> = Arc<(SnapshotReader<E>, Manifest)>;
+/// A snapshot that is kept open while peers fetch it.
+pub(super) type OpenSnapshot<E> = Arc<(SnapshotReader<E>, Manifest)>;
 
 #[derive(Clone)]
 pub(super) enum Slot {
-    /// It is being recovered: nothing can be said of it yet.
+    /// Recovery is in progress, so the replica's state is unknown.
     Starting,
-    Serving(Handle),
-    /// Lost; another one may be on its way.
+    Serving(GroupHandle),
+    /// The replica is lost. The server may be rejoining.
     Lost(Option<ReplicaId>),
 }
 
 pub(super) struct Slots<E: Env> {
     slots: Mutex<BTreeMap<GroupId, Slot>>,
-    snapshots: Mutex<BTreeMap<GroupId, Open<E>>>,
+    snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot<E>>>,
 }
 
 impl<E: Env> Slots<E> {
@@ -49,17 +49,19 @@ impl<E: Env> Slots<E> {
         self.lock().keys().copied().collect()
     }
 
-    /// The task of a group that serves here.
-    pub(super) fn serving(&self, group: GroupId) -> Result<Handle, Status> {
+    /// Returns the group's handle if its replica is serving.
+    pub(super) fn serving(&self, group: GroupId) -> Result<GroupHandle, Status> {
         match self.get(group) {
             Some(Slot::Serving(handle)) => Ok(handle),
             Some(Slot::Starting) => Err(Status::new(Code::Unavailable, format!("{group} is starting"))),
-            Some(Slot::Lost(_)) => Err(Status::new(Code::Unavailable, format!("{group} is lost here"))),
+            Some(Slot::Lost(_)) => {
+                Err(Status::new(Code::Unavailable, format!("the replica of {group} is lost")))
+            }
             None => Err(Status::new(Code::NotHere, format!("no {group} on this server"))),
         }
     }
 
-    pub(super) fn snapshot(&self, group: GroupId, index: u64) -> Option<Open<E>> {
+    pub(super) fn snapshot(&self, group: GroupId, index: u64) -> Option<OpenSnapshot<E>> {
         let snapshots = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
         snapshots.get(&group).filter(|open| open.1.index == index).cloned()
     }
@@ -71,13 +73,13 @@ impl<E: Env> Slots<E> {
         }
     }
 
-    pub(super) fn keep_snapshot(&self, group: GroupId, open: Open<E>) {
+    pub(super) fn keep_snapshot(&self, group: GroupId, open: OpenSnapshot<E>) {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).insert(group, open);
     }
 }
 
-/// What a server answers to an inquiry about a replica it has not got.
-pub(super) fn without(replica: Option<ReplicaId>, standing: Standing) -> Answer {
-    let (end, members) = (End::default(), Members::default());
-    Answer { replica, standing, term: 0, end, counted: true, commit: 0, members }
+/// The answer to an inquiry about an absent or lost replica.
+pub(super) fn no_replica(replica: Option<ReplicaId>, health: ReplicaHealth) -> Answer {
+    let (end, members) = (LogEnd::default(), Members::default());
+    Answer { replica, health, term: 0, end, counted: true, commit: 0, members }
 }

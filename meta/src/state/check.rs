@@ -1,27 +1,27 @@
-//! What always holds of a shard's state (promise G8): for oracles, tests and operators. Walks
-//! everything, so it is not for the path of a request.
+//! Checks the invariants of a shard's state (guarantee G8), for oracles, tests and operators. It scans
+//! everything, so it is too slow for the request path.
 
 mod data;
 
-use super::{EntryKey, Says, State, entry};
+use super::{EntryKey, State, SymlinkTarget, entry};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks every invariant:
 ///
-/// - every name leads to an inode of the kind it says, in a directory that exists, at the cookie
-///   its hash gives, and no directory has a name twice;
-/// - a file has as many links as names, and without one it is an orphan; a directory but the root has one name, in
-///   the directory it calls its parent, and two links more than subdirectories;
-/// - a symbolic link says as much as its size, and nothing else says anything;
-/// - every directory is reached from the root, and none twice: no cycles, no orphans;
-/// - extents lie in files, within their size and within their slices, none over another;
-///   every slice is live, pending (of a session there is), condemned or forgotten, and a live one counts
-///   its extents; an inline one has its bytes here;
+/// - every entry refers to an inode of the recorded kind, is in an existing directory, and has a cookie
+///   that matches its hash; no directory has duplicate names;
+/// - a file has as many links as names, and is an orphan if it has none; every directory except the root
+///   has one name, in its recorded parent; a directory has two more links than subdirectories;
+/// - a symlink's size is the length of its target, and only symlinks have targets;
+/// - every directory is reachable from the root exactly once: no cycles, no orphans;
+/// - extents belong to regular files, fit in the file and the slice, and do not overlap;
+///   every slice is live, pending (for an existing session), garbage or forgotten; a live slice counts
+///   its extents; an inline slice has its data in the state;
 /// - locks that conflict have one owner; their inode and their session exist;
-/// - no counter will give an id again; every answer belongs to a session and lies in its window;
-/// - the hash that was kept is the hash of what is there.
+/// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
+/// - the incremental hash equals the recomputed hash.
 pub fn check(state: &State) -> Result<(), String> {
     state.inodes.check()?;
     state.entries.check()?;
@@ -37,7 +37,7 @@ pub fn check(state: &State) -> Result<(), String> {
     state.nonces.check()?;
     data::check_tables(state)?;
     if state.hash() != state.hash_from_scratch() {
-        return Err("the hash that was kept is not the hash of what is there".into());
+        return Err("the incremental hash differs from the recomputed hash".into());
     }
     let names = check_entries(state)?;
     check_inodes(state, &names)?;
@@ -49,7 +49,7 @@ pub fn check(state: &State) -> Result<(), String> {
     }
     check_locks(state)?;
     check_targets(state)?;
-    check_reach(state)?;
+    check_reachable(state)?;
     check_counters(state)?;
     check_sessions(state)?;
     data::check_extents(state)?;
@@ -57,74 +57,73 @@ pub fn check(state: &State) -> Result<(), String> {
     data::check_slices(state)
 }
 
-/// What the entries say of an inode.
+/// An inode's links, as counted from the directory entries.
 #[derive(Default)]
-struct Named {
+struct LinkCounts {
     names: u32,
-    /// The directory of the last of them.
+    /// The directory of its last name.
     parent: Option<InodeId>,
-    /// Names of directories in it.
     subdirectories: u32,
 }
 
-fn check_entries(state: &State) -> Result<BTreeMap<InodeId, Named>, String> {
-    let mut named: BTreeMap<InodeId, Named> = BTreeMap::new();
+fn check_entries(state: &State) -> Result<BTreeMap<InodeId, LinkCounts>, String> {
+    let mut counts: BTreeMap<InodeId, LinkCounts> = BTreeMap::new();
     let mut names = BTreeSet::new();
     for (EntryKey { directory, cookie }, entry) in state.entries.iter() {
         let name = String::from_utf8_lossy(entry.name());
-        let wrong = |what: &str| Err(format!("{name:?} in {directory:?}: {what}"));
+        let error = |what: &str| Err(format!("{name:?} in {directory:?}: {what}"));
         if !names.insert((*directory, entry.name())) {
-            return wrong("stands there twice");
+            return error("duplicate name");
         }
         if !entry::bucket(entry.name(), state.config.name_hash_bits).contains(cookie) {
-            return wrong("a cookie that is not of its hash");
+            return error("the cookie does not match the name's hash");
         }
-        let Some(parent) = state.inodes.get(directory) else { return wrong("the directory does not exist") };
+        let Some(parent) = state.inodes.get(directory) else { return error("the directory does not exist") };
         if !parent.is_directory() {
-            return wrong("not a directory");
+            return error("not a directory");
         }
         let inode = entry.inode();
-        let Some(held) = state.inodes.get(&inode) else { return wrong("dangles") };
-        if held.kind != entry.kind() {
-            return wrong("the kind is not the inode's");
+        let Some(record) = state.inodes.get(&inode) else { return error("dangling entry") };
+        if record.kind != entry.kind() {
+            return error("the kind differs from the inode's");
         }
-        let of = named.entry(inode).or_default();
-        of.names += 1;
-        of.parent = Some(*directory);
-        named.entry(*directory).or_default().subdirectories += u32::from(held.is_directory());
+        let count = counts.entry(inode).or_default();
+        count.names += 1;
+        count.parent = Some(*directory);
+        counts.entry(*directory).or_default().subdirectories += u32::from(record.is_directory());
     }
-    Ok(named)
+    Ok(counts)
 }
 
-fn check_inodes(state: &State, named: &BTreeMap<InodeId, Named>) -> Result<(), String> {
-    let none = Named::default();
-    for (id, held) in state.inodes.iter() {
-        let of = named.get(id).unwrap_or(&none);
-        let (names, links) = (of.names, held.links);
-        if !held.is_directory() {
+fn check_inodes(state: &State, counts: &BTreeMap<InodeId, LinkCounts>) -> Result<(), String> {
+    let none = LinkCounts::default();
+    for (id, record) in state.inodes.iter() {
+        let count = counts.get(id).unwrap_or(&none);
+        let (names, links) = (count.names, record.links);
+        if !record.is_directory() {
             if names != links || (links == 0) != state.orphans.get(id).is_some() {
-                return Err(format!("{id:?}: a file of {names} names has {links} links"));
+                return Err(format!("{id:?}: a file with {names} names has {links} links"));
             }
             continue;
         }
         if *id == InodeId::ROOT {
-            if names != 0 || held.parent() != InodeId::ROOT {
-                return Err(format!("the root directory has {names} names, parent {:?}", held.parent()));
+            if names != 0 || record.parent() != InodeId::ROOT {
+                return Err(format!("the root directory has {names} names, parent {:?}", record.parent()));
             }
-        } else if names != 1 || of.parent != Some(held.parent()) {
-            let (parent, in_directory) = (held.parent(), of.parent);
+        } else if names != 1 || count.parent != Some(record.parent()) {
+            let (parent, in_directory) = (record.parent(), count.parent);
             return Err(format!(
-                "{id:?}: a directory of {names} names, in {in_directory:?}, calls {parent:?} its parent"
+                "{id:?}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
             ));
         }
-        if links != 2 + of.subdirectories {
-            return Err(format!("{id:?}: {} subdirectories, but {links} links", of.subdirectories));
+        if links != 2 + count.subdirectories {
+            return Err(format!("{id:?}: {} subdirectories, but {links} links", count.subdirectories));
         }
     }
     Ok(())
 }
 
-/// No two owners hold locks that conflict, and nobody holds any who is gone.
+/// Checks that no two owners hold conflicting locks, and that each lock's inode and session exist.
 fn check_locks(state: &State) -> Result<(), String> {
     for (inode, session, lock) in state.locks() {
         if state.inodes.get(&inode).is_none() || state.sessions.get(&session).is_none() {
@@ -139,37 +138,37 @@ fn check_locks(state: &State) -> Result<(), String> {
     Ok(())
 }
 
-/// Every symbolic link says something as long as its size, and nothing else does.
+/// Checks that every symlink has a target as long as its size, and that no other inode has one.
 fn check_targets(state: &State) -> Result<(), String> {
-    for (id, held) in state.inodes.iter().filter(|(_, held)| held.kind == FileKind::Symlink) {
-        if state.targets.get(id).map(Says::len) != Some(held.size()) {
-            return Err(format!("{id:?}: a symbolic link that does not say as much as its size"));
+    for (id, record) in state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink) {
+        if state.targets.get(id).map(SymlinkTarget::len) != Some(record.size()) {
+            return Err(format!("{id:?}: the symlink's size differs from its target's length"));
         }
     }
-    let links = state.inodes.iter().filter(|(_, held)| held.kind == FileKind::Symlink).count();
+    let links = state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink).count();
     if links != state.targets.len() {
-        return Err(format!("{} targets of {links} symbolic links", state.targets.len()));
+        return Err(format!("{} targets for {links} symbolic links", state.targets.len()));
     }
     Ok(())
 }
 
-fn check_reach(state: &State) -> Result<(), String> {
-    let directories = state.inodes.iter().filter(|(_, held)| held.is_directory()).count();
+fn check_reachable(state: &State) -> Result<(), String> {
+    let directories = state.inodes.iter().filter(|(_, record)| record.is_directory()).count();
     let mut reached = BTreeSet::from([InodeId::ROOT]);
-    let mut left = vec![InodeId::ROOT];
-    while let Some(directory) = left.pop() {
+    let mut stack = vec![InodeId::ROOT];
+    while let Some(directory) = stack.pop() {
         for (_, entry) in state.entries_after(directory, 0) {
             let inode = entry.inode();
-            if state.inodes.get(&inode).is_some_and(|held| held.is_directory()) {
+            if state.inodes.get(&inode).is_some_and(|record| record.is_directory()) {
                 if !reached.insert(inode) {
                     return Err(format!("{inode:?} is reached twice"));
                 }
-                left.push(inode);
+                stack.push(inode);
             }
         }
     }
     if reached.len() != directories {
-        return Err(format!("{directories} directories, but {} are reached from the root", reached.len()));
+        return Err(format!("{directories} directories, but {} are reachable from the root", reached.len()));
     }
     Ok(())
 }
@@ -178,13 +177,13 @@ fn check_counters(state: &State) -> Result<(), String> {
     for (id, _) in state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT) {
         let next = state.counters.get(&id.birth_slot().get()).map_or(0, |counter| counter.0);
         if id.counter() >= next {
-            return Err(format!("{id:?} exists, but its slot goes on at {next}"));
+            return Err(format!("{id:?} exists, but its slot's next counter is {next}"));
         }
     }
-    if let Some((server, allotted)) =
-        state.replicas.iter().find(|(_, allotted)| allotted.replica.0 >= state.marks.next_replica)
+    if let Some((server, record)) =
+        state.replicas.iter().find(|(_, record)| record.replica.0 >= state.scalars.next_replica)
     {
-        return Err(format!("{server:?} has {:?}, which will be given again", allotted.replica));
+        return Err(format!("{server:?} has {:?}, which will be allocated again", record.replica));
     }
     Ok(())
 }
@@ -194,26 +193,26 @@ fn check_sessions(state: &State) -> Result<(), String> {
         return Err("a session without its nonce, or a nonce without its session".into());
     }
     for (id, session) in state.sessions.iter() {
-        if id.0 >= state.marks.next_session {
-            return Err(format!("{id:?} exists, and will be given again"));
+        if id.0 >= state.scalars.next_session {
+            return Err(format!("{id:?} exists, and will be allocated again"));
         }
         if state.nonces.get(&session.nonce) != Some(id) {
-            return Err(format!("{id:?} is not found by its nonce"));
+            return Err(format!("{id:?} is missing from the nonce index"));
         }
     }
     if let Some((id, _)) = state.caching.iter().find(|(id, _)| state.sessions.get(id).is_none()) {
-        return Err(format!("{id:?} caches and does not exist"));
+        return Err(format!("{id:?} is marked as caching but does not exist"));
     }
-    for (key, recorded) in state.answers.iter() {
+    for (key, cached) in state.answers.iter() {
         let Some(session) = state.sessions.get(&key.session) else {
-            return Err(format!("an answer of {:?}, which does not exist", key.session));
+            return Err(format!("a cached reply of {:?}, which does not exist", key.session));
         };
         let within = key.sequence.checked_sub(session.low_water);
         if within.is_none_or(|ahead| ahead >= state.config.session_window) {
-            return Err(format!("{:?} keeps answer {} outside its window", key.session, key.sequence));
+            return Err(format!("{:?} caches reply {} outside its window", key.session, key.sequence));
         }
-        if recorded.index > state.marks.applied {
-            return Err(format!("{:?} has an answer of the future", key.session));
+        if cached.index > state.scalars.applied {
+            return Err(format!("{:?} has a cached reply beyond the applied index", key.session));
         }
     }
     Ok(())

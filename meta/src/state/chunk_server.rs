@@ -1,11 +1,11 @@
-//! A chunk server as the state knows it: where it listens and which rack it stands in. Whether it
-//! lives, and how much space it has, the leader hears from its heartbeats and forgets with its term.
+//! A chunk server's replicated record: its address and rack. Liveness and free space come from heartbeats and
+//! are only in the leader's memory.
 
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::ServerId;
 
-/// The longest address, and the longest name of a rack, in bytes.
-pub const PLACE_BYTES_MAX: usize = 200;
+/// Max length of an address or a rack name, in bytes.
+pub const LOCATION_BYTES_MAX: usize = 200;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChunkServer {
@@ -15,13 +15,13 @@ pub struct ChunkServer {
 
 fn take_text(reader: &mut Reader<'_>, field: &'static str) -> Result<Box<str>, &'static str> {
     let bytes = reader.bytes(field)?;
-    if bytes.len() > PLACE_BYTES_MAX {
+    if bytes.len() > LOCATION_BYTES_MAX {
         return Err(field);
     }
     std::str::from_utf8(bytes).map(Into::into).map_err(|_| field)
 }
 
-impl Record for ChunkServer {
+impl StateRecord for ChunkServer {
     type Key = ServerId;
     const TABLE: u8 = 15;
 

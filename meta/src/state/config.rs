@@ -1,30 +1,29 @@
-//! The limits of a shard. They are part of its state: replicas that disagreed about them would
-//! apply the same command differently. Chosen when the group is made.
+//! The limits of a shard, chosen when its group is created. They are part of the state: replicas with
+//! different limits would apply the same command differently.
 
 use super::record::{Reader, Sink};
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::namespace::LINKS_MAX;
 
-/// Limits that every replica of a group shares, for good.
+/// Limits that all replicas of a group share. They never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StateConfig {
-    /// How many bits of a name's hash are part of its cookie; the rest, up to 63, tells names with
-    /// the same hash apart. Few bits make collisions common.
+    /// Bits of a name's hash in its cookie. The rest of the 63 bits distinguish names with the same hash. Few
+    /// bits make collisions common.
     pub name_hash_bits: u32,
-    /// The first counter a slot gives to an inode. 1 is the root directory's.
+    /// The first inode counter of each slot. The root directory has 1.
     pub first_counter: u64,
-    /// The first replica id that is allotted; lower ones belong to the founders of the group.
+    /// The first replica id to allocate. Lower ids belong to the group's initial members.
     pub first_replica: u64,
-    /// The most names a file may have, and the most links a directory.
+    /// Max link count of a file or directory.
     pub links_max: u32,
-    /// How many consecutive requests of one session may be on their way at once: so many answers
-    /// are kept for it at most.
+    /// Max consecutive requests in flight per session, and so max cached replies per session.
     pub session_window: u64,
-    /// The most sessions at once.
+    /// Max concurrent sessions.
     pub sessions_max: u64,
-    /// The most extents of one commit.
+    /// Max extents per commit.
     pub commit_extents_max: u32,
-    /// The most pending slices of one session.
+    /// Max pending slices per session.
     pub pending_max: u32,
 }
 
@@ -44,32 +43,32 @@ impl Default for StateConfig {
 }
 
 impl StateConfig {
-    /// One line naming the value that makes no sense.
+    /// Validates the limits. The error names the invalid field.
     pub fn check(&self) -> Result<(), String> {
-        let wrong = |name: &str, range: &str| Err(format!("{name} must be {range}"));
+        let error = |name: &str, range: &str| Err(format!("{name} must be {range}"));
         if self.name_hash_bits > 60 {
-            return wrong("name_hash_bits", "0 to 60");
+            return error("name_hash_bits", "0 to 60");
         }
         if !(2..=1 << 44).contains(&self.first_counter) {
-            return wrong("first_counter", "2 to 2^44");
+            return error("first_counter", "2 to 2^44");
         }
         if !(1..=1 << 62).contains(&self.first_replica) {
-            return wrong("first_replica", "1 to 2^62");
+            return error("first_replica", "1 to 2^62");
         }
         if !(2..=LINKS_MAX).contains(&self.links_max) {
-            return wrong("links_max", "2 to 65000");
+            return error("links_max", "2 to 65000");
         }
         if !(1..=65_536).contains(&self.session_window) {
-            return wrong("session_window", "1 to 65536");
+            return error("session_window", "1 to 65536");
         }
         if self.sessions_max == 0 {
-            return wrong("sessions_max", "at least 1");
+            return error("sessions_max", "at least 1");
         }
         if !(1..=4_096).contains(&self.commit_extents_max) {
-            return wrong("commit_extents_max", "1 to 4096");
+            return error("commit_extents_max", "1 to 4096");
         }
         if !(1..=65_536).contains(&self.pending_max) {
-            return wrong("pending_max", "1 to 65536");
+            return error("pending_max", "1 to 65536");
         }
         Ok(())
     }

@@ -1,39 +1,39 @@
 //! Cuts: ranges of files whose extents are hidden and still have to be deleted.
 //!
-//! One entry of the log deletes only so many extents. What a removal, a truncation, a hole or a write
-//! over many small extents leaves for later entries is recorded here. Files show nothing of it.
+//! One log entry deletes a limited number of extents. If a removal, truncation, hole punch or overwrite
+//! affects more, a cut records the rest for later entries. Reads do not see these extents.
 //!
 //! ```text
 //!   extents, by their ends    5    9    12    20    31    40    55
 //!   a cut                          (9 .................. 40)           hides 12, 20 and 31
 //! ```
 //!
-//! Extents that end at one of its borders are not hidden: a new extent that covers the whole range has
-//! its place at the end of the cut. Cuts of a file never overlap. A removed file leaves cuts behind.
+//! Extents that end exactly at a border of the cut are not hidden, so a new extent that covers the whole
+//! range is visible. Cuts of a file never overlap. Cuts outlive a removed file.
 
 use super::extent_table::{ExtentTable, Extents};
 use super::inode::take_id;
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use super::{Extent, ExtentKey, State};
 use crate::tree::Walk;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
 use mooseng_core::{plant, probe};
 
-/// A hidden range, by its inode and its end.
+/// A hidden range, keyed by its inode and its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Cut {
     pub(crate) from: u64,
 }
 
 impl Cut {
-    /// Does it hide an extent of its file that ends there?
+    /// Does this cut, whose key is `border`, hide the extent with this key?
     fn hides(self, border: ExtentKey, extent: ExtentKey) -> bool {
         border.inode == extent.inode && self.from < extent.end && extent.end < border.end
     }
 }
 
-impl Record for Cut {
+impl StateRecord for Cut {
     type Key = ExtentKey;
     const TABLE: u8 = 20;
 
@@ -51,16 +51,16 @@ impl Record for Cut {
     }
 }
 
-/// The extents that files show, from a key on: leaps over those that cuts hide.
-pub(super) struct Shown<'a> {
+/// Iterates over visible extents, skipping those that cuts hide.
+pub(super) struct VisibleExtents<'a> {
     extents: &'a ExtentTable,
     walk: Extents<'a>,
     cuts: Walk<'a, ExtentKey, Cut>,
-    /// The first cut that ends behind the last extent.
+    /// The first cut that ends after the last extent.
     cut: Option<(&'a ExtentKey, &'a Cut)>,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> VisibleExtents<'a> {
     pub(super) fn all(state: &'a State) -> Self {
         Self::walk(state, state.extents.iter(), state.cuts.iter())
     }
@@ -75,7 +75,7 @@ impl<'a> Shown<'a> {
     }
 }
 
-impl Iterator for Shown<'_> {
+impl Iterator for VisibleExtents<'_> {
     type Item = (ExtentKey, Extent);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -93,7 +93,7 @@ impl Iterator for Shown<'_> {
 }
 
 impl State {
-    /// Is anything left to delete that files do not show any more?
+    /// Are any cuts left to delete?
     pub fn has_cuts(&self) -> bool {
         plant!("collection-stops-halfway", self.cuts.len() > 0, {
             self.cuts.iter().any(|(border, _)| self.inodes.get(&border.inode).is_some())
@@ -130,8 +130,8 @@ impl State {
         walk.take_while(move |(border, cut)| border.inode == inode && cut.from < to)
     }
 
-    /// Cuts a range out of a file, whatever it holds, and leaves most of its extents to be deleted later.
-    /// No extent may reach into the range from before it. Gives how many bytes extents covered there.
+    /// Removes a range from a file, but only hides most of its extents for later deletion. No extent may
+    /// cross the start of the range. Returns how many bytes extents covered in the range.
     pub(crate) fn cut_later(&mut self, inode: InodeId, from: u64, to: u64) -> u64 {
         let mut covered = 0;
         // An extent that reaches to the end or beyond it would not be hidden.
@@ -141,7 +141,7 @@ impl State {
             covered += last.clipped(from, to).map_or(0, |inside| u64::from(inside.length));
             self.cut(inode, &last, from, to);
         }
-        let hidden = self.shown_length(inode, from, to);
+        let hidden = self.visible_length(inode, from, to);
         if hidden > 0 {
             probe!("extents are left for later entries to delete");
             self.hide(inode, from, to);
@@ -150,14 +150,14 @@ impl State {
     }
 
     /// The total length of the visible extents that end after `from`, up to `to`. Does not read each of them.
-    fn shown_length(&self, inode: InodeId, from: u64, to: u64) -> u64 {
+    fn visible_length(&self, inode: InodeId, from: u64, to: u64) -> u64 {
         let length = |from: u64, to| self.extents.length_between(inode, from.saturating_add(1), to);
         let cuts = self.cuts_in(inode, from, to);
         let hidden: u64 = cuts.map(|(border, cut)| length(cut.from.max(from), to.min(border.end - 1))).sum();
         length(from, to) - hidden
     }
 
-    /// Hides every extent that ends within the range. Cuts that overlap it become one with it.
+    /// Hides every extent that ends within the range. Merges overlapping cuts.
     pub(crate) fn hide(&mut self, inode: InodeId, from: u64, to: u64) {
         let overlapping: Vec<(ExtentKey, Cut)> = self.cuts_in(inode, from, to).collect();
         let (mut start, mut end) = (from, to);
@@ -169,9 +169,8 @@ impl State {
         self.cuts.insert(ExtentKey { inode, end }, Cut { from: start });
     }
 
-    /// Makes sure that an extent may end there: what a cut hides at this place is deleted, and the cut
-    /// goes on at both sides of it.
-    pub(super) fn free_end(&mut self, inode: InodeId, end: u64) {
+    /// Lets a new extent end at `end`: deletes a hidden extent with that key, and splits the cut there.
+    pub(super) fn split_cut_at(&mut self, inode: InodeId, end: u64) {
         let key = ExtentKey { inode, end };
         let Some((border, cut)) = self.cuts.first_from(&key).map(|(border, cut)| (*border, *cut)) else {
             return;
@@ -187,7 +186,7 @@ impl State {
         self.cuts.insert(border, Cut { from: end });
     }
 
-    /// Deletes what cuts hide, from the start of each on, as much as the command may delete.
+    /// Deletes hidden extents from the start of each cut, up to the command's deletion limit.
     pub(crate) fn delete_hidden(&mut self) {
         while self.deletable > 0
             && let Some((border, cut)) = self.cuts.iter().next().map(|(border, cut)| (*border, *cut))
@@ -196,7 +195,7 @@ impl State {
         }
     }
 
-    /// The same, of one file.
+    /// Like [`Self::delete_hidden`], for one file.
     pub(crate) fn delete_hidden_of(&mut self, inode: InodeId) {
         while self.deletable > 0 {
             let next = self.cuts_in(inode, 0, u64::MAX).next();
@@ -228,8 +227,8 @@ impl State {
     }
 
     fn delete_hidden_extent(&mut self, key: ExtentKey, extent: Extent) {
-        self.unnote_inline(extent.slice, key);
-        self.count(extent.slice, 0, extent.length);
+        self.unindex_inline(extent.slice, key);
+        self.adjust_referred(extent.slice, 0, extent.length);
         self.release(extent.slice);
     }
 
@@ -238,9 +237,9 @@ impl State {
         self.extents.len()
     }
 
-    /// Every extent there is, hidden or not.
-    pub(crate) fn held_extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
-        self.extents.iter().map(|(key, extent)| (key.inode, extent.ending(key.end)))
+    /// All extents, including hidden ones.
+    pub(crate) fn all_extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
+        self.extents.iter().map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
     }
 }
 
@@ -248,7 +247,7 @@ impl State {
 mod tests {
     use super::*;
 
-    /// As `docs/formats.md` shows them.
+    /// The bytes match `docs/formats.md`.
     #[test]
     fn the_bytes_of_a_cut_are_pinned() {
         let inode = InodeId::from_raw(0x0452_5000_0000_0002).expect("file 2 of region 1, slot 1317");

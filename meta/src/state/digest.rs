@@ -1,12 +1,11 @@
-//! The hash of one record, 128 bits. Replicas compare sums of them after every command, so it must
-//! be cheap: two lanes of multiply-and-fold cost a fifth of Blake3 on records of this size. It
-//! guards against our own faults, not against somebody who looks for collisions; what comes from
-//! disks and networks is guarded by checksums of its own.
+//! The 128-bit hash of one record. Replicas compare the sum of these hashes after every command, so it must
+//! be cheap: two lanes of multiply-and-fold cost a fifth of Blake3 on records of this size. It detects our
+//! own bugs, not deliberate collisions. Data from disks and networks has separate checksums.
 //!
-//! Fixed for good: images carry the sum.
+//! The function must never change: images contain the sum.
 
 use super::record::Sink;
-use mooseng_core::chance::mix;
+use mooseng_core::random::mix;
 
 pub(super) struct Digest {
     left: u64,
@@ -16,14 +15,14 @@ pub(super) struct Digest {
 const LEFT: u64 = 0x9e37_79b9_7f4a_7c15;
 const RIGHT: u64 = 0xc2b2_ae3d_27d4_eb4f;
 
-/// The two halves of the product, laid over each other.
+/// XORs the two halves of the 128-bit product.
 fn fold(one: u64, other: u64) -> u64 {
     let product = u128::from(one) * u128::from(other);
     (product as u64) ^ ((product >> 64) as u64)
 }
 
 impl Digest {
-    /// A hash of its own for every key.
+    /// Each key selects a different hash function.
     pub(super) fn new(key: u8) -> Self {
         Self { left: mix(u64::from(key) ^ LEFT), right: mix(u64::from(key) ^ RIGHT) }
     }
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_every_word_counts_in_both_halves() {
+    fn every_input_bit_affects_both_halves_of_the_hash() {
         let mut seen = BTreeSet::new();
         let mut halves = BTreeSet::new();
         for key in 0..4 {
@@ -105,7 +104,7 @@ mod tests {
         assert_ne!(of(1, &[0]), of(1, &[0, 0]));
     }
 
-    /// Images hold sums of these: they never change.
+    /// Images contain the sum of these hashes, so they must never change.
     #[test]
     fn the_function_is_pinned() {
         let mut digest = Digest::new(3);

@@ -1,17 +1,15 @@
-//! A name in a directory, and where it stands: 32 bytes beside the 16 of its key, unless the name
-//! has more than 21 bytes, which then lie elsewhere.
+//! A directory entry: 32 bytes plus a 16-byte key. Names longer than 21 bytes are allocated separately.
 //!
 //! ```text
 //!   key     directory (64 bits), cookie (63 bits)
-//!   cookie  hash of the name (`name_hash_bits`), then a number from 1 that tells equal hashes apart
+//!   cookie  hash of the name (`name_hash_bits`), then a number from 1 that distinguishes equal hashes
 //! ```
 //!
-//! One index serves a lookup, which knows the hash, and a listing, which follows the cookies. A name
-//! keeps its cookie for as long as it stands, whatever comes and goes around it, so a listing that
-//! continues after a cookie neither skips nor repeats it. No cookie is 0.
+//! One index serves both lookups, by hash, and listings, in cookie order. An entry keeps its cookie as long
+//! as it exists, so a listing that resumes after a cookie neither skips nor repeats it. No cookie is 0.
 
 use super::inode::{kind_number, take_id, take_kind};
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, Name};
 use std::ops::RangeInclusive;
@@ -25,7 +23,7 @@ pub(crate) struct EntryKey {
     pub(crate) cookie: u64,
 }
 
-/// The inode a name stands for, its kind, and the name.
+/// A name, and the id and kind of its inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Entry {
     Short { kind: FileKind, length: u8, name: [u8; SHORT_BYTES], inode: InodeId },
@@ -34,17 +32,17 @@ pub(crate) enum Entry {
 
 const _: () = assert!(size_of::<(EntryKey, Entry)>() == 48);
 
-/// Where a name stands, or would.
-pub(crate) enum Place {
+/// The key of a name's existing entry, or the key that a new entry would get.
+pub(crate) enum EntryLookup {
     Taken(EntryKey, InodeId),
     Free(EntryKey),
-    /// As many names with this hash as can be told apart.
+    /// All cookies for this hash are in use.
     Full,
 }
 
 /// The cookies a name may have.
 pub(super) fn bucket(name: &[u8], hash_bits: u32) -> RangeInclusive<u64> {
-    assert!(hash_bits < COOKIE_BITS, "some bits tell names with equal hashes apart");
+    assert!(hash_bits < COOKIE_BITS, "some bits must remain to distinguish equal hashes");
     let hash = blake3::hash(name);
     let word = u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
     let others = (1 << (COOKIE_BITS - hash_bits)) - 1;
@@ -85,7 +83,7 @@ impl Entry {
         }
     }
 
-    /// Lets the name stand for another inode.
+    /// Points the entry to another inode.
     pub(crate) fn point_to(&mut self, to: InodeId, to_kind: FileKind) {
         match self {
             Self::Short { inode, kind, .. } | Self::Long { inode, kind, .. } => {
@@ -95,7 +93,7 @@ impl Entry {
     }
 }
 
-impl Record for Entry {
+impl StateRecord for Entry {
     type Key = EntryKey;
     const TABLE: u8 = 2;
 
@@ -126,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_every_length_come_back() {
+    fn names_of_every_length_round_trip() {
         for length in [1, 20, 21, 22, 255] {
             let bytes = vec![b'n'; length];
             let mut entry =

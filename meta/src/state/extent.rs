@@ -1,11 +1,10 @@
-//! The map of a file's bytes: one record for each extent. The extents of a
-//! file never lie over each other: whatever comes later cuts what it covers.
+//! A file's map: one record per extent. The extents of a file never overlap: a new one trims those it covers.
 //!
-//! They are found by where they end. The first one that ends behind an offset is the one that holds
-//! it, or else the next one, so that one search finds where a range begins.
+//! Extents are keyed by their end. The first one that ends after an offset either contains the offset or is
+//! the next extent, so one search finds the start of a range.
 
 use super::inode::take_id;
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_slice;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
@@ -28,14 +27,14 @@ impl Extent {
         Self { slice: extent.slice, slice_offset: extent.slice_offset, length: extent.length }
     }
 
-    /// As it is when it ends there.
-    pub(crate) fn ending(&self, end: u64) -> FileExtent {
+    /// Converts to the file extent that ends at `end`.
+    pub(crate) fn ending_at(&self, end: u64) -> FileExtent {
         let offset = end.saturating_sub(u64::from(self.length));
         FileExtent { offset, length: self.length, slice: self.slice, slice_offset: self.slice_offset }
     }
 }
 
-impl Record for Extent {
+impl StateRecord for Extent {
     type Key = ExtentKey;
     const TABLE: u8 = 10;
 
@@ -53,7 +52,7 @@ impl Record for Extent {
         let slice = take_slice(reader)?;
         let slice_offset = reader.u32("offset in a slice")?;
         let extent = Self { slice, slice_offset, length: reader.u32("length of an extent")? };
-        if u64::from(extent.length) > end || !extent.ending(end).is_possible() {
+        if u64::from(extent.length) > end || !extent.ending_at(end).is_valid() {
             return Err("length of an extent");
         }
         Ok((ExtentKey { inode, end }, extent))

@@ -26,7 +26,7 @@ pub(crate) struct ExtentTable {
     packs: Tree<Key, Arc<Pack>>,
     len: usize,
     pack_bytes: usize,
-    /// The sum of the hashes of all extents, as in a [`super::Table`].
+    /// The sum of the hashes of all extents, as in a [`super::StateTable`].
     sum: u128,
 }
 

@@ -1,10 +1,10 @@
-//! Inline slices: their bytes are in the state, because a small write that somebody waits for is committed sooner when
-//! nothing has to be stored on chunk servers before. Workers move them there within seconds.
+//! Inline slices, whose data is in the state. A small synchronous write commits sooner if it need not be
+//! stored on chunk servers first. Workers move the data there within seconds.
 //!
-//! The extents that refer to an inline slice are found by its number. So all of them can be moved to another slice, in
-//! whatever file they are.
+//! The extents that refer to an inline slice are indexed by slice id, so they can all be moved to another
+//! slice, whichever files they are in.
 
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_slice;
 use super::{Extent, ExtentKey, State};
 use bytes::Bytes;
@@ -12,7 +12,8 @@ use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::plant;
 
-/// What an inline slice takes of the budget beside its bytes: many small ones would otherwise take much more memory.
+/// Budget overhead per inline slice. Without it, many small slices would use much more memory than the
+/// budget.
 pub const INLINE_RECORD_BYTES: u64 = 256;
 
 /// The bytes of an inline slice.
@@ -23,7 +24,7 @@ pub(crate) struct Inline {
     pub(crate) bytes: Bytes,
 }
 
-impl Record for Inline {
+impl StateRecord for Inline {
     type Key = SliceId;
     const TABLE: u8 = 21;
 
@@ -45,18 +46,18 @@ impl Record for Inline {
 }
 
 impl State {
-    /// What inline slices take of their budget.
+    /// How much of their budget inline slices use.
     pub fn inline_memory(&self) -> u64 {
         self.usage.inline + INLINE_RECORD_BYTES * self.inline.len() as u64
     }
 
-    /// The inline slices, and the index at which each was committed, from a number on.
+    /// The inline slices starting at `from`, each with the index at which it was committed.
     pub(crate) fn inline_from(&self, from: Option<SliceId>) -> impl Iterator<Item = (SliceId, u64)> + '_ {
         let from = match &from {
             Some(from) => self.inline.iter_from(from),
             None => self.inline.iter(),
         };
-        from.map(|(slice, held)| (*slice, held.index))
+        from.map(|(slice, record)| (*slice, record.index))
     }
 
     /// A file that refers to an inline slice.
@@ -70,35 +71,35 @@ impl State {
         walk.take_while(move |((of, _), ())| *of == slice).map(|((_, key), ())| *key)
     }
 
-    /// Keeps the bytes of a slice that was just committed. They are copied: otherwise they would keep the whole entry
-    /// of the log in memory.
-    pub(super) fn keep_inline(&mut self, slice: SliceId, bytes: &[u8]) {
+    /// Stores the data of a newly committed slice. It is copied, or it would keep the whole log entry in
+    /// memory.
+    pub(super) fn insert_inline(&mut self, slice: SliceId, bytes: &[u8]) {
         self.usage.inline += bytes.len() as u64;
-        let held = Inline { index: self.marks.applied, bytes: Bytes::copy_from_slice(bytes) };
-        let before = self.inline.insert(slice, held);
-        assert!(before.is_none(), "{slice:?} is committed once");
+        let record = Inline { index: self.scalars.applied, bytes: Bytes::copy_from_slice(bytes) };
+        let before = self.inline.insert(slice, record);
+        assert!(before.is_none(), "{slice:?} was committed twice");
     }
 
-    /// Nothing refers to the slice any more.
+    /// Drops the data of an unreferenced inline slice.
     pub(super) fn drop_inline(&mut self, slice: SliceId) {
-        let bytes = self.inline.remove(&slice).map_or(0, |held| held.bytes.len() as u64);
+        let bytes = self.inline.remove(&slice).map_or(0, |record| record.bytes.len() as u64);
         plant!("inline-budget-not-returned", self.usage.inline = self.usage.inline.saturating_sub(bytes), ());
     }
 
-    /// An extent refers to this slice, which may be an inline one.
-    pub(super) fn note_inline(&mut self, slice: SliceId, extent: ExtentKey) {
+    /// Adds an extent to the index if its slice is inline.
+    pub(super) fn index_inline(&mut self, slice: SliceId, extent: ExtentKey) {
         if self.inline.get(&slice).is_some() {
             self.inline_extents.insert((slice, extent), ());
         }
     }
 
-    /// An extent is gone, which may have referred to an inline slice.
-    pub(super) fn unnote_inline(&mut self, slice: SliceId, extent: ExtentKey) {
+    /// Removes an extent from the index, if present.
+    pub(super) fn unindex_inline(&mut self, slice: SliceId, extent: ExtentKey) {
         self.inline_extents.remove(&(slice, extent));
     }
 
-    /// The bytes of an inline slice are in a live one, from `offset` on: what refers to it refers to that one from now
-    /// on, and the inline slice is gone.
+    /// Redirects all extents of an inline slice to the live slice `target`, which has the data at `offset`.
+    /// This frees the inline slice.
     pub(crate) fn store_inline(&mut self, slice: SliceId, target: SliceId, offset: u32) {
         let extents: Vec<ExtentKey> = self.extents_of_inline(slice).collect();
         let extents = plant!("inline-dropped-before-it-is-moved", extents, {
@@ -108,20 +109,20 @@ impl State {
         for key in extents {
             let Extent { slice_offset, length, .. } = self.extents.remove(&key).expect("the index lists it");
             self.extents.insert(key, Extent { slice: target, slice_offset: slice_offset + offset, length });
-            self.unnote_inline(slice, key);
-            self.hold(target);
-            self.count(target, length, 0);
-            self.count(slice, 0, length);
+            self.unindex_inline(slice, key);
+            self.add_ref(target);
+            self.adjust_referred(target, length, 0);
+            self.adjust_referred(slice, 0, length);
             self.release(slice);
         }
     }
 
-    /// Finds the extents of inline slices, and counts their bytes, after an image was read.
-    pub(super) fn count_inline(&mut self) {
-        self.usage.inline = self.inline.iter().map(|(_, held)| held.bytes.len() as u64).sum();
+    /// Rebuilds the extent index and the byte count of inline slices, after an image is restored.
+    pub(super) fn rebuild_inline_index(&mut self) {
+        self.usage.inline = self.inline.iter().map(|(_, record)| record.bytes.len() as u64).sum();
         if self.inline.len() > 0 {
             let extents = self.extents.clone();
-            extents.iter().for_each(|(key, extent)| self.note_inline(extent.slice, key));
+            extents.iter().for_each(|(key, extent)| self.index_inline(extent.slice, key));
         }
     }
 }
@@ -130,16 +131,16 @@ impl State {
 mod tests {
     use super::*;
 
-    /// As `docs/formats.md` shows them.
+    /// The bytes match `docs/formats.md`.
     #[test]
     fn the_bytes_of_an_inline_slice_are_pinned() {
         let slice = SliceId::from_raw(0x0452_5000_0000_0002).expect("slice 2 of region 1, slot 1317");
-        let held = Inline { index: 7, bytes: Bytes::from_static(b"hi") };
+        let record = Inline { index: 7, bytes: Bytes::from_static(b"hi") };
         let mut bytes = Vec::new();
-        held.put(&slice, &mut bytes);
+        record.put(&slice, &mut bytes);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!((Inline::TABLE, hex.as_str()), (0x15, "02000000005052040700000000000000020000006869"));
-        assert_eq!(Inline::take(&mut Reader::new(&bytes)), Ok((slice, held)));
+        assert_eq!(Inline::take(&mut Reader::new(&bytes)), Ok((slice, record)));
         assert_eq!(Inline::take(&mut Reader::new(&bytes[..20])), Err("bytes of an inline slice"));
     }
 }

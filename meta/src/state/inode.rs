@@ -1,15 +1,15 @@
-//! An inode as it is kept: 64 bytes, beside the 8 of its id.
+//! The in-memory inode: 64 bytes plus an 8-byte id.
 
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_class;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Attr, FileKind, Rights, Target};
+use mooseng_core::namespace::{Attr, FileKind, Permissions, Target};
 use mooseng_core::time::WallTime;
 
-/// A storage class in few bits: `K - 1` in five, `M` in six, `strict` in one.
+/// Bits of a packed storage class: five for `K - 1`, six for `M`, one for `strict`.
 const CLASS_BITS: u32 = 12;
-/// A version grows by one with each change and does not get there.
+/// Never reached in practice: a version grows by one per change.
 const VERSION_MAX: u64 = (1 << (64 - CLASS_BITS)) - 1;
 
 /// Permission bits and set-id bits.
@@ -21,9 +21,8 @@ pub(crate) struct Inode {
     version_and_class: u64,
     /// How many bytes extents cover.
     covered: u64,
-    /// Of a directory its parent's id, of a device its number, of anything else its size: no inode
-    /// has two of them.
-    own: u64,
+    /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
+    payload: u64,
     pub(crate) atime: WallTime,
     pub(crate) mtime: WallTime,
     pub(crate) ctime: WallTime,
@@ -34,7 +33,7 @@ pub(crate) struct Inode {
     pub(crate) kind: FileKind,
 }
 
-// A million of these make the memory of a million empty files.
+// This size determines the memory per empty file.
 const _: () = assert!(size_of::<Inode>() == 64);
 
 impl Inode {
@@ -42,7 +41,7 @@ impl Inode {
         Self {
             version_and_class: 1 << CLASS_BITS | class_bits(StorageClass::default()),
             covered: 0,
-            own: 0,
+            payload: 0,
             atime: time,
             mtime: time,
             ctime: time,
@@ -56,19 +55,21 @@ impl Inode {
 
     pub(crate) fn directory(parent: InodeId, mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
         let file = Self::file(mode, uid, gid, time);
-        Self { kind: FileKind::Directory, links: 2, own: parent.raw(), ..file }
+        Self { kind: FileKind::Directory, links: 2, payload: parent.raw(), ..file }
     }
 
     pub(crate) fn symlink(target: &Target, uid: u32, gid: u32, time: WallTime) -> Self {
         let file = Self::file(0o777, uid, gid, time);
-        Self { kind: FileKind::Symlink, own: target.as_bytes().len() as u64, ..file }
+        Self { kind: FileKind::Symlink, payload: target.as_bytes().len() as u64, ..file }
     }
 
-    /// A regular file, fifo, socket or device; `None` for what is made in another way.
+    /// Creates a regular file, fifo, socket or device. `None` for directories and symlinks.
     pub(crate) fn node(kind: FileKind, rdev: u32, file: Self) -> Option<Self> {
         match kind {
             FileKind::Directory | FileKind::Symlink => None,
-            FileKind::CharDevice | FileKind::BlockDevice => Some(Self { kind, own: u64::from(rdev), ..file }),
+            FileKind::CharDevice | FileKind::BlockDevice => {
+                Some(Self { kind, payload: u64::from(rdev), ..file })
+            }
             FileKind::Regular | FileKind::Fifo | FileKind::Socket => Some(Self { kind, ..file }),
         }
     }
@@ -84,18 +85,18 @@ impl Inode {
 
     pub(crate) fn parent(&self) -> InodeId {
         assert!(self.is_directory(), "only a directory has a parent");
-        let parent = InodeId::from_raw(self.own);
+        let parent = InodeId::from_raw(self.payload);
         assert!(parent.is_some(), "a parent is set from an id, and checked when an image is read");
         parent.unwrap_or(InodeId::ROOT)
     }
 
     pub(crate) fn set_parent(&mut self, parent: InodeId) {
         assert!(self.is_directory(), "only a directory has a parent");
-        self.own = parent.raw();
+        self.payload = parent.raw();
     }
 
     pub(crate) fn size(&self) -> u64 {
-        if self.is_directory() || self.is_device() { 0 } else { self.own }
+        if self.is_directory() || self.is_device() { 0 } else { self.payload }
     }
 
     fn is_device(&self) -> bool {
@@ -104,12 +105,12 @@ impl Inode {
 
     fn rdev(&self) -> u32 {
         // Set from 32 bits, and checked when an image is read.
-        if self.is_device() { self.own as u32 } else { 0 }
+        if self.is_device() { self.payload as u32 } else { 0 }
     }
 
     pub(crate) fn set_size(&mut self, size: u64) {
-        assert!(self.kind == FileKind::Regular, "of a regular file alone the size is set");
-        self.own = size;
+        assert!(self.kind == FileKind::Regular, "only a regular file can be resized");
+        self.payload = size;
     }
 
     pub(crate) fn version(&self) -> u64 {
@@ -118,7 +119,7 @@ impl Inode {
 
     pub(crate) fn class(&self) -> StorageClass {
         let class = class_of_bits(self.version_and_class & ((1 << CLASS_BITS) - 1));
-        assert!(class.is_some(), "the bits were made from a class");
+        assert!(class.is_some(), "the bits encode a valid class");
         class.unwrap_or_default()
     }
 
@@ -137,13 +138,13 @@ impl Inode {
 
     /// Marks a change of the inode itself at `time`.
     pub(crate) fn changed(&mut self, time: WallTime) {
-        assert!(self.version() < VERSION_MAX, "a version that only grows by one");
+        assert!(self.version() < VERSION_MAX, "inode version overflow");
         self.ctime = time;
         self.version_and_class += 1 << CLASS_BITS;
     }
 
-    pub(crate) fn rights(&self) -> Rights {
-        Rights { kind: self.kind, mode: self.mode, uid: self.uid, gid: self.gid }
+    pub(crate) fn rights(&self) -> Permissions {
+        Permissions { kind: self.kind, mode: self.mode, uid: self.uid, gid: self.gid }
     }
 
     pub(crate) fn attr(&self, inode: InodeId) -> Attr {
@@ -174,7 +175,7 @@ fn class_of_bits(bits: u64) -> Option<StorageClass> {
     StorageClass::new((bits >> 7) as u8 + 1, (bits >> 1) as u8 & 0x3f, bits & 1 == 1)
 }
 
-/// The number of a kind in images, for good.
+/// The encoding of a file kind in images. It must never change.
 pub(crate) fn kind_number(kind: FileKind) -> u8 {
     match kind {
         FileKind::Regular => 1,
@@ -204,14 +205,14 @@ pub(super) fn take_id(reader: &mut Reader<'_>, field: &'static str) -> Result<In
     InodeId::from_raw(reader.u64(field)?).ok_or(field)
 }
 
-/// A kind that fits the id it stands beside.
+/// Reads a file kind and checks that it matches the inode id.
 pub(super) fn take_kind(reader: &mut Reader<'_>, inode: InodeId) -> Result<FileKind, &'static str> {
     let kind = kind_of(reader.u8("file kind")?).ok_or("file kind")?;
     let fits = (kind == FileKind::Directory) == (inode.kind() == IdKind::Directory);
     if fits { Ok(kind) } else { Err("file kind") }
 }
 
-impl Record for Inode {
+impl StateRecord for Inode {
     type Key = InodeId;
     const TABLE: u8 = 1;
 
@@ -222,7 +223,7 @@ impl Record for Inode {
         sink.u32(self.links);
         sink.u32(self.uid);
         sink.u32(self.gid);
-        sink.u64(self.own);
+        sink.u64(self.payload);
         sink.u64(self.atime.0.cast_unsigned());
         sink.u64(self.mtime.0.cast_unsigned());
         sink.u64(self.ctime.0.cast_unsigned());
@@ -241,13 +242,13 @@ impl Record for Inode {
         let links = reader.u32("links")?;
         let uid = reader.u32("uid")?;
         let gid = reader.u32("gid")?;
-        let own = reader.u64("parent, number or size")?;
-        let sound = match kind {
-            FileKind::Directory => InodeId::from_raw(own).is_some(),
-            FileKind::CharDevice | FileKind::BlockDevice => own <= u64::from(u32::MAX),
+        let payload = reader.u64("parent, number or size")?;
+        let valid = match kind {
+            FileKind::Directory => InodeId::from_raw(payload).is_some(),
+            FileKind::CharDevice | FileKind::BlockDevice => payload <= u64::from(u32::MAX),
             FileKind::Regular | FileKind::Symlink | FileKind::Fifo | FileKind::Socket => true,
         };
-        if !sound {
+        if !valid {
             return Err("parent, number or size");
         }
         let mut time = |field| reader.u64(field).map(|nanos| WallTime(nanos.cast_signed()));
@@ -259,7 +260,10 @@ impl Record for Inode {
         let class = take_class(reader)?;
         let version_and_class = version << CLASS_BITS | class_bits(class);
         let covered = reader.u64("covered bytes")?;
-        Ok((id, Self { version_and_class, covered, own, atime, mtime, ctime, links, uid, gid, mode, kind }))
+        Ok((
+            id,
+            Self { version_and_class, covered, payload, atime, mtime, ctime, links, uid, gid, mode, kind },
+        ))
     }
 }
 
@@ -268,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_class_fits_beside_any_version() {
+    fn packed_class_and_version_do_not_affect_each_other() {
         let mut inode = Inode::root();
         for raw in 0..1 << 18 {
             let Some(class) = StorageClass::from_raw(raw) else { continue };

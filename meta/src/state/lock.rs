@@ -1,9 +1,9 @@
-//! File locks: one record for each locked range, in the order of inodes and owners. Who may lock what is
-//! decided in `apply`; this keeps and finds locks, and counts those of each session.
+//! File locks: one record per locked range, sorted by inode and owner. `apply` decides which locks are
+//! granted; this module stores them and counts them per session.
 
 use super::inode::take_id;
-use super::record::{Reader, Record, Sink};
-use super::{State, Table};
+use super::record::{Reader, Sink, StateRecord};
+use super::{State, StateTable};
 use crate::tree::Tree;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
@@ -35,25 +35,26 @@ impl LockKey {
 /// All locks of a state, and how many each session holds.
 #[derive(Clone, Default)]
 pub(crate) struct Locks {
-    table: Table<Lock>,
-    /// By session and inode: derived, so neither hashed nor in an image.
+    table: StateTable<Lock>,
+    /// Lock counts by session and inode. Derived, so neither hashed nor in an image.
     counts: Tree<(SessionId, InodeId), u32>,
-    /// The same of all inodes together.
+    /// Lock counts by session.
     totals: Tree<SessionId, u32>,
 }
 
 impl Locks {
-    pub(crate) fn table(&self) -> &Table<Lock> {
+    pub(crate) fn table(&self) -> &StateTable<Lock> {
         &self.table
     }
 
     /// The locks of a file, each with its session.
     pub(crate) fn of_file(&self, inode: InodeId) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
         let walk = self.table.iter_from(&LockKey::first(inode));
-        walk.take_while(move |(key, _)| key.inode == inode).map(|(key, lock)| (key.session, shown(key, lock)))
+        walk.take_while(move |(key, _)| key.inode == inode)
+            .map(|(key, lock)| (key.session, file_lock(key, lock)))
     }
 
-    /// What an owner holds in a file, in the order of its bytes.
+    /// The ranges that an owner holds in a file, by offset.
     fn of_owner(
         &self,
         inode: InodeId,
@@ -62,7 +63,7 @@ impl Locks {
     ) -> impl Iterator<Item = HeldRange> + '_ {
         let walk = self.table.iter_from(&LockKey { inode, session, owner, first: 0 });
         let is_own = move |key: &LockKey| (key.inode, key.session, key.owner) == (inode, session, owner);
-        walk.take_while(move |(key, _)| is_own(key)).map(|(key, lock)| shown(key, lock).held)
+        walk.take_while(move |(key, _)| is_own(key)).map(|(key, lock)| file_lock(key, lock).held)
     }
 
     /// How many locks a session holds.
@@ -70,7 +71,7 @@ impl Locks {
         self.totals.get(&session).map_or(0, |count| *count as usize)
     }
 
-    /// False if it was there before.
+    /// Inserts a lock. Returns false if the key already existed.
     pub(crate) fn insert(&mut self, key: LockKey, lock: Lock) -> bool {
         if self.table.insert(key, lock).is_some() {
             return false;
@@ -97,8 +98,8 @@ impl Locks {
         }
     }
 
-    /// Replaces what an owner holds.
-    fn replace(&mut self, inode: InodeId, session: SessionId, owner: LockOwner, change: &Change) {
+    /// Replaces an owner's ranges as `change` describes.
+    fn replace(&mut self, inode: InodeId, session: SessionId, owner: LockOwner, change: &LockChange) {
         let key = |held: &HeldRange| LockKey { inode, session, owner, first: held.range.first() };
         for held in &change.before {
             self.remove(&key(held));
@@ -117,12 +118,12 @@ impl Locks {
     }
 
     fn remove_of_session(&mut self, session: SessionId) {
-        // No inode has a lower number than the one that ranges of inodes begin with.
+        // `first_file` starts at the lowest inode id, so it misses no file.
         while let Some(inode) = self.first_file(session) {
             let walk = self.table.iter_from(&LockKey { inode, session, owner: FIRST_OWNER, first: 0 });
             let of_both = |key: &LockKey| (key.inode, key.session) == (inode, session);
             let keys: Vec<LockKey> = walk.map(|(key, _)| *key).take_while(of_both).collect();
-            assert!(!keys.is_empty(), "a count stands for locks");
+            assert!(!keys.is_empty(), "a counted file has locks");
             keys.iter().for_each(|key| self.remove(key));
         }
     }
@@ -138,12 +139,13 @@ impl Locks {
         self.table.check()?;
         self.counts.check()?;
         self.totals.check()?;
-        let mut again = Self::default();
+        let mut rebuilt = Self::default();
         for (key, lock) in self.table.iter() {
-            again.insert(*key, lock.clone());
+            rebuilt.insert(*key, lock.clone());
         }
-        let equal = again.counts.iter().eq(self.counts.iter()) && again.totals.iter().eq(self.totals.iter());
-        if equal { Ok(()) } else { Err("the locks of a session were counted wrong".into()) }
+        let equal =
+            rebuilt.counts.iter().eq(self.counts.iter()) && rebuilt.totals.iter().eq(self.totals.iter());
+        if equal { Ok(()) } else { Err("a session's lock count is wrong".into()) }
     }
 
     pub(crate) fn footprint(&self) -> usize {
@@ -151,27 +153,27 @@ impl Locks {
     }
 }
 
-fn shown(key: &LockKey, lock: &Lock) -> FileLock {
-    // Checked when it was made, and when it was read from an image.
+fn file_lock(key: &LockKey, lock: &Lock) -> FileLock {
+    // The range was validated on creation and on restore from an image.
     let range = LockRange::new(key.first, lock.last).unwrap_or(LockRange::ALL);
     FileLock { owner: key.owner, held: HeldRange { range, exclusive: lock.exclusive, pid: lock.pid } }
 }
 
-/// What an owner holds in and next to a range, before and after a change.
-pub(crate) struct Change {
+/// An owner's locks in and next to a range, before and after a change.
+pub(crate) struct LockChange {
     before: Vec<HeldRange>,
     after: Vec<HeldRange>,
 }
 
-impl Change {
-    /// How many more locks there are after it.
+impl LockChange {
+    /// How many locks the change adds.
     pub(crate) fn growth(&self) -> usize {
         self.after.len().saturating_sub(self.before.len())
     }
 }
 
 impl State {
-    /// The first lock, by its bytes, that keeps `session` from taking this one.
+    /// The conflicting lock with the lowest range.
     pub(crate) fn conflicting_lock(
         &self,
         inode: InodeId,
@@ -193,18 +195,18 @@ impl State {
         self.locks.of_file(inode).filter(move |(of, other)| !is_own(*of, other) && lock.conflicts(other))
     }
 
-    /// What locking or unlocking a range would change; nothing has changed yet.
+    /// Computes the effect of locking or unlocking a range, without applying it.
     pub(crate) fn lock_change(
         &self,
         inode: InodeId,
         session: SessionId,
         owner: LockOwner,
         (range, to): (LockRange, Option<HeldRange>),
-    ) -> Change {
+    ) -> LockChange {
         let held = self.locks.of_owner(inode, session, owner);
         let before: Vec<HeldRange> = held.filter(|held| held.range.touches(range)).collect();
         let after = set_range(&before, range, to);
-        Change { before, after }
+        LockChange { before, after }
     }
 
     pub(crate) fn change_locks(
@@ -212,7 +214,7 @@ impl State {
         inode: InodeId,
         session: SessionId,
         owner: LockOwner,
-        change: &Change,
+        change: &LockChange,
     ) {
         self.locks.replace(inode, session, owner, change);
     }
@@ -229,14 +231,14 @@ impl State {
 
     /// Every lock: the inode, the session, the lock.
     pub fn locks(&self) -> impl Iterator<Item = (InodeId, SessionId, FileLock)> + '_ {
-        self.locks.table.iter().map(|(key, lock)| (key.inode, key.session, shown(key, lock)))
+        self.locks.table.iter().map(|(key, lock)| (key.inode, key.session, file_lock(key, lock)))
     }
 }
 
 const FLOCK: u8 = 1;
 const FCNTL: u8 = 2;
 
-impl Record for Lock {
+impl StateRecord for Lock {
     type Key = LockKey;
     const TABLE: u8 = 18;
 
@@ -277,7 +279,7 @@ mod tests {
     use super::*;
     use mooseng_core::id::{IdKind, Slot};
 
-    /// As `docs/formats.md` has it.
+    /// The bytes match `docs/formats.md`.
     #[test]
     fn the_bytes_of_a_lock_are_pinned() {
         let inode = InodeId::new(1, IdKind::File, Slot::new(1317).unwrap(), 2).unwrap();

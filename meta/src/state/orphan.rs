@@ -1,14 +1,14 @@
-//! Inodes without a name that somebody may still have open. Who does, only the leader knows: it says
-//! when one is to be collected.
+//! Orphans: unlinked inodes that a client may still have open. Only the leader tracks open files, so it
+//! decides when to collect an orphan.
 
 use super::inode::take_id;
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::InodeId;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Orphan;
 
-impl Record for Orphan {
+impl StateRecord for Orphan {
     type Key = InodeId;
     const TABLE: u8 = 9;
 

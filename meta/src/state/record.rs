@@ -1,8 +1,7 @@
-//! How a record is written down. One description serves both the image of a state and its hash, so
-//! that nothing can be in one and missing from the other. Numbers are little-endian, strings of
-//! bytes are preceded by their length.
+//! Record encoding. One encoder feeds both a state's image and its hash, so no field can be in one and
+//! missing from the other. Numbers are little-endian; byte strings have a length prefix.
 
-/// What records are written to.
+/// The output of the encoder: a buffer or a hash.
 pub(crate) trait Sink {
     fn u8(&mut self, value: u8);
     fn u16(&mut self, value: u16);
@@ -14,13 +13,13 @@ pub(crate) trait Sink {
     fn long(&mut self, value: &[u8]);
 }
 
-/// A kind of record: what it is keyed by and how it is written down.
-pub(crate) trait Record: Clone {
+/// A record type: its key and its encoding.
+pub(crate) trait StateRecord: Clone {
     type Key: Ord + Clone;
-    /// Tells the tables apart in images and hashes, for good; never 0.
+    /// Identifies the table in images and hashes. It never changes and is never 0.
     const TABLE: u8;
     fn put<S: Sink>(&self, key: &Self::Key, sink: &mut S);
-    /// Reads one back, or names the field that is wrong.
+    /// Decodes a record. The error names the invalid field.
     fn take(reader: &mut Reader<'_>) -> Result<(Self::Key, Self), &'static str>;
 }
 
@@ -53,24 +52,24 @@ impl Sink for Vec<u8> {
     }
 }
 
-/// Bytes from outside, taken piece by piece; every failure names the field.
+/// Decodes untrusted bytes field by field. Every error names the field.
 pub(crate) struct Reader<'a> {
-    left: &'a [u8],
+    remaining: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { left: bytes }
+        Self { remaining: bytes }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.left.is_empty()
+        self.remaining.is_empty()
     }
 
     fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], &'static str> {
-        let (head, rest) = self.left.split_first_chunk::<N>().ok_or(field)?;
-        self.left = rest;
-        Ok(*head)
+        let (prefix, rest) = self.remaining.split_first_chunk::<N>().ok_or(field)?;
+        self.remaining = rest;
+        Ok(*prefix)
     }
 
     pub(crate) fn u8(&mut self, field: &'static str) -> Result<u8, &'static str> {
@@ -89,7 +88,7 @@ impl<'a> Reader<'a> {
         self.array(field).map(u64::from_le_bytes)
     }
 
-    /// A number that was counted up from a small one: far from its end.
+    /// Reads a counter, and rejects values that could overflow.
     pub(crate) fn count(&mut self, field: &'static str) -> Result<u64, &'static str> {
         let count = self.u64(field)?;
         if count > 1 << 62 { Err(field) } else { Ok(count) }
@@ -111,8 +110,8 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, length: usize, field: &'static str) -> Result<&'a [u8], &'static str> {
-        let (head, rest) = self.left.split_at_checked(length).ok_or(field)?;
-        self.left = rest;
-        Ok(head)
+        let (prefix, rest) = self.remaining.split_at_checked(length).ok_or(field)?;
+        self.remaining = rest;
+        Ok(prefix)
     }
 }

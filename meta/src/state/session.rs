@@ -1,26 +1,25 @@
-//! The small records: sessions, the answers their retries need, the counters of ids, and the
-//! replica ids that were allotted.
+//! The small records: sessions, cached replies, id counters, and allocated replica ids.
 
 use super::inode::{kind_number, take_id, take_kind};
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use super::slice::{take_class, take_slice};
 use mooseng_core::id::{ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
 use mooseng_core::time::WallTime;
 
-/// Drawn by whoever asks, so that asking again is known to be the same question.
+/// A random value chosen by the caller, by which a retry is recognized.
 pub type Nonce = [u8; 16];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
     pub(crate) nonce: Nonce,
-    /// The client wants no answer below this any more.
+    /// The client no longer needs replies below this sequence number.
     pub(crate) low_water: u64,
 }
 
-/// A session that keeps answers, and may hold leases.
+/// Marks a session that caches replies and may hold leases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Caches;
+pub(crate) struct CachingSession;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct AnswerKey {
@@ -28,23 +27,23 @@ pub(crate) struct AnswerKey {
     pub(crate) sequence: u64,
 }
 
-/// What a request gave and when, for its retries.
+/// A request's outcome and log index, cached for retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Recorded {
+pub(crate) struct CachedReply {
     pub(crate) index: u64,
-    pub(crate) kept: Kept,
+    pub(crate) result: CachedOutcome,
 }
 
-/// The outcome of a change: no listing is among them.
+/// The subset of outcomes that an op can have.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Kept {
+pub(crate) enum CachedOutcome {
     Done,
     Attr(Attr),
     Refused(Refusal),
     Slices { first: SliceId, count: u32 },
 }
 
-impl Kept {
+impl CachedOutcome {
     pub(crate) fn of(outcome: &Outcome) -> Self {
         match outcome {
             Ok(Answer::Done) => Self::Done,
@@ -58,7 +57,7 @@ impl Kept {
                 | Answer::Value(_)
                 | Answer::XattrNames(_)
                 | Answer::Lock(_),
-            ) => unreachable!("no change answers as a question is answered"),
+            ) => unreachable!("only queries return these answers"),
             Err(refusal) => Self::Refused(*refusal),
         }
     }
@@ -79,7 +78,7 @@ pub(crate) struct Counter(pub(crate) u64);
 
 /// The last replica id a server was given.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Allotted {
+pub(crate) struct AllocatedReplica {
     pub(crate) nonce: Nonce,
     pub(crate) replica: ReplicaId,
 }
@@ -94,7 +93,7 @@ fn take_nonce(reader: &mut Reader<'_>) -> Result<Nonce, &'static str> {
     reader.u128("nonce").map(u128::to_le_bytes)
 }
 
-impl Record for Counter {
+impl StateRecord for Counter {
     type Key = u16;
     const TABLE: u8 = 3;
 
@@ -110,7 +109,7 @@ impl Record for Counter {
     }
 }
 
-impl Record for Session {
+impl StateRecord for Session {
     type Key = SessionId;
     const TABLE: u8 = 4;
 
@@ -127,7 +126,7 @@ impl Record for Session {
     }
 }
 
-impl Record for Caches {
+impl StateRecord for CachingSession {
     type Key = SessionId;
     const TABLE: u8 = 16;
 
@@ -140,7 +139,7 @@ impl Record for Caches {
     }
 }
 
-impl Record for Recorded {
+impl StateRecord for CachedReply {
     type Key = AnswerKey;
     const TABLE: u8 = 5;
 
@@ -148,17 +147,17 @@ impl Record for Recorded {
         sink.u64(key.session.0);
         sink.u64(key.sequence);
         sink.u64(self.index);
-        match &self.kept {
-            Kept::Done => sink.u8(1),
-            Kept::Attr(attr) => {
+        match &self.result {
+            CachedOutcome::Done => sink.u8(1),
+            CachedOutcome::Attr(attr) => {
                 sink.u8(2);
                 put_attr(attr, sink);
             }
-            Kept::Refused(refusal) => {
+            CachedOutcome::Refused(refusal) => {
                 sink.u8(3);
                 sink.u8(refusal_number(*refusal));
             }
-            Kept::Slices { first, count } => {
+            CachedOutcome::Slices { first, count } => {
                 sink.u8(10);
                 sink.u64(first.raw());
                 sink.u32(*count);
@@ -170,21 +169,21 @@ impl Record for Recorded {
         let session = SessionId(reader.u64("session of an answer")?);
         let sequence = reader.u64("sequence")?;
         let index = reader.u64("index of an answer")?;
-        let kept = match reader.u8("answer")? {
-            1 => Kept::Done,
-            2 => Kept::Attr(take_attr(reader)?),
-            3 => Kept::Refused(refusal_of(reader.u8("refusal")?).ok_or("refusal")?),
+        let result = match reader.u8("answer")? {
+            1 => CachedOutcome::Done,
+            2 => CachedOutcome::Attr(take_attr(reader)?),
+            3 => CachedOutcome::Refused(refusal_of(reader.u8("refusal")?).ok_or("refusal")?),
             10 => {
                 let first = take_slice(reader)?;
-                Kept::Slices { first, count: reader.u32("count of slices")? }
+                CachedOutcome::Slices { first, count: reader.u32("count of slices")? }
             }
             _ => return Err("answer"),
         };
-        Ok((AnswerKey { session, sequence }, Self { index, kept }))
+        Ok((AnswerKey { session, sequence }, Self { index, result }))
     }
 }
 
-impl Record for Allotted {
+impl StateRecord for AllocatedReplica {
     type Key = ServerId;
     const TABLE: u8 = 6;
 
@@ -238,7 +237,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
     })
 }
 
-/// The number of a refusal in images, for good.
+/// The encoding of refusals in images. It must never change.
 const REFUSALS: [(u8, Refusal); 22] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
@@ -265,11 +264,11 @@ const REFUSALS: [(u8, Refusal); 22] = [
 ];
 
 fn refusal_number(refusal: Refusal) -> u8 {
-    let number = REFUSALS.iter().find(|(_, held)| *held == refusal).map(|(number, _)| *number);
+    let number = REFUSALS.iter().find(|(_, other)| *other == refusal).map(|(number, _)| *number);
     assert!(number.is_some(), "{refusal:?} has no number");
     number.unwrap_or(0)
 }
 
 fn refusal_of(number: u8) -> Option<Refusal> {
-    REFUSALS.iter().find(|(held, _)| *held == number).map(|(_, refusal)| *refusal)
+    REFUSALS.iter().find(|(other, _)| *other == number).map(|(_, refusal)| *refusal)
 }

@@ -1,20 +1,20 @@
-//! What is known of slices. A slice is in one of these tables, or in none:
+//! Slice records. A slice is in at most one of these tables:
 //!
 //! ```text
-//!   granted         committed        nothing refers         parts deleted
-//!      ──► pending ────────────► live ─────────────► condemned ─────────► forgotten
+//!   granted         committed        unreferenced           parts deleted
+//!      ──► pending ────────────► live ─────────────► garbage ───────────► forgotten
 //!             └─────────────────────────────────────────────────────────────▲
-//!               given back, or the session ended
+//!               released, or the session ended
 //! ```
 //!
 //! An inline slice is a live one without parts: its bytes are in the state ([`super::inline`]). It is forgotten as soon
 //! as nothing refers to it.
 //!
-//! A slice that is in no table and whose number was given out is forgotten, for good: nothing can
-//! come to refer to it, so its parts may be deleted wherever they turn up. A number that was not
-//! given out yet says nothing.
+//! A slice whose id was allocated and that is in no table is forgotten permanently. Nothing can refer to it
+//! again, so its parts may be deleted wherever they are found. Nothing is known about an id that is not
+//! allocated yet.
 
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::id::{ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
@@ -22,8 +22,8 @@ use mooseng_core::namespace::SliceInfo;
 /// Marks the storage class of an inline slice in an image.
 const INLINE: u32 = 1 << 24;
 
-/// The servers of a slice's parts, in the order of the parts. Server 0, which does not exist,
-/// stands for a deficit. An inline slice has none.
+/// The servers of a slice's parts, in part order. Server 0, which does not exist, marks a part without a
+/// server. Empty for an inline slice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Servers(Box<[ServerId]>);
 
@@ -45,8 +45,8 @@ impl Servers {
     }
 
     pub(crate) fn set(&mut self, index: u8, server: Option<ServerId>) {
-        if let Some(place) = self.0.get_mut(usize::from(index)) {
-            *place = server.unwrap_or(ServerId(0));
+        if let Some(entry) = self.0.get_mut(usize::from(index)) {
+            *entry = server.unwrap_or(ServerId(0));
         }
     }
 
@@ -65,8 +65,8 @@ impl Servers {
 pub(crate) struct Live {
     /// How many extents refer to it.
     pub(crate) extents: u32,
-    /// How many of its bytes they refer to, for compaction. Derived from the extents, so neither hashed nor in
-    /// an image. At its maximum it stays there: then it is not known.
+    /// How many of its bytes extents refer to, for compaction. Derived, so neither hashed nor in an image.
+    /// Once it reaches `u32::MAX` it stays there, which means unknown.
     pub(crate) referred: u32,
     pub(crate) length: u32,
     pub(crate) class: StorageClass,
@@ -77,7 +77,7 @@ const _: () = assert!(size_of::<(SliceId, Live)>() == 40);
 
 /// A slice whose parts are being deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Condemned {
+pub(crate) struct Garbage {
     pub(crate) class: StorageClass,
     pub(crate) servers: Servers,
 }
@@ -88,7 +88,7 @@ pub(crate) struct Pending {
     pub(crate) session: SessionId,
 }
 
-/// The next counter of a slot's slices, which files there are granted.
+/// The next slice counter of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SliceCounter(pub(crate) u64);
 
@@ -102,13 +102,13 @@ impl Live {
         if self.is_inline() { 0 } else { self.length }
     }
 
-    /// Those of them that nothing refers to. Extents may lie over each other in the slice.
+    /// Stored bytes that no extent refers to. Saturates, because extents may overlap within the slice.
     pub(crate) fn dead(&self) -> u32 {
         self.stored().saturating_sub(self.referred)
     }
 
-    /// Extents refer to `gained` bytes more, and to `lost` fewer.
-    pub(super) fn count(&mut self, gained: u32, lost: u32) {
+    /// Adjusts the count of referenced bytes.
+    pub(super) fn adjust_referred(&mut self, gained: u32, lost: u32) {
         if self.referred != u32::MAX {
             self.referred = self.referred.saturating_add(gained).saturating_sub(lost);
         }
@@ -128,7 +128,7 @@ pub(super) fn take_class(reader: &mut Reader<'_>) -> Result<StorageClass, &'stat
     StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class")
 }
 
-impl Record for Live {
+impl StateRecord for Live {
     type Key = SliceId;
     const TABLE: u8 = 11;
 
@@ -154,7 +154,7 @@ impl Record for Live {
     }
 }
 
-impl Record for Pending {
+impl StateRecord for Pending {
     type Key = SliceId;
     const TABLE: u8 = 12;
 
@@ -169,7 +169,7 @@ impl Record for Pending {
     }
 }
 
-impl Record for Condemned {
+impl StateRecord for Garbage {
     type Key = SliceId;
     const TABLE: u8 = 13;
 
@@ -186,7 +186,7 @@ impl Record for Condemned {
     }
 }
 
-impl Record for SliceCounter {
+impl StateRecord for SliceCounter {
     type Key = u16;
     const TABLE: u8 = 14;
 

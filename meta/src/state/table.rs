@@ -1,30 +1,30 @@
-//! A tree of records that keeps the sum of their hashes. Adding makes the order in which records
-//! came about irrelevant, and a change costs two hashes.
+//! A tree of records that maintains the sum of their hashes. The sum is independent of insertion order, and
+//! an update costs two hashes.
 
 use super::digest::Digest;
-use super::record::Record;
+use super::record::StateRecord;
 use crate::tree::{Tree, Walk};
 
 #[derive(Clone)]
-pub(crate) struct Table<R: Record> {
+pub(crate) struct StateTable<R: StateRecord> {
     tree: Tree<R::Key, R>,
     sum: u128,
 }
 
-impl<R: Record> Default for Table<R> {
+impl<R: StateRecord> Default for StateTable<R> {
     fn default() -> Self {
         Self { tree: Tree::default(), sum: 0 }
     }
 }
 
-pub(super) fn hash<R: Record>(key: &R::Key, record: &R) -> u128 {
-    assert!(R::TABLE != 0, "0 is the key of what stands alone");
+pub(super) fn hash<R: StateRecord>(key: &R::Key, record: &R) -> u128 {
+    assert!(R::TABLE != 0, "0 is reserved for the configuration and scalars");
     let mut digest = Digest::new(R::TABLE);
     record.put(key, &mut digest);
     digest.finish()
 }
 
-impl<R: Record> Table<R> {
+impl<R: StateRecord> StateTable<R> {
     pub(crate) fn len(&self) -> usize {
         self.tree.len()
     }
@@ -60,7 +60,7 @@ impl<R: Record> Table<R> {
         Some(before)
     }
 
-    /// Changes a record that must be there, and gives it as it is then.
+    /// Updates a record and returns its new value; `None` if it does not exist.
     pub(crate) fn change(&mut self, key: &R::Key, change: impl FnOnce(&mut R)) -> Option<&R> {
         let record = self.tree.get_mut(key)?;
         self.sum = self.sum.wrapping_sub(hash(key, record));
@@ -69,8 +69,8 @@ impl<R: Record> Table<R> {
         Some(record)
     }
 
-    /// Changes what is derived from other records, and so not part of the hash.
-    pub(crate) fn derive<T>(&mut self, key: &R::Key, change: impl FnOnce(&mut R) -> T) -> Option<T> {
+    /// Updates a record's derived fields, which are not hashed.
+    pub(crate) fn change_derived<T>(&mut self, key: &R::Key, change: impl FnOnce(&mut R) -> T) -> Option<T> {
         self.tree.get_mut(key).map(change)
     }
 
@@ -85,7 +85,7 @@ impl<R: Record> Table<R> {
     pub(crate) fn check(&self) -> Result<(), String> {
         self.tree.check()?;
         if self.sum != self.sum_from_scratch() {
-            return Err(format!("table {}: the sum kept is not the sum of the records", R::TABLE));
+            return Err(format!("table {}: the incremental hash does not match the records", R::TABLE));
         }
         Ok(())
     }

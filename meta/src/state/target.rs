@@ -1,14 +1,14 @@
-//! What a symbolic link says, beside its inode: links are few, so inodes stay small.
+//! Symlink targets. Symlinks are rare, so a separate table keeps inodes small.
 
 use super::inode::take_id;
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Refusal, Target};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Says(Box<[u8]>);
+pub(crate) struct SymlinkTarget(Box<[u8]>);
 
-impl Says {
+impl SymlinkTarget {
     pub(crate) fn new(target: &Target) -> Self {
         Self(target.as_bytes().into())
     }
@@ -17,13 +17,13 @@ impl Says {
         self.0.len() as u64
     }
 
-    /// Checked when it was made, and when it was read from an image.
+    /// The target was validated on creation and on restore from an image.
     pub(crate) fn target(&self) -> Result<Target, Refusal> {
         Target::new(self.0.to_vec())
     }
 }
 
-impl Record for Says {
+impl StateRecord for SymlinkTarget {
     type Key = InodeId;
     const TABLE: u8 = 7;
 

@@ -1,7 +1,7 @@
 //! Extended attributes: one record for each, in the order of inodes and names.
 
 use super::inode::take_id;
-use super::record::{Reader, Record, Sink};
+use super::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{XATTR_VALUE_BYTES_MAX, XattrName};
 
@@ -16,7 +16,7 @@ impl XattrKey {
         Self { inode, name: name.as_bytes().into() }
     }
 
-    /// Before every attribute of the inode.
+    /// A key that sorts before all attributes of the inode.
     pub(crate) fn first(inode: InodeId) -> Self {
         Self { inode, name: Box::default() }
     }
@@ -30,13 +30,13 @@ impl XattrKey {
 pub(crate) struct Xattr(pub(crate) Box<[u8]>);
 
 impl Xattr {
-    /// What counts towards the limit of an inode.
+    /// The bytes that count towards the per-inode limit.
     pub(crate) fn bytes(&self, key: &XattrKey) -> usize {
         key.name.len() + 1 + self.0.len()
     }
 }
 
-impl Record for Xattr {
+impl StateRecord for Xattr {
     type Key = XattrKey;
     const TABLE: u8 = 8;
 

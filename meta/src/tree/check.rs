@@ -1,4 +1,4 @@
-//! What always holds of a tree, for tests and for whoever doubts, and what it weighs.
+//! Invariant checks and memory accounting for the tree.
 
 use super::Tree;
 use super::node::Node;
@@ -10,11 +10,11 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     /// - all leaves lie at the same depth;
     /// - no node is empty or over its limit, in pairs or in memory.
     ///
-    /// Not among them: a least filling. A removal joins neighbours that fill half a node together,
-    /// and a node's memory follows what it holds, so poor nodes are few and cheap.
+    /// There is no minimum fill. A removal merges neighbours that together fill at most half a node, and a
+    /// node's memory shrinks with its contents, so underfull nodes are few and cheap.
     pub fn check(&self) -> Result<(), String> {
         let Some(root) = &self.root else {
-            return if self.length == 0 { Ok(()) } else { Err("no root, but a length".into()) };
+            return if self.length == 0 { Ok(()) } else { Err("no root, but a nonzero length".into()) };
         };
         if matches!(&**root, Node::Branch(children) if children.len() < 2) {
             return Err("a root with a single child".into());
@@ -27,14 +27,14 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         Ok(())
     }
 
-    /// The bytes of memory of the nodes, not counting what values own elsewhere, nor what clones
-    /// have since copied.
+    /// Memory used by the nodes in bytes, without the values' own allocations or nodes that clones have
+    /// copied.
     pub fn footprint(&self) -> usize {
         self.root.as_deref().map_or(0, footprint)
     }
 }
 
-/// Gives the height of the node.
+/// Checks a subtree and returns its height.
 fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
     node: &Node<K, V>,
     low: Option<&K>,
@@ -46,9 +46,9 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
         Node::Leaf(pairs) => {
             *seen += pairs.len();
             let ascending = pairs.windows(2).all(|two| two[0].0 < two[1].0);
-            let held = (1..=LEAF).contains(&pairs.len());
+            let size_ok = (1..=LEAF).contains(&pairs.len());
             let tight = pairs.capacity() <= LEAF;
-            if !(ascending && held && tight && pairs.iter().all(|(key, _)| within(key))) {
+            if !(ascending && size_ok && tight && pairs.iter().all(|(key, _)| within(key))) {
                 return Err(format!("a leaf of {} pairs out of order or bounds", pairs.len()));
             }
             Ok(0)
@@ -60,7 +60,7 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
             let mut height = None;
             for (index, (bound, child)) in children.iter().enumerate() {
                 if index > 0 && !within(bound) {
-                    return Err("a bound out of the bounds above it".into());
+                    return Err("a bound outside its parent's bounds".into());
                 }
                 let child_low = if index == 0 { low } else { Some(bound) };
                 let child_high = children.get(index + 1).map(|(bound, _)| bound).or(high);

@@ -1,7 +1,7 @@
-//! The nodes of the tree: how a full one is split, how two poor neighbours become one.
+//! Tree nodes: insertion, removal, splitting and merging.
 //!
 //! ```text
-//!   branch   (bound, child) (bound, child) ...     the first bound is never looked at
+//!   branch   (bound, child) (bound, child) ...     the first bound is never read
 //!   leaf     (key, value) (key, value) ...         every leaf at the same depth
 //! ```
 
@@ -17,7 +17,7 @@ pub(super) enum Node<K, V> {
 pub(super) enum Inserted<K, V> {
     Replaced(V),
     Added,
-    /// The node was full: this is its right part now, with the lower bound of its keys.
+    /// The node was split: the lower bound of the new right node, and that node.
     Split(K, Arc<Node<K, V>>),
 }
 
@@ -30,7 +30,7 @@ impl<K, V> Node<K, V> {
     }
 }
 
-/// Which child holds the key if any does.
+/// The index of the child whose range contains the key.
 pub(super) fn child_of<K: Ord, C>(children: &[(K, C)], key: &K) -> usize {
     children[1..].partition_point(|(bound, _)| bound <= key)
 }
@@ -51,7 +51,7 @@ pub(super) fn insert<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
     value: V,
 ) -> Inserted<K, V> {
     match node {
-        Node::Leaf(pairs) => match pairs.binary_search_by(|(held, _)| held.cmp(&key)) {
+        Node::Leaf(pairs) => match pairs.binary_search_by(|(other, _)| other.cmp(&key)) {
             Ok(at) => Inserted::Replaced(std::mem::replace(&mut pairs[at].1, value)),
             Err(at) => match insert_or_split::<_, LEAF>(pairs, at, (key, value)) {
                 None => Inserted::Added,
@@ -74,9 +74,9 @@ pub(super) fn insert<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
     }
 }
 
-/// Puts the item at its place; if the node is full, cuts off a right part and gives it.
+/// Inserts an item at `at`. If the node is full, splits it and returns the right part.
 fn insert_or_split<T, const MAX: usize>(items: &mut Vec<T>, at: usize, item: T) -> Option<Vec<T>> {
-    assert!(items.len() <= MAX && at <= items.len(), "a node within its limit, a place within the node");
+    assert!(items.len() <= MAX && at <= items.len(), "node size or index out of range");
     if items.len() < MAX {
         insert_tight::<_, MAX>(items, at, item);
         return None;
@@ -88,15 +88,15 @@ fn insert_or_split<T, const MAX: usize>(items: &mut Vec<T>, at: usize, item: T) 
         items.shrink_to_fit();
         return Some(right);
     }
-    // Cutting where the new item goes lets a run of ascending keys in the midst of others go on at
-    // the end of a node; the clamp keeps both parts worth their overhead.
-    let cut = at.clamp(MAX / 4, MAX - MAX / 4);
-    let mut right = items.split_off(cut);
-    items.shrink_to(cut + 1);
-    if at <= cut {
+    // Splitting at the new item lets a run of ascending keys between other keys continue at the end of a
+    // node. The clamp keeps both parts large enough to be worth their overhead.
+    let split = at.clamp(MAX / 4, MAX - MAX / 4);
+    let mut right = items.split_off(split);
+    items.shrink_to(split + 1);
+    if at <= split {
         insert_tight::<_, MAX>(items, at, item);
     } else {
-        insert_tight::<_, MAX>(&mut right, at - cut, item);
+        insert_tight::<_, MAX>(&mut right, at - split, item);
     }
     Some(right)
 }
@@ -113,14 +113,14 @@ fn insert_tight<T, const MAX: usize>(items: &mut Vec<T>, at: usize, item: T) {
     items.insert(at, item);
 }
 
-/// Removes a key that may be there; what is left may be empty, which the caller mends.
+/// Removes a key if present. The node may become empty; the caller handles that.
 pub(super) fn remove<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
     node: &mut Node<K, V>,
     key: &K,
 ) -> Option<V> {
     match node {
         Node::Leaf(pairs) => {
-            let at = pairs.binary_search_by(|(held, _)| held.cmp(key)).ok()?;
+            let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
             let (_, value) = pairs.remove(at);
             if pairs.capacity() - pairs.len() > 2 * step(LEAF) {
                 pairs.shrink_to(pairs.len() + step(LEAF));
@@ -130,15 +130,15 @@ pub(super) fn remove<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
         Node::Branch(children) => {
             let at = child_of(children, key);
             let value = remove::<K, V, LEAF, FAN>(Arc::make_mut(&mut children[at].1), key);
-            mend::<K, V, LEAF, FAN>(children, at);
+            rebalance::<K, V, LEAF, FAN>(children, at);
             value
         }
     }
 }
 
-/// After a removal under `children[at]`: drops it if nothing is left in it, joins it with a
-/// neighbour if the two fill no more than half a node.
-fn mend<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
+/// After a removal under `children[at]`, drops that child if it is empty, or merges it with a neighbour if
+/// the two fill at most half a node.
+fn rebalance<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
     children: &mut Vec<(K, Arc<Node<K, V>>)>,
     at: usize,
 ) {
@@ -167,7 +167,7 @@ fn join<K, V>(left: &mut Node<K, V>, bound: K, right: Node<K, V>) {
             left.extend(right);
         }
         (Node::Branch(left), Node::Branch(mut right)) => {
-            // A first child's own bound means nothing, but the whole node's bound holds for it.
+            // The first child's bound is arbitrary, so replace it with the bound of its node.
             right[0].0 = bound;
             left.reserve_exact(right.len());
             left.extend(right);

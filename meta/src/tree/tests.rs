@@ -1,7 +1,7 @@
-//! The tree beside a map of the standard library, with clones kept alive.
+//! Compares the tree with a `BTreeMap` while clones exist.
 
 use super::Tree;
-use mooseng_core::chance::{self, Dice};
+use mooseng_core::random::{self, Rng};
 use std::collections::BTreeMap;
 
 /// Nodes so small that a hundred keys make a tree of many levels.
@@ -16,18 +16,17 @@ fn assert_same<const LEAF: usize, const FAN: usize>(
     assert!(tree.iter().eq(model.iter()));
 }
 
-/// Random insertions, changes and removals beside a BTreeMap; clones taken on the way keep what they
-/// held.
+/// Applies random operations to a tree and a `BTreeMap`. Clones taken along the way must not change.
 fn random_walk<const LEAF: usize, const FAN: usize>(seed: u64, steps: u64, keys: u64) {
-    let mut dice = chance::stream(seed, "tree", 0, 0);
+    let mut rng = random::stream(seed, "tree", 0, 0);
     let mut tree: Tree<u64, u64, LEAF, FAN> = Tree::default();
     let mut model = BTreeMap::new();
     let mut clones = Vec::new();
     for step in 0..steps {
-        let key = dice.below(keys);
-        // Phases of growth and of decay, so that the tree is emptied now and then.
+        let key = rng.below(keys);
+        // Alternate between growing and shrinking, so that the tree is sometimes empty.
         let growing = (step / keys).is_multiple_of(2);
-        match dice.below(8) {
+        match rng.below(8) {
             0 => assert_eq!(tree.get(&key), model.get(&key)),
             1 => {
                 if let Some(value) = tree.get_mut(&key) {
@@ -45,7 +44,7 @@ fn random_walk<const LEAF: usize, const FAN: usize>(seed: u64, steps: u64, keys:
             }
             _ => assert_eq!(tree.remove(&key), model.remove(&key)),
         }
-        if dice.chance(10_000) {
+        if rng.chance(10_000) {
             clones.push((tree.clone(), model.clone()));
         }
         if step % 64 == 0 {
@@ -86,7 +85,7 @@ fn a_clone_shares_nodes_until_one_of_the_two_changes() {
 }
 
 #[test]
-fn removing_what_is_not_there_copies_nothing() {
+fn removing_an_absent_key_copies_nothing() {
     let mut tree = Small::default();
     (0..100).for_each(|key| _ = tree.insert(key * 2, key));
     let clone = tree.clone();
@@ -95,8 +94,8 @@ fn removing_what_is_not_there_copies_nothing() {
     assert!(std::sync::Arc::ptr_eq(root, shared));
 }
 
-/// Bytes of nodes per pair, where a pair itself has 16.
-fn weight(keys: impl Iterator<Item = u64>) -> usize {
+/// Node bytes per 100 pairs. A pair itself has 16 bytes.
+fn footprint(keys: impl Iterator<Item = u64>) -> usize {
     let mut tree: Tree<u64, u64> = Tree::default();
     keys.for_each(|key| _ = tree.insert(key, key));
     assert_eq!(tree.check(), Ok(()));
@@ -104,12 +103,12 @@ fn weight(keys: impl Iterator<Item = u64>) -> usize {
 }
 
 #[test]
-fn memory_is_hardly_more_than_the_pairs() {
-    let ascending = weight(0..20_000);
-    let descending = weight((0..20_000).rev());
-    let random = weight((0..20_000).map(chance::mix));
+fn memory_overhead_is_small() {
+    let ascending = footprint(0..20_000);
+    let descending = footprint((0..20_000).rev());
+    let random = footprint((0..20_000).map(random::mix));
     // Ids of sixteen slots, each ascending, interleaved.
-    let interleaved = weight((0..20_000).map(|key| ((key % 16) << 32) + key / 16));
+    let interleaved = footprint((0..20_000).map(|key| ((key % 16) << 32) + key / 16));
     assert!(ascending < 1_900, "{ascending}");
     assert!(descending < 2_100, "{descending}");
     assert!(random < 2_300, "{random}");
@@ -117,10 +116,10 @@ fn memory_is_hardly_more_than_the_pairs() {
 }
 
 #[test]
-fn memory_follows_what_is_left_after_removals() {
+fn memory_shrinks_after_removals() {
     let mut tree: Tree<u64, u64> = Tree::default();
-    (0..20_000).for_each(|key| _ = tree.insert(chance::mix(key), key));
-    (0..20_000).filter(|key| key % 10 != 0).for_each(|key| _ = tree.remove(&chance::mix(key)));
+    (0..20_000).for_each(|key| _ = tree.insert(random::mix(key), key));
+    (0..20_000).filter(|key| key % 10 != 0).for_each(|key| _ = tree.remove(&random::mix(key)));
     assert_eq!((tree.check(), tree.len()), (Ok(()), 2_000));
     let per_pair = tree.footprint() / tree.len();
     assert!(per_pair < 40, "{per_pair}");

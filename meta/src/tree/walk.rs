@@ -1,4 +1,4 @@
-//! Walking a tree in order of its keys.
+//! In-order iteration over a tree.
 
 use super::node::{Node, child_of};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 /// The pairs of a tree in ascending order, from a chosen key on.
 pub struct Walk<'a, K, V> {
     leaf: std::slice::Iter<'a, (K, V)>,
-    /// For every branch above the leaf, the children that are still to come.
+    /// The unvisited children of each branch above the leaf.
     above: Vec<Children<'a, K, V>>,
 }
 
@@ -25,7 +25,7 @@ impl<'a, K: Ord, V> Walk<'a, K, V> {
         loop {
             match node {
                 Node::Leaf(pairs) => {
-                    let at = from.map_or(0, |key| pairs.partition_point(|(held, _)| held < key));
+                    let at = from.map_or(0, |key| pairs.partition_point(|(other, _)| other < key));
                     self.leaf = pairs[at..].iter();
                     return;
                 }

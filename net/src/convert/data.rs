@@ -10,32 +10,32 @@ use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace, SliceInfo};
 
-/// The most parts that one request of the chunk service names, or one inventory lists.
+/// Max parts in one chunk service request or inventory reply.
 pub const PARTS_MAX: usize = 4_096;
-/// The most damaged parts of one heartbeat.
+/// Max damaged parts reported in one heartbeat.
 pub const DAMAGED_MAX: usize = 256;
 
 pub fn slice(field: &'static str, raw: u64) -> Result<SliceId, Malformed> {
-    SliceId::from_raw(raw).ok_or_else(|| Malformed::new(field, format!("{raw:#x} can be no slice's number")))
+    SliceId::from_raw(raw).ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid slice id")))
 }
 
 /// The index of a part in its slice: no class has more than 64.
 pub fn part_index(field: &'static str, raw: u32) -> Result<u8, Malformed> {
     let index = u8::try_from(raw).ok().filter(|index| *index < 64);
-    index.ok_or_else(|| Malformed::new(field, format!("no slice has a part {raw}")))
+    index.ok_or_else(|| Malformed::new(field, format!("part index {raw} is not below 64")))
 }
 
 pub fn class(field: &'static str, raw: u32) -> Result<StorageClass, Malformed> {
     StorageClass::from_raw(raw)
-        .ok_or_else(|| Malformed::new(field, format!("{raw:#x} can be no storage class")))
+        .ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid storage class")))
 }
 
-/// A server's number, or nobody's.
+/// Decodes a server id; 0 means none.
 pub fn server(raw: u64) -> Option<ServerId> {
     (raw != 0).then_some(ServerId(raw))
 }
 
-/// A job, and behind it the bytes of its inline slices: they may be longer than a message.
+/// Encodes a job as a message and a body. The body holds the inline slices, which may not fit in a message.
 pub fn put_job(mut job: CompactionJob) -> (cluster::CompactionJob, Bytes) {
     let mut bytes = BytesMut::new();
     for info in &mut job.slices {
@@ -78,7 +78,7 @@ pub(super) fn put_extents(extents: &[FileExtent]) -> Vec<proto::FileExtent> {
     extents.iter().map(put).collect()
 }
 
-/// Any range may be asked for: whether it makes sense is the shard's to judge.
+/// Accepts any range: the shard validates it.
 pub(super) fn extents(
     field: &'static str,
     extents: Vec<proto::FileExtent>,

@@ -47,5 +47,5 @@ impl TryFrom<proto::FileLock> for FileLock {
 
 pub(super) fn range(field: &'static str, first: u64, last: u64) -> Result<LockRange, Malformed> {
     LockRange::new(first, last)
-        .ok_or_else(|| Malformed::new(field, format!("{last} lies before the first byte, {first}")))
+        .ok_or_else(|| Malformed::new(field, format!("{last} is before the first byte, {first}")))
 }

@@ -15,7 +15,7 @@ use mooseng_core::namespace::{
 use mooseng_core::time::WallTime;
 
 impl From<&Op> for proto::Op {
-    #[expect(clippy::too_many_lines, reason = "one arm for each operation there is")]
+    #[expect(clippy::too_many_lines, reason = "one arm per operation")]
     fn from(op: &Op) -> Self {
         let kind = match op {
             Op::Mkdir { parent, name, mode, uid, gid } => OpKind::Mkdir(proto::Mkdir {
@@ -145,7 +145,7 @@ impl From<&Op> for proto::Op {
 impl TryFrom<proto::Op> for Op {
     type Error = Malformed;
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each operation there is")]
+    #[expect(clippy::too_many_lines, reason = "one arm per operation")]
     fn try_from(op: proto::Op) -> Result<Self, Malformed> {
         Ok(match required("op.kind", op.kind)? {
             OpKind::Mkdir(op) => Op::Mkdir {
@@ -340,17 +340,17 @@ impl From<&Caller> for proto::Caller {
     }
 }
 
-/// Who asks; who does not say is root.
+/// Decodes a caller's credentials. Absent means root.
 pub fn caller(field: &'static str, caller: Option<proto::Caller>) -> Result<Caller, Malformed> {
     let Some(proto::Caller { uid, gid, groups }) = caller else { return Ok(Caller::ROOT) };
     if groups.len() > CALLER_GROUPS_MAX {
-        let why = format!("{} groups are more than {CALLER_GROUPS_MAX}", groups.len());
+        let why = format!("{} groups exceed the limit of {CALLER_GROUPS_MAX}", groups.len());
         return Err(Malformed::new(field, why));
     }
     Ok(Caller { uid, gid, groups })
 }
 
-/// How a caller is written down: root not at all.
+/// Encodes a caller's credentials. Root is omitted.
 pub fn write_caller(caller: &Caller) -> Option<proto::Caller> {
     (*caller != Caller::ROOT).then(|| caller.into())
 }
@@ -473,6 +473,5 @@ impl TryFrom<proto::Query> for Query {
 
 pub fn access(field: &'static str, raw: u32) -> Result<Access, Malformed> {
     let access = u8::try_from(raw).ok().and_then(Access::new);
-    access
-        .ok_or_else(|| Malformed::new(field, format!("{raw:#o} has bits beyond reading, writing, executing")))
+    access.ok_or_else(|| Malformed::new(field, format!("{raw:#o} has bits other than read, write, execute")))
 }

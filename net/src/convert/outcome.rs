@@ -1,4 +1,4 @@
-//! What an operation or a query came to.
+//! Results of operations and queries.
 
 use super::Malformed;
 use super::data::{class, extents, put_extents, put_slices, slice, slices};

@@ -1,9 +1,8 @@
-//! Every value comes back; rubbish never panics; each impossible field is called by its name.
+//! Values round-trip, malformed input never panics, and errors name the invalid field.
 
 use super::*;
 use crate::proto::{cluster, log, metadata, namespace as proto, raft, rpc};
 use bytes::Bytes;
-use mooseng_core::chance::{Dice, stream};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
@@ -12,6 +11,7 @@ use mooseng_core::namespace::{
     FileLock, HeldRange, InlinePlace, LockKind, LockOwner, LockRange, Name, NewTime, Op, Outcome, Query,
     Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
 };
+use mooseng_core::random::{Rng, stream};
 use mooseng_core::time::WallTime;
 use prost::Message;
 use rand_chacha::ChaCha8Rng;
@@ -53,247 +53,247 @@ const REFUSALS: [Refusal; 22] = [
 
 const MODES: [RenameMode; 3] = [RenameMode::Replace, RenameMode::Keep, RenameMode::Exchange];
 
-fn inode(dice: &mut ChaCha8Rng) -> InodeId {
-    let kind = *dice.pick(&[IdKind::File, IdKind::Directory]);
-    let slot = Slot::new(dice.below(4096) as u16).unwrap();
-    InodeId::new(dice.below(64) as u8, kind, slot, dice.between(1, (1 << 44) - 1)).unwrap()
+fn inode(rng: &mut ChaCha8Rng) -> InodeId {
+    let kind = *rng.pick(&[IdKind::File, IdKind::Directory]);
+    let slot = Slot::new(rng.below(4096) as u16).unwrap();
+    InodeId::new(rng.below(64) as u8, kind, slot, rng.between(1, (1 << 44) - 1)).unwrap()
 }
 
-fn name(dice: &mut ChaCha8Rng) -> Name {
-    let length = dice.between(1, 255) as usize;
-    // Neither NUL nor '/' nor '.': any other byte may stand in a name.
-    let bytes: Vec<u8> = (0..length).map(|_| dice.between(u64::from(b'/') + 1, 255) as u8).collect();
+fn name(rng: &mut ChaCha8Rng) -> Name {
+    let length = rng.between(1, 255) as usize;
+    // Avoids NUL, '/' and '.'; any other byte is valid in a name.
+    let bytes: Vec<u8> = (0..length).map(|_| rng.between(u64::from(b'/') + 1, 255) as u8).collect();
     Name::new(bytes).unwrap()
 }
 
-fn time(dice: &mut ChaCha8Rng) -> WallTime {
-    WallTime(dice.word() as i64)
+fn time(rng: &mut ChaCha8Rng) -> WallTime {
+    WallTime(rng.word() as i64)
 }
 
-fn new_time(dice: &mut ChaCha8Rng) -> NewTime {
-    if dice.chance(500_000) { NewTime::Now } else { NewTime::At(time(dice)) }
+fn new_time(rng: &mut ChaCha8Rng) -> NewTime {
+    if rng.chance(500_000) { NewTime::Now } else { NewTime::At(time(rng)) }
 }
 
-fn xattr_name(dice: &mut ChaCha8Rng) -> XattrName {
-    let space = dice.pick(&["user.", "trusted.", "security."]).as_bytes();
-    XattrName::new([space, &vec![b'x'; dice.between(1, 240) as usize]].concat()).unwrap()
+fn xattr_name(rng: &mut ChaCha8Rng) -> XattrName {
+    let space = rng.pick(&["user.", "trusted.", "security."]).as_bytes();
+    XattrName::new([space, &vec![b'x'; rng.between(1, 240) as usize]].concat()).unwrap()
 }
 
-fn value(dice: &mut ChaCha8Rng) -> Bytes {
-    (0..dice.below(300)).map(|_| dice.word() as u8).collect()
+fn value(rng: &mut ChaCha8Rng) -> Bytes {
+    (0..rng.below(300)).map(|_| rng.word() as u8).collect()
 }
 
-fn target(dice: &mut ChaCha8Rng) -> Target {
-    Target::new(vec![b'/'; dice.between(1, 4_095) as usize]).unwrap()
+fn target(rng: &mut ChaCha8Rng) -> Target {
+    Target::new(vec![b'/'; rng.between(1, 4_095) as usize]).unwrap()
 }
 
-fn maybe<T>(dice: &mut ChaCha8Rng, draw: impl FnOnce(&mut ChaCha8Rng) -> T) -> Option<T> {
-    dice.chance(500_000).then(|| draw(dice))
+fn maybe<T>(rng: &mut ChaCha8Rng, draw: impl FnOnce(&mut ChaCha8Rng) -> T) -> Option<T> {
+    rng.chance(500_000).then(|| draw(rng))
 }
 
-fn change(dice: &mut ChaCha8Rng) -> AttrChange {
+fn change(rng: &mut ChaCha8Rng) -> AttrChange {
     AttrChange {
-        mode: maybe(dice, |dice| dice.below(0o10000) as u16),
-        uid: maybe(dice, |dice| dice.word() as u32),
-        gid: maybe(dice, |dice| dice.word() as u32),
-        size: maybe(dice, |dice| dice.word()),
-        atime: maybe(dice, new_time),
-        mtime: maybe(dice, new_time),
-        by_handle: dice.chance(500_000),
+        mode: maybe(rng, |rng| rng.below(0o10000) as u16),
+        uid: maybe(rng, |rng| rng.word() as u32),
+        gid: maybe(rng, |rng| rng.word() as u32),
+        size: maybe(rng, |rng| rng.word()),
+        atime: maybe(rng, new_time),
+        mtime: maybe(rng, new_time),
+        by_handle: rng.chance(500_000),
     }
 }
 
-fn slice(dice: &mut ChaCha8Rng) -> SliceId {
-    let slot = Slot::new(dice.below(4096) as u16).unwrap();
-    SliceId::new(dice.below(64) as u8, slot, dice.between(1, (1 << 44) - 1)).unwrap()
+fn slice(rng: &mut ChaCha8Rng) -> SliceId {
+    let slot = Slot::new(rng.below(4096) as u16).unwrap();
+    SliceId::new(rng.below(64) as u8, slot, rng.between(1, (1 << 44) - 1)).unwrap()
 }
 
-fn class(dice: &mut ChaCha8Rng) -> StorageClass {
-    StorageClass::new(dice.between(1, 32) as u8, dice.below(33) as u8, dice.chance(500_000)).unwrap()
+fn class(rng: &mut ChaCha8Rng) -> StorageClass {
+    StorageClass::new(rng.between(1, 32) as u8, rng.below(33) as u8, rng.chance(500_000)).unwrap()
 }
 
-fn several<T>(dice: &mut ChaCha8Rng, mut draw: impl FnMut(&mut ChaCha8Rng) -> T) -> Vec<T> {
-    (0..dice.below(4)).map(|_| draw(dice)).collect()
+fn several<T>(rng: &mut ChaCha8Rng, mut draw: impl FnMut(&mut ChaCha8Rng) -> T) -> Vec<T> {
+    (0..rng.below(4)).map(|_| draw(rng)).collect()
 }
 
-fn extent(dice: &mut ChaCha8Rng) -> FileExtent {
-    let (length, slice_offset) = (dice.word() as u32, dice.word() as u32);
-    FileExtent { offset: dice.word(), length, slice: slice(dice), slice_offset }
+fn extent(rng: &mut ChaCha8Rng) -> FileExtent {
+    let (length, slice_offset) = (rng.word() as u32, rng.word() as u32);
+    FileExtent { offset: rng.word(), length, slice: slice(rng), slice_offset }
 }
 
-fn info(dice: &mut ChaCha8Rng) -> SliceInfo {
-    let parts = several(dice, |dice| maybe(dice, |dice| ServerId(dice.between(1, 9))));
-    let info = SliceInfo::stored(slice(dice), class(dice), dice.word() as u32, parts);
-    SliceInfo { inline: value(dice), ..info }
+fn info(rng: &mut ChaCha8Rng) -> SliceInfo {
+    let parts = several(rng, |rng| maybe(rng, |rng| ServerId(rng.between(1, 9))));
+    let info = SliceInfo::stored(slice(rng), class(rng), rng.word() as u32, parts);
+    SliceInfo { inline: value(rng), ..info }
 }
 
-fn place(dice: &mut ChaCha8Rng) -> InlinePlace {
-    InlinePlace { inline: slice(dice), offset: dice.word() as u32 }
+fn place(rng: &mut ChaCha8Rng) -> InlinePlace {
+    InlinePlace { inline: slice(rng), offset: rng.word() as u32 }
 }
 
-fn owner(dice: &mut ChaCha8Rng) -> LockOwner {
-    LockOwner { kind: *dice.pick(&[LockKind::Flock, LockKind::Fcntl]), number: dice.word() }
+fn owner(rng: &mut ChaCha8Rng) -> LockOwner {
+    LockOwner { kind: *rng.pick(&[LockKind::Flock, LockKind::Fcntl]), number: rng.word() }
 }
 
-fn range(dice: &mut ChaCha8Rng) -> LockRange {
-    let first = dice.word();
-    LockRange::new(first, dice.between(first, u64::MAX)).unwrap()
+fn range(rng: &mut ChaCha8Rng) -> LockRange {
+    let first = rng.word();
+    LockRange::new(first, rng.between(first, u64::MAX)).unwrap()
 }
 
-fn lock(dice: &mut ChaCha8Rng) -> FileLock {
-    let held = HeldRange { range: range(dice), exclusive: dice.chance(500_000), pid: dice.word() as u32 };
-    FileLock { owner: owner(dice), held }
+fn lock(rng: &mut ChaCha8Rng) -> FileLock {
+    let held = HeldRange { range: range(rng), exclusive: rng.chance(500_000), pid: rng.word() as u32 };
+    FileLock { owner: owner(rng), held }
 }
 
-fn access_time(dice: &mut ChaCha8Rng) -> AccessTime {
-    let (inode, atime, seen_version) = (inode(dice), time(dice), dice.word());
-    AccessTime { inode, atime, seen_version, seen_atime: time(dice) }
+fn access_time(rng: &mut ChaCha8Rng) -> AccessTime {
+    let (inode, atime, seen_version) = (inode(rng), time(rng), rng.word());
+    AccessTime { inode, atime, seen_version, seen_atime: time(rng) }
 }
 
-fn op(dice: &mut ChaCha8Rng) -> Op {
-    let (mode, uid, gid) = (dice.below(0o10000) as u16, dice.word() as u32, dice.word() as u32);
-    match dice.below(23) {
-        0 => Op::Mkdir { parent: inode(dice), name: name(dice), mode, uid, gid },
-        1 => Op::Create { parent: inode(dice), name: name(dice), mode, uid, gid },
-        2 => Op::Unlink { parent: inode(dice), name: name(dice) },
-        3 => Op::Rmdir { parent: inode(dice), name: name(dice) },
+fn op(rng: &mut ChaCha8Rng) -> Op {
+    let (mode, uid, gid) = (rng.below(0o10000) as u16, rng.word() as u32, rng.word() as u32);
+    match rng.below(23) {
+        0 => Op::Mkdir { parent: inode(rng), name: name(rng), mode, uid, gid },
+        1 => Op::Create { parent: inode(rng), name: name(rng), mode, uid, gid },
+        2 => Op::Unlink { parent: inode(rng), name: name(rng) },
+        3 => Op::Rmdir { parent: inode(rng), name: name(rng) },
         4 => Op::Rename {
-            source_parent: inode(dice),
-            source_name: name(dice),
-            target_parent: inode(dice),
-            target_name: name(dice),
-            mode: *dice.pick(&MODES),
+            source_parent: inode(rng),
+            source_name: name(rng),
+            target_parent: inode(rng),
+            target_name: name(rng),
+            mode: *rng.pick(&MODES),
         },
-        5 => Op::Link { inode: inode(dice), parent: inode(dice), name: name(dice) },
-        6 => Op::GrantSlices { inode: inode(dice), count: dice.word() as u32 },
-        7 => Op::AbandonSlices { slices: several(dice, slice) },
+        5 => Op::Link { inode: inode(rng), parent: inode(rng), name: name(rng) },
+        6 => Op::GrantSlices { inode: inode(rng), count: rng.word() as u32 },
+        7 => Op::AbandonSlices { slices: several(rng, slice) },
         8 => Op::Commit {
-            inode: inode(dice),
-            slices: several(dice, info),
-            extents: several(dice, extent),
-            mtime: time(dice),
+            inode: inode(rng),
+            slices: several(rng, info),
+            extents: several(rng, extent),
+            mtime: time(rng),
             terms: CommitTerms {
-                version: dice.chance(500_000).then(|| dice.word()),
-                delegated_since: dice.word(),
-                append: dice.chance(500_000),
-                clear_set_id: dice.chance(500_000),
+                version: rng.chance(500_000).then(|| rng.word()),
+                delegated_since: rng.word(),
+                append: rng.chance(500_000),
+                clear_set_id: rng.chance(500_000),
             },
         },
         9 => Op::Compact {
-            inode: inode(dice),
-            replaced: several(dice, extent),
-            slices: several(dice, info),
-            extents: several(dice, extent),
+            inode: inode(rng),
+            replaced: several(rng, extent),
+            slices: several(rng, info),
+            extents: several(rng, extent),
         },
-        10 => Op::Punch { inode: inode(dice), offset: dice.word(), length: dice.word() },
-        11 => Op::SetClass { inode: inode(dice), class: class(dice) },
-        12 => Op::Symlink { parent: inode(dice), name: name(dice), target: target(dice), uid, gid },
+        10 => Op::Punch { inode: inode(rng), offset: rng.word(), length: rng.word() },
+        11 => Op::SetClass { inode: inode(rng), class: class(rng) },
+        12 => Op::Symlink { parent: inode(rng), name: name(rng), target: target(rng), uid, gid },
         13 => {
-            let (kind, rdev) = (*dice.pick(&KINDS), dice.word() as u32);
-            Op::Mknod { parent: inode(dice), name: name(dice), kind, mode, rdev, uid, gid }
+            let (kind, rdev) = (*rng.pick(&KINDS), rng.word() as u32);
+            Op::Mknod { parent: inode(rng), name: name(rng), kind, mode, rdev, uid, gid }
         }
         14 => Op::SetXattr {
-            inode: inode(dice),
-            name: xattr_name(dice),
-            value: value(dice),
-            mode: *dice.pick(&[XattrMode::Set, XattrMode::Create, XattrMode::Replace]),
+            inode: inode(rng),
+            name: xattr_name(rng),
+            value: value(rng),
+            mode: *rng.pick(&[XattrMode::Set, XattrMode::Create, XattrMode::Replace]),
         },
-        15 => Op::RemoveXattr { inode: inode(dice), name: xattr_name(dice) },
-        16 => Op::Lock { inode: inode(dice), lock: lock(dice) },
-        17 => Op::Unlock { inode: inode(dice), owner: owner(dice), range: range(dice) },
-        18 => Op::Lengthen { inode: inode(dice), size: dice.word() },
+        15 => Op::RemoveXattr { inode: inode(rng), name: xattr_name(rng) },
+        16 => Op::Lock { inode: inode(rng), lock: lock(rng) },
+        17 => Op::Unlock { inode: inode(rng), owner: owner(rng), range: range(rng) },
+        18 => Op::Lengthen { inode: inode(rng), size: rng.word() },
         19 => Op::CopyRange {
-            source: inode(dice),
-            source_offset: dice.word(),
-            inode: inode(dice),
-            offset: dice.word(),
-            length: dice.word(),
+            source: inode(rng),
+            source_offset: rng.word(),
+            inode: inode(rng),
+            offset: rng.word(),
+            length: rng.word(),
         },
-        20 => Op::SetAccessTimes { times: several(dice, access_time) },
-        21 => Op::StoreInline { slice: info(dice), places: several(dice, place) },
-        _ => Op::SetAttr { inode: inode(dice), change: change(dice) },
+        20 => Op::SetAccessTimes { times: several(rng, access_time) },
+        21 => Op::StoreInline { slice: info(rng), places: several(rng, place) },
+        _ => Op::SetAttr { inode: inode(rng), change: change(rng) },
     }
 }
 
-fn query(dice: &mut ChaCha8Rng) -> Query {
-    match dice.below(10) {
-        0 => Query::Lookup { parent: inode(dice), name: name(dice) },
-        1 => Query::GetAttr { inode: inode(dice) },
-        2 => Query::ReadLink { inode: inode(dice) },
-        3 => Query::Access { inode: inode(dice), access: Access::new(dice.below(8) as u8).unwrap() },
-        4 => Query::Map { inode: inode(dice), offset: dice.word(), length: dice.word() },
-        5 => Query::GetXattr { inode: inode(dice), name: xattr_name(dice) },
-        6 => Query::ListXattr { inode: inode(dice) },
-        7 => Query::GetLock { inode: inode(dice), session: SessionId(dice.between(1, 9)), lock: lock(dice) },
-        8 => Query::Parent { directory: inode(dice) },
-        _ => Query::ReadDir { directory: inode(dice), cookie: dice.word(), limit: dice.word() as u32 },
+fn query(rng: &mut ChaCha8Rng) -> Query {
+    match rng.below(10) {
+        0 => Query::Lookup { parent: inode(rng), name: name(rng) },
+        1 => Query::GetAttr { inode: inode(rng) },
+        2 => Query::ReadLink { inode: inode(rng) },
+        3 => Query::Access { inode: inode(rng), access: Access::new(rng.below(8) as u8).unwrap() },
+        4 => Query::Map { inode: inode(rng), offset: rng.word(), length: rng.word() },
+        5 => Query::GetXattr { inode: inode(rng), name: xattr_name(rng) },
+        6 => Query::ListXattr { inode: inode(rng) },
+        7 => Query::GetLock { inode: inode(rng), session: SessionId(rng.between(1, 9)), lock: lock(rng) },
+        8 => Query::Parent { directory: inode(rng) },
+        _ => Query::ReadDir { directory: inode(rng), cookie: rng.word(), limit: rng.word() as u32 },
     }
 }
 
-fn attr(dice: &mut ChaCha8Rng) -> Attr {
+fn attr(rng: &mut ChaCha8Rng) -> Attr {
     Attr {
-        inode: inode(dice),
-        kind: *dice.pick(&KINDS),
-        mode: dice.below(0o10000) as u16,
-        links: dice.word() as u32,
-        uid: dice.word() as u32,
-        gid: dice.word() as u32,
-        size: dice.word(),
-        atime: time(dice),
-        mtime: time(dice),
-        ctime: time(dice),
-        version: dice.word(),
-        class: class(dice),
-        blocks: dice.word(),
-        rdev: dice.word() as u32,
+        inode: inode(rng),
+        kind: *rng.pick(&KINDS),
+        mode: rng.below(0o10000) as u16,
+        links: rng.word() as u32,
+        uid: rng.word() as u32,
+        gid: rng.word() as u32,
+        size: rng.word(),
+        atime: time(rng),
+        mtime: time(rng),
+        ctime: time(rng),
+        version: rng.word(),
+        class: class(rng),
+        blocks: rng.word(),
+        rdev: rng.word() as u32,
     }
 }
 
-fn outcome(dice: &mut ChaCha8Rng) -> Outcome {
-    match dice.below(11) {
-        0 => Err(*dice.pick(&REFUSALS)),
-        1 => Ok(Answer::Attr(attr(dice))),
+fn outcome(rng: &mut ChaCha8Rng) -> Outcome {
+    match rng.below(11) {
+        0 => Err(*rng.pick(&REFUSALS)),
+        1 => Ok(Answer::Attr(attr(rng))),
         2 => Ok(Answer::Done),
-        3 => Ok(Answer::Slices { first: slice(dice), count: dice.word() as u32 }),
+        3 => Ok(Answer::Slices { first: slice(rng), count: rng.word() as u32 }),
         4 => Ok(Answer::Map {
-            attr: attr(dice),
-            extents: several(dice, extent),
-            slices: several(dice, info),
-            end: dice.word(),
+            attr: attr(rng),
+            extents: several(rng, extent),
+            slices: several(rng, info),
+            end: rng.word(),
         }),
-        5 => Ok(Answer::Target(target(dice))),
-        6 => Ok(Answer::Value(value(dice))),
-        7 => Ok(Answer::XattrNames(several(dice, xattr_name))),
-        8 => Ok(Answer::Lock(maybe(dice, lock))),
-        9 => Ok(Answer::Parent(inode(dice))),
+        5 => Ok(Answer::Target(target(rng))),
+        6 => Ok(Answer::Value(value(rng))),
+        7 => Ok(Answer::XattrNames(several(rng, xattr_name))),
+        8 => Ok(Answer::Lock(maybe(rng, lock))),
+        9 => Ok(Answer::Parent(inode(rng))),
         _ => {
-            let entries = (0..dice.below(5))
+            let entries = (0..rng.below(5))
                 .map(|_| DirEntry {
-                    cookie: dice.word(),
-                    name: name(dice),
-                    inode: inode(dice),
-                    kind: *dice.pick(&KINDS),
+                    cookie: rng.word(),
+                    name: name(rng),
+                    inode: inode(rng),
+                    kind: *rng.pick(&KINDS),
                 })
                 .collect();
-            Ok(Answer::Entries { entries, end: dice.chance(500_000) })
+            Ok(Answer::Entries { entries, end: rng.chance(500_000) })
         }
     }
 }
 
-/// Through bytes, as it goes over the wire.
+/// Encodes and decodes a message.
 fn over_the_wire<M: Message + Default>(message: &M) -> M {
     M::decode(Bytes::from(message.encode_to_vec())).unwrap()
 }
 
 #[test]
-fn every_value_comes_back() {
-    let mut dice = stream(1, "round trips", 0, 0);
+fn every_value_round_trips() {
+    let mut rng = stream(1, "round trips", 0, 0);
     for _ in 0..2_000 {
-        let sent = op(&mut dice);
+        let sent = op(&mut rng);
         assert_eq!(Op::try_from(over_the_wire(&proto::Op::from(&sent))), Ok(sent));
-        let sent = query(&mut dice);
+        let sent = query(&mut rng);
         assert_eq!(Query::try_from(over_the_wire(&proto::Query::from(&sent))), Ok(sent));
-        let sent = outcome(&mut dice);
+        let sent = outcome(&mut rng);
         assert_eq!(Outcome::try_from(over_the_wire(&proto::Outcome::from(&sent))), Ok(sent));
     }
 }
@@ -309,19 +309,19 @@ fn every_refusal_and_kind_has_its_own_number() {
     assert_eq!(numbers.len(), KINDS.len());
 }
 
-/// The field that a broken copy of a sound message is refused for.
-fn blamed<M, T>(sound: &M, damage: impl FnOnce(&mut M)) -> &'static str
+/// Damages a copy of a valid message and returns the field that the error names.
+fn bad_field<M, T>(valid: &M, damage: impl FnOnce(&mut M)) -> &'static str
 where
     M: Clone,
     T: TryFrom<M, Error = Malformed> + std::fmt::Debug,
 {
-    let mut broken = sound.clone();
+    let mut broken = valid.clone();
     damage(&mut broken);
-    T::try_from(broken).expect_err("accepted what cannot be").field
+    T::try_from(broken).expect_err("accepted an invalid message").field
 }
 
 #[test]
-fn what_cannot_be_is_called_by_its_name() {
+fn errors_name_the_invalid_field() {
     use proto::{op, outcome};
     let parent = InodeId::ROOT.raw();
     let name = Bytes::from_static(b"a");
@@ -332,9 +332,9 @@ fn what_cannot_be_is_called_by_its_name() {
         Some(op::Kind::Mkdir(mkdir)) => change(mkdir),
         other => panic!("not a mkdir: {other:?}"),
     };
-    assert_eq!(blamed::<_, Op>(&mkdir, |op| op.kind = None), "op.kind");
-    assert_eq!(blamed::<_, Op>(&mkdir, |op| of(op, |mkdir| mkdir.parent = 0)), "mkdir.parent");
-    assert_eq!(blamed::<_, Op>(&mkdir, |op| of(op, |mkdir| mkdir.mode = 0o10000)), "mkdir.mode");
+    assert_eq!(bad_field::<_, Op>(&mkdir, |op| op.kind = None), "op.kind");
+    assert_eq!(bad_field::<_, Op>(&mkdir, |op| of(op, |mkdir| mkdir.parent = 0)), "mkdir.parent");
+    assert_eq!(bad_field::<_, Op>(&mkdir, |op| of(op, |mkdir| mkdir.mode = 0o10000)), "mkdir.mode");
     for bad in [&b""[..], b"..", b"a/b", &[b'x'; 256]] {
         let mut broken = mkdir.clone();
         if let Some(op::Kind::Mkdir(mkdir)) = &mut broken.kind {
@@ -356,11 +356,11 @@ fn what_cannot_be_is_called_by_its_name() {
     assert_eq!(Op::try_from(set_attr).unwrap_err().field, "set_attr.change");
     let punched = proto::FileExtent::default();
     let commit = proto::Commit { inode: 9, extents: vec![punched], ..Default::default() };
-    let blamed_for = |commit| Op::try_from(op(op::Kind::Commit(commit))).unwrap_err().field;
-    assert_eq!(blamed_for(commit), "commit.extents");
+    let bad_field_of = |commit| Op::try_from(op(op::Kind::Commit(commit))).unwrap_err().field;
+    assert_eq!(bad_field_of(commit), "commit.extents");
     let classless = proto::SliceInfo { slice: 9, ..Default::default() };
     let commit = proto::Commit { inode: 9, slices: vec![classless], ..Default::default() };
-    assert_eq!(blamed_for(commit), "commit.slices");
+    assert_eq!(bad_field_of(commit), "commit.slices");
     let symlink = proto::Symlink { parent, name, target: Bytes::new(), uid: 0, gid: 0 };
     assert_eq!(Op::try_from(op(op::Kind::Symlink(symlink))).unwrap_err().field, "symlink.target");
     let access = proto::query::Kind::Access(proto::Access { inode: parent, access: 8 });
@@ -373,11 +373,11 @@ fn what_cannot_be_is_called_by_its_name() {
     assert_eq!(wrong.field, "set_access_times.times.inode");
     let refusal = proto::Outcome { kind: Some(outcome::Kind::Refusal(99)) };
     let error = Outcome::try_from(refusal).unwrap_err();
-    assert_eq!(error.to_string(), "outcome.refusal: value 99 is unknown here");
+    assert_eq!(error.to_string(), "outcome.refusal: unknown value 99");
 }
 
 #[test]
-fn a_caller_comes_back_and_none_is_root() {
+fn callers_round_trip_and_absent_means_root() {
     for sent in [
         Caller::ROOT,
         Caller { uid: 0, gid: 7, groups: vec![] },
@@ -385,12 +385,12 @@ fn a_caller_comes_back_and_none_is_root() {
     ] {
         assert_eq!(caller("caller", write_caller(&sent)), Ok(sent));
     }
-    let crowd = proto::Caller { uid: 1, gid: 1, groups: vec![9; 1_025] };
-    assert_eq!(caller("x", Some(crowd)).unwrap_err().to_string(), "x: 1025 groups are more than 1024");
+    let many = proto::Caller { uid: 1, gid: 1, groups: vec![9; 1_025] };
+    assert_eq!(caller("x", Some(many)).unwrap_err().to_string(), "x: 1025 groups exceed the limit of 1024");
 }
 
 #[test]
-fn single_fields_are_doubted() {
+fn single_fields_are_validated() {
     assert_eq!(nonce("x", &[7; 16]), Ok([7; 16]));
     assert_eq!(nonce("x", &[7; 15]).unwrap_err().to_string(), "x: a nonce has 16 bytes, not 15");
     assert!(session("x", 0).is_err() && session("x", 1).is_ok());
@@ -401,39 +401,38 @@ fn single_fields_are_doubted() {
     assert_eq!(required::<u8>("x", None).unwrap_err().to_string(), "x: missing");
 }
 
-/// Damaged copies of sound messages, and plain noise, through every decoder: an answer or an
-/// error, never a panic.
+/// Feeds damaged messages and random bytes to every decoder.
 #[test]
-fn rubbish_never_panics() {
-    let mut dice = stream(2, "rubbish messages", 0, 0);
+fn malformed_input_never_panics() {
+    let mut rng = stream(2, "rubbish messages", 0, 0);
     let mut decoded = 0;
     for round in 0..6_000 {
         let mut bytes = match round % 4 {
-            0 => proto::Op::from(&op(&mut dice)).encode_to_vec(),
-            1 => proto::Query::from(&query(&mut dice)).encode_to_vec(),
-            2 => proto::Outcome::from(&outcome(&mut dice)).encode_to_vec(),
-            _ => (0..dice.below(64)).map(|_| dice.word() as u8).collect(),
+            0 => proto::Op::from(&op(&mut rng)).encode_to_vec(),
+            1 => proto::Query::from(&query(&mut rng)).encode_to_vec(),
+            2 => proto::Outcome::from(&outcome(&mut rng)).encode_to_vec(),
+            _ => (0..rng.below(64)).map(|_| rng.word() as u8).collect(),
         };
-        for _ in 0..dice.below(4) {
+        for _ in 0..rng.below(4) {
             if !bytes.is_empty() {
-                let at = dice.below(bytes.len() as u64) as usize;
-                bytes[at] ^= 1 << dice.below(8);
+                let at = rng.below(bytes.len() as u64) as usize;
+                bytes[at] ^= 1 << rng.below(8);
             }
         }
-        bytes.truncate(dice.between(0, 3 * bytes.len() as u64) as usize);
+        bytes.truncate(rng.between(0, 3 * bytes.len() as u64) as usize);
         decoded += decode_everything(&Bytes::from(bytes));
     }
-    assert!(decoded > 1_000, "too little got as far as the conversions: {decoded}");
+    assert!(decoded > 1_000, "too few inputs reached the conversions: {decoded}");
 }
 
-/// How many of the decoders took the bytes for a message.
+/// Returns how many decoders accepted the bytes.
 fn decode_everything(bytes: &Bytes) -> u32 {
     fn plain<M: Message + Default>(bytes: &Bytes) -> u32 {
         u32::from(M::decode(bytes.clone()).is_ok())
     }
     fn domain<M: Message + Default, T: TryFrom<M>>(bytes: &Bytes) -> u32 {
         M::decode(bytes.clone()).map_or(0, |message| {
-            let _either_will_do = T::try_from(message).is_ok();
+            let _ignored = T::try_from(message).is_ok();
             1
         })
     }
@@ -457,8 +456,8 @@ fn decode_everything(bytes: &Bytes) -> u32 {
 
 #[test]
 fn the_bytes_of_inline_slices_follow_their_job() {
-    let mut dice = stream(1, "jobs", 0, 0);
-    let stored = SliceInfo { parts: vec![Some(ServerId(1))], inline: Bytes::new(), ..info(&mut dice) };
+    let mut rng = stream(1, "jobs", 0, 0);
+    let stored = SliceInfo { parts: vec![Some(ServerId(1))], inline: Bytes::new(), ..info(&mut rng) };
     let inline = |bytes: &'static [u8]| SliceInfo {
         length: bytes.len() as u32,
         parts: Vec::new(),
@@ -466,8 +465,8 @@ fn the_bytes_of_inline_slices_follow_their_job() {
         ..stored.clone()
     };
     let slices = vec![inline(b"one"), stored.clone(), inline(b"three")];
-    let (inode, class) = (inode(&mut dice), stored.class);
-    let sent = CompactionJob { number: 7, inode, class, extents: vec![extent(&mut dice)], slices };
+    let (inode, class) = (inode(&mut rng), stored.class);
+    let sent = CompactionJob { number: 7, inode, class, extents: vec![extent(&mut rng)], slices };
     let (message, bytes) = put_job(sent.clone());
     assert_eq!(bytes, "onethree");
     assert_eq!(job(message.clone(), bytes.clone()), Ok(sent));

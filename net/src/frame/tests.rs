@@ -1,12 +1,12 @@
-//! Damage is noticed, limits hold on both sides, and the bytes stay what they are.
+//! Corruption is detected, limits apply on both sides, and the wire format is stable.
 
 use super::*;
-use mooseng_core::chance::{Dice, stream};
+use mooseng_core::random::{Rng, stream};
 
 #[derive(Clone, Debug)]
-struct Sealed(u64);
+struct TestExtent(u64);
 
-impl Extent for Sealed {
+impl Extent for TestExtent {
     fn len(&self) -> u64 {
         self.0
     }
@@ -20,9 +20,9 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Fixed for good: other builds read these bytes.
+/// Must never change: other builds read these bytes.
 #[test]
-fn the_bytes_are_pinned() {
+fn the_encoding_is_stable() {
     let whole = encode_whole(&received(b"head", b"body"), true).unwrap();
     assert_eq!(
         hex(&whole),
@@ -37,13 +37,13 @@ fn the_bytes_are_pinned() {
 }
 
 #[test]
-fn all_kinds_of_bodies_come_back() {
+fn all_kinds_of_bodies_round_trip() {
     let head = Bytes::from_static(b"what is asked");
     let bodies = [
         (Body::Empty, &b""[..]),
         (Body::Bytes(Bytes::from_static(b"bytes")), b"bytes"),
-        (Body::Summed(Bytes::from_static(b"summed")), b"summed"),
-        (Body::Extent(Sealed(6)), b"sealed"),
+        (Body::Checksummed(Bytes::from_static(b"summed")), b"summed"),
+        (Body::Extent(TestExtent(6)), b"sealed"),
     ];
     for (body, bytes) in bodies {
         let mut wire = encode(&Frame { head: head.clone(), body }).unwrap().to_vec();
@@ -53,7 +53,7 @@ fn all_kinds_of_bodies_come_back() {
 }
 
 #[test]
-fn only_a_body_without_a_checksum_may_change_unseen() {
+fn body_corruption_is_detected_only_with_a_checksum() {
     for (checked, expected) in [(true, Err(FrameError::BodyDamaged)), (false, Ok(received(b"h", b"bodi")))] {
         let mut wire = encode_whole(&received(b"h", b"body"), checked).unwrap();
         let last = wire.len() - 1;
@@ -68,19 +68,18 @@ fn every_flipped_bit_is_noticed() {
     for bit in 0..whole.len() * 8 {
         let mut damaged = whole.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        assert!(decode_whole(&damaged).is_err(), "bit {bit} flipped unseen");
+        assert!(decode_whole(&damaged).is_err(), "flip of bit {bit} undetected");
     }
     for length in 0..whole.len() {
-        assert!(decode_whole(&whole[..length]).is_err(), "cut to {length} bytes unseen");
+        assert!(decode_whole(&whole[..length]).is_err(), "truncation to {length} bytes undetected");
     }
     assert!(decode_whole(&[&whole[..], b"x"].concat()).is_err());
 }
 
-/// A peer that computes its checksums right but asks for the moon is refused before anything is
-/// allocated.
+/// An oversized length with a valid checksum is refused before anything is allocated.
 #[test]
 fn lengths_beyond_the_limits_are_refused_on_both_sides() {
-    let mut prefix = encode_prefix(&Frame { head: Bytes::new(), body: Body::<Sealed>::Empty }).unwrap();
+    let mut prefix = encode_prefix(&Frame { head: Bytes::new(), body: Body::<TestExtent>::Empty }).unwrap();
     let seal = |prefix: &mut [u8; 24]| {
         let crc = crc32c(&prefix[..20]);
         prefix[20..].copy_from_slice(&crc.to_le_bytes());
@@ -94,16 +93,17 @@ fn lengths_beyond_the_limits_are_refused_on_both_sides() {
     assert_eq!(decode_prefix(&prefix), Err(FrameError::BodyTooLong { bytes: u64::from(u32::MAX) }));
 
     let long = Bytes::from(vec![0; FRAME_HEAD_BYTES_MAX + 1]);
-    let too_long = encode(&Frame { head: long, body: Body::<Sealed>::Empty });
+    let too_long = encode(&Frame { head: long, body: Body::<TestExtent>::Empty });
     assert_eq!(too_long, Err(FrameError::HeadTooLong { bytes: 1_048_577 }));
-    let too_long = encode(&Frame { head: Bytes::new(), body: Body::Extent(Sealed(1 << 40)) });
+    let too_long = encode(&Frame { head: Bytes::new(), body: Body::Extent(TestExtent(1 << 40)) });
     assert_eq!(too_long, Err(FrameError::BodyTooLong { bytes: 1 << 40 }));
 }
 
 #[test]
-fn strangers_are_told_apart_from_damage() {
+fn unknown_magic_version_and_flags_have_distinct_errors() {
     let seal = |at: usize, byte: u8| {
-        let mut prefix = encode_prefix(&Frame { head: Bytes::new(), body: Body::<Sealed>::Empty }).unwrap();
+        let mut prefix =
+            encode_prefix(&Frame { head: Bytes::new(), body: Body::<TestExtent>::Empty }).unwrap();
         prefix[at] = byte;
         let crc = crc32c(&prefix[..20]);
         prefix[20..].copy_from_slice(&crc.to_le_bytes());
@@ -116,16 +116,16 @@ fn strangers_are_told_apart_from_damage() {
 }
 
 #[test]
-fn rubbish_never_passes_and_never_panics() {
-    let mut dice = stream(1, "rubbish frames", 0, 0);
+fn corrupt_frames_are_rejected_without_panic() {
+    let mut rng = stream(1, "rubbish frames", 0, 0);
     let whole = encode_whole(&received(&[7; 40], &[9; 100]), true).unwrap();
     for _ in 0..20_000 {
         let mut bytes = whole.clone();
-        for _ in 0..dice.between(1, 4) {
-            let at = dice.below(bytes.len() as u64) as usize;
-            bytes[at] = bytes[at].wrapping_add(dice.between(1, 255) as u8);
+        for _ in 0..rng.between(1, 4) {
+            let at = rng.below(bytes.len() as u64) as usize;
+            bytes[at] = bytes[at].wrapping_add(rng.between(1, 255) as u8);
         }
-        bytes.truncate(dice.between(0, 2 * bytes.len() as u64) as usize);
+        bytes.truncate(rng.between(0, 2 * bytes.len() as u64) as usize);
         if bytes != whole {
             assert!(decode_whole(&bytes).is_err(), "accepted {}", hex(&bytes));
         }

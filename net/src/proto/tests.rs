@@ -1,5 +1,5 @@
-//! The bytes of messages on the wire, pinned: an older build reads them, or a newer one did not keep
-//! its word. One message of each service, and a line of a log.
+//! Pins the wire encoding of one message per service and of a log record, so that older builds can still read
+//! them.
 
 use super::{chunk, cluster, log, metadata, namespace, raft, rpc};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ fn mkdir() -> namespace::Op {
 }
 
 #[test]
-fn a_metadata_request() {
+fn mutate_request_encoding_is_stable() {
     let request = metadata::MutateRequest {
         session: 7,
         sequence: 300,
@@ -39,7 +39,7 @@ fn a_metadata_request() {
 }
 
 #[test]
-fn a_metadata_reply() {
+fn mutate_reply_encoding_is_stable() {
     let attr = namespace::Attr {
         inode: 0x0052_5000_0000_0001,
         kind: namespace::FileKind::Regular as i32,
@@ -65,7 +65,7 @@ fn a_metadata_reply() {
 }
 
 #[test]
-fn a_raft_message() {
+fn raft_message_encoding_is_stable() {
     let message = raft::RaftMessage {
         group: 1,
         source: 2,
@@ -79,13 +79,13 @@ fn a_raft_message() {
 }
 
 #[test]
-fn an_operators_reply() {
+fn join_replica_reply_encoding_is_stable() {
     let reply = cluster::JoinReplicaReply { replica: 4, index: 1_000 };
     assert_eq!(hex(&reply), "080410e807");
 }
 
 #[test]
-fn a_part_on_its_way() {
+fn put_part_request_encoding_is_stable() {
     let request = chunk::PutPartRequest {
         server: 3,
         slice: 0x0052_5000_0000_0001,
@@ -99,7 +99,7 @@ fn a_part_on_its_way() {
 }
 
 #[test]
-fn a_line_of_a_log() {
+fn log_record_encoding_is_stable() {
     let mutate = log::MutateCommand {
         session: 7,
         sequence: 300,
@@ -123,7 +123,7 @@ fn a_line_of_a_log() {
 }
 
 #[test]
-fn hellos_and_refusals() {
+fn hello_and_status_encodings_are_stable() {
     let hello =
         rpc::Hello { version_oldest: 1, version_newest: 2, build: "0.1.0".into(), ..rpc::Hello::default() };
     assert_eq!(hex(&hello), "080110021a05302e312e30");
@@ -137,9 +137,9 @@ fn hellos_and_refusals() {
     assert_eq!(hex(&detail), "080212026e6f1a0773323a39343231");
 }
 
-/// A field that a newer build added is passed over, not stumbled upon.
+/// Fields added by a newer build must not cause errors.
 #[test]
-fn unknown_fields_are_passed_over() {
+fn unknown_fields_are_ignored() {
     let mut bytes = cluster::JoinReplicaReply { replica: 4, index: 9 }.encode_to_vec();
     bytes.extend_from_slice(&[0xfa, 0x01, 0x03, b'n', b'e', b'w']);
     let read = cluster::JoinReplicaReply::decode(&bytes[..]);

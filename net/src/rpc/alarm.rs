@@ -1,5 +1,5 @@
-//! A timer that is armed for the earliest thing due and, where that goes away, rings for nothing
-//! rather than being set anew: what is due changes with every call, timers cost more than a look.
+//! A timer for the earliest deadline. If that deadline goes away, the timer fires spuriously instead of being
+//! reset: deadlines change with every call, and a reset costs more than a check.
 
 use mooseng_core::time::Instant;
 use std::future::Future;
@@ -16,8 +16,8 @@ impl<F: Future<Output = ()>> Alarm<F> {
         Self { armed_for: Instant::MAX, sleep: None }
     }
 
-    /// Is it time to look at what is due? If not, the task is woken at `due` at the latest.
-    pub(super) fn rings(
+    /// Returns true if the timer has fired. Otherwise the task is woken no later than `due`.
+    pub(super) fn poll_due(
         &mut self,
         due: Instant,
         sleep_until: impl FnOnce(Instant) -> F,

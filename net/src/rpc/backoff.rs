@@ -1,7 +1,6 @@
-//! How long to wait before trying again, and how often trying again is allowed at all. Time and
-//! chance are arguments.
+//! Exponential backoff and retry budgets. The caller supplies time and randomness.
 
-use mooseng_core::chance::Dice;
+use mooseng_core::random::Rng;
 use std::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,22 +16,22 @@ impl Default for BackoffConfig {
 }
 
 impl BackoffConfig {
-    /// The wait after the `failures`-th failure in a row (from 1): doubling up to the most, and of
-    /// that a random half to whole, so that those who failed together do not return together.
-    pub fn wait(&self, failures: u32, dice: &mut impl Dice) -> Duration {
+    /// The delay after `failures` consecutive failures (at least 1). It doubles up to `max` and is jittered
+    /// to 50-100%, so that callers that failed together do not retry together.
+    pub fn wait(&self, failures: u32, rng: &mut impl Rng) -> Duration {
         assert!(failures > 0, "nothing has failed");
         let doublings = (failures - 1).min(20);
         let whole = self.first.saturating_mul(1 << doublings).min(self.max);
         let nanos = u64::try_from(whole.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(dice.between(nanos / 2, nanos))
+        Duration::from_nanos(rng.between(nanos / 2, nanos))
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RetryConfig {
-    /// Retries that may be made at once, before any first try has earned one.
+    /// Bucket size: the max burst of retries.
     pub tokens_max: u32,
-    /// How many first tries earn one retry.
+    /// Number of first attempts that earn one retry.
     pub tries_per_token: u32,
 }
 
@@ -42,65 +41,64 @@ impl Default for RetryConfig {
     }
 }
 
-/// A retry budget: a bucket of tokens that first tries fill and retries empty. When everything
-/// fails, retries add a bounded share to the load instead of multiplying it.
+/// A token bucket that first attempts fill and retries drain. When everything fails, retries add a bounded
+/// share to the load instead of multiplying it.
 #[derive(Clone, Debug)]
 pub struct RetryBudget {
     config: RetryConfig,
-    /// In parts of a token, `tries_per_token` to one.
-    parts: u64,
+    /// The balance, in units of 1/`tries_per_token` tokens.
+    credits: u64,
 }
 
 impl RetryBudget {
-    /// A full one.
+    /// Creates a full bucket.
     pub fn new(config: RetryConfig) -> Self {
-        assert!(config.tries_per_token > 0, "no first try would ever earn a retry");
-        Self { config, parts: u64::from(config.tokens_max) * u64::from(config.tries_per_token) }
+        assert!(config.tries_per_token > 0, "tries_per_token must be positive");
+        Self { config, credits: u64::from(config.tokens_max) * u64::from(config.tries_per_token) }
     }
 
-    /// Something is tried for the first time.
+    /// Records a first attempt.
     pub fn tried(&mut self) {
-        let most = u64::from(self.config.tokens_max) * u64::from(self.config.tries_per_token);
-        self.parts = (self.parts + 1).min(most);
+        let max = u64::from(self.config.tokens_max) * u64::from(self.config.tries_per_token);
+        self.credits = (self.credits + 1).min(max);
     }
 
     /// Is at most a quarter of the tokens left?
     pub fn is_low(&self) -> bool {
-        self.parts * 4 <= u64::from(self.config.tokens_max) * u64::from(self.config.tries_per_token)
+        self.credits * 4 <= u64::from(self.config.tokens_max) * u64::from(self.config.tries_per_token)
     }
 
-    /// Something failed and is to be tried again. Without a token that has to wait longer than it
-    /// otherwise would.
+    /// Takes a token for a retry. If none is left, the caller must delay the retry longer.
     pub fn spend(&mut self) -> Spent {
-        match self.parts.checked_sub(u64::from(self.config.tries_per_token)) {
+        match self.credits.checked_sub(u64::from(self.config.tries_per_token)) {
             None => Spent::Nothing,
             Some(left) => {
-                self.parts = left;
+                self.credits = left;
                 Spent::Token
             }
         }
     }
 }
 
-/// What a retry has cost.
+/// Whether a retry got a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Spent {
     Token,
-    /// None was left.
+    /// The bucket was empty.
     Nothing,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::chance::stream;
+    use mooseng_core::random::stream;
 
     #[test]
-    fn waits_double_up_to_the_most_and_are_spread() {
+    fn delays_double_up_to_the_max_with_jitter() {
         let config = BackoffConfig { first: Duration::from_millis(10), max: Duration::from_millis(100) };
-        let mut dice = stream(1, "backoff", 0, 0);
+        let mut rng = stream(1, "backoff", 0, 0);
         for (failures, whole) in [(1, 10), (2, 20), (3, 40), (4, 80), (5, 100), (6, 100), (u32::MAX, 100)] {
-            let waits: Vec<u128> = (0..50).map(|_| config.wait(failures, &mut dice).as_micros()).collect();
+            let waits: Vec<u128> = (0..50).map(|_| config.wait(failures, &mut rng).as_micros()).collect();
             assert!(
                 waits.iter().all(|wait| (whole * 500..=whole * 1_000).contains(wait)),
                 "{failures}: {waits:?}"

@@ -1,10 +1,10 @@
-//! The circuit breaker of one peer: after so many failures in a row calls are refused at once, and
-//! now and then one is let through to see whether the peer is back. Knows no clock and no peer.
+//! A per-peer circuit breaker. After `failures_max` consecutive failures, calls fail immediately, except for
+//! an occasional probe that checks whether the peer is back. The caller supplies the time.
 //!
 //! ```text
-//!            failures_max in a row                     rest is over
-//!  CLOSED --------------------------> OPEN (rests) --------------------> HALF OPEN (one probe)
-//!    ^                                  ^       it fails: a longer rest     |     |
+//!            failures_max in a row                    cooldown ends
+//!  CLOSED --------------------------> OPEN (waits) --------------------> HALF OPEN (one probe)
+//!    ^                                  ^     it fails: longer cooldown     |     |
 //!    |                                  +-----------------------------------+     |
 //!    +---------------------------------------- it succeeds ------------------------+
 //! ```
@@ -15,94 +15,100 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BreakerConfig {
     pub failures_max: u32,
-    pub rest_first: Duration,
-    pub rest_max: Duration,
+    pub cooldown_first: Duration,
+    pub cooldown_max: Duration,
 }
 
 impl Default for BreakerConfig {
     fn default() -> Self {
-        Self { failures_max: 8, rest_first: Duration::from_millis(50), rest_max: Duration::from_millis(500) }
+        Self {
+            failures_max: 8,
+            cooldown_first: Duration::from_millis(50),
+            cooldown_max: Duration::from_millis(500),
+        }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
+enum BreakerState {
     Closed {
         failures: u32,
     },
     Open {
         until: Instant,
-        rest: Duration,
+        cooldown: Duration,
     },
-    /// A probe is under way. One that nobody hears of again is followed by another.
+    /// A probe is in flight. If its result never arrives, another is allowed at `next_probe`.
     HalfOpen {
         next_probe: Instant,
-        rest: Duration,
+        cooldown: Duration,
     },
 }
 
 #[derive(Clone, Debug)]
 pub struct Breaker {
     config: BreakerConfig,
-    state: State,
+    state: BreakerState,
 }
 
-/// What a failure did.
+/// The effect of a failure on the breaker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum FailureEffect {
     Counted,
     Opened,
 }
 
 impl Breaker {
     pub fn new(config: BreakerConfig) -> Self {
-        assert!(config.failures_max > 0, "a breaker that no failure closes");
-        Self { config, state: State::Closed { failures: 0 } }
+        assert!(config.failures_max > 0, "failures_max must be positive");
+        Self { config, state: BreakerState::Closed { failures: 0 } }
     }
 
-    /// May a call be made? If not: until when it is no use asking.
+    /// Admits a call, or returns the earliest time at which one will be admitted.
     pub fn admit(&mut self, now: Instant) -> Result<(), Instant> {
-        let (due, rest) = match self.state {
-            State::Closed { .. } => return Ok(()),
-            State::Open { until, rest } => (until, rest),
-            State::HalfOpen { next_probe, rest } => (next_probe, rest),
+        let (due, cooldown) = match self.state {
+            BreakerState::Closed { .. } => return Ok(()),
+            BreakerState::Open { until, cooldown } => (until, cooldown),
+            BreakerState::HalfOpen { next_probe, cooldown } => (next_probe, cooldown),
         };
         if now < due {
             return Err(due);
         }
-        self.state = State::HalfOpen { next_probe: now + rest, rest };
+        self.state = BreakerState::HalfOpen { next_probe: now + cooldown, cooldown };
         Ok(())
     }
 
-    /// Is a probe under way?
+    /// Is a probe in flight?
     pub fn is_half_open(&self) -> bool {
-        matches!(self.state, State::HalfOpen { .. })
+        matches!(self.state, BreakerState::HalfOpen { .. })
     }
 
     fn is_closed(&self) -> bool {
-        matches!(self.state, State::Closed { .. })
+        matches!(self.state, BreakerState::Closed { .. })
     }
 
-    /// The peer answered something. True if that closed the breaker.
+    /// Records a reply from the peer. Returns true if that closed the breaker.
     pub fn succeeded(&mut self) -> bool {
         let was_open = !self.is_closed();
-        self.state = State::Closed { failures: 0 };
+        self.state = BreakerState::Closed { failures: 0 };
         was_open
     }
 
-    pub fn failed(&mut self, now: Instant) -> Verdict {
-        let rest = match self.state {
-            State::Closed { failures } if failures + 1 < self.config.failures_max => {
-                self.state = State::Closed { failures: failures + 1 };
-                return Verdict::Counted;
+    pub fn failed(&mut self, now: Instant) -> FailureEffect {
+        let cooldown = match self.state {
+            BreakerState::Closed { failures } if failures + 1 < self.config.failures_max => {
+                self.state = BreakerState::Closed { failures: failures + 1 };
+                return FailureEffect::Counted;
             }
-            State::Closed { .. } => self.config.rest_first.min(self.config.rest_max),
-            // A call from before the rest: it says nothing new.
-            State::Open { .. } => return Verdict::Counted,
-            State::HalfOpen { rest, .. } => rest.saturating_mul(2).min(self.config.rest_max),
+            BreakerState::Closed { .. } => self.config.cooldown_first.min(self.config.cooldown_max),
+            // The call started before the cooldown, so its failure adds no information.
+            BreakerState::Open { .. } => return FailureEffect::Counted,
+            BreakerState::HalfOpen { cooldown, .. } => {
+                cooldown.saturating_mul(2).min(self.config.cooldown_max)
+            }
         };
-        self.state = State::Open { until: now + rest, rest };
-        Verdict::Opened
+        self.state = BreakerState::Open { until: now + cooldown, cooldown };
+        FailureEffect::Opened
     }
 }
 
@@ -117,41 +123,41 @@ mod tests {
     fn breaker() -> Breaker {
         Breaker::new(BreakerConfig {
             failures_max: 3,
-            rest_first: Duration::from_millis(100),
-            rest_max: Duration::from_millis(300),
+            cooldown_first: Duration::from_millis(100),
+            cooldown_max: Duration::from_millis(300),
         })
     }
 
     fn fail_thrice(breaker: &mut Breaker) {
-        let verdicts = [(); 3].map(|()| breaker.failed(at(0)));
-        assert_eq!(verdicts, [Verdict::Counted, Verdict::Counted, Verdict::Opened]);
+        let effects = [(); 3].map(|()| breaker.failed(at(0)));
+        assert_eq!(effects, [FailureEffect::Counted, FailureEffect::Counted, FailureEffect::Opened]);
     }
 
     #[test]
-    fn only_failures_in_a_row_open_it() {
+    fn only_consecutive_failures_open_the_breaker() {
         let mut breaker = breaker();
         for _ in 0..5 {
-            assert_eq!(breaker.failed(at(0)), Verdict::Counted);
-            assert_eq!(breaker.failed(at(0)), Verdict::Counted);
+            assert_eq!(breaker.failed(at(0)), FailureEffect::Counted);
+            assert_eq!(breaker.failed(at(0)), FailureEffect::Counted);
             assert!(!breaker.succeeded());
         }
         breaker.failed(at(0));
         breaker.failed(at(0));
-        assert_eq!(breaker.failed(at(0)), Verdict::Opened);
+        assert_eq!(breaker.failed(at(0)), FailureEffect::Opened);
         assert_eq!(breaker.admit(at(99)), Err(at(100)));
     }
 
     #[test]
-    fn one_probe_at_a_time_and_its_word_counts() {
+    fn a_single_probe_closes_or_reopens_the_breaker() {
         let mut breaker = breaker();
         fail_thrice(&mut breaker);
         assert_eq!(breaker.admit(at(100)), Ok(()));
         assert_eq!(breaker.admit(at(150)), Err(at(200)));
-        assert_eq!(breaker.failed(at(160)), Verdict::Opened);
-        // The rest doubles, up to the most.
+        assert_eq!(breaker.failed(at(160)), FailureEffect::Opened);
+        // The cooldown doubles, up to the max.
         assert_eq!(breaker.admit(at(359)), Err(at(360)));
         assert_eq!(breaker.admit(at(360)), Ok(()));
-        assert_eq!(breaker.failed(at(400)), Verdict::Opened);
+        assert_eq!(breaker.failed(at(400)), FailureEffect::Opened);
         assert_eq!(breaker.admit(at(699)), Err(at(700)));
         assert_eq!(breaker.admit(at(700)), Ok(()));
         assert!(breaker.succeeded());
@@ -159,9 +165,9 @@ mod tests {
         assert_eq!(breaker.admit(at(701)), Ok(()));
     }
 
-    /// A probe's caller may stop caring; the breaker must not stay half open for that.
+    /// A cancelled probe must not leave the breaker half open forever.
     #[test]
-    fn a_forgotten_probe_is_followed_by_another() {
+    fn an_abandoned_probe_is_followed_by_another() {
         let mut breaker = breaker();
         fail_thrice(&mut breaker);
         assert_eq!(breaker.admit(at(100)), Ok(()));
@@ -170,10 +176,10 @@ mod tests {
     }
 
     #[test]
-    fn late_failures_do_not_lengthen_a_rest() {
+    fn late_failures_do_not_extend_the_cooldown() {
         let mut breaker = breaker();
         fail_thrice(&mut breaker);
-        assert_eq!(breaker.failed(at(90)), Verdict::Counted);
+        assert_eq!(breaker.failed(at(90)), FailureEffect::Counted);
         assert_eq!(breaker.admit(at(100)), Ok(()));
     }
 }

@@ -1,17 +1,16 @@
-//! A caller's end of one peer. Clones share one connection, which is made when it is first needed,
-//! made again after it was lost, and closed when the last clone is gone. What is decided here is
-//! decided by [`super::table`], [`super::breaker`] and [`super::liveness`]; [`super::link`] moves
-//! the frames.
+//! The caller's handle to one peer. Clones share one connection, which is opened on first use, reopened after
+//! a loss, and closed when the last clone is dropped. The policies are in [`super::table`],
+//! [`super::breaker`] and [`super::liveness`]; [`super::link`] does the I/O.
 
 use super::backoff::BackoffConfig;
-use super::breaker::{Breaker, Verdict};
+use super::breaker::{Breaker, FailureEffect};
 use super::config::ChannelConfig;
 use super::link;
 use super::liveness::Liveness;
 use super::method::{BodyOf, ExtentOf, Method};
 use super::payload::Payload;
 use super::status::{CallError, Code, Status};
-use super::table::{Ending, Table, fits};
+use super::table::{CallResult, CallTable, fits};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Address, Body, Clock, Env, Extent, Received};
@@ -25,41 +24,41 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 pub struct Channel<E: Env> {
-    handle: Arc<Handle<E>>,
+    guard: Arc<ChannelGuard<E>>,
 }
 
 impl<E: Env> Clone for Channel<E> {
     fn clone(&self) -> Self {
-        Self { handle: self.handle.clone() }
+        Self { guard: self.guard.clone() }
     }
 }
 
 impl<E: Env> Channel<E> {
-    /// Nothing is connected before the first call.
+    /// Does not connect until the first call.
     pub fn new(env: &E, address: Address, config: ChannelConfig) -> Self {
-        let state = State {
-            table: Table::new(&config),
+        let state = ChannelState {
+            table: CallTable::new(&config),
             breaker: Breaker::new(config.breaker),
             liveness: Liveness::new(config.liveness),
             sending: false,
-            link: Link::Asleep,
+            link: LinkState::Disconnected,
             failures: 0,
             connect_after: Instant::ZERO,
             last_line: String::new(),
-            dice: None,
+            rng: None,
             waker: None,
             closed: false,
         };
-        let shared = Shared { env: env.clone(), address, config, state: Mutex::new(state) };
-        Self { handle: Arc::new(Handle { shared: Arc::new(shared) }) }
+        let shared = ChannelInner { env: env.clone(), address, config, state: Mutex::new(state) };
+        Self { guard: Arc::new(ChannelGuard { shared: Arc::new(shared) }) }
     }
 
     pub fn address(&self) -> &Address {
-        &self.handle.shared.address
+        &self.guard.shared.address
     }
 
-    /// Calls a method; the answer's head is its message. The deadline travels with the call.
-    /// Dropping the future takes the call back: the server drops what it does for it.
+    /// Calls a method and returns the reply's message and body. The deadline is sent with the call. Dropping
+    /// the future cancels the call, and the server aborts its handler.
     pub async fn call(
         &self,
         method: &'static Method,
@@ -70,7 +69,7 @@ impl<E: Env> Channel<E> {
         self.begin(method, Payload::from_bytes(&message), body, deadline)?.await
     }
 
-    /// As [`Channel::call`], with messages of their own types.
+    /// Like [`Channel::call`], with typed messages.
     pub async fn call_message<M: Message, R: Message + Default>(
         &self,
         method: &'static Method,
@@ -78,26 +77,26 @@ impl<E: Env> Channel<E> {
         body: BodyOf<E>,
         deadline: Instant,
     ) -> Result<(R, Bytes), CallError> {
-        let answer = self.begin(method, Payload::of(request), body, deadline)?.await?;
-        // It was carried out, but what came of it cannot be read.
-        let reply = R::decode(answer.head)
-            .map_err(|error| CallError::Lost(format!("{}: the reply: {error}", method.name)))?;
-        Ok((reply, answer.body))
+        let received = self.begin(method, Payload::of(request), body, deadline)?.await?;
+        // The call was executed, but its reply cannot be decoded.
+        let reply = R::decode(received.head)
+            .map_err(|error| CallError::Lost(format!("{}: malformed reply: {error}", method.name)))?;
+        Ok((reply, received.body))
     }
 
-    /// Sends a one-way message. It may be lost, and is if the queue is full.
+    /// Sends a one-way message, best effort. It is dropped if the queue is full.
     pub fn notify(&self, method: &'static Method, message: Bytes) -> Result<(), CallError> {
-        self.tell(method, Payload::from_bytes(&message))
+        self.send_one_way(method, Payload::from_bytes(&message))
     }
 
-    /// As [`Channel::notify`], with a message of its own type.
+    /// Like [`Channel::notify`], with a typed message.
     pub fn notify_message<M: Message>(&self, method: &'static Method, message: &M) -> Result<(), CallError> {
-        self.tell(method, Payload::of(message))
+        self.send_one_way(method, Payload::of(message))
     }
 
-    fn tell(&self, method: &'static Method, payload: Payload) -> Result<(), CallError> {
-        assert!(method.one_way, "{} is answered: call it", method.name);
-        let shared = &self.handle.shared;
+    fn send_one_way(&self, method: &'static Method, payload: Payload) -> Result<(), CallError> {
+        assert!(method.one_way, "{} is not one-way: use call", method.name);
+        let shared = &self.guard.shared;
         if !fits(&payload, &Body::<ExtentOf<E>>::Empty) {
             return Err(too_large(method));
         }
@@ -106,12 +105,12 @@ impl<E: Env> Channel<E> {
         }
         let now = shared.env.clock().now();
         let mut state = shared.lock();
-        // Over a connection that stands it goes whatever became of calls; it waits for no answer.
+        // On an open connection, one-way messages bypass the breaker: they wait for no reply.
         if !state.is_connected() {
             shared.admit(&mut state, now)?;
         }
         state.table.notify(method.number, payload)?;
-        shared.rouse(state);
+        shared.wake_link(state);
         Ok(())
     }
 
@@ -121,9 +120,9 @@ impl<E: Env> Channel<E> {
         payload: Payload,
         body: BodyOf<E>,
         deadline: Instant,
-    ) -> Result<Ticket<E>, CallError> {
-        assert!(!method.one_way, "{} is never answered: notify it", method.name);
-        let shared = &self.handle.shared;
+    ) -> Result<CallFuture<E>, CallError> {
+        assert!(!method.one_way, "{} is one-way: use notify", method.name);
+        let shared = &self.guard.shared;
         if !fits(&payload, &body) {
             return Err(too_large(method));
         }
@@ -133,9 +132,9 @@ impl<E: Env> Channel<E> {
         }
         let mut state = shared.lock();
         shared.admit(&mut state, now)?;
-        let (number, ending) = state.table.begin(method.number, payload, body, deadline)?;
-        shared.rouse(state);
-        Ok(Ticket { handle: self.handle.clone(), number, ending, over: false })
+        let (number, result) = state.table.begin(method.number, payload, body, deadline)?;
+        shared.wake_link(state);
+        Ok(CallFuture { guard: self.guard.clone(), number, result, done: false })
     }
 }
 
@@ -143,12 +142,12 @@ fn too_large(method: &Method) -> CallError {
     CallError::Status(Status::new(Code::Invalid, format!("{}: the message is too large", method.name)))
 }
 
-/// What the clones of a channel share; the link lives while it does.
-pub(super) struct Handle<E: Env> {
-    shared: Arc<Shared<E>>,
+/// Shared by the clones of a channel. Dropping it closes the link.
+pub(super) struct ChannelGuard<E: Env> {
+    shared: Arc<ChannelInner<E>>,
 }
 
-impl<E: Env> Drop for Handle<E> {
+impl<E: Env> Drop for ChannelGuard<E> {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.closed = true;
@@ -159,46 +158,45 @@ impl<E: Env> Drop for Handle<E> {
     }
 }
 
-pub(super) struct Shared<E: Env> {
+pub(super) struct ChannelInner<E: Env> {
     pub(super) env: E,
     pub(super) address: Address,
     pub(super) config: ChannelConfig,
-    state: Mutex<State<ExtentOf<E>>>,
+    state: Mutex<ChannelState<ExtentOf<E>>>,
 }
 
-pub(super) struct State<X> {
-    pub(super) table: Table<X>,
+pub(super) struct ChannelState<X> {
+    pub(super) table: CallTable<X>,
     breaker: Breaker,
     pub(super) liveness: Liveness,
-    /// A frame is being handed to the connection, which may hold it back.
+    /// A send is in progress and may be blocked.
     pub(super) sending: bool,
-    link: Link,
-    /// Connections that failed, or were never made, since the peer last answered.
+    link: LinkState,
+    /// Failed connections and connection attempts since the peer last replied.
     failures: u32,
     pub(super) connect_after: Instant,
-    /// The last line an operator was told about this peer, so as not to repeat it.
+    /// The last line logged about this peer, to suppress repeats.
     last_line: String,
-    dice: Option<ChaCha8Rng>,
-    /// Of the link's task.
+    rng: Option<ChaCha8Rng>,
+    /// Wakes the link's task.
     waker: Option<Waker>,
     pub(super) closed: bool,
 }
 
-/// What becomes of the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Link {
-    /// There is none, and no task that makes one.
-    Asleep,
+enum LinkState {
+    /// No connection and no link task.
+    Disconnected,
     Connecting,
     Connected,
 }
 
-impl<X: Extent> State<X> {
+impl<X: Extent> ChannelState<X> {
     fn is_connected(&self) -> bool {
-        self.link == Link::Connected
+        self.link == LinkState::Connected
     }
 
-    /// The link's task waits for whatever changes the state.
+    /// Registers the link's task to be woken when the state changes.
     pub(super) fn register(&mut self, context: &Context<'_>) {
         match &self.waker {
             Some(waker) if waker.will_wake(context.waker()) => {}
@@ -206,14 +204,14 @@ impl<X: Extent> State<X> {
         }
     }
 
-    /// The peer has answered a call or a ping. A hello is no such sign: a server that falls over
-    /// whenever it is asked something says hello before.
+    /// Records a reply to a call or a ping. A hello does not count: a server that crashes on every request
+    /// still completes the handshake.
     pub(super) fn succeeded(&mut self, now: Instant) {
-        self.liveness.heard();
-        // What it has not answered or taken yet may be all that it ever leaves behind: the silence
-        // begins anew. A peer that is merely slow answers the ping.
-        if self.sending || self.table.expects_answers() {
-            self.liveness.spoke(now);
+        self.liveness.on_receive();
+        // The peer may die with calls or a send still outstanding, so restart the silence timer. A peer that
+        // is only slow replies to the ping.
+        if self.sending || self.table.expects_replies() {
+            self.liveness.on_send(now);
         }
         self.failures = 0;
         if self.breaker.succeeded() {
@@ -222,32 +220,32 @@ impl<X: Extent> State<X> {
     }
 
     pub(super) fn failed(&mut self, now: Instant) {
-        if self.breaker.failed(now) == Verdict::Opened {
+        if self.breaker.failed(now) == FailureEffect::Opened {
             probe!("rpc breaker opened");
         }
     }
 }
 
-impl<E: Env> Shared<E> {
-    /// No code panics while it holds this lock; if one did, the state would still be sound.
-    pub(super) fn lock(&self) -> MutexGuard<'_, State<ExtentOf<E>>> {
+impl<E: Env> ChannelInner<E> {
+    /// Ignores poisoning: no code panics under this lock, and the state would stay consistent if it did.
+    pub(super) fn lock(&self) -> MutexGuard<'_, ChannelState<ExtentOf<E>>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn admit(&self, state: &mut State<ExtentOf<E>>, now: Instant) -> Result<(), CallError> {
+    fn admit(&self, state: &mut ChannelState<ExtentOf<E>>, now: Instant) -> Result<(), CallError> {
         state.breaker.admit(now).map_err(|until| {
-            let rest = until.since(now);
+            let cooldown = until.since(now);
             CallError::Unreachable(format!(
-                "{}: it keeps failing and is left alone for {rest:?}",
+                "{}: repeated failures; next attempt in {cooldown:?}",
                 self.address
             ))
         })
     }
 
-    /// Something is queued: wakes the link, or makes one.
-    fn rouse(self: &Arc<Self>, mut state: MutexGuard<'_, State<ExtentOf<E>>>) {
-        if state.link == Link::Asleep {
-            state.link = Link::Connecting;
+    /// Wakes the link's task after a frame was queued, or spawns it.
+    fn wake_link(self: &Arc<Self>, mut state: MutexGuard<'_, ChannelState<ExtentOf<E>>>) {
+        if state.link == LinkState::Disconnected {
+            state.link = LinkState::Connecting;
             drop(state);
             self.env.spawn("rpc link", link::run(self.clone()));
         } else if let Some(waker) = state.waker.take() {
@@ -256,21 +254,21 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// The hellos were exchanged.
+    /// Records a completed handshake.
     pub(super) fn connected(&self) {
         let mut state = self.lock();
-        assert_eq!(state.link, Link::Connecting, "a channel has one link");
-        state.link = Link::Connected;
+        assert_eq!(state.link, LinkState::Connecting, "a channel has one link");
+        state.link = LinkState::Connected;
         state.last_line.clear();
     }
 
-    /// The link is over; the next call makes another. `line`: what an operator should hear.
-    pub(super) fn disconnected(&self, why: &str, line: bool) {
+    /// Records the end of the link; the next call reconnects. Logs `why` if `log` is set.
+    pub(super) fn disconnected(&self, why: &str, log: bool) {
         let now = self.env.clock().now();
         let mut state = self.lock();
         let never_connected = !state.is_connected();
-        let calls_failed = state.table.lose(&format!("{}: {why}", self.address));
-        state.link = Link::Asleep;
+        let calls_failed = state.table.fail_all(&format!("{}: {why}", self.address));
+        state.link = LinkState::Disconnected;
         state.waker = None;
         state.liveness = Liveness::new(self.config.liveness);
         state.sending = false;
@@ -280,7 +278,7 @@ impl<E: Env> Shared<E> {
             state.connect_after = now + wait;
             state.failed(now);
         }
-        if line && state.last_line != why {
+        if log && state.last_line != why {
             state.last_line = why.to_owned();
             drop(state);
             self.env.note(mooseng_core::event::Event::Note(format!("{}: {why}", self.address)));
@@ -288,12 +286,12 @@ impl<E: Env> Shared<E> {
     }
 
     fn abandon(&self, number: u64) {
-        // Telling is a courtesy: the deadline ends the call at the server too.
-        let tell = !self.env.buggify("rpc-cancel-not-sent");
+        // Sending the cancel is optional: the server also aborts the call at its deadline.
+        let send_cancel = !self.env.buggify("rpc-cancel-not-sent");
         let mut state = self.lock();
-        let mut sends = state.table.abandon(number, tell);
-        // It may have been the probe. Of several calls that end together when one is refused, none would ever find
-        // out that the peer is back.
+        let mut sends = state.table.abandon(number, send_cancel);
+        // This call may have been the breaker's probe, so ping instead. Otherwise a batch of calls that are
+        // all cancelled when one is refused would never detect that the peer is back.
         if plant!("cancelled-probe-not-replaced", state.breaker.is_half_open(), false) {
             probe!("rpc ping in place of a cancelled probe");
             state.table.ping();
@@ -309,42 +307,42 @@ impl<E: Env> Shared<E> {
     }
 }
 
-impl<X: Extent> State<X> {
+impl<X: Extent> ChannelState<X> {
     fn wait<E: Env>(&mut self, env: &E, address: &Address, backoff: BackoffConfig) -> std::time::Duration {
         let key = u64::from(mooseng_core::checksum::crc32c(address.as_str().as_bytes()));
-        let dice = self.dice.get_or_insert_with(|| env.rng("rpc backoff", key));
-        backoff.wait(self.failures, dice)
+        let rng = self.rng.get_or_insert_with(|| env.rng("rpc backoff", key));
+        backoff.wait(self.failures, rng)
     }
 }
 
-/// A call under way.
-struct Ticket<E: Env> {
-    /// A channel lives while one of its calls does.
-    handle: Arc<Handle<E>>,
+/// A call in flight. Dropping it cancels the call.
+struct CallFuture<E: Env> {
+    /// Keeps the channel open during the call.
+    guard: Arc<ChannelGuard<E>>,
     number: u64,
-    ending: oneshot::Receiver<Ending>,
-    over: bool,
+    result: oneshot::Receiver<CallResult>,
+    done: bool,
 }
 
-impl<E: Env> Future for Ticket<E> {
-    type Output = Ending;
+impl<E: Env> Future for CallFuture<E> {
+    type Output = CallResult;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Ending> {
-        match Pin::new(&mut self.ending).poll(context) {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
+        match Pin::new(&mut self.result).poll(context) {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(ending) => {
-                self.over = true;
+            Poll::Ready(result) => {
+                self.done = true;
                 let gone = || CallError::Lost("the caller's side is shutting down".to_owned());
-                Poll::Ready(ending.unwrap_or_else(|oneshot::Canceled| Err(gone())))
+                Poll::Ready(result.unwrap_or_else(|oneshot::Canceled| Err(gone())))
             }
         }
     }
 }
 
-impl<E: Env> Drop for Ticket<E> {
+impl<E: Env> Drop for CallFuture<E> {
     fn drop(&mut self) {
-        if !self.over {
-            self.handle.shared.abandon(self.number);
+        if !self.done {
+            self.guard.shared.abandon(self.number);
         }
     }
 }

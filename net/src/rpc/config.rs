@@ -1,4 +1,4 @@
-//! The limits of both sides, and what they are if nobody says otherwise.
+//! Limits and timeouts of callers and servers, with their defaults.
 
 use super::backoff::BackoffConfig;
 use super::breaker::BreakerConfig;
@@ -7,24 +7,24 @@ use super::liveness::LivenessConfig;
 use mooseng_core::id::ClusterId;
 use std::time::Duration;
 
-/// The caller's side of one peer.
+/// A caller's settings for one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChannelConfig {
     pub versions: Versions,
-    /// Servers of another cluster are strangers; `None`: none are.
+    /// Servers of another cluster are rejected; `None` accepts any.
     pub cluster: Option<ClusterId>,
-    /// The caller is a server of the cluster itself: see [`Share`].
+    /// The caller is a server of the cluster itself: see [`Quota`].
     pub control: bool,
     /// This build, for the peer's log.
     pub build: &'static str,
-    /// For connecting and the hello, together.
+    /// Timeout for connecting, including the handshake.
     pub connect_max: Duration,
     pub liveness: LivenessConfig,
     pub backoff: BackoffConfig,
     pub breaker: BreakerConfig,
-    /// Calls waiting for an answer.
+    /// Max calls waiting for a reply.
     pub calls_max: usize,
-    /// Frames waiting to be sent, and their bytes.
+    /// Max frames and bytes in the send queue.
     pub queue_frames_max: usize,
     pub queue_bytes_max: usize,
 }
@@ -47,38 +47,38 @@ impl Default for ChannelConfig {
     }
 }
 
-/// The room that a server has for one kind of callers.
+/// A server's limits for one kind of caller: clients or other servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Share {
+pub struct Quota {
     pub connections_max: usize,
-    /// Calls being carried out, of one connection (one-way calls apart) and of all.
+    /// Max calls in flight, per connection and in total. One-way calls are counted separately.
     pub connection_calls_max: usize,
     pub calls_max: usize,
-    /// One-way calls being carried out, of all.
-    pub notices_max: usize,
-    /// Bytes of the requests of all.
+    /// Max one-way calls in flight, in total.
+    pub one_way_max: usize,
+    /// Max total bytes of the requests in flight.
     pub bytes_max: usize,
 }
 
-/// The server's side.
+/// A server's settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerConfig {
     pub versions: Versions,
-    /// Callers of another cluster are strangers.
+    /// Callers from another cluster are rejected.
     pub cluster: Option<ClusterId>,
     pub build: &'static str,
-    pub clients: Share,
-    /// For the servers of the cluster among themselves.
-    pub control: Share,
-    /// Connections that have not said hello yet.
-    pub greetings_max: usize,
-    /// No call may take longer, whatever its caller says.
+    pub clients: Quota,
+    /// The quota for other servers of the cluster.
+    pub control: Quota,
+    /// Extra connections allowed for peers that have not completed the handshake.
+    pub handshakes_max: usize,
+    /// Caps the deadline of every call.
     pub deadline_max: Duration,
-    /// For the peer's hello.
+    /// Timeout for the handshake.
     pub hello_max: Duration,
-    /// A connection that says nothing for this long is closed.
+    /// A connection that receives nothing for this long is closed.
     pub idle_max: Duration,
-    /// For calls under way when the server stops.
+    /// Time allowed for calls in flight to finish when the server stops.
     pub drain_max: Duration,
 }
 
@@ -88,21 +88,21 @@ impl Default for ServerConfig {
             versions: Versions::default(),
             cluster: None,
             build: env!("CARGO_PKG_VERSION"),
-            clients: Share {
+            clients: Quota {
                 connections_max: 4096,
                 connection_calls_max: 1024,
                 calls_max: 8192,
-                notices_max: 8192,
+                one_way_max: 8192,
                 bytes_max: 256 << 20,
             },
-            control: Share {
+            control: Quota {
                 connections_max: 1024,
                 connection_calls_max: 1024,
                 calls_max: 8192,
-                notices_max: 8192,
+                one_way_max: 8192,
                 bytes_max: 256 << 20,
             },
-            greetings_max: 256,
+            handshakes_max: 256,
             deadline_max: Duration::from_secs(120),
             hello_max: Duration::from_secs(2),
             idle_max: Duration::from_secs(600),

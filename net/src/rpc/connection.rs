@@ -1,15 +1,14 @@
-//! One connection of a server: reads calls, lets the handler carry them out side by side, sends
-//! each answer when it is there. One task does all of it, in turns; what to do about a frame is
-//! decided by [`super::desk`].
+//! One server connection: reads calls, runs their handlers concurrently, and sends each reply when it is
+//! ready. A single task does all of this; [`super::dispatcher`] decides how to handle each frame.
 
+use super::admission::{Admission, ConnectionSlot};
 use super::alarm::Alarm;
-use super::answers::Answers;
-use super::complaints::Complaints;
 use super::config::ServerConfig;
-use super::desk::{Desk, Task, Wish};
-use super::hello::{self, Introduction};
+use super::dispatcher::{Action, Dispatcher, Task};
+use super::hello::{self, LocalHello};
 use super::method::{ExtentOf, Handler, Reply};
-use super::room::{Rooms, Seat};
+use super::peer_log::PeerLog;
+use super::reply_queue::ReplyQueue;
 use super::status::Status;
 use futures::channel::oneshot;
 use futures::future::{Abortable, Aborted};
@@ -27,26 +26,25 @@ pub(super) struct Connection<E, H> {
     pub(super) peer: Address,
     pub(super) handler: H,
     pub(super) config: ServerConfig,
-    pub(super) rooms: Rooms,
-    pub(super) complaints: Complaints,
+    pub(super) admission: Admission,
+    pub(super) peer_log: PeerLog,
 }
 
-/// Why a connection is over.
-enum End {
-    /// The peer went away, or we have nothing more to do for it.
+enum CloseReason {
+    /// The peer disconnected, or the server closed the connection normally.
     Done,
-    /// The peer sent what no sound caller sends.
-    CutOff(String),
+    /// The peer violated the protocol or failed the handshake.
+    ProtocolError(String),
 }
 
 type Arrival = Result<Option<Received>, NetError>;
 type SenderOf<E> = <<<E as Env>::Net as Net>::Conn as Conn>::Sender;
-/// A call's number and what it came to, unless it was dropped.
-type CarriedOut<E> = (u64, Result<Result<Reply<ExtentOf<E>>, Status>, Aborted>);
+/// A call's number and its result, unless it was aborted.
+type Completion<E> = (u64, Result<Result<Reply<ExtentOf<E>>, Status>, Aborted>);
 
 impl<E: Env, H: Handler<E>> Connection<E, H> {
-    /// Runs until the connection is over. When the other end of `drain` is dropped it takes on
-    /// nothing more and ends with the last call that is under way.
+    /// Serves the connection until it closes. Once the sender of `drain` is dropped, refuses new calls and
+    /// returns after the last call in flight.
     pub(super) async fn run(self, conn: <E::Net as Net>::Conn, drain: oneshot::Receiver<()>) {
         let (mut sender, receiver) = conn.split();
         let receive = |mut receiver: <<E::Net as Net>::Conn as Conn>::Receiver| async move {
@@ -54,91 +52,91 @@ impl<E: Env, H: Handler<E>> Connection<E, H> {
         };
         let mut frames = pin!(unfold(receiver, receive));
         let hello_max = self.config.hello_max;
-        let end = match timeout(&self.env, hello_max, self.meet(&mut sender, frames.as_mut())).await {
-            Ok(Ok((seat, control))) => self.serve(frames, sender, drain, seat, control).await,
+        let end = match timeout(&self.env, hello_max, self.handshake(&mut sender, frames.as_mut())).await {
+            Ok(Ok((slot, control))) => self.serve(frames, sender, drain, slot, control).await,
             Ok(Err(end)) => end,
-            Err(_) => End::CutOff(format!("it did not say hello within {hello_max:?}")),
+            Err(_) => CloseReason::ProtocolError(format!("no handshake within {hello_max:?}")),
         };
-        if let End::CutOff(why) = end {
-            probe!("rpc server cuts off a peer");
-            self.complaints.tell(&self.env, &self.peer, format!("{} was cut off: {why}", self.peer));
+        if let CloseReason::ProtocolError(why) = end {
+            probe!("rpc server disconnects a peer");
+            self.peer_log.log(&self.env, &self.peer, format!("{} was disconnected: {why}", self.peer));
         }
     }
 
-    /// Exchanges hellos, and takes a place among the servers (`true`) or the clients. A stranger, and
-    /// whoever finds no room, is given our hello all the same, so that both sides can say why.
-    async fn meet(
+    /// Exchanges hellos and takes a slot from the server pool (`true`) or the client pool. Our hello is sent
+    /// even if the peer is incompatible or no slot is free, so that both sides can report the reason.
+    async fn handshake(
         &self,
         sender: &mut SenderOf<E>,
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
-    ) -> Result<(Seat, bool), End> {
+    ) -> Result<(ConnectionSlot, bool), CloseReason> {
         let first = match frames.next().await {
             Some(Ok(Some(first))) => first,
-            Some(Err(NetError::Rubbish { what })) => return Err(End::CutOff(what)),
-            Some(Ok(None) | Err(_)) | None => return Err(End::Done),
+            Some(Err(NetError::Malformed { what })) => return Err(CloseReason::ProtocolError(what)),
+            Some(Ok(None) | Err(_)) | None => return Err(CloseReason::Done),
         };
-        let mut ours = Introduction::new(self.config.versions, self.config.cluster, self.config.build);
-        let met = hello::meet(&ours, &first.head);
-        let seat = match &met {
-            Ok(met) => self.rooms.of(met.control).enter(self.env.clock().now()),
+        let mut ours = LocalHello::new(self.config.versions, self.config.cluster, self.config.build);
+        let negotiated = hello::negotiate(&ours, &first.head);
+        let slot = match &negotiated {
+            Ok(negotiated) => self.admission.of(negotiated.control).admit(self.env.clock().now()),
             Err(_) => None,
         };
-        if met.is_ok() && seat.is_none() {
-            ours.refusal = "it has as many connections as it may";
+        if negotiated.is_ok() && slot.is_none() {
+            ours.refusal = "connection limit reached";
         }
-        sender.send(Frame { head: ours.head(), body: Body::Empty }).await.map_err(|_| End::Done)?;
-        let met = met.map_err(End::CutOff)?;
-        Ok((seat.ok_or(End::Done)?, met.control))
+        sender.send(Frame { head: ours.head(), body: Body::Empty }).await.map_err(|_| CloseReason::Done)?;
+        let negotiated = negotiated.map_err(CloseReason::ProtocolError)?;
+        Ok((slot.ok_or(CloseReason::Done)?, negotiated.control))
     }
 
-    /// Calls in, answers out, until the connection is over.
+    /// Reads calls and sends replies until the connection closes.
     async fn serve(
         &self,
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
         sender: SenderOf<E>,
         mut drain: oneshot::Receiver<()>,
-        mut seat: Seat,
+        mut slot: ConnectionSlot,
         control: bool,
-    ) -> End {
+    ) -> CloseReason {
         let clock = self.env.clock();
-        let room = self.rooms.of(control);
-        let mut desk = Desk::new(self.peer.clone(), self.config, room, clock.now());
-        let answers = Answers::new(room.share().connection_calls_max);
-        let mut sending = pin!(send(sender, &answers));
+        let pool = self.admission.of(control);
+        let mut dispatcher = Dispatcher::new(self.peer.clone(), self.config, pool, clock.now());
+        let replies = ReplyQueue::new(pool.quota().connection_calls_max);
+        let mut sending = pin!(send(sender, &replies));
         let mut running = FuturesUnordered::new();
         let mut alarm = Alarm::new();
         poll_fn(|context| {
             loop {
-                if !desk.is_draining() && Pin::new(&mut drain).poll(context).is_ready() {
-                    desk.drain(clock.now());
+                if !dispatcher.is_draining() && Pin::new(&mut drain).poll(context).is_ready() {
+                    dispatcher.drain(clock.now());
                 }
-                // What is done goes first: it makes room.
-                collect::<E>(&mut running, &mut desk, &answers, context);
-                seat.idle(desk.idle_since());
-                if Pin::new(&mut seat.asked_to_leave).poll(context).is_ready() {
-                    return Poll::Ready(End::Done);
+                // Collect finished calls first: that frees capacity.
+                collect::<E>(&mut running, &mut dispatcher, &replies, context);
+                slot.idle(dispatcher.idle_since());
+                if Pin::new(&mut slot.evicted).poll(context).is_ready() {
+                    return Poll::Ready(CloseReason::Done);
                 }
-                while alarm.rings(desk.due(), |due| clock.sleep_until(due), context) {
-                    expire(&mut desk, &answers, clock.now());
-                    if desk.is_over(clock.now(), answers.are_sent()) {
-                        return Poll::Ready(End::Done);
+                while alarm.poll_due(dispatcher.due(), |due| clock.sleep_until(due), context) {
+                    expire(&mut dispatcher, &replies, clock.now());
+                    if dispatcher.should_close(clock.now(), replies.is_flushed()) {
+                        return Poll::Ready(CloseReason::Done);
                     }
                 }
-                let was_full = answers.are_full();
+                let was_full = replies.is_full();
                 if !was_full && let Poll::Ready(arrival) = frames.as_mut().poll_next(context) {
-                    match self.arrived(&mut desk, arrival) {
-                        Ok(Wish::Nothing) => {}
-                        Ok(Wish::Send(frame)) => answers.push(frame),
-                        Ok(Wish::CarryOut(task)) => running.push(carry_out(self.handler.clone(), task)),
+                    match self.on_frame(&mut dispatcher, arrival) {
+                        Ok(Action::Nothing) => {}
+                        Ok(Action::Send(frame)) => replies.push(frame),
+                        Ok(Action::Execute(task)) => running.push(execute(self.handler.clone(), task)),
                         Err(end) => return Poll::Ready(end),
                     }
                     continue;
                 }
                 let gone = sending.as_mut().poll(context).is_ready();
-                if gone || desk.is_over(clock.now(), answers.are_sent()) {
-                    return Poll::Ready(End::Done);
+                if gone || dispatcher.should_close(clock.now(), replies.is_flushed()) {
+                    return Poll::Ready(CloseReason::Done);
                 }
-                if !was_full || answers.are_full() {
+                if !was_full || replies.is_full() {
                     return Poll::Pending;
                 }
             }
@@ -146,56 +144,62 @@ impl<E: Env, H: Handler<E>> Connection<E, H> {
         .await
     }
 
-    fn arrived(&self, desk: &mut Desk, arrival: Option<Arrival>) -> Result<Wish<ExtentOf<E>>, End> {
+    fn on_frame(
+        &self,
+        dispatcher: &mut Dispatcher,
+        arrival: Option<Arrival>,
+    ) -> Result<Action<ExtentOf<E>>, CloseReason> {
         match arrival {
             Some(Ok(Some(received))) => {
-                let crowded = self.env.buggify("rpc-server-overloaded");
-                let vital = |method| self.handler.is_vital(method);
-                desk.arrived(self.env.clock().now(), received, vital, crowded).map_err(End::CutOff)
+                let force_overload = self.env.buggify("rpc-server-overloaded");
+                let high_priority = |method| self.handler.is_high_priority(method);
+                dispatcher
+                    .on_frame(self.env.clock().now(), received, high_priority, force_overload)
+                    .map_err(CloseReason::ProtocolError)
             }
-            Some(Err(NetError::Rubbish { what })) => Err(End::CutOff(what)),
-            Some(Ok(None) | Err(_)) | None => Err(End::Done),
+            Some(Err(NetError::Malformed { what })) => Err(CloseReason::ProtocolError(what)),
+            Some(Ok(None) | Err(_)) | None => Err(CloseReason::Done),
         }
     }
 }
 
-async fn carry_out<E: Env, H: Handler<E>>(handler: H, task: Task) -> CarriedOut<E> {
+async fn execute<E: Env, H: Handler<E>>(handler: H, task: Task) -> Completion<E> {
     let work = handler.handle(task.method, task.incoming);
     (task.number, Abortable::new(work, task.abort).await)
 }
 
-/// Puts the answers of the calls that are done where they are sent from.
+/// Queues the replies of finished calls.
 fn collect<E: Env>(
-    running: &mut FuturesUnordered<impl Future<Output = CarriedOut<E>>>,
-    desk: &mut Desk,
-    answers: &Answers<ExtentOf<E>>,
+    running: &mut FuturesUnordered<impl Future<Output = Completion<E>>>,
+    dispatcher: &mut Dispatcher,
+    replies: &ReplyQueue<ExtentOf<E>>,
     context: &mut Context<'_>,
 ) {
     while let Poll::Ready(Some((number, result))) = running.poll_next_unpin(context) {
-        // A call that was dropped is off the books already.
+        // An aborted call has already left the in-flight table.
         let Ok(result) = result else { continue };
-        if let Some(frame) = desk.carried_out(number, result) {
-            answers.push(frame);
+        if let Some(frame) = dispatcher.complete(number, result) {
+            replies.push(frame);
         }
     }
 }
 
 fn expire<X: mooseng_core::env::Extent>(
-    desk: &mut Desk,
-    answers: &Answers<X>,
+    dispatcher: &mut Dispatcher,
+    replies: &ReplyQueue<X>,
     now: mooseng_core::time::Instant,
 ) {
-    while let Some(wish) = desk.expire(now) {
-        if let Wish::Send(frame) = wish {
-            answers.push(frame);
+    while let Some(action) = dispatcher.expire(now) {
+        if let Action::Send(frame) = action {
+            replies.push(frame);
         }
     }
 }
 
-/// Ends when nothing can be sent any more.
-async fn send<S: FrameSender>(mut sender: S, answers: &Answers<S::Extent>) {
+/// Sends queued frames until a send fails.
+async fn send<S: FrameSender>(mut sender: S, replies: &ReplyQueue<S::Extent>) {
     loop {
-        let frame = answers.next().await;
+        let frame = replies.next().await;
         if sender.send(frame).await.is_err() {
             return;
         }

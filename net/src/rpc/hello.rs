@@ -1,7 +1,7 @@
-//! Which version of the protocol two builds speak with each other. Every build reads every other's
-//! hello; whether they go on is decided here, on both sides by the same rule.
+//! The handshake: negotiates the protocol version and checks the cluster id. Every build can decode every
+//! other build's hello, and both sides apply the same rule.
 
-use super::head::{HEAD_BYTES, Head, Kind};
+use super::header::{HEADER_BYTES, Header, Kind};
 use super::payload::Payload;
 use crate::proto::rpc::Hello;
 use bytes::Bytes;
@@ -9,12 +9,12 @@ use mooseng_core::id::ClusterId;
 use mooseng_core::plant;
 use prost::Message;
 
-/// The newest version of the protocol that this build speaks.
+/// The newest protocol version that this build supports.
 pub const VERSION_NEWEST: u32 = 1;
-/// The oldest one.
+/// The oldest protocol version that this build supports.
 pub const VERSION_OLDEST: u32 = 1;
 
-/// The versions that one side can speak.
+/// An inclusive range of supported protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
     pub oldest: u32,
@@ -27,29 +27,29 @@ impl Default for Versions {
     }
 }
 
-/// What one side says of itself.
+/// The contents of the hello that this side sends.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Introduction {
+pub struct LocalHello {
     pub versions: Versions,
-    /// Whose it is, if it says so.
+    /// The sender's cluster, if specified.
     pub cluster: Option<ClusterId>,
     /// This build, for the peer's log.
     pub build: &'static str,
-    /// It is a server of the cluster that calls.
+    /// The caller is a server of the cluster.
     pub control: bool,
-    /// Why a server does not go on with its caller; empty if it does.
+    /// Why a server rejects its caller; empty if it accepts.
     pub refusal: &'static str,
 }
 
-impl Introduction {
+impl LocalHello {
     pub fn new(versions: Versions, cluster: Option<ClusterId>, build: &'static str) -> Self {
         Self { versions, cluster, build, control: false, refusal: "" }
     }
 
-    /// The head of the frame that says it.
+    /// Encodes the hello, including its RPC header.
     pub(super) fn head(&self) -> Bytes {
         let Self { versions, cluster, build, control, refusal } = self;
-        assert!(versions.oldest <= versions.newest, "no version lies in {versions:?}");
+        assert!(versions.oldest <= versions.newest, "empty version range {versions:?}");
         let hello = Hello {
             version_oldest: versions.oldest,
             version_newest: versions.newest,
@@ -58,34 +58,34 @@ impl Introduction {
             refusal: (*refusal).to_owned(),
             cluster: cluster.map_or(0, |cluster| cluster.0),
         };
-        Payload::of(&hello).into_head(&Head::of(Kind::Hello))
+        Payload::of(&hello).into_head(&Header::of(Kind::Hello))
     }
 }
 
-/// What a peer that speaks our language has said of itself.
+/// The result of a handshake with a compatible peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Met {
-    /// The newest version that both speak.
+pub(super) struct Negotiated {
+    /// The newest version that both sides support.
     pub(super) version: u32,
     pub(super) control: bool,
     pub(super) refusal: String,
 }
 
-/// Reads the first frame of a peer; an error is one line for a person.
-pub(super) fn meet(ours: &Introduction, first: &Bytes) -> Result<Met, String> {
-    let head = Head::decode(first).map_err(|error| format!("it does not speak our protocol: {error}"))?;
-    let message = first.slice(HEAD_BYTES..);
+/// Checks a peer's first frame against our hello. An error is a one-line log message.
+pub(super) fn negotiate(ours: &LocalHello, first: &Bytes) -> Result<Negotiated, String> {
+    let head = Header::decode(first).map_err(|error| format!("not the MooseNG protocol: {error}"))?;
+    let message = first.slice(HEADER_BYTES..);
     if head.kind != Kind::Hello {
-        return Err(format!("it opened with a {:?} instead of a hello", head.kind));
+        return Err(format!("the first frame is {:?}, expected Hello", head.kind));
     }
-    let hello = Hello::decode(message).map_err(|error| format!("its hello does not decode: {error}"))?;
-    let Introduction { versions, cluster, build, .. } = ours;
+    let hello = Hello::decode(message).map_err(|error| format!("malformed hello: {error}"))?;
+    let LocalHello { versions, cluster, build, .. } = ours;
     let version = versions.newest.min(hello.version_newest);
     if version < versions.oldest.max(hello.version_oldest) || hello.version_newest < hello.version_oldest {
         return Err(format!(
-            "it (build {}) speaks protocol versions {} to {}, this build ({build}) {} to {}: \
+            "peer (build {}) speaks protocol versions {} to {}, this build ({build}) {} to {}: \
              upgrade the older of the two",
-            shown(&hello.build),
+            sanitize(&hello.build),
             hello.version_oldest,
             hello.version_newest,
             versions.oldest,
@@ -93,16 +93,16 @@ pub(super) fn meet(ours: &Introduction, first: &Bytes) -> Result<Met, String> {
         ));
     }
     if let (Some(ours), theirs @ 1..) = (cluster, hello.cluster)
-        && plant!("strangers-are-welcome", ours.0 != theirs, false)
+        && plant!("foreign-cluster-accepted", ours.0 != theirs, false)
     {
         let theirs = ClusterId(theirs);
-        return Err(format!("it belongs to {theirs}, and this is {ours}: another cluster uses this address"));
+        return Err(format!("the peer belongs to {theirs}, not {ours}: another cluster uses this address"));
     }
-    Ok(Met { version, control: hello.control, refusal: shown(&hello.refusal) })
+    Ok(Negotiated { version, control: hello.control, refusal: sanitize(&hello.refusal) })
 }
 
-/// A stranger's text, cut to what fits a line.
-fn shown(text: &str) -> String {
+/// Removes control characters from untrusted text and truncates it to one line.
+fn sanitize(text: &str) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(80).collect()
 }
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_talk_and_use_the_newest_they_share() {
+    fn the_newest_common_version_is_chosen() {
         for (ours, theirs, common) in [
             (versions(1, 1), versions(1, 2), Ok(1)),
             (versions(1, 2), versions(2, 3), Ok(2)),
@@ -124,26 +124,26 @@ mod tests {
             (versions(4, 5), versions(2, 3), Err(())),
         ] {
             let (ours, theirs) =
-                (Introduction::new(ours, None, "here"), Introduction::new(theirs, None, "there"));
+                (LocalHello::new(ours, None, "here"), LocalHello::new(theirs, None, "there"));
             for (one, other) in [(&ours, &theirs), (&theirs, &ours)] {
-                let met = meet(one, &other.head()).map(|met| met.version);
-                assert_eq!(met.map_err(|_| ()), common, "{one:?} with {other:?}");
+                let negotiated = negotiate(one, &other.head()).map(|negotiated| negotiated.version);
+                assert_eq!(negotiated.map_err(|_| ()), common, "{one:?} with {other:?}");
             }
         }
     }
 
     #[test]
-    fn a_stranger_who_is_let_in_is_found() {
-        let of = |cluster| Introduction::new(versions(1, 1), Some(ClusterId(cluster)), "1.4");
-        mooseng_core::plant::activate(Some("strangers-are-welcome"));
-        let met = meet(&of(7), &of(8).head());
+    fn planted_bug_accepts_a_foreign_cluster() {
+        let of = |cluster| LocalHello::new(versions(1, 1), Some(ClusterId(cluster)), "1.4");
+        mooseng_core::plant::activate(Some("foreign-cluster-accepted"));
+        let negotiated = negotiate(&of(7), &of(8).head());
         mooseng_core::plant::activate(None);
-        assert!(met.is_ok(), "the planted bug goes unseen");
+        assert!(negotiated.is_ok(), "the planted bug had no effect");
     }
 
     #[test]
-    fn who_belongs_to_another_cluster_is_a_stranger() {
-        let of = |cluster: Option<u64>| Introduction::new(versions(1, 1), cluster.map(ClusterId), "1.4");
+    fn a_peer_of_another_cluster_is_rejected() {
+        let of = |cluster: Option<u64>| LocalHello::new(versions(1, 1), cluster.map(ClusterId), "1.4");
         for (ours, theirs, fits) in [
             (Some(7), Some(7), true),
             (Some(7), None, true),
@@ -151,37 +151,35 @@ mod tests {
             (None, None, true),
             (Some(7), Some(8), false),
         ] {
-            assert_eq!(meet(&of(ours), &of(theirs).head()).is_ok(), fits, "{ours:?} with {theirs:?}");
+            assert_eq!(negotiate(&of(ours), &of(theirs).head()).is_ok(), fits, "{ours:?} with {theirs:?}");
         }
-        let line = meet(&of(Some(7)), &of(Some(8)).head()).unwrap_err();
-        assert_eq!(line, "it belongs to cluster-8, and this is cluster-7: another cluster uses this address");
+        let line = negotiate(&of(Some(7)), &of(Some(8)).head()).unwrap_err();
+        assert_eq!(line, "the peer belongs to cluster-8, not cluster-7: another cluster uses this address");
     }
 
     #[test]
-    fn what_is_said_is_heard() {
-        let ours = Introduction::new(versions(1, 1), None, "1.4");
-        let theirs = Introduction { control: true, refusal: "no\nroom", ..ours.clone() };
-        let met = Met { version: 1, control: true, refusal: "noroom".to_owned() };
-        assert_eq!(meet(&ours, &theirs.head()), Ok(met));
+    fn the_control_flag_and_sanitized_refusal_reach_the_peer() {
+        let ours = LocalHello::new(versions(1, 1), None, "1.4");
+        let theirs = LocalHello { control: true, refusal: "no\nroom", ..ours.clone() };
+        let negotiated = Negotiated { version: 1, control: true, refusal: "noroom".to_owned() };
+        assert_eq!(negotiate(&ours, &theirs.head()), Ok(negotiated));
     }
 
     #[test]
-    fn strangers_get_one_line() {
-        let theirs = Introduction::new(versions(5, 6), None, "9\n.0");
-        let line = meet(&Introduction::new(versions(1, 2), None, "1.4"), &theirs.head()).unwrap_err();
+    fn incompatible_peers_produce_a_one_line_error() {
+        let theirs = LocalHello::new(versions(5, 6), None, "9\n.0");
+        let line = negotiate(&LocalHello::new(versions(1, 2), None, "1.4"), &theirs.head()).unwrap_err();
         assert_eq!(
             line,
-            "it (build 9.0) speaks protocol versions 5 to 6, this build (1.4) 1 to 2: \
+            "peer (build 9.0) speaks protocol versions 5 to 6, this build (1.4) 1 to 2: \
              upgrade the older of the two"
         );
-        let upside_down = Hello { version_oldest: 9, version_newest: 1, ..Hello::default() };
-        let upside_down = Payload::of(&upside_down).into_head(&Head::of(Kind::Hello));
-        for first in [
-            Bytes::from_static(b"GET / HTTP/1.1"),
-            upside_down,
-            Head::of(Kind::Ping).encode().to_vec().into(),
-        ] {
-            assert!(meet(&Introduction::new(versions(1, 9), None, "1.4"), &first).is_err());
+        let inverted = Hello { version_oldest: 9, version_newest: 1, ..Hello::default() };
+        let inverted = Payload::of(&inverted).into_head(&Header::of(Kind::Hello));
+        for first in
+            [Bytes::from_static(b"GET / HTTP/1.1"), inverted, Header::of(Kind::Ping).encode().to_vec().into()]
+        {
+            assert!(negotiate(&LocalHello::new(versions(1, 9), None, "1.4"), &first).is_err());
         }
     }
 }

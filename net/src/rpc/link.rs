@@ -1,12 +1,12 @@
-//! One connection of a channel, from the wait before it is made to its end: sends what the channel
-//! has queued, hands it what arrives, and looks at the clock for it.
+//! The task behind one connection of a channel: connects after the backoff, sends queued frames, delivers
+//! replies, and runs the timers.
 
 use super::alarm::Alarm;
-use super::channel::Shared;
+use super::channel::ChannelInner;
 use super::config::ChannelConfig;
-use super::head::{HEAD_BYTES, Head, Kind};
-use super::hello::{self, Introduction};
-use super::liveness::Due;
+use super::header::{HEADER_BYTES, Header, Kind};
+use super::hello::{self, LocalHello};
+use super::liveness::LivenessAction;
 use super::method::ExtentOf;
 use super::status::Status;
 use crate::proto::rpc::StatusDetail;
@@ -23,57 +23,57 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// Why a link ended.
-struct End {
+struct Disconnect {
     why: String,
-    /// Worth a line for an operator: not what networks do every day.
-    line: bool,
+    /// Set for unusual failures, which are logged. Routine network errors are not.
+    log: bool,
 }
 
-impl End {
-    fn plain(why: impl Into<String>) -> Self {
-        Self { why: why.into(), line: false }
+impl Disconnect {
+    fn quiet(why: impl Into<String>) -> Self {
+        Self { why: why.into(), log: false }
     }
 
-    fn remarkable(why: impl Into<String>) -> Self {
-        Self { why: why.into(), line: true }
+    fn logged(why: impl Into<String>) -> Self {
+        Self { why: why.into(), log: true }
     }
 }
 
-impl From<NetError> for End {
+impl From<NetError> for Disconnect {
     fn from(error: NetError) -> Self {
         match error {
-            // The address is said by whoever reports this.
-            NetError::Unreachable { what, .. } => End::plain(what),
-            NetError::Rubbish { .. } => End::remarkable(error.to_string()),
-            _ => End::plain(error.to_string()),
+            // `disconnected` adds the address.
+            NetError::Unreachable { what, .. } => Disconnect::quiet(what),
+            NetError::Malformed { .. } => Disconnect::logged(error.to_string()),
+            _ => Disconnect::quiet(error.to_string()),
         }
     }
 }
 
-/// Ends when the connection does, or when nobody has a handle on the channel any more.
-pub(super) async fn run<E: Env>(shared: Arc<Shared<E>>) {
+/// Runs until the connection ends or the last handle to the channel is dropped.
+pub(super) async fn run<E: Env>(shared: Arc<ChannelInner<E>>) {
     let end = {
         let connection = pin!(connection(&shared));
-        let clock = pin!(keep_time(&shared));
+        let clock = pin!(run_timers(&shared));
         match select(connection, clock).await {
             Either::Left((end, _)) | Either::Right((end, _)) => end,
         }
     };
-    shared.disconnected(&end.why, end.line);
+    shared.disconnected(&end.why, end.log);
 }
 
-async fn connection<E: Env>(shared: &Shared<E>) -> End {
+async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
     let clock = shared.env.clock();
     let connect_after = shared.lock().connect_after;
     if connect_after > clock.now() {
         clock.sleep_until(connect_after).await;
     }
     let connect_until = clock.now() + shared.config.connect_max;
-    let met = match timeout_at(&shared.env, connect_until, meet(shared)).await {
-        Ok(met) => met,
-        Err(_) => Err(End::plain(format!("no connection within {:?}", shared.config.connect_max))),
+    let negotiated = match timeout_at(&shared.env, connect_until, handshake(shared)).await {
+        Ok(negotiated) => negotiated,
+        Err(_) => Err(Disconnect::quiet(format!("no connection within {:?}", shared.config.connect_max))),
     };
-    let (sender, receiver) = match met {
+    let (sender, receiver) = match negotiated {
         Ok(halves) => halves,
         Err(end) => return end,
     };
@@ -87,47 +87,47 @@ type ConnOf<E> = <<E as Env>::Net as Net>::Conn;
 type Halves<E> = (<ConnOf<E> as Conn>::Sender, <ConnOf<E> as Conn>::Receiver);
 
 /// Connects, and exchanges hellos.
-async fn meet<E: Env>(shared: &Shared<E>) -> Result<Halves<E>, End> {
+async fn handshake<E: Env>(shared: &ChannelInner<E>) -> Result<Halves<E>, Disconnect> {
     let ChannelConfig { versions, cluster, build, control, .. } = shared.config;
-    let ours = Introduction { control, ..Introduction::new(versions, cluster, build) };
+    let ours = LocalHello { control, ..LocalHello::new(versions, cluster, build) };
     let (mut sender, mut receiver) = shared.env.net().connect(&shared.address).await?.split();
     sender.send(Frame { head: ours.head(), body: Body::Empty }).await?;
     let Some(first) = receiver.recv().await? else {
-        return Err(End::plain("it closed the connection instead of saying hello"));
+        return Err(Disconnect::quiet("the peer closed the connection during the handshake"));
     };
-    match hello::meet(&ours, &first.head) {
-        Ok(met) if met.refusal.is_empty() => Ok((sender, receiver)),
-        Ok(met) => {
-            probe!("rpc caller turned away");
-            Err(End::plain(format!("it turned us away: {}", met.refusal)))
+    match hello::negotiate(&ours, &first.head) {
+        Ok(negotiated) if negotiated.refusal.is_empty() => Ok((sender, receiver)),
+        Ok(negotiated) => {
+            probe!("rpc caller rejected by the server");
+            Err(Disconnect::quiet(format!("the server rejected the connection: {}", negotiated.refusal)))
         }
         Err(line) => {
-            probe!("rpc caller turns away from a stranger");
-            Err(End::remarkable(line))
+            probe!("rpc caller rejects an incompatible server");
+            Err(Disconnect::logged(line))
         }
     }
 }
 
-async fn send<E: Env>(shared: &Shared<E>, mut sender: <ConnOf<E> as Conn>::Sender) -> End {
+async fn send<E: Env>(shared: &ChannelInner<E>, mut sender: <ConnOf<E> as Conn>::Sender) -> Disconnect {
     loop {
         let frame = next_frame(shared).await;
         if let Err(error) = sender.send(frame).await {
             return error.into();
         }
         if shared.env.buggify("rpc-connection-lost-after-a-send") {
-            return End::plain("lost by buggify after a send");
+            return Disconnect::quiet("lost by buggify after a send");
         }
     }
 }
 
-fn next_frame<E: Env>(shared: &Shared<E>) -> impl Future<Output = Frame<ExtentOf<E>>> {
+fn next_frame<E: Env>(shared: &ChannelInner<E>) -> impl Future<Output = Frame<ExtentOf<E>>> {
     poll_fn(|context| {
         let mut state = shared.lock();
         let now = shared.env.clock().now();
         state.sending = false;
         if let Some(frame) = state.table.next_frame(now) {
             state.sending = true;
-            state.liveness.spoke(now);
+            state.liveness.on_send(now);
             return Poll::Ready(frame);
         }
         state.register(context);
@@ -135,30 +135,33 @@ fn next_frame<E: Env>(shared: &Shared<E>) -> impl Future<Output = Frame<ExtentOf
     })
 }
 
-async fn receive<E: Env>(shared: &Shared<E>, mut receiver: <ConnOf<E> as Conn>::Receiver) -> End {
+async fn receive<E: Env>(
+    shared: &ChannelInner<E>,
+    mut receiver: <ConnOf<E> as Conn>::Receiver,
+) -> Disconnect {
     loop {
         match receiver.recv().await {
             Ok(Some(received)) => {
-                if let Err(what) = take(shared, received) {
-                    probe!("rpc caller cuts off a peer for rubbish");
-                    return End::remarkable(format!("it was cut off: {what}"));
+                if let Err(what) = deliver(shared, received) {
+                    probe!("rpc caller disconnects a peer for a protocol error");
+                    return Disconnect::logged(format!("protocol error: {what}"));
                 }
             }
-            Ok(None) => return End::plain("the peer closed the connection"),
+            Ok(None) => return Disconnect::quiet("the peer closed the connection"),
             Err(error) => return error.into(),
         }
     }
 }
 
-/// Hands a frame to the call it belongs to. What no sound server sends is an error.
-fn take<E: Env>(shared: &Shared<E>, mut received: Received) -> Result<(), String> {
-    let head = Head::decode(&received.head).map_err(|error| error.to_string())?;
-    received.head = received.head.slice(HEAD_BYTES..);
-    let ending = match head.kind {
-        Kind::Answer => Ok(received),
+/// Delivers a frame to its call. An error describes a protocol violation.
+fn deliver<E: Env>(shared: &ChannelInner<E>, mut received: Received) -> Result<(), String> {
+    let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
+    received.head = received.head.slice(HEADER_BYTES..);
+    let result = match head.kind {
+        Kind::Reply => Ok(received),
         Kind::Refusal => {
             let detail =
-                StatusDetail::decode(received.head).map_err(|error| format!("a refusal: {error}"))?;
+                StatusDetail::decode(received.head).map_err(|error| format!("malformed refusal: {error}"))?;
             Err(Status::from(detail).into())
         }
         Kind::Pong => {
@@ -167,32 +170,31 @@ fn take<E: Env>(shared: &Shared<E>, mut received: Received) -> Result<(), String
             return Ok(());
         }
         Kind::Hello | Kind::Call | Kind::Notify | Kind::Cancel | Kind::Ping => {
-            return Err(format!("a server does not send a {:?}", head.kind));
+            return Err(format!("unexpected {:?} frame from a server", head.kind));
         }
     };
     let mut state = shared.lock();
     if state.table.was_never_sent(head.number) {
-        return Err(format!("it answers call {}, which it was not sent", head.number));
+        return Err(format!("reply to call {}, which was never sent", head.number));
     }
-    state.table.end(head.number, ending);
+    state.table.end(head.number, result);
     state.succeeded(shared.env.clock().now());
     Ok(())
 }
 
-/// Ends calls at their deadlines, pings, and ends when the peer has gone silent or the channel is
-/// no longer needed.
-async fn keep_time<E: Env>(shared: &Shared<E>) -> End {
+/// Expires calls and sends pings. Returns when the peer is unresponsive or the channel is closed.
+async fn run_timers<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
     let clock = shared.env.clock();
     let mut alarm = Alarm::new();
     poll_fn(|context| {
         loop {
             let Some(due) = next_due(shared, context) else {
-                return Poll::Ready(End::plain("nobody needs the channel any more"));
+                return Poll::Ready(Disconnect::quiet("the channel was closed"));
             };
-            if !alarm.rings(due, |due| clock.sleep_until(due), context) {
+            if !alarm.poll_due(due, |due| clock.sleep_until(due), context) {
                 return Poll::Pending;
             }
-            if let Some(end) = look_at_the_clock(shared, context) {
+            if let Some(end) = on_timer(shared, context) {
                 return Poll::Ready(end);
             }
         }
@@ -200,8 +202,8 @@ async fn keep_time<E: Env>(shared: &Shared<E>) -> End {
     .await
 }
 
-/// When something is due next (never is the end of time), or `None` if the channel is closed.
-fn next_due<E: Env>(shared: &Shared<E>, context: &Context<'_>) -> Option<Instant> {
+/// The next deadline (`Instant::MAX` if there is none), or `None` if the channel is closed.
+fn next_due<E: Env>(shared: &ChannelInner<E>, context: &Context<'_>) -> Option<Instant> {
     let mut state = shared.lock();
     if state.closed {
         return None;
@@ -211,26 +213,26 @@ fn next_due<E: Env>(shared: &Shared<E>, context: &Context<'_>) -> Option<Instant
     Some(dues.into_iter().flatten().min().unwrap_or(Instant::MAX))
 }
 
-fn look_at_the_clock<E: Env>(shared: &Shared<E>, context: &Context<'_>) -> Option<End> {
+fn on_timer<E: Env>(shared: &ChannelInner<E>, context: &Context<'_>) -> Option<Disconnect> {
     let now = shared.env.clock().now();
     let mut state = shared.lock();
     let expired = state.table.expire(now);
     if expired.unanswered > 0 {
-        probe!("rpc deadline passed without an answer");
+        probe!("rpc deadline passed without a reply");
         state.failed(now);
     }
-    match state.liveness.look(now) {
-        Due::Nothing => None,
-        Due::Ping => {
+    match state.liveness.check(now) {
+        LivenessAction::Nothing => None,
+        LivenessAction::Ping => {
             state.table.ping();
-            // The sender, in this same task, has looked at the queue already.
+            // The sender runs in this task and has already polled the queue, so poll again.
             context.waker().wake_by_ref();
             None
         }
-        Due::GiveUp => {
-            probe!("rpc connection given up for its silence");
+        LivenessAction::GiveUp => {
+            probe!("rpc connection closed: peer unresponsive");
             let silence = shared.config.liveness.silence_max;
-            Some(End::plain(format!("nothing was heard for {silence:?}")))
+            Some(Disconnect::quiet(format!("no response for {silence:?}")))
         }
     }
 }

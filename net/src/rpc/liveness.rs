@@ -1,28 +1,28 @@
-//! Is anybody still there? A connection on which we speak and hear nothing is pinged, and given up
-//! when the ping is not answered either: a peer that lost its power sends no goodbye. Knows no clock.
+//! Detects dead peers: a peer that loses power does not close its connections. If nothing arrives after a
+//! send, the peer is pinged; if the ping gets no reply either, the connection is closed. The caller supplies
+//! the time.
 
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LivenessConfig {
-    /// Silence after which we ask.
+    /// Silence after which a ping is sent.
     pub ping_after: Duration,
-    /// Silence after which the connection is given up. It must be longer than the largest body
-    /// takes to arrive: a frame is heard when it is whole.
+    /// Silence after which the connection is closed. Must exceed the transfer time of the largest body,
+    /// because only complete frames count.
     pub silence_max: Duration,
 }
 
 impl Default for LivenessConfig {
-    /// Short enough that a leader without power is noticed while its group elects another.
+    /// Short enough to detect a dead leader while its group elects a new one.
     fn default() -> Self {
         Self { ping_after: Duration::from_millis(250), silence_max: Duration::from_millis(600) }
     }
 }
 
-/// What to do when the time has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Due {
+pub enum LivenessAction {
     Nothing,
     Ping,
     GiveUp,
@@ -31,43 +31,43 @@ pub enum Due {
 #[derive(Clone, Debug)]
 pub struct Liveness {
     config: LivenessConfig,
-    /// Since when something we said has been followed by silence.
+    /// Time of the first send since the last received frame.
     unanswered_since: Option<Instant>,
     pinged: bool,
 }
 
 impl Liveness {
     pub fn new(config: LivenessConfig) -> Self {
-        assert!(config.ping_after < config.silence_max, "a ping must be left time to be answered");
+        assert!(config.ping_after < config.silence_max, "ping_after must be less than silence_max");
         Self { config, unanswered_since: None, pinged: false }
     }
 
-    pub fn spoke(&mut self, now: Instant) {
+    pub fn on_send(&mut self, now: Instant) {
         self.unanswered_since.get_or_insert(now);
     }
 
-    pub fn heard(&mut self) {
+    pub fn on_receive(&mut self) {
         self.unanswered_since = None;
         self.pinged = false;
     }
 
-    /// When to look again; `None` while nothing is unanswered.
+    /// When to call `check` next; `None` if no response is outstanding.
     pub fn due(&self) -> Option<Instant> {
         let wait = if self.pinged { self.config.silence_max } else { self.config.ping_after };
         self.unanswered_since.map(|since| since + wait)
     }
 
-    pub fn look(&mut self, now: Instant) -> Due {
+    pub fn check(&mut self, now: Instant) -> LivenessAction {
         match self.unanswered_since {
-            Some(since) if now >= since + self.config.silence_max && self.pinged => Due::GiveUp,
+            Some(since) if now >= since + self.config.silence_max && self.pinged => LivenessAction::GiveUp,
             Some(since) if now >= since + self.config.ping_after && !self.pinged => {
-                // A ping that leaves late (we were suspended, say) is left its time all the same.
+                // A ping sent late (after a suspend, for example) still gets its full timeout.
                 let late = now.since(since + self.config.ping_after);
                 self.unanswered_since = Some(since + late);
                 self.pinged = true;
-                Due::Ping
+                LivenessAction::Ping
             }
-            _ => Due::Nothing,
+            _ => LivenessAction::Nothing,
         }
     }
 }
@@ -88,39 +88,39 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_pinged_and_then_given_up() {
+    fn a_silent_peer_is_pinged_and_then_disconnected() {
         let mut liveness = liveness();
         assert_eq!(liveness.due(), None);
-        liveness.spoke(at(10));
-        liveness.spoke(at(50));
+        liveness.on_send(at(10));
+        liveness.on_send(at(50));
         assert_eq!(liveness.due(), Some(at(110)));
-        assert_eq!(liveness.look(at(109)), Due::Nothing);
-        assert_eq!(liveness.look(at(110)), Due::Ping);
+        assert_eq!(liveness.check(at(109)), LivenessAction::Nothing);
+        assert_eq!(liveness.check(at(110)), LivenessAction::Ping);
         assert_eq!(liveness.due(), Some(at(310)));
-        assert_eq!(liveness.look(at(309)), Due::Nothing);
-        assert_eq!(liveness.look(at(310)), Due::GiveUp);
+        assert_eq!(liveness.check(at(309)), LivenessAction::Nothing);
+        assert_eq!(liveness.check(at(310)), LivenessAction::GiveUp);
     }
 
     #[test]
-    fn a_word_from_the_peer_ends_the_silence() {
+    fn a_received_frame_resets_the_timer() {
         let mut liveness = liveness();
-        liveness.spoke(at(10));
-        assert_eq!(liveness.look(at(110)), Due::Ping);
-        liveness.heard();
+        liveness.on_send(at(10));
+        assert_eq!(liveness.check(at(110)), LivenessAction::Ping);
+        liveness.on_receive();
         assert_eq!(liveness.due(), None);
-        assert_eq!(liveness.look(at(999)), Due::Nothing);
-        liveness.spoke(at(1_000));
+        assert_eq!(liveness.check(at(999)), LivenessAction::Nothing);
+        liveness.on_send(at(1_000));
         assert_eq!(liveness.due(), Some(at(1_100)));
     }
 
-    /// After a suspension the first look comes late. The peer gets its time to answer all the same.
+    /// After a suspend, the first check runs late. The peer still gets the full time to reply.
     #[test]
-    fn a_late_ping_is_left_its_time() {
+    fn a_late_ping_gets_its_full_timeout() {
         let mut liveness = liveness();
-        liveness.spoke(at(0));
-        assert_eq!(liveness.look(at(5_000)), Due::Ping);
+        liveness.on_send(at(0));
+        assert_eq!(liveness.check(at(5_000)), LivenessAction::Ping);
         assert_eq!(liveness.due(), Some(at(5_200)));
-        assert_eq!(liveness.look(at(5_199)), Due::Nothing);
-        assert_eq!(liveness.look(at(5_200)), Due::GiveUp);
+        assert_eq!(liveness.check(at(5_199)), LivenessAction::Nothing);
+        assert_eq!(liveness.check(at(5_200)), LivenessAction::GiveUp);
     }
 }

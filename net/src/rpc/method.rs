@@ -1,5 +1,4 @@
-//! What the two sides of a call hand each other: methods, calls as they come in, replies as they
-//! go out, and the handler between them.
+//! Method descriptors, incoming calls, outgoing replies, and the handler trait.
 
 use super::payload::Payload;
 use super::status::Status;
@@ -10,30 +9,30 @@ use mooseng_core::time::Instant;
 use prost::Message;
 use std::future::Future;
 
-/// The extents of a machine: what a reply's body may be sent from.
+/// The environment's disk extent type, from which a reply body can be sent.
 pub type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
-/// What rides behind a message.
+/// The bulk data that follows a message.
 pub type BodyOf<E> = Body<ExtentOf<E>>;
 
-/// A method of a service. The .proto files give each its number, for good.
+/// A method of a service. Its number is assigned in the .proto file and never changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Method {
     pub number: u32,
     /// `Service.Method`.
     pub name: &'static str,
-    /// Nobody answers.
+    /// The method has no reply.
     pub one_way: bool,
 }
 
-/// Who asks, and until when the answer is of use. When the deadline passes, or the caller no longer
-/// waits, the handler's future is dropped.
+/// The caller and the deadline of a call. When the deadline passes or the caller cancels, the handler's
+/// future is dropped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
     pub peer: Address,
     pub deadline: Instant,
 }
 
-/// A call as it came in.
+/// A received call, not yet decoded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Incoming {
     pub call: Call,
@@ -41,7 +40,7 @@ pub struct Incoming {
     pub body: Bytes,
 }
 
-/// An answer as it goes out.
+/// An encoded reply.
 #[derive(Clone, Debug)]
 pub struct Reply<X> {
     pub(super) payload: Payload,
@@ -57,19 +56,19 @@ impl<X: Extent> Reply<X> {
         Self { payload: Payload::from_bytes(message), body }
     }
 
-    /// What a one-way method's handler gives.
+    /// The empty reply that a one-way method's handler returns.
     pub fn nothing() -> Self {
         Self { payload: Payload::empty(), body: Body::Empty }
     }
 }
 
-/// Carries calls out. Two handlers in a pair are one that serves what either does.
+/// Executes calls. A pair of handlers is a handler that serves the methods of both.
 pub trait Handler<E: Env>: Clone + Send + Sync + 'static {
-    /// Is this a method of a service that it knows?
+    /// Does this handler implement the method?
     fn serves(&self, method: u32) -> bool;
 
-    /// Would refusing it make an overload worse?
-    fn is_vital(&self, method: u32) -> bool;
+    /// True if refusing the method would make an overload worse.
+    fn is_high_priority(&self, method: u32) -> bool;
 
     fn handle(
         &self,
@@ -83,8 +82,8 @@ impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
         self.0.serves(method) || self.1.serves(method)
     }
 
-    fn is_vital(&self, method: u32) -> bool {
-        self.0.is_vital(method) || self.1.is_vital(method)
+    fn is_high_priority(&self, method: u32) -> bool {
+        self.0.is_high_priority(method) || self.1.is_high_priority(method)
     }
 
     async fn handle(&self, method: u32, incoming: Incoming) -> Result<Reply<ExtentOf<E>>, Status> {
@@ -96,7 +95,7 @@ impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
     }
 }
 
-/// A request's message, or a refusal that names the method.
+/// Decodes a request. The error names the method.
 pub fn decode_request<M: Message + Default>(method: &'static str, message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| Malformed::new(method, error.to_string()).into())
 }

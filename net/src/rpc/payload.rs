@@ -1,7 +1,7 @@
-//! A message on its way out, encoded once, with room before it for the head that is known only
-//! when the frame leaves.
+//! An outgoing message, encoded once. Space is reserved in front for the RPC header, which is known only at
+//! send time.
 
-use super::head::{HEAD_BYTES, Head};
+use super::header::{HEADER_BYTES, Header};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
@@ -10,39 +10,39 @@ pub struct Payload(BytesMut);
 
 impl Payload {
     pub fn of<M: Message>(message: &M) -> Self {
-        let mut bytes = Self::room(message.encoded_len());
-        // Encoding fails only for want of room, and a BytesMut grows.
+        let mut bytes = Self::allocate(message.encoded_len());
+        // Encoding fails only if the buffer is too small, and a BytesMut grows.
         message.encode_raw(&mut bytes);
         Self(bytes)
     }
 
     pub fn from_bytes(message: &[u8]) -> Self {
-        let mut bytes = Self::room(message.len());
+        let mut bytes = Self::allocate(message.len());
         bytes.put_slice(message);
         Self(bytes)
     }
 
     pub fn empty() -> Self {
-        Self(Self::room(0))
+        Self(Self::allocate(0))
     }
 
-    /// Bytes of the frame's head that it becomes.
+    /// Length of the RPC header plus the message.
     pub fn head_bytes(&self) -> usize {
         self.0.len()
     }
 
     pub fn message(&self) -> &[u8] {
-        &self.0[HEAD_BYTES..]
+        &self.0[HEADER_BYTES..]
     }
 
-    pub fn into_head(mut self, head: &Head) -> Bytes {
-        self.0[..HEAD_BYTES].copy_from_slice(&head.encode());
+    pub fn into_head(mut self, head: &Header) -> Bytes {
+        self.0[..HEADER_BYTES].copy_from_slice(&head.encode());
         self.0.freeze()
     }
 
-    fn room(message_bytes: usize) -> BytesMut {
-        let mut bytes = BytesMut::with_capacity(HEAD_BYTES + message_bytes);
-        bytes.put_bytes(0, HEAD_BYTES);
+    fn allocate(message_bytes: usize) -> BytesMut {
+        let mut bytes = BytesMut::with_capacity(HEADER_BYTES + message_bytes);
+        bytes.put_bytes(0, HEADER_BYTES);
         bytes
     }
 }
@@ -51,16 +51,16 @@ impl Payload {
 mod tests {
     use super::*;
     use crate::proto::rpc::Hello;
-    use crate::rpc::head::Kind;
+    use crate::rpc::header::Kind;
 
     #[test]
-    fn the_head_goes_before_the_message() {
+    fn the_header_precedes_the_message() {
         let hello = Hello { version_oldest: 1, version_newest: 2, build: "b".into(), ..Hello::default() };
         let payload = Payload::of(&hello);
         assert_eq!(payload, Payload::from_bytes(&hello.encode_to_vec()));
-        let head = Head::about(Kind::Answer, 7);
+        let head = Header::for_call(Kind::Reply, 7);
         let bytes = payload.into_head(&head);
-        assert_eq!(Head::decode(&bytes), Ok(head));
-        assert_eq!(Hello::decode(bytes.slice(HEAD_BYTES..)), Ok(hello));
+        assert_eq!(Header::decode(&bytes), Ok(head));
+        assert_eq!(Hello::decode(bytes.slice(HEADER_BYTES..)), Ok(hello));
     }
 }

@@ -1,31 +1,31 @@
-//! Whom to ask: follows hints to the leader, goes round the servers when there is none, and backs
-//! off while nobody helps. Pure: failures and dice come in, an address and a wait come out.
+//! Chooses the server to call: follows leader hints, otherwise tries the servers round-robin, and backs off
+//! while all fail. Pure: takes failures and an rng, returns an address and a delay.
 
 use super::backoff::{RetryBudget, Spent};
 use super::status::{CallError, Code};
-use mooseng_core::chance::Dice;
 use mooseng_core::env::Address;
+use mooseng_core::random::Rng;
 use std::time::Duration;
 
-/// The first wait after a whole round of servers has failed to help, and the longest.
+/// Initial and max delay after a whole round of servers has failed.
 const WAIT_FIRST: Duration = Duration::from_millis(10);
-const WAIT_LONGEST: Duration = Duration::from_millis(100);
-/// The wait before a retry that no budget is left for.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+/// The delay before a retry when the retry budget is exhausted.
 const WAIT_BEYOND_BUDGET: Duration = Duration::from_millis(400);
 
-/// How an attempt failed, as far as the choice of the next server goes.
+/// A failed attempt, classified for choosing the next server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Miss {
-    /// It is not the leader; it may know who is.
+    /// The server is not the leader. It may have sent the leader's address.
     NotLeader(Option<Address>),
-    /// It did not answer, or could not serve.
+    /// The server did not reply, or was unavailable.
     Silent,
-    /// It is the leader and has too much to do, or no room for more.
+    /// The server is the leader, but is overloaded or out of disk space.
     Overloaded,
 }
 
 impl Miss {
-    /// What to do about a call that failed; `None` if no server would answer otherwise.
+    /// Classifies an error; `None` if every server would return the same error.
     pub fn of(error: &CallError) -> Option<Self> {
         Some(match error {
             CallError::Overloaded => Self::Overloaded,
@@ -40,12 +40,12 @@ impl Miss {
     }
 }
 
-/// What a caller believes about who leads.
+/// A caller's list of servers and its current guess of the leader.
 #[derive(Debug)]
 pub struct Route {
     servers: Vec<Address>,
     current: usize,
-    /// Misses since somebody last helped.
+    /// Failures since the last success.
     misses: u32,
 }
 
@@ -60,38 +60,39 @@ impl Route {
         &self.servers[self.current]
     }
 
-    /// How many there are to ask.
+    /// The number of known servers.
     pub fn servers(&self) -> usize {
         self.servers.len()
     }
 
-    /// The server asked last was the right one.
+    /// Records a successful call.
     pub fn hit(&mut self) {
         self.misses = 0;
     }
 
-    /// `asked` did not help: how long to wait before the next one is asked, a retry that the budget
-    /// pays for. To go where one is shown is no retry: nobody did any work.
+    /// Like [`Route::miss`], but charges the retry to `budget`. An immediate redirect to the leader is free,
+    /// because no server did any work.
     pub fn pause(
         &mut self,
         asked: &Address,
         miss: Miss,
         budget: &mut RetryBudget,
-        dice: &mut impl Dice,
+        rng: &mut impl Rng,
     ) -> Duration {
-        let shown_the_way = matches!(miss, Miss::NotLeader(Some(_)));
-        let wait = self.miss(asked, miss, dice);
-        if shown_the_way && wait.is_zero() {
+        let redirected = matches!(miss, Miss::NotLeader(Some(_)));
+        let wait = self.miss(asked, miss, rng);
+        if redirected && wait.is_zero() {
             return wait;
         }
         match budget.spend() {
             Spent::Token => wait,
-            Spent::Nothing => wait.max(self.long_wait(dice)),
+            Spent::Nothing => wait.max(self.long_wait(rng)),
         }
     }
 
-    /// `asked` did not help: who is next (see [`Route::current`]) and how long to wait first.
-    pub fn miss(&mut self, asked: &Address, miss: Miss, dice: &mut impl Dice) -> Duration {
+    /// Records a failed call to `asked`, picks the next server (see [`Route::current`]), and returns the
+    /// delay before the retry.
+    pub fn miss(&mut self, asked: &Address, miss: Miss, rng: &mut impl Rng) -> Duration {
         self.misses = self.misses.saturating_add(1);
         // Several requests fail at once when a leader dies; only the first of them moves on.
         let asked_current = self.current() == asked;
@@ -100,17 +101,17 @@ impl Route {
                 if asked_current || self.misses > 1 {
                     self.follow(leader);
                 }
-                // Two servers that name one another are no better than none: wait as for silence.
-                if self.misses <= 2 { Duration::ZERO } else { self.wait(dice) }
+                // Two servers may redirect to each other, so back off after two misses.
+                if self.misses <= 2 { Duration::ZERO } else { self.wait(rng) }
             }
             Miss::NotLeader(_) | Miss::Silent => {
                 if asked_current {
                     self.current = (self.current + 1) % self.servers.len();
                 }
                 let round = self.servers.len() as u32;
-                if self.misses < round { Duration::ZERO } else { self.wait(dice) }
+                if self.misses < round { Duration::ZERO } else { self.wait(rng) }
             }
-            Miss::Overloaded => self.wait(dice),
+            Miss::Overloaded => self.wait(rng),
         }
     }
 
@@ -127,28 +128,28 @@ impl Route {
         }
     }
 
-    /// Doubles with every further round, up to a limit; half of it is chance, so that callers that
-    /// lost the same leader do not come back together.
-    fn wait(&self, dice: &mut impl Dice) -> Duration {
+    /// The delay doubles with each round, up to a limit. It is jittered, so that callers that lost the same
+    /// leader do not retry together.
+    fn wait(&self, rng: &mut impl Rng) -> Duration {
         let rounds = (self.misses / self.servers.len() as u32).min(16);
-        spread((WAIT_FIRST * (1 << rounds.min(10))).min(WAIT_LONGEST), dice)
+        jitter((WAIT_FIRST * (1 << rounds.min(10))).min(WAIT_MAX), rng)
     }
 
-    /// The wait before a retry that the caller's budget does not allow at once.
-    pub fn long_wait(&self, dice: &mut impl Dice) -> Duration {
-        spread(WAIT_BEYOND_BUDGET, dice)
+    /// The delay before a retry when the retry budget is exhausted.
+    pub fn long_wait(&self, rng: &mut impl Rng) -> Duration {
+        jitter(WAIT_BEYOND_BUDGET, rng)
     }
 }
 
-fn spread(longest: Duration, dice: &mut impl Dice) -> Duration {
+fn jitter(longest: Duration, rng: &mut impl Rng) -> Duration {
     let nanos = longest.as_nanos() as u64;
-    Duration::from_nanos(dice.between(nanos / 2, nanos))
+    Duration::from_nanos(rng.between(nanos / 2, nanos))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::chance::stream;
+    use mooseng_core::random::stream;
 
     fn servers() -> Vec<Address> {
         ["a:1", "b:1", "c:1"].map(Address::new).to_vec()
@@ -166,42 +167,42 @@ mod tests {
     }
 
     #[test]
-    fn silence_goes_round_and_then_waits_longer_and_longer() {
+    fn silent_servers_are_tried_round_robin_then_with_backoff() {
         let mut route = Route::new(servers(), 2);
-        let mut dice = stream(0, "", 0, 0);
+        let mut rng = stream(0, "", 0, 0);
         let mut waits = Vec::new();
         for expected in ["c:1", "a:1", "b:1", "c:1", "a:1", "b:1"] {
             let asked = route.current().clone();
             assert_eq!(asked.as_str(), expected);
-            waits.push(route.miss(&asked, Miss::Silent, &mut dice));
+            waits.push(route.miss(&asked, Miss::Silent, &mut rng));
         }
         assert_eq!(waits[..2], [Duration::ZERO; 2]);
-        assert!(waits[2..].iter().all(|wait| *wait >= WAIT_FIRST && *wait <= WAIT_LONGEST));
+        assert!(waits[2..].iter().all(|wait| *wait >= WAIT_FIRST && *wait <= WAIT_MAX));
         route.hit();
         let asked = route.current().clone();
-        assert_eq!(route.miss(&asked, Miss::Silent, &mut dice), Duration::ZERO);
+        assert_eq!(route.miss(&asked, Miss::Silent, &mut rng), Duration::ZERO);
     }
 
     #[test]
-    fn a_late_failure_of_the_old_leader_does_not_leave_the_new_one() {
+    fn a_late_failure_of_the_old_leader_keeps_the_route_to_the_new_one() {
         let mut route = Route::new(servers(), 0);
         let old = Address::new("a:1");
-        let mut dice = stream(0, "", 0, 0);
-        route.miss(&old, Miss::NotLeader(Some(Address::new("b:1"))), &mut dice);
+        let mut rng = stream(0, "", 0, 0);
+        route.miss(&old, Miss::NotLeader(Some(Address::new("b:1"))), &mut rng);
         route.hit();
-        route.miss(&old, Miss::Silent, &mut dice);
+        route.miss(&old, Miss::Silent, &mut rng);
         assert_eq!(route.current().as_str(), "b:1");
     }
 
     #[test]
-    fn servers_that_name_one_another_do_not_spin() {
+    fn a_redirect_loop_backs_off() {
         let mut route = Route::new(servers(), 0);
-        let mut dice = stream(0, "", 0, 0);
+        let mut rng = stream(0, "", 0, 0);
         let mut waited = Duration::ZERO;
         for _ in 0..20 {
             let asked = route.current().clone();
             let other = if asked.as_str() == "a:1" { "b:1" } else { "a:1" };
-            waited += route.miss(&asked, Miss::NotLeader(Some(Address::new(other))), &mut dice);
+            waited += route.miss(&asked, Miss::NotLeader(Some(Address::new(other))), &mut rng);
         }
         assert!(waited >= Duration::from_millis(100));
     }

@@ -1,44 +1,45 @@
-//! How a call can end other than with its answer, and what that says to do.
+//! RPC errors and how callers should react to them.
 
 use crate::proto::rpc::{StatusCode, StatusDetail};
 use mooseng_core::env::Address;
 
-/// Why a server did not answer with what it was asked for.
+/// Why a server failed a call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Code {
-    /// Too much to do: ask again, later.
+    /// The server is overloaded: retry later.
     Overloaded,
-    /// Somebody else leads: ask there.
+    /// Another server is the leader: retry there.
     NotLeader,
-    /// Not now (starting, stopping, without quorum): ask again, here or elsewhere.
+    /// The server is starting, stopping or without quorum: retry here or elsewhere.
     Unavailable,
-    /// The time ran out while it was under way.
+    /// The deadline passed while the call was in flight.
     Deadline,
-    /// The request makes no sense; the message names the field.
+    /// The request is invalid; the message names the field.
     Invalid,
-    /// No such session, or one that has run out. It is not coming back.
+    /// The session does not exist or has expired. This is permanent.
     UnknownSession,
     /// This build does not know the method.
     Unimplemented,
-    /// A bug, or a state that should not be.
+    /// A bug or an unexpected state.
     Internal,
-    /// The session no longer waits for that answer, by its own word.
+    /// The reply was discarded because the session reported that it no longer waits for it.
     AnswerGone,
     /// The slot belongs to another group.
     WrongGroup,
     /// This server has no such group, replica or snapshot.
     NotHere,
-    /// Leadership was lost while it was under way: ask again under the same request number.
+    /// Leadership was lost while the call was in flight: retry with the same request number.
     Uncertain,
-    /// It would make the tree grow, and there is no room for that on the disks of metadata servers.
+    /// The change would grow the metadata, and the metadata servers are low on disk space or on memory for
+    /// file maps.
     NoSpace,
-    /// A commit brings bytes that have to be stored on chunk servers first.
+    /// The commit carries inline data that must be stored on chunk servers first.
     StoreFirst,
 }
 
 impl Code {
-    /// May what was asked have been carried out nevertheless?
-    pub fn maybe_carried_out(self) -> bool {
+    /// True if the call may have been executed despite the error.
+    pub fn maybe_executed(self) -> bool {
         match self {
             Code::Deadline | Code::Internal | Code::AnswerGone | Code::Uncertain => true,
             Code::Overloaded
@@ -61,7 +62,7 @@ impl Code {
 pub struct Status {
     pub code: Code,
     pub message: String,
-    /// Where the leader listens, if that is the answer and anybody knows.
+    /// With `NotLeader`: the leader's address, if known.
     pub leader: Option<Address>,
 }
 
@@ -71,7 +72,7 @@ impl Status {
     }
 
     pub fn not_leader(leader: Option<Address>) -> Self {
-        Self { code: Code::NotLeader, message: "this server does not lead".into(), leader }
+        Self { code: Code::NotLeader, message: "this server is not the leader".into(), leader }
     }
 
     pub fn overloaded(what: &str) -> Self {
@@ -115,8 +116,8 @@ impl From<&Status> for StatusDetail {
     }
 }
 
-/// A code that only a newer build knows is a refusal all the same; not knowing which, we must
-/// take it that the call may have been carried out.
+/// An unknown code from a newer build maps to `Internal`, so callers assume that the call may have been
+/// executed.
 impl From<StatusDetail> for Status {
     fn from(detail: StatusDetail) -> Self {
         let code = match StatusCode::try_from(detail.code) {
@@ -143,40 +144,40 @@ impl From<StatusDetail> for Status {
 /// How a call failed, as its caller sees it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
-    /// It was never sent: certainly not carried out.
+    /// The call was never sent, so it was not executed.
     #[error("cannot be reached: {0}")]
     Unreachable(String),
-    /// It was sent, and then the connection was lost: perhaps carried out.
-    #[error("lost on the way: {0}")]
+    /// The connection was lost after the call was sent. It may have been executed.
+    #[error("connection lost: {0}")]
     Lost(String),
-    /// It was sent, and no answer came in time: perhaps carried out.
-    #[error("no answer before the deadline")]
+    /// The call was sent, but no reply arrived in time. It may have been executed.
+    #[error("no reply before the deadline")]
     Deadline,
-    /// A queue, here or there, is full: certainly not carried out.
+    /// A local or remote queue is full. The call was not executed.
     #[error("overloaded")]
     Overloaded,
-    /// The server's answer is no.
+    /// The server returned an error.
     #[error(transparent)]
     Status(Status),
 }
 
 impl CallError {
-    /// The deadline passed before it was sent.
+    /// The deadline passed before the call was sent.
     pub(super) fn too_late() -> Self {
-        CallError::Unreachable("there was no time to send it".to_owned())
+        CallError::Unreachable("the deadline passed before the call was sent".to_owned())
     }
 
-    /// May what was asked have been carried out nevertheless?
-    pub fn maybe_carried_out(&self) -> bool {
+    /// True if the call may have been executed despite the error.
+    pub fn maybe_executed(&self) -> bool {
         match self {
             CallError::Unreachable(_) | CallError::Overloaded => false,
             CallError::Lost(_) | CallError::Deadline => true,
-            CallError::Status(status) => status.code.maybe_carried_out(),
+            CallError::Status(status) => status.code.maybe_executed(),
         }
     }
 }
 
-/// What a caller sees of a refusal: the kinds that every call may meet are told apart.
+/// Maps the codes that any call can get to their own variants.
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
         match status.code {
@@ -209,7 +210,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_status_comes_back() {
+    fn every_status_round_trips() {
         for (index, code) in CODES.into_iter().enumerate() {
             let mut status = Status::new(code, format!("because {index}"));
             assert_eq!(Status::from(StatusDetail::from(&status)), status);
@@ -218,10 +219,10 @@ mod tests {
         }
     }
 
-    /// A caller that believed otherwise would do it twice.
+    /// A caller that assumed otherwise could execute the request twice.
     #[test]
-    fn a_code_from_the_future_may_have_been_carried_out() {
+    fn an_unknown_code_counts_as_maybe_executed() {
         let detail = StatusDetail { code: 77, message: "new".into(), leader: String::new() };
-        assert!(CallError::from(Status::from(detail)).maybe_carried_out());
+        assert!(CallError::from(Status::from(detail)).maybe_executed());
     }
 }

@@ -1,8 +1,8 @@
-//! The calls of one channel: which wait to be sent, which for an answer, and until when. A plain
-//! state machine under the channel's lock: it knows neither the connection nor the clock.
+//! The calls of one channel: the send queue, the calls awaiting a reply, and their deadlines. A pure state
+//! machine under the channel's lock.
 
 use super::config::ChannelConfig;
-use super::head::{Head, Kind};
+use super::header::{Header, Kind};
 use super::payload::Payload;
 use super::status::CallError;
 use bytes::Bytes;
@@ -12,25 +12,24 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// How a call ended.
-pub(super) type Ending = Result<Received, CallError>;
+pub(super) type CallResult = Result<Received, CallError>;
 
-pub(super) struct Table<X> {
+pub(super) struct CallTable<X> {
     calls_max: usize,
     queue_frames_max: usize,
     queue_bytes_max: usize,
     /// Numbers are never used twice, not even on different connections.
     number_next: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, PendingCall>,
     deadlines: BTreeSet<(Instant, u64)>,
     queue: VecDeque<Outgoing<X>>,
     queue_bytes: usize,
 }
 
-struct Waiting {
-    caller: oneshot::Sender<Ending>,
+struct PendingCall {
+    caller: oneshot::Sender<CallResult>,
     deadline: Instant,
-    /// From the moment it is taken from the queue: from then on nobody knows how far it got.
+    /// Set when the call leaves the queue: from then on it may have reached the peer.
     sent: bool,
 }
 
@@ -41,14 +40,14 @@ enum Outgoing<X> {
     Ping,
 }
 
-/// What passing deadlines did.
+/// The result of `expire`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Expired {
-    /// Calls that the peer had been sent and did not answer.
+    /// Calls that were sent and got no reply.
     pub(super) unanswered: usize,
 }
 
-impl<X: Extent> Table<X> {
+impl<X: Extent> CallTable<X> {
     pub(super) fn new(config: &ChannelConfig) -> Self {
         Self {
             calls_max: config.calls_max,
@@ -62,23 +61,23 @@ impl<X: Extent> Table<X> {
         }
     }
 
-    /// Takes a call in; its ending will come through the receiver.
+    /// Queues a call. Returns its number and a receiver for its result.
     pub(super) fn begin(
         &mut self,
         method: u32,
         payload: Payload,
         body: Body<X>,
         deadline: Instant,
-    ) -> Result<(u64, oneshot::Receiver<Ending>), CallError> {
+    ) -> Result<(u64, oneshot::Receiver<CallResult>), CallError> {
         if self.waiting.len() >= self.calls_max {
             return Err(CallError::Overloaded);
         }
         let number = self.fresh_number();
         self.enqueue(Outgoing::Call { number, method, payload, body })?;
-        let (caller, ending) = oneshot::channel();
-        self.waiting.insert(number, Waiting { caller, deadline, sent: false });
+        let (caller, result) = oneshot::channel();
+        self.waiting.insert(number, PendingCall { caller, deadline, sent: false });
         self.deadlines.insert((deadline, number));
-        Ok((number, ending))
+        Ok((number, result))
     }
 
     pub(super) fn notify(&mut self, method: u32, payload: Payload) -> Result<(), CallError> {
@@ -91,7 +90,7 @@ impl<X: Extent> Table<X> {
         }
     }
 
-    /// The next frame to send. A call's time left is what is left of it now.
+    /// Dequeues the next frame to send. A call's remaining time is computed from `now`.
     pub(super) fn next_frame(&mut self, now: Instant) -> Option<Frame<X>> {
         let outgoing = self.queue.pop_front()?;
         self.queue_bytes -= outgoing.bytes();
@@ -101,42 +100,42 @@ impl<X: Extent> Table<X> {
                 waiting.sent = true;
                 let left = waiting.deadline.since(now);
                 let time_left_micros = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-                let head = Head { kind: Kind::Call, method, number, time_left_micros };
+                let head = Header { kind: Kind::Call, method, number, time_left_micros };
                 (payload.into_head(&head), body)
             }
             Outgoing::Notify { method, payload } => {
-                (payload.into_head(&Head { method, ..Head::of(Kind::Notify) }), Body::Empty)
+                (payload.into_head(&Header { method, ..Header::of(Kind::Notify) }), Body::Empty)
             }
-            Outgoing::Cancel { number } => (bare(Head::about(Kind::Cancel, number)), Body::Empty),
-            Outgoing::Ping => (bare(Head::of(Kind::Ping)), Body::Empty),
+            Outgoing::Cancel { number } => (header_only(Header::for_call(Kind::Cancel, number)), Body::Empty),
+            Outgoing::Ping => (header_only(Header::of(Kind::Ping)), Body::Empty),
         };
         Some(Frame { head, body })
     }
 
-    /// The peer has ended a call. False if nobody waits for that one: it was given up.
-    pub(super) fn end(&mut self, number: u64, ending: Ending) -> bool {
+    /// Completes a call with the peer's reply. Returns false if the call was abandoned.
+    pub(super) fn end(&mut self, number: u64, result: CallResult) -> bool {
         let number = plant!(
             "answer-to-wrong-call",
             number,
             self.waiting.iter().find(|(_, call)| call.sent).map_or(number, |(oldest, _)| *oldest)
         );
         let Some(waiting) = self.waiting.remove(&number) else {
-            probe!("rpc answer to a call that was given up");
+            probe!("rpc reply to an abandoned call");
             return false;
         };
         self.deadlines.remove(&(waiting.deadline, number));
-        // A caller that is just going away need not hear it.
-        waiting.caller.send(ending).ok();
+        // The caller may be dropping its receiver right now.
+        waiting.caller.send(result).ok();
         true
     }
 
-    /// A peer may only end calls that it was sent.
+    /// A reply to a call that was never sent is a protocol violation.
     pub(super) fn was_never_sent(&self, number: u64) -> bool {
         number >= self.number_next || self.waiting.get(&number).is_some_and(|waiting| !waiting.sent)
     }
 
-    /// The caller no longer waits. `tell`: let the peer know. True if there is now something to send.
-    pub(super) fn abandon(&mut self, number: u64, tell: bool) -> bool {
+    /// Removes a call whose caller no longer waits. Returns true if a cancel frame was queued.
+    pub(super) fn abandon(&mut self, number: u64, send_cancel: bool) -> bool {
         let Some(waiting) = self.waiting.remove(&number) else { return false };
         self.deadlines.remove(&(waiting.deadline, number));
         if !waiting.sent {
@@ -144,16 +143,16 @@ impl<X: Extent> Table<X> {
             self.unqueue(number);
             return false;
         }
-        if tell {
+        if send_cancel {
             probe!("rpc call cancelled after it was sent");
-            // No more of these than calls were sent: the limit on those holds for them.
+            // There is at most one cancel per sent call, so the call limit bounds these too.
             self.queue.push_back(Outgoing::Cancel { number });
         }
-        tell
+        send_cancel
     }
 
-    /// Does somebody wait for an answer?
-    pub(super) fn expects_answers(&self) -> bool {
+    /// Is any call waiting for a reply?
+    pub(super) fn expects_replies(&self) -> bool {
         !self.waiting.is_empty()
     }
 
@@ -162,7 +161,7 @@ impl<X: Extent> Table<X> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Ends the calls whose deadline has passed.
+    /// Fails the calls whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant) -> Expired {
         let mut expired = Expired::default();
         while let Some((deadline, number)) = self.deadlines.first().copied() {
@@ -171,33 +170,33 @@ impl<X: Extent> Table<X> {
             }
             self.deadlines.pop_first();
             let waiting = self.waiting.remove(&number).expect("a deadline belongs to a call");
-            let ending = if waiting.sent {
+            let result = if waiting.sent {
                 expired.unanswered += 1;
                 CallError::Deadline
             } else {
                 self.unqueue(number);
                 CallError::too_late()
             };
-            waiting.caller.send(Err(ending)).ok();
+            waiting.caller.send(Err(result)).ok();
         }
         expired
     }
 
-    /// The connection is gone, or there never was one: ends every call and forgets every frame.
-    /// True if any call met this end.
-    pub(super) fn lose(&mut self, why: &str) -> bool {
+    /// Fails all calls and clears the queue after a lost connection or a failed connect. Returns true if
+    /// there were any calls.
+    pub(super) fn fail_all(&mut self, why: &str) -> bool {
         let any = !self.waiting.is_empty();
         self.queue.clear();
         self.queue_bytes = 0;
         self.deadlines.clear();
         for (_, waiting) in std::mem::take(&mut self.waiting) {
             let unsent = CallError::Unreachable(why.to_owned());
-            let ending = if waiting.sent {
+            let result = if waiting.sent {
                 plant!("lost-call-reported-unsent", CallError::Lost(why.to_owned()), unsent)
             } else {
                 unsent
             };
-            waiting.caller.send(Err(ending)).ok();
+            waiting.caller.send(Err(result)).ok();
         }
         any
     }
@@ -224,18 +223,18 @@ impl<X: Extent> Table<X> {
         Ok(())
     }
 
-    /// Rare, and the queue is short, so looking through it is cheaper than keeping an index.
+    /// Removes an unsent call. This is rare and the queue is short, so a scan is cheaper than an index.
     fn unqueue(&mut self, wanted: u64) {
-        let place = self
+        let index = self
             .queue
             .iter()
             .position(|outgoing| matches!(outgoing, Outgoing::Call { number, .. } if *number == wanted));
-        let outgoing = place.and_then(|place| self.queue.remove(place)).expect("an unsent call is queued");
+        let outgoing = index.and_then(|index| self.queue.remove(index)).expect("an unsent call is queued");
         self.queue_bytes -= outgoing.bytes();
     }
 }
 
-/// Does it fit a frame?
+/// Do the payload and the body fit in one frame?
 pub(super) fn fits<X: Extent>(payload: &Payload, body: &Body<X>) -> bool {
     payload.head_bytes() <= FRAME_HEAD_BYTES_MAX && body.len() <= FRAME_BODY_BYTES_MAX as u64
 }
@@ -243,7 +242,7 @@ pub(super) fn fits<X: Extent>(payload: &Payload, body: &Body<X>) -> bool {
 impl<X: Extent> Outgoing<X> {
     fn bytes(&self) -> usize {
         match self {
-            // Sizes were checked before it was queued, so a body's fits a usize.
+            // Sizes were checked before queueing, so the body length fits a usize.
             Outgoing::Call { payload, body, .. } => payload.head_bytes() + body.len() as usize,
             Outgoing::Notify { payload, .. } => payload.head_bytes(),
             Outgoing::Cancel { .. } | Outgoing::Ping => 0,
@@ -251,7 +250,7 @@ impl<X: Extent> Outgoing<X> {
     }
 }
 
-pub(super) fn bare(head: Head) -> Bytes {
+pub(super) fn header_only(head: Header) -> Bytes {
     Bytes::copy_from_slice(&head.encode())
 }
 

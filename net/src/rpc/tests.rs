@@ -1,7 +1,7 @@
-//! Both ends of a connection against each other, over a network that does what the test says.
+//! End-to-end tests of a caller and a server over a test-controlled network.
 
+mod bad_peers;
 mod calls;
-mod lab;
+mod fixture;
 mod loss;
 mod services;
-mod strangers;

@@ -1,6 +1,6 @@
-//! A network within the process. Frames arrive at once; what may go wrong is switched by the test.
+//! An in-process network. Frames arrive immediately; the test injects faults.
 
-use super::nowhere::Sealed;
+use super::null_disk::TestExtent;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
@@ -34,10 +34,10 @@ struct Pipe {
 struct PipeState {
     frames: VecDeque<Received>,
     wakers: Vec<Waker>,
-    /// The sender is gone: after the last frame comes the end.
+    /// The sender was dropped: the stream ends after the queued frames.
     ended: bool,
     broken: Option<NetError>,
-    /// Sends wait.
+    /// Sends block.
     stalled: bool,
     /// Sends succeed and nothing arrives.
     silent: bool,
@@ -60,24 +60,24 @@ impl TestNet {
         self.state.lock().unwrap().connected
     }
 
-    /// Every connection breaks, as by a reset.
+    /// Resets every connection.
     pub(crate) fn reset(&self) {
         self.each_pipe(|pipe| pipe.broken = Some(NetError::Closed { what: "reset".into() }));
     }
 
-    /// Sends wait from now on, or no longer.
+    /// Blocks or unblocks all sends.
     pub(crate) fn stall(&self, stalled: bool) {
         self.each_pipe(|pipe| pipe.stalled = stalled);
     }
 
-    /// Nothing that is sent arrives from now on and nobody is told, or no longer.
+    /// Starts or stops silently dropping all frames.
     pub(crate) fn silence(&self, silent: bool) {
         self.each_pipe(|pipe| pipe.silent = silent);
     }
 
-    /// The next thing every receiver sees is no frame.
+    /// Makes every receiver fail with a malformed frame.
     pub(crate) fn corrupt(&self) {
-        self.each_pipe(|pipe| pipe.broken = Some(NetError::Rubbish { what: "a bit flipped".into() }));
+        self.each_pipe(|pipe| pipe.broken = Some(NetError::Malformed { what: "a bit flipped".into() }));
     }
 
     fn each_pipe(&self, change: impl Fn(&mut PipeState)) {
@@ -87,7 +87,7 @@ impl TestNet {
 }
 
 impl Net for TestNet {
-    type Extent = Sealed;
+    type Extent = TestExtent;
     type Conn = TestConn;
     type Listener = TestListener;
 
@@ -120,7 +120,7 @@ impl Listener for TestListener {
     type Conn = TestConn;
 
     async fn accept(&mut self) -> Result<Accepted<TestConn>, NetError> {
-        let closed = || NetError::Closed { what: "the world ends".into() };
+        let closed = || NetError::Closed { what: "the network was dropped".into() };
         self.incoming.next().await.ok_or_else(closed)
     }
 
@@ -135,7 +135,7 @@ pub(crate) struct TestConn {
 }
 
 impl Conn for TestConn {
-    type Extent = Sealed;
+    type Extent = TestExtent;
     type Sender = TestSender;
     type Receiver = TestReceiver;
 
@@ -153,9 +153,9 @@ impl Drop for TestSender {
 }
 
 impl FrameSender for TestSender {
-    type Extent = Sealed;
+    type Extent = TestExtent;
 
-    async fn send(&mut self, frame: Frame<Sealed>) -> Result<(), NetError> {
+    async fn send(&mut self, frame: Frame<TestExtent>) -> Result<(), NetError> {
         poll_fn(|context| {
             let mut pipe = self.0.state.lock().unwrap();
             match &pipe.broken {
@@ -170,7 +170,7 @@ impl FrameSender for TestSender {
         .await?;
         let body = match frame.body {
             Body::Empty => Bytes::new(),
-            Body::Bytes(bytes) | Body::Summed(bytes) | Body::Extent(Sealed(bytes)) => bytes,
+            Body::Bytes(bytes) | Body::Checksummed(bytes) | Body::Extent(TestExtent(bytes)) => bytes,
         };
         self.0.change(|pipe| {
             if !pipe.silent {
@@ -185,7 +185,7 @@ pub(crate) struct TestReceiver(Arc<Pipe>);
 
 impl Drop for TestReceiver {
     fn drop(&mut self) {
-        let gone = || NetError::Closed { what: "nobody receives".into() };
+        let gone = || NetError::Closed { what: "the receiver was dropped".into() };
         self.0.change(|pipe| {
             pipe.broken.get_or_insert_with(gone);
         });

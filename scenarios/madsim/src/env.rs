@@ -1,12 +1,12 @@
-//! madsim's side of the door: one cheap handle of a process that is its clock, disk and network at
-//! once. A handle of a process that is gone does nothing, and its futures never end.
+//! `Env` for madsim: a cheap handle that serves as a process's clock, disk and network. Once the process is
+//! dead, the handle does nothing and its futures never complete.
 
 use crate::disk::Storage;
 use crate::host::{HostState, Process};
 use madsim::time::Sleep;
-use mooseng_core::chance;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::random;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::future::{Future, pending};
@@ -36,8 +36,8 @@ impl MadEnv {
         self.host().storage()
     }
 
-    /// Runs on while the process does, and never again once it is gone.
-    pub(crate) async fn while_alive(&self) {
+    /// Returns at once if the process is alive, and never otherwise.
+    pub(crate) async fn hang_if_dead(&self) {
         if !self.process.is_alive() {
             pending::<()>().await;
         }
@@ -61,11 +61,11 @@ impl Env for MadEnv {
         self
     }
 
-    /// Each life of a process has streams of its own, as in production.
+    /// Each incarnation has its own random streams, as in production.
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
         let host = self.host();
-        let seed = chance::once(host.common().seed(), "life", host.number(), self.process.life());
-        chance::stream(seed, purpose, host.number(), key)
+        let seed = random::once(host.run_state().seed(), "life", host.number(), self.process.incarnation());
+        random::stream(seed, purpose, host.number(), key)
     }
 
     fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
@@ -75,7 +75,7 @@ impl Env for MadEnv {
     }
 
     async fn compute<T: Send + 'static>(&self, _bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
-        self.while_alive().await;
+        self.hang_if_dead().await;
         job()
     }
 
@@ -96,27 +96,27 @@ impl Env for MadEnv {
 
 impl Clock for MadEnv {
     fn now(&self) -> Instant {
-        self.host().pace().local(self.host().common().elapsed())
+        self.host().clock().local(self.host().run_state().elapsed())
     }
 
     fn wall(&self) -> WallTime {
         let host = self.host();
-        host.pace().wall(host.common().elapsed())
+        host.clock().wall(host.run_state().elapsed())
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        Nap { env: self, deadline, sleep: None }
+        LocalSleep { env: self, deadline, sleep: None }
     }
 }
 
-/// A sleep that takes no place among madsim's timers twice for the same waker.
-struct Nap<'a> {
+/// A sleep that registers only one madsim timer per waker.
+struct LocalSleep<'a> {
     env: &'a MadEnv,
     deadline: Instant,
     sleep: Option<(Sleep, Waker)>,
 }
 
-impl Future for Nap<'_> {
+impl Future for LocalSleep<'_> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -133,9 +133,9 @@ impl Future for Nap<'_> {
             return Poll::Pending;
         }
         let host = self.env.host();
-        // A deadline that this clock never shows is never woken for.
-        let Some(when) = host.pace().when(self.deadline) else { return Poll::Pending };
-        let mut sleep = host.common().sleep_until(when);
+        // The clock never reaches this deadline, so no timer is needed.
+        let Some(when) = host.clock().when(self.deadline) else { return Poll::Pending };
+        let mut sleep = host.run_state().sleep_until(when);
         let polled = Pin::new(&mut sleep).poll(context);
         assert!(polled.is_pending(), "madsim sleeps for a millisecond at least");
         self.sleep = Some((sleep, context.waker().clone()));

@@ -1,28 +1,27 @@
-//! A host: what stays when the processes on it come and go. Knows how a process starts and ends, and
-//! not what it does.
+//! A simulated host, which starts and kills processes.
 
 use crate::disk::Storage;
 use crate::env::MadEnv;
-use crate::net::Doors;
-use crate::world::{Common, Pace};
+use crate::net::Ports;
+use crate::world::{HostClock, RunState};
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::{JoinHandle, NodeId};
-use mooseng_core::chance;
 use mooseng_core::event::Event;
+use mooseng_core::random;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What a host is and keeps.
+/// The state that survives a process restart.
 pub(crate) struct HostState {
-    common: Arc<Common>,
+    run_state: Arc<RunState>,
     number: u64,
     name: String,
     ip: IpAddr,
     node: NodeId,
-    pace: Pace,
+    clock: HostClock,
     storage: Storage,
     running: Mutex<Running>,
 }
@@ -30,13 +29,13 @@ pub(crate) struct HostState {
 #[derive(Default)]
 struct Running {
     /// How many processes have been started here.
-    lives: u64,
+    incarnations: u64,
     process: Option<Arc<Process>>,
 }
 
 impl HostState {
-    pub(crate) fn common(&self) -> &Common {
-        &self.common
+    pub(crate) fn run_state(&self) -> &RunState {
+        &self.run_state
     }
 
     pub(crate) fn number(&self) -> u64 {
@@ -51,8 +50,8 @@ impl HostState {
         self.node
     }
 
-    pub(crate) fn pace(&self) -> Pace {
-        self.pace
+    pub(crate) fn clock(&self) -> HostClock {
+        self.clock
     }
 
     pub(crate) fn storage(&self) -> &Storage {
@@ -60,7 +59,7 @@ impl HostState {
     }
 
     pub(crate) fn note(&self, event: Event) {
-        self.common.note(&self.name, event);
+        self.run_state.note(&self.name, event);
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
@@ -68,13 +67,13 @@ impl HostState {
     }
 }
 
-/// One life of a server or a client on a host.
+/// One incarnation of a server or client on a host.
 pub(crate) struct Process {
     host: Arc<HostState>,
-    life: u64,
+    incarnation: u64,
     node: NodeHandle,
     alive: AtomicBool,
-    doors: Doors,
+    ports: Ports,
 }
 
 impl Process {
@@ -82,17 +81,17 @@ impl Process {
         &self.host
     }
 
-    pub(crate) fn life(&self) -> u64 {
-        self.life
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation
     }
 
-    /// Where its tasks are spawned: madsim tells this life of the node from the next one.
+    /// The handle for spawning tasks. madsim ties it to this incarnation.
     pub(crate) fn node(&self) -> &NodeHandle {
         &self.node
     }
 
-    pub(crate) fn doors(&self) -> &Doors {
-        &self.doors
+    pub(crate) fn ports(&self) -> &Ports {
+        &self.ports
     }
 
     pub(crate) fn is_alive(&self) -> bool {
@@ -102,30 +101,30 @@ impl Process {
     pub(crate) fn halt(&self, reason: String) {
         if self.is_alive() {
             self.host.note(Event::Note(format!("halted: {reason}")));
-            self.end();
+            self.kill();
         }
     }
 
-    /// Drops all its tasks, before any of them runs again.
-    fn end(&self) {
+    /// Drops all tasks of the process before any of them runs again.
+    fn kill(&self) {
         self.alive.store(false, Ordering::Relaxed);
         Handle::current().kill(self.host.node);
     }
 }
 
-/// A host, as a story handles it.
+/// The handle with which a story controls a host.
 #[derive(Clone)]
 pub struct Host(Arc<HostState>);
 
 impl Host {
-    pub(crate) fn new(common: Arc<Common>, number: u64, name: &str) -> Self {
-        let ip = IpAddr::from([10, 0, 0, u8::try_from(number).expect("a story has few hosts")]);
+    pub(crate) fn new(run_state: Arc<RunState>, number: u64, name: &str) -> Self {
+        let ip = IpAddr::from([10, 0, 0, u8::try_from(number).expect("at most 255 hosts")]);
         let node = Handle::current().create_node().name(name).ip(ip).build();
         NetSim::current().add_dns_record(name, ip);
-        let pace = common.pace_of(number);
+        let clock = run_state.clock_of(number);
         let name = name.to_owned();
         let (storage, running) = (Storage::new(), Mutex::default());
-        Self(Arc::new(HostState { common, number, name, ip, node: node.id(), pace, storage, running }))
+        Self(Arc::new(HostState { run_state, number, name, ip, node: node.id(), clock, storage, running }))
     }
 
     pub fn name(&self) -> &str {
@@ -136,23 +135,23 @@ impl Host {
         self.0.node
     }
 
-    /// Starts a process on what the last one left on the disk.
+    /// Starts a process on the existing disk contents.
     pub fn start(&self) -> MadEnv {
         let handle = Handle::current();
         let running = &mut *self.0.running();
-        let stands = running.process.as_ref().is_some_and(|process| process.is_alive());
-        assert!(!stands, "{} runs already", self.0.name);
-        running.lives += 1;
-        if running.lives > 1 {
+        let is_running = running.process.as_ref().is_some_and(|process| process.is_alive());
+        assert!(!is_running, "{} is already running", self.0.name);
+        running.incarnations += 1;
+        if running.incarnations > 1 {
             handle.restart(self.0.node);
         }
-        let node = handle.get_node(self.0.node).expect("the host was made");
+        let node = handle.get_node(self.0.node).expect("the host exists");
         let process = Arc::new(Process {
             host: self.0.clone(),
-            life: running.lives,
+            incarnation: running.incarnations,
             node,
             alive: AtomicBool::new(true),
-            doors: Doors::default(),
+            ports: Ports::default(),
         });
         running.process = Some(process.clone());
         MadEnv::new(process)
@@ -168,25 +167,26 @@ impl Host {
         self.0.running().process.as_ref().is_some_and(|process| process.is_alive())
     }
 
-    /// Cuts the power: the process is gone, and with it what the disk was not told to keep.
+    /// Simulates a power failure: kills the process and may lose unsynced writes.
     pub fn kill(&self) {
         let running = self.0.running();
         if let Some(process) = running.process.as_ref().filter(|process| process.is_alive()) {
-            process.end();
+            process.kill();
         }
-        let mut dice = chance::stream(self.0.common.seed(), "power cut", self.0.number, running.lives);
-        self.0.storage.crash(&mut dice);
-        self.0.note(Event::Note("the power was cut".to_owned()));
+        let mut rng =
+            random::stream(self.0.run_state.seed(), "power cut", self.0.number, running.incarnations);
+        self.0.storage.crash(&mut rng);
+        self.0.note(Event::Note("power failure".to_owned()));
     }
 
-    /// Sectors that were written and not synced: what a power cut would tear.
+    /// Counts the sectors that a power failure could lose.
     pub fn unsynced_sectors(&self) -> usize {
         self.0.storage.unsynced_sectors()
     }
 
-    /// Nothing gets in or out from now on.
-    pub fn cut_off(&self) {
-        self.0.note(Event::Note("cut off".to_owned()));
+    /// Blocks all traffic to and from the host.
+    pub fn isolate(&self) {
+        self.0.note(Event::Note("isolated".to_owned()));
         NetSim::current().clog_node(self.0.node);
     }
 

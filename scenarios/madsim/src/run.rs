@@ -1,12 +1,12 @@
-//! One run: a seed, and what surrounds it. Knows madsim's runtime, and no host.
+//! Runs one seed on madsim's runtime.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "a run has a thread of its own, and leaves nothing ambient to the next; seeds come from outside"
+    reason = "each run gets its own thread to isolate thread-local state; seeds come from the environment"
 )]
 
-use crate::trail::Trail;
-use crate::world::World;
+use crate::trace::Trace;
+use crate::world::MadWorld;
 use madsim::runtime::Runtime;
 use std::collections::hash_map::RandomState;
 use std::future::Future;
@@ -16,65 +16,63 @@ use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// How much of its trail a run that fails shows.
+/// Max trace lines printed for a failed run.
 const LINES_MAX: usize = 60;
 
-/// What ambient calls meet. No run may depend on it.
+/// The state seen by calls that bypass `Env`. No run may depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Surroundings {
-    /// The order of hash maps and the time of day follow from the seed.
+pub enum Ambient {
+    /// Hash map order and wall time derive from the seed.
     Seeded,
-    /// The order of hash maps is drawn from the system's entropy, and every ambient clock shows this
-    /// much more.
-    Strange { later: Duration },
+    /// Hash map order comes from system entropy, and all system clocks are ahead by `clock_offset`.
+    Perturbed { clock_offset: Duration },
 }
 
-/// Runs a story under a seed, at most until `limit` of its own time has passed.
+/// Runs a story with a seed, for at most `limit` of simulated time.
 pub fn run<T, F>(
     seed: u64,
-    surroundings: Surroundings,
+    ambient: Ambient,
     limit: Duration,
-    story: impl FnOnce(World) -> F + Send + 'static,
+    story: impl FnOnce(MadWorld) -> F + Send + 'static,
 ) -> T
 where
     T: Send + 'static,
     F: Future<Output = T> + 'static,
 {
-    let trail = Arc::<Mutex<Trail>>::default();
-    let kept = trail.clone();
+    let trace = Arc::<Mutex<Trace>>::default();
+    let shared = trace.clone();
     let thread = std::thread::spawn(move || {
         let mut end = limit;
-        if let Surroundings::Strange { later } = surroundings {
-            // A thread draws the keys of its hash maps once; madsim would have given them otherwise.
+        if let Ambient::Perturbed { clock_offset } = ambient {
+            // A thread draws its hash keys once. Draw them before madsim can supply seeded ones.
             black_box(RandomState::new());
-            end += later;
+            end += clock_offset;
         }
         let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
         runtime.set_time_limit(end);
         runtime.block_on(async move {
-            if let Surroundings::Strange { later } = surroundings {
-                madsim::time::advance(later);
+            if let Ambient::Perturbed { clock_offset } = ambient {
+                madsim::time::advance(clock_offset);
             }
-            story(World::with_trail(kept)).await
+            story(MadWorld::with_trace(shared)).await
         })
     });
     thread.join().unwrap_or_else(|panic| {
-        for entry in trail.lock().unwrap_or_else(PoisonError::into_inner).last(LINES_MAX) {
+        for entry in trace.lock().unwrap_or_else(PoisonError::into_inner).last(LINES_MAX) {
             eprintln!("{entry}");
         }
-        eprintln!("seed {seed}, {surroundings:?}; again alone: MOOSENG_MADSIM_SEEDS={seed}..{}", seed + 1);
+        eprintln!("seed {seed}, {ambient:?}; to reproduce: MOOSENG_MADSIM_SEEDS={seed}..{}", seed + 1);
         resume_unwind(panic)
     })
 }
 
-/// The seeds a story is run under: `least` of them, or what MOOSENG_MADSIM_SEEDS says as `first..end`
-/// or as a number of them.
-pub fn seeds(least: u64) -> Range<u64> {
-    let Ok(asked) = std::env::var("MOOSENG_MADSIM_SEEDS") else { return 0..least };
+/// The seeds to run: MOOSENG_MADSIM_SEEDS (`first..end` or a count) if set, else `0..default_count`.
+pub fn seeds(default_count: u64) -> Range<u64> {
+    let Ok(value) = std::env::var("MOOSENG_MADSIM_SEEDS") else { return 0..default_count };
     let number =
-        |text: &str| text.parse().expect("MOOSENG_MADSIM_SEEDS is `first..end`, or a number of seeds");
-    match asked.split_once("..") {
+        |text: &str| text.parse().expect("MOOSENG_MADSIM_SEEDS must be `first..end` or a number of seeds");
+    match value.split_once("..") {
         Some((first, end)) => number(first)..number(end),
-        None => 0..number(&asked),
+        None => 0..number(&value),
     }
 }

@@ -1,10 +1,10 @@
-//! The same plan is the same run, to the last event.
+//! The same plan always produces the same events.
 
 use mooseng_sim::plan::{Plan, Weights};
 use mooseng_sim::run::{RunOptions, run};
 
 #[test]
-fn a_seed_means_one_run() {
+fn swarm_seeds_are_deterministic() {
     for seed in 0..20 {
         let plan = Plan::swarm(seed);
         let [first, second] = [0, 1].map(|_| run(&plan, &RunOptions::default()));
@@ -14,20 +14,20 @@ fn a_seed_means_one_run() {
 }
 
 #[test]
-fn a_plan_that_was_written_down_is_the_same_run() {
+fn a_serialized_plan_replays_identically() {
     for seed in 0..20 {
         let plan = Plan::swarm(seed);
-        let again = Plan::from_text(&plan.to_text()).expect("a plan that was written can be read");
+        let again = Plan::from_text(&plan.to_text()).expect("a serialized plan parses");
         let [first, second] = [&plan, &again].map(|plan| run(plan, &RunOptions::default()));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
     }
 }
 
 #[test]
-fn a_seed_of_mounts_means_one_run() {
+fn mount_seeds_are_deterministic() {
     for seed in 0..20 {
         let plan = Plan::draw(seed, &Weights::mounts());
-        let again = Plan::from_text(&plan.to_text()).expect("a plan that was written can be read");
+        let again = Plan::from_text(&plan.to_text()).expect("a serialized plan parses");
         let [first, second] = [&plan, &again].map(|plan| run(plan, &RunOptions::default()));
         assert_eq!((first.trace_hash, first.events), (second.trace_hash, second.events), "seed {seed}");
         assert_eq!(first.operations, second.operations, "seed {seed}");
@@ -46,7 +46,7 @@ fn another_thread_and_a_recorded_trace_change_nothing() {
 }
 
 #[test]
-fn different_seeds_are_different_runs() {
+fn different_seeds_produce_different_traces() {
     let hash = |seed| run(&Plan::swarm(seed), &RunOptions::default()).trace_hash;
     assert_ne!(hash(1), hash(2));
 }

@@ -1,5 +1,4 @@
-//! The lists of planted bugs, controls and probes against the source: nothing is planted that the
-//! scoreboard does not know, and nothing is on it that is not planted.
+//! Checks that the lists of planted bugs, controls and probes match the source exactly.
 
 use mooseng_sim::bugs::{
     BUGS, BUGS_ELSEWHERE, BUGS_OF_PLANS, BUGS_OF_SCENARIOS, CLUSTER_PROBES, CONTROLS, MOUNT_PROBES, PROBES,
@@ -8,9 +7,9 @@ use mooseng_sim::bugs::{
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Every name that stands first in such a macro in the logic crates.
+/// Collects the first argument of each macro call that starts with `mark` in the logic crates.
 fn planted(mark: &str) -> BTreeSet<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("scenarios/ lies in the workspace");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("scenarios/ is in the workspace");
     let mut files = Vec::new();
     for folder in ["net", "storage", "meta", "chunk", "client"] {
         collect(&root.join(folder).join("src"), &mut files);
@@ -40,7 +39,7 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) {
 }
 
 #[test]
-fn the_scoreboard_knows_every_planted_bug() {
+fn every_planted_bug_is_listed() {
     let shown = BUGS.iter().chain(CONTROLS).map(|bug| bug.name);
     let elsewhere = BUGS_ELSEWHERE.iter().map(|(bug, _)| *bug);
     let others = BUGS_OF_SCENARIOS.iter().chain(BUGS_OF_PLANS).map(|(_, bug)| bug.name);
@@ -49,23 +48,23 @@ fn the_scoreboard_knows_every_planted_bug() {
     assert!(BUGS.len() >= 15 && CONTROLS.len() >= 3);
 }
 
-/// A bug that only a test sees is named in that test, or the test goes through the list.
+/// The test file listed for a bug must name it or iterate over `BUGS_ELSEWHERE`.
 #[test]
-fn bugs_planted_elsewhere_are_seen_where_it_says() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("scenarios/ lies in the workspace");
+fn bugs_left_to_other_tests_appear_in_those_tests() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("scenarios/ is in the workspace");
     for (bug, file) in BUGS_ELSEWHERE {
-        let text = std::fs::read_to_string(root.join(file)).expect("the test is there");
+        let text = std::fs::read_to_string(root.join(file)).expect("the test file exists");
         let seen = text.contains(&format!("\"{bug}\"")) || text.contains("BUGS_ELSEWHERE");
         assert!(seen, "{file} does not mention {bug}");
     }
 }
 
 #[test]
-fn the_report_knows_every_probe() {
+fn every_probe_is_listed() {
     let elsewhere = PROBES_ELSEWHERE.iter().map(|(probe, _)| probe);
     let reached = PROBES.iter().chain(CLUSTER_PROBES).chain(MOUNT_PROBES);
     let listed: BTreeSet<String> = reached.chain(elsewhere).map(|probe| (*probe).to_owned()).collect();
     let all = PROBES.len() + CLUSTER_PROBES.len() + MOUNT_PROBES.len() + PROBES_ELSEWHERE.len();
-    assert_eq!(listed.len(), all, "a probe is reached or it is not");
+    assert_eq!(listed.len(), all, "a probe is listed twice");
     assert_eq!(planted("probe!("), listed);
 }

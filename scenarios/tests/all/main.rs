@@ -1,6 +1,5 @@
-//! Whole clusters under disasters, as tests: stories with one property each, the swarm, the kept
-//! plans, and that a seed means one run.
-#![allow(clippy::disallowed_methods, reason = "the tests read kept plans and the source tree")]
+//! Simulation tests of whole clusters: stories, random sweeps, the regression corpus and determinism.
+#![allow(clippy::disallowed_methods, reason = "the tests read the corpus and the source tree")]
 
 mod corpus;
 mod determinism;

@@ -1,7 +1,7 @@
 //! Stories about one group of metadata servers: one property each.
 
 use mooseng_scenarios::story::Story;
-use mooseng_sim::machine::{Fault, Moment, OperationKind, Spot};
+use mooseng_sim::machine::{Fault, OperationKind, Spot, Timing};
 use mooseng_sim::plan::{Milestone, When};
 use std::time::Duration;
 
@@ -19,17 +19,17 @@ const BUSY: &[&str] =
 #[test]
 fn a_quiet_cluster_serves_everything() {
     let reports =
-        Story::new("a quiet cluster").busy_client(40, BUSY).busy_client(40, &["30ms: readdir /"]).holds();
+        Story::new("a quiet cluster").busy_client(40, BUSY).busy_client(40, &["30ms: readdir /"]).check();
     assert!(reports.iter().all(|report| report.acknowledged >= 240 && report.elections == 1));
 }
 
 #[test]
 fn a_leader_that_dies_between_write_and_sync_loses_nothing() {
-    let when = When::after(Milestone::Answered, 20).then("leader", OperationKind::Sync, 1, Moment::Before);
+    let when = When::after(Milestone::Answered, 20).then("leader", OperationKind::Sync, 1, Timing::Before);
     Story::new("a leader dies before its sync")
         .busy_client(60, BUSY)
         .fault(when, crash("leader", 3_000))
-        .holds();
+        .check();
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn a_leader_is_replaced_within_a_second() {
     let reports = Story::new("a leader dies")
         .busy_client(600, &["10ms: create /f#"])
         .at(4_000, crash("leader", 5_000))
-        .holds();
+        .check();
     let failovers: Vec<Duration> = reports.iter().flat_map(|report| report.failovers.clone()).collect();
     assert!(failovers.len() >= 8, "the loss of the leader was measured only {} times", failovers.len());
     assert!(failovers.iter().all(|took| *took < Duration::from_secs(1)), "{failovers:?}");
@@ -50,7 +50,7 @@ fn a_deposed_leader_serves_no_stale_reads() {
         .busy_client(80, &["15ms: readdir /"])
         .at(3_000, isolate("leader", 2_000))
         .at(7_000, isolate("leader", 2_000))
-        .holds();
+        .check();
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_hung_leader_wakes_up_deposed() {
         .busy_client(80, &["15ms: readdir /"])
         .at(3_000, Fault::Pause { node: "leader".to_owned(), for_ms: Some(2_500) })
         .at(7_000, Fault::Suspend { node: "leader".to_owned(), for_ms: Some(2_500) })
-        .holds();
+        .check();
 }
 
 #[test]
@@ -69,27 +69,27 @@ fn a_power_cut_of_all_servers_loses_nothing() {
     for (number, millis) in [(1, 4_000), (2, 4_000), (3, 4_001)] {
         story = story.at(millis, crash(&format!("meta-{number}"), 1_500));
     }
-    story.holds();
+    story.check();
 }
 
 #[test]
-fn a_server_that_lost_its_disk_comes_back_as_another_replica() {
+fn a_server_that_lost_its_disk_rejoins_as_a_new_replica() {
     Story::new("a disk is emptied")
         .lasting(12, 12)
         .busy_client(120, &["20ms: create /f#"])
         .at(4_000, Fault::Empty { node: "follower-1".to_owned(), restart_ms: Some(500) })
-        .holds();
+        .check();
 }
 
 #[test]
-fn a_damaged_journal_is_not_cut_silently() {
+fn a_damaged_journal_is_not_truncated_silently() {
     let spot = Spot { prefix: "journal/".to_owned(), ..Spot::default() };
     Story::new("a journal rots")
         .lasting(12, 12)
         .busy_client(120, &["20ms: create /f#"])
         .at(4_000, Fault::BitRot { node: "follower-1".to_owned(), spot, sectors: 3 })
         .at(4_100, crash("follower-1", 500))
-        .holds();
+        .check();
 }
 
 #[test]
@@ -98,11 +98,11 @@ fn a_follower_that_was_away_catches_up_by_snapshot() {
         .with(|plan| plan.knobs.snapshot_entries = 16)
         .busy_client(150, &["10ms: create /f#"])
         .at(2_000, crash("follower-1", 4_000))
-        .holds();
+        .check();
 }
 
 #[test]
-fn a_disk_that_stalls_does_not_cost_the_leader_its_office() {
+fn disk_stalls_cause_no_election() {
     let mut story = Story::new("disks stall").busy_client(150, &["20ms: create /f#"]);
     for second in 2..9 {
         for server in 1..=3 {
@@ -110,7 +110,7 @@ fn a_disk_that_stalls_does_not_cost_the_leader_its_office() {
             story = story.at(second * 1_000 + server * 170, Fault::DiskStall { node, for_ms: 200 });
         }
     }
-    assert!(story.holds().iter().all(|report| report.elections == 1));
+    assert!(story.check().iter().all(|report| report.elections == 1));
 }
 
 #[test]
@@ -118,5 +118,5 @@ fn a_failed_sync_stops_the_server_and_nothing_else() {
     Story::new("a sync fails")
         .busy_client(100, &["20ms: create /f#"])
         .at(3_000, Fault::SyncFails { node: "leader".to_owned(), prefix: "journal/".to_owned() })
-        .holds();
+        .check();
 }

@@ -1,4 +1,4 @@
-//! Thousands of seeds, everything drawn: topology, limits, timings, faults and work.
+//! Thousands of seeds with random topology, limits, timings, faults and workloads.
 
 use mooseng_scenarios::sweep::Sweep;
 use mooseng_scenarios::tally::{Tally, percentile};
@@ -28,64 +28,60 @@ fn sweep_of(count: u64, scenario: &str, plan: &(dyn Fn(u64) -> Plan + Sync)) -> 
 }
 
 #[test]
-fn thousands_of_disasters_break_no_promise() {
+fn random_faults_violate_no_metadata_guarantee() {
     let tally = sweep(SEEDS, &Weights::swarm());
     println!("{tally}");
     assert_eq!(tally.seeds, SEEDS);
     assert!(tally.findings.is_empty(), "{tally}");
-    assert!(
-        tally.faults_missing().is_empty(),
-        "kinds of fault that never struck: {:?}",
-        tally.faults_missing()
-    );
+    assert!(tally.faults_missing().is_empty(), "fault kinds never injected: {:?}", tally.faults_missing());
     assert!(tally.probes_missing().is_empty(), "never reached: {:?}", tally.probes_missing());
 }
 
 #[test]
-fn files_of_whole_clusters_keep_every_byte_that_was_promised() {
+fn random_faults_lose_no_acknowledged_file_data() {
     const SEEDS: u64 = 1_000;
     let tally = sweep(SEEDS, &Weights::cluster());
     println!("{tally}");
     assert_eq!(tally.seeds, SEEDS);
     assert!(tally.findings.is_empty(), "{tally}");
-    assert!(tally.faults_missing().is_empty(), "never struck: {:?}", tally.faults_missing());
+    assert!(tally.faults_missing().is_empty(), "never injected: {:?}", tally.faults_missing());
     let reached = |probe: &&&str| tally.probes.get(**probe).is_some_and(|count| *count > 0);
     let missing: Vec<_> = CLUSTER_PROBES.iter().filter(|probe| !reached(probe)).collect();
     assert!(missing.is_empty(), "never reached: {missing:?}");
 }
 
 #[test]
-fn mounts_show_what_the_others_have_done() {
+fn mounts_see_changes_of_other_mounts() {
     let tally = sweep(700, &Weights::mounts());
     println!("{tally}");
     assert!(tally.findings.is_empty(), "{tally}");
-    assert!(percentile(&tally.acknowledged_each, 50) > 300, "hardly anything was judged: {tally}");
+    assert!(percentile(&tally.acknowledged_each, 50) > 300, "too few operations: {tally}");
     let reached = |probe: &&&str| tally.probes.get(**probe).is_some_and(|count| *count > 0);
     let missing: Vec<_> = MOUNT_PROBES.iter().filter(|probe| !reached(probe)).collect();
     assert!(missing.is_empty(), "never reached: {missing:?}");
 }
 
 #[test]
-fn mounts_that_work_at_the_same_time_keep_every_promise() {
+fn concurrent_mounts_violate_no_guarantee() {
     let tally = sweep(700, &Weights::races());
     println!("{tally}");
     assert!(tally.findings.is_empty(), "{tally}");
-    assert!(percentile(&tally.acknowledged_each, 50) > 150, "hardly anything was judged: {tally}");
+    assert!(percentile(&tally.acknowledged_each, 50) > 150, "too few operations: {tally}");
 }
 
 #[test]
-fn every_class_survives_what_it_is_made_for() {
+fn every_class_survives_losses_within_its_redundancy() {
     let tally = sweep_of(150, "stripes", &|seed| Plan::stripes(seed, Budget::Within));
     assert!(tally.findings.is_empty(), "{tally}");
     assert!(tally.faults["empty"] > 50 && tally.faults["bit-rot"] > 50, "{tally}");
 }
 
 #[test]
-fn what_no_class_survives_is_lost_alone_and_said_to_be() {
+fn losses_beyond_redundancy_are_contained_and_reported() {
     let tally = sweep_of(150, "cluster-beyond", &|seed| Plan::stripes(seed, Budget::Beyond));
     assert!(tally.findings.is_empty(), "{tally}");
-    let said = tally.probes.get("a slice has too few parts to be read");
-    assert!(said.is_some_and(|count| *count > 20), "{tally}");
+    let reported = tally.probes.get("a slice has too few parts to be read");
+    assert!(reported.is_some_and(|count| *count > 20), "{tally}");
 }
 
 #[test]
@@ -99,7 +95,7 @@ fn a_lost_leader_is_replaced_within_a_second() {
 }
 
 #[test]
-fn disks_that_stall_cost_no_leader_its_office() {
+fn disk_stalls_cause_no_election() {
     let tally = sweep(2, &Weights::stalls());
     assert!(tally.findings.is_empty(), "{tally}");
     assert_eq!(tally.elections, 2);

@@ -1,5 +1,5 @@
-//! The chunk servers of a run: how a plan's knobs become their configuration, and a look at what each
-//! of them keeps in the end.
+//! The chunk servers of a run: their configuration from the plan's knobs, and the final inspection of their
+//! parts.
 
 use super::compactors::Compactors;
 use super::servers::{CLUSTER, node_config, versions};
@@ -8,7 +8,7 @@ use crate::oracle::FinalChunkServer;
 use crate::plan::{Member, Plan, WIRE_VERSION};
 use futures::stream::{self, StreamExt};
 use mooseng_chunk::ChunkServerConfig;
-use mooseng_core::checksum::{leaf_bad_first, sums_from_bytes};
+use mooseng_core::checksum::{decode_checksums, first_bad_leaf};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{PartId, ServerId, SliceId};
@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PORT: u16 = 9422;
-/// Chunk servers are numbered beside the metadata servers.
-const FIRST: u64 = 101;
-/// Looking at all that one server keeps.
-const LOOK_MAX: Duration = Duration::from_secs(10);
-/// Parts that are read side by side.
+/// The first chunk server id, above those of the metadata servers.
+const FIRST_ID: u64 = 101;
+/// Timeout for inspecting one server.
+const INSPECT_MAX: Duration = Duration::from_secs(10);
+/// Max concurrent part reads.
 const READS_MAX: usize = 32;
 
 pub(super) struct ChunkServers {
@@ -32,12 +32,12 @@ pub(super) struct ChunkServers {
     configs: Vec<ChunkServerConfig>,
 }
 
-/// How much a look at a chunk server looks at.
+/// How thoroughly to inspect a chunk server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Thorough {
-    /// What it says of itself.
-    Names,
-    /// Every byte.
+pub(super) enum Depth {
+    /// Trust the server's inventory.
+    Inventory,
+    /// Read and verify every byte.
     Bytes,
 }
 
@@ -49,17 +49,17 @@ impl ChunkServers {
         Self { nodes, configs }
     }
 
-    /// Puts everyone's name on its disk, before anything can go wrong: whoever is given a disk without a
-    /// name takes it for its own.
+    /// Writes each server's identity to its disk before faults begin. A server would claim any unformatted
+    /// disk that is swapped in.
     pub(super) fn format(&self, sim: &mut Sim) {
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             sim.boot_idle(*node);
             let (env, identity) = (sim.env(*node), Identity { cluster: CLUSTER, server: config.server });
             let formatted = async move { identity.format(&env, "", Role::Chunks).await };
-            let formatted = sim.run(*node, LOOK_MAX, formatted);
-            formatted.expect("formatting comes to an end").expect("an empty disk can be formatted");
-            let over = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
-            sim.apply(&over).expect("the node was added");
+            let formatted = sim.run(*node, INSPECT_MAX, formatted);
+            formatted.expect("formatting finishes").expect("an empty disk can be formatted");
+            let kill = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
+            sim.apply(&kill).expect("the node was added");
         }
     }
 
@@ -71,7 +71,7 @@ impl ChunkServers {
         self.nodes.is_empty()
     }
 
-    /// Each with a worker beside it that compacts files, if there are any.
+    /// Boots all servers, each with a compaction worker if compaction is enabled.
     pub(super) fn boot(&self, sim: &mut Sim, compactors: Option<&Arc<Compactors>>) {
         for ((node, config), number) in self.nodes.iter().zip(&self.configs).zip(1..) {
             let (config, compactors) = (config.clone(), compactors.cloned());
@@ -85,13 +85,13 @@ impl ChunkServers {
         }
     }
 
-    /// What every one of them that answers keeps, as somebody at `node` finds it.
-    pub(super) fn inspect(&self, sim: &mut Sim, node: NodeId, how: Thorough) -> Vec<FinalChunkServer> {
+    /// Lists the parts of every server that replies, by RPC from `node`.
+    pub(super) fn inspect(&self, sim: &mut Sim, node: NodeId, depth: Depth) -> Vec<FinalChunkServer> {
         let env = sim.env(node);
         let mut found = Vec::new();
         for (config, number) in self.configs.iter().zip(1..) {
-            let look = look(env.clone(), config.address.clone(), how);
-            if let Some(Some(parts)) = sim.run(node, LOOK_MAX, look) {
+            let listing = list_parts(env.clone(), config.address.clone(), depth);
+            if let Some(Some(parts)) = sim.run(node, INSPECT_MAX, listing) {
                 let node = Member::Chunk(number);
                 found.push(FinalChunkServer { node, server: config.server, parts });
             }
@@ -104,39 +104,41 @@ async fn serve(env: SimEnv, mut config: ChunkServerConfig) {
     config.rpc.versions = versions(env.wire_version());
     config.channel.versions = config.rpc.versions;
     if let Err(error) = mooseng_chunk::run(env.clone(), config).await {
-        env.note(Event::Note(format!("the chunk server does not start: {error}")));
+        env.note(Event::Note(format!("the chunk server failed to start: {error}")));
         env.halt(error.to_string());
     }
 }
 
-async fn look(env: SimEnv, address: Address, how: Thorough) -> Option<Vec<(PartId, bool)>> {
+async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(PartId, bool)>> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let client = ChunkClient::new(Channel::new(&env, address, config));
-    let deadline = env.clock().now() + LOOK_MAX;
+    let deadline = env.clock().now() + INSPECT_MAX;
     let reply =
         client.inventory(&InventoryRequest { after: None, limit: PARTS_MAX as u32 }, deadline).await.ok()?;
-    let mut looks = Vec::with_capacity(reply.parts.len());
+    let mut checks = Vec::with_capacity(reply.parts.len());
     for entry in &reply.parts {
         let part = PartId { slice: SliceId::from_raw(entry.slice)?, index: u8::try_from(entry.index).ok()? };
         let (env, client) = (&env, &client);
-        looks.push(async move {
-            let believed = how == Thorough::Names;
-            (part, !entry.damaged && (believed || is_whole(env, client, part, entry).await))
+        checks.push(async move {
+            let trusted = depth == Depth::Inventory;
+            (part, !entry.damaged && (trusted || is_intact(env, client, part, entry).await))
         });
     }
-    Some(stream::iter(looks).buffered(READS_MAX).collect().await)
+    Some(stream::iter(checks).buffered(READS_MAX).collect().await)
 }
 
-async fn is_whole(env: &SimEnv, client: &ChunkClient<SimEnv>, part: PartId, entry: &PartEntry) -> bool {
+async fn is_intact(env: &SimEnv, client: &ChunkClient<SimEnv>, part: PartId, entry: &PartEntry) -> bool {
     let request = ReadPartRequest { slice: entry.slice, index: entry.index, offset: 0, length: entry.length };
-    let Ok((reply, bytes)) = client.read(&request, env.clock().now() + LOOK_MAX).await else { return false };
-    let sums = sums_from_bytes(&reply.sums);
+    let Ok((reply, bytes)) = client.read(&request, env.clock().now() + INSPECT_MAX).await else {
+        return false;
+    };
+    let checksums = decode_checksums(&reply.sums);
     reply.outcome() == PartOutcome::Done
         && bytes.len() == entry.length as usize
-        && leaf_bad_first(part, 0, &bytes, &sums).is_none()
+        && first_bad_leaf(part, 0, &bytes, &checksums).is_none()
 }
 
-/// Where the `number`-th node of a kind stands.
+/// The rack of the `number`-th chunk server or client.
 pub(super) fn rack(plan: &Plan, number: u32) -> String {
     format!("rack-{}", (number - 1) % plan.topology.racks + 1)
 }
@@ -147,7 +149,7 @@ fn name(number: u32) -> String {
 
 fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig {
     let data = &plan.knobs.data;
-    let server = ServerId(FIRST - 1 + u64::from(number));
+    let server = ServerId(FIRST_ID - 1 + u64::from(number));
     let address = Address::new(format!("{}:{PORT}", name(number)));
     let millis = Duration::from_millis;
     ChunkServerConfig {
@@ -158,9 +160,9 @@ fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig
             segment_bytes: data.segment_bytes,
             sector_bytes: plan.knobs.sector_bytes,
             small_bytes_max: data.small_bytes_max as u32,
-            // Moving a segment in tiny batches would be most of what a server does.
+            // With tiny batches, segment compaction would dominate the server's work.
             batch_bytes_max: plan.knobs.batch_bytes_max.max(64 << 10) as usize,
-            // A disk fills when a plan says so, and then to the end.
+            // No reserve: a disk fills only through a planned fault, and then completely.
             free_bytes_min: 0,
             ..StoreConfig::default()
         },

@@ -1,16 +1,16 @@
-//! The workers that compact files, one beside each chunk server. In `cluster` what they change is part of the
-//! history, like the changes of any client.
+//! File compaction workers, one per chunk server. In the `cluster` scenario their changes enter the history
+//! like those of any client.
 
 use super::files::DataConfig;
-use super::record::Record;
+use super::record::RunRecord;
 use super::workload::Call;
-use crate::history::{Asked, Request};
+use crate::history::{CallInput, Request};
 use crate::machine::SimEnv;
 use crate::plan::Plan;
 use futures::channel::oneshot;
 use futures::future::{pending, select};
 use mooseng_client::data::Store;
-use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, Reopening};
+use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, WorkerSession};
 use mooseng_client::file::{Delegation, Metadata};
 use mooseng_client::{Answered, ClientError, SessionConfig};
 use mooseng_core::id::InodeId;
@@ -21,135 +21,135 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// What all workers of a run share.
+/// State shared by all workers of a run.
 pub(super) struct Compactors {
     session: SessionConfig,
     data: DataConfig,
     config: CompactorConfig,
-    /// `None`: clients are mounts, of which the history says nothing.
-    record: Option<Arc<Record>>,
-    /// In the history they come behind the clients.
+    /// `None` if the clients are mounts, whose calls are not in the history.
+    record: Option<Arc<RunRecord>>,
+    /// The client count. In the history, workers are numbered after the clients.
     clients: usize,
-    ending: AtomicBool,
-    working: AtomicU32,
+    stopping: AtomicBool,
+    running: AtomicU32,
 }
 
 impl Compactors {
-    /// `None`: the plan has none.
+    /// Returns `None` if the plan disables compaction.
     pub(super) fn new(
         plan: &Plan,
         (session, data): (SessionConfig, DataConfig),
-        record: &Arc<Record>,
+        record: &Arc<RunRecord>,
     ) -> Option<Arc<Self>> {
         let knobs = &plan.knobs.data;
         let config = CompactorConfig {
-            busy_permille_most: knobs.compaction_busy_permille,
-            // Small jobs one after the other would keep the leader as busy as a loop without a rest.
-            rest_min: Duration::from_millis(knobs.compaction_idle_ms / 2),
+            busy_permille_max: knobs.compaction_busy_permille,
+            // Back-to-back small jobs would load the leader like a busy loop.
+            pause_min: Duration::from_millis(knobs.compaction_idle_ms / 2),
             idle: Duration::from_millis(knobs.compaction_idle_ms),
             slice_bytes_max: knobs.slice_bytes_max as usize,
             ..CompactorConfig::default()
         };
         let record = (!plan.topology.mounts).then(|| record.clone());
-        let (ending, working) = Default::default();
-        let all = Self { session, data, config, record, clients: plan.clients.len(), ending, working };
-        (knobs.compaction_busy_permille > 0).then(|| Arc::new(all))
+        let (stopping, running) = Default::default();
+        let shared = Self { session, data, config, record, clients: plan.clients.len(), stopping, running };
+        (knobs.compaction_busy_permille > 0).then(|| Arc::new(shared))
     }
 
-    /// One life of the worker beside this chunk server, from 1.
+    /// Runs one incarnation of the worker on chunk server `number` (from 1).
     pub(super) async fn run(self: Arc<Self>, env: SimEnv, number: u32, versions: Versions) {
-        if self.ending.load(Ordering::Relaxed) {
+        if self.stopping.load(Ordering::Relaxed) {
             return;
         }
-        let mut session = self.session.clone();
-        session.channel.versions = versions;
-        let reopening = Reopening::new(&env, session);
-        let store = Store::new(&env, self.data.speaking(versions).store, reopening.clone());
-        let _life = Life::begin(&self.working);
-        let (rest, rests) = oneshot::channel();
+        let mut config = self.session.clone();
+        config.channel.versions = versions;
+        let session = WorkerSession::new(&env, config);
+        let store = Store::new(&env, self.data.with_versions(versions).store, session.clone());
+        let _running = RunningGuard::begin(&self.running);
+        let (stop, stopped) = oneshot::channel();
         let worker = Worker {
-            all: self.clone(),
+            shared: self.clone(),
             client: self.clients + number as usize - 1,
-            reopening: reopening.clone(),
-            rest: Mutex::new(Some(rest)),
+            session: session.clone(),
+            stop: Mutex::new(Some(stop)),
         };
-        // What it asks with goes first, or it would open another session.
-        drop(select(pin!(compactor::run(env, self.config, store, worker)), rests).await);
-        reopening.close().await;
+        // Drop the compactor before closing its session, or it would open another one.
+        drop(select(pin!(compactor::run(env, self.config, store, worker)), stopped).await);
+        session.close().await;
     }
 
-    /// From now on whoever is done with its job ends its session and stops.
-    pub(super) fn end(&self) {
-        self.ending.store(true, Ordering::Relaxed);
+    /// Asks each worker to finish its job, close its session and stop.
+    pub(super) fn stop(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn are_over(&self) -> bool {
-        self.working.load(Ordering::Relaxed) == 0
-    }
-}
-
-/// Until the worker stops or dies.
-struct Life<'a>(&'a AtomicU32);
-
-impl<'a> Life<'a> {
-    fn begin(working: &'a AtomicU32) -> Self {
-        working.fetch_add(1, Ordering::Relaxed);
-        Self(working)
+    pub(super) fn have_stopped(&self) -> bool {
+        self.running.load(Ordering::Relaxed) == 0
     }
 }
 
-impl Drop for Life<'_> {
+/// Counts a worker as running until it stops or crashes.
+struct RunningGuard<'a>(&'a AtomicU32);
+
+impl<'a> RunningGuard<'a> {
+    fn begin(running: &'a AtomicU32) -> Self {
+        running.fetch_add(1, Ordering::Relaxed);
+        Self(running)
+    }
+}
+
+impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 struct Worker {
-    all: Arc<Compactors>,
+    shared: Arc<Compactors>,
     client: usize,
-    reopening: Reopening<SimEnv>,
-    /// Told when it has stopped.
-    rest: Mutex<Option<oneshot::Sender<()>>>,
+    session: WorkerSession<SimEnv>,
+    /// Signalled when the worker stops.
+    stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl Metadata for Worker {
     async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
-        let Some(record) = &self.all.record else { return self.reopening.change(op).await };
-        let call = Call::begin(record, self.client, &Caller::ROOT, Asked::Change(op.clone()));
-        let result = self.carry_out(op, &call).await;
+        let Some(record) = &self.shared.record else { return self.session.change(op).await };
+        let call = Call::begin(record, self.client, &Caller::ROOT, CallInput::Change(op.clone()));
+        let result = self.execute(op, &call).await;
         call.end(&result);
         Ok(result?.outcome)
     }
 
     async fn ask(&self, query: &Query) -> Result<Outcome, ClientError> {
-        self.reopening.ask(query).await
+        self.session.ask(query).await
     }
 
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {
-        self.reopening.delegation(inode)
+        self.session.delegation(inode)
     }
 }
 
 impl Worker {
-    async fn carry_out(&self, op: &Op, call: &Call<'_>) -> Result<Answered, ClientError> {
-        // Nothing was sent before there is a session.
+    async fn execute(&self, op: &Op, call: &Call<'_>) -> Result<Answered, ClientError> {
+        // Without a session, nothing has been sent.
         let not_sent = |error: ClientError| ClientError::NotReached { last: error.to_string() };
-        let session = self.reopening.current().await.map_err(not_sent)?;
+        let session = self.session.current().await.map_err(not_sent)?;
         let mut change = session.begin().await?;
-        call.name(Request { session: session.id(), sequence: change.keep_sequence() });
-        change.carry_out(op).await
+        call.set_request(Request { session: session.id(), sequence: change.keep_sequence() });
+        change.execute(op).await
     }
 }
 
 impl Leader for Worker {
     async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
-        if self.all.ending.load(Ordering::Relaxed) {
-            let rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if let Some(rest) = rest {
-                let _ = rest.send(());
+        if self.shared.stopping.load(Ordering::Relaxed) {
+            let stop = self.stop.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if let Some(stop) = stop {
+                let _ = stop.send(());
             }
             return pending().await;
         }
-        self.reopening.next_job(finished).await
+        self.session.next_job(finished).await
     }
 }

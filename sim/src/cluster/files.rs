@@ -1,14 +1,13 @@
-//! What a client of a run does with the bytes of files: it writes and reads through open files as a
-//! mount does, and says what it wrote and what it was shown. What its files ask of the metadata
-//! service goes through the client's own session, and so into the history.
+//! File I/O of a simulated client. It reads and writes through open files as a mount does, and reports both
+//! to the oracles. Metadata requests use the client's session, so they enter the history.
 
-use super::workload::{Client, Stop, Walker};
+use super::workload::{Client, StepError, StepRunner};
 use crate::machine::SimEnv;
-use crate::model::contents::{Change, Ledger, Moment, Origin, Read, bytes_of};
-use crate::oracle::Sight;
+use crate::model::contents::{Change, ContentModel, Origin, Read, Tick, bytes_of};
+use crate::oracle::Fact;
 use crate::plan::{Action, Budget, Plan};
 use mooseng_client::ClientError;
-use mooseng_client::data::{ChunkServer, Directory, Store, StoreConfig};
+use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
 use mooseng_client::file::{CommitLimits, Delegation, FileConfig, FileError, Metadata, OpenFile};
 use mooseng_client::mount::{AtimeConfig, AtimeMode};
 use mooseng_core::env::Env;
@@ -22,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// What a client needs to work with the bytes of files.
+/// A client's data path configuration.
 #[derive(Clone)]
 pub(super) struct DataConfig {
     pub(super) store: StoreConfig,
@@ -70,85 +69,85 @@ impl DataConfig {
             _ => AtimeMode::Relative,
         };
         let atime = AtimeConfig { mode, delay: millis(data.atime_ms) };
-        // Within the budget no class is asked for more than it is made for.
+        // Within the fault budget, no storage class loses more servers than it tolerates.
         let damaged_max = if plan.budget == Budget::Within { 0 } else { plan.chunk_servers_damaged() };
         Self { store, file, atime, damaged_max }
     }
 
-    pub(super) fn speaking(&self, versions: Versions) -> Self {
+    pub(super) fn with_versions(&self, versions: Versions) -> Self {
         let mut config = self.clone();
         config.store.channel.versions = versions;
         config
     }
 }
 
-/// Asks in the name of the client's open files, under the session that the client has then.
-struct Asking {
+/// Sends the metadata requests of open files through the client's current session.
+struct SessionProxy {
     client: Arc<Client>,
     env: SimEnv,
 }
 
-impl Asking {
-    async fn walker(&self) -> Result<Walker<'_>, ClientError> {
-        self.client.walker(&self.env, Caller::ROOT).await
+impl SessionProxy {
+    async fn runner(&self) -> Result<StepRunner<'_>, ClientError> {
+        self.client.runner(&self.env, Caller::ROOT).await
     }
 
-    fn learn(&self, result: &Result<Outcome, ClientError>) {
+    fn check_session(&self, result: &Result<Outcome, ClientError>) {
         if matches!(result, Err(ClientError::SessionLost)) {
             self.client.forget_session();
         }
     }
 }
 
-impl Metadata for Asking {
+impl Metadata for SessionProxy {
     async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
-        let result = self.walker().await?.change(op.clone()).await.map(|answered| answered.outcome);
-        self.learn(&result);
+        let result = self.runner().await?.change(op.clone()).await.map(|answered| answered.outcome);
+        self.check_session(&result);
         result
     }
 
     async fn ask(&self, query: &Query) -> Result<Outcome, ClientError> {
-        let result = self.walker().await?.ask(query.clone()).await.map(|answered| answered.outcome);
-        self.learn(&result);
+        let result = self.runner().await?.query(query.clone()).await.map(|answered| answered.outcome);
+        self.check_session(&result);
         result
     }
 
-    /// Clients without mounts write back at close, and look again at open.
+    /// Clients without mounts write back at close and revalidate at open.
     fn delegation(&self, _: InodeId) -> Option<Delegation> {
         Some(Delegation::CloseToOpen(self.client.sessions_lost()))
     }
 }
 
-impl Directory for Asking {
+impl ServerSource for SessionProxy {
     async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
-        Directory::chunk_servers(&self.walker().await?.session).await
+        ServerSource::chunk_servers(&self.runner().await?.session).await
     }
 }
 
 struct Open {
-    file: OpenFile<SimEnv, Asking>,
-    /// Tells it from whatever else was opened in the run.
+    file: OpenFile<SimEnv, SessionProxy>,
+    /// Unique among all opens of the run.
     handle: u64,
-    /// When the opening began.
-    opened: Moment,
-    /// As many servers as the faults of this run may damage, its class may lose.
+    /// When the open began.
+    opened: Tick,
+    /// Whether its storage class tolerates as many server losses as this run may cause.
     survives: bool,
 }
 
-/// The files that one life of a client works with, as a mount of its own.
+/// The open files of one client incarnation.
 pub(super) struct Files {
     client: Arc<Client>,
     env: SimEnv,
-    files: mooseng_client::file::Files<SimEnv, Asking>,
+    files: mooseng_client::file::Files<SimEnv, SessionProxy>,
     open: Mutex<BTreeMap<InodeId, Arc<Open>>>,
     damaged_max: usize,
 }
 
 impl Files {
     pub(super) fn new(client: &Arc<Client>, env: &SimEnv, config: &DataConfig) -> Self {
-        let asking = || Asking { client: client.clone(), env: env.clone() };
-        let store = Store::new(env, config.store.clone(), asking());
-        let files = mooseng_client::file::Files::new(env, config.file.clone(), store, asking());
+        let proxy = || SessionProxy { client: client.clone(), env: env.clone() };
+        let store = Store::new(env, config.store.clone(), proxy());
+        let files = mooseng_client::file::Files::new(env, config.file.clone(), store, proxy());
         let damaged_max = config.damaged_max;
         Self { client: client.clone(), env: env.clone(), files, open: Mutex::default(), damaged_max }
     }
@@ -158,185 +157,185 @@ impl Files {
     }
 
     fn now(&self) -> Instant {
-        self.client.watch.record.now()
+        self.client.monitor.record.now()
     }
 
-    fn moment(&self) -> Moment {
-        self.client.watch.record.ledger(Ledger::moment)
+    fn tick(&self) -> Tick {
+        self.client.monitor.record.contents(ContentModel::tick)
     }
 
-    fn say(&self, what: impl FnOnce() -> String) {
-        if self.client.watch.is_taped() {
+    fn trace(&self, what: impl FnOnce() -> String) {
+        if self.client.monitor.is_tracing() {
             self.env.note(Event::Note(what()));
         }
     }
 
-    pub(super) async fn act(&self, walker: &Walker<'_>, action: &Action) -> Result<(), Stop> {
+    pub(super) async fn act(&self, runner: &StepRunner<'_>, action: &Action) -> Result<(), StepError> {
         match action {
             Action::OpenFile { file } => {
-                let open = self.open(walker, walker.find(file).await?).await?;
+                let open = self.open(runner, runner.find(file).await?).await?;
                 self.open_files().insert(open.file.inode(), open);
             }
             Action::Put { file, offset, length } => {
-                let open = self.opened(walker, walker.find(file).await?).await?;
-                self.put(&open, *offset, *length).await;
+                let open = self.ensure_open(runner, runner.find(file).await?).await?;
+                self.write(&open, *offset, *length).await;
             }
             Action::Get { file, offset, length } => {
-                let inode = walker.find(file).await?;
-                let known = self.open_files().get(&inode).cloned();
-                let open = match known {
+                let inode = runner.find(file).await?;
+                let existing = self.open_files().get(&inode).cloned();
+                let open = match existing {
                     Some(open) => open,
-                    None => self.open(walker, inode).await?,
+                    None => self.open(runner, inode).await?,
                 };
-                // What it was shown, or why nothing, is with the judge.
-                let _ = self.get(&open, *offset, u64::from(*length), false).await;
+                // The judge already has the result.
+                let _ = self.read(&open, *offset, u64::from(*length), false).await;
             }
             Action::Fsync { file } => {
-                let inode = walker.find(file).await?;
-                let known = self.open_files().get(&inode).cloned();
-                if let Some(open) = known {
-                    self.keep(&open, "fsync").await;
+                let inode = runner.find(file).await?;
+                let existing = self.open_files().get(&inode).cloned();
+                if let Some(open) = existing {
+                    self.sync(&open, "fsync").await;
                 }
             }
             Action::CloseFile { file } => {
-                let inode = walker.find(file).await?;
-                let known = self.open_files().remove(&inode);
-                if let Some(open) = known {
-                    self.keep(&open, "close").await;
+                let inode = runner.find(file).await?;
+                let existing = self.open_files().remove(&inode);
+                if let Some(open) = existing {
+                    self.sync(&open, "close").await;
                 }
             }
             Action::Cut { file, size } => {
-                let open = self.opened(walker, walker.find(file).await?).await?;
-                self.cut(&open, *size).await;
+                let open = self.ensure_open(runner, runner.find(file).await?).await?;
+                self.truncate(&open, *size).await;
             }
             Action::Copy { source, from, file, offset, length } => {
-                let source = self.opened(walker, walker.find(source).await?).await?;
-                let open = self.opened(walker, walker.find(file).await?).await?;
+                let source = self.ensure_open(runner, runner.find(source).await?).await?;
+                let open = self.ensure_open(runner, runner.find(file).await?).await?;
                 self.copy(&source, *from, &open, (*offset, *length)).await;
             }
-            _ => unreachable!("what is not done through an open file is done elsewhere"),
+            _ => unreachable!("only actions on open files are dispatched here"),
         }
         Ok(())
     }
 
-    /// What is open already, or what is opened now and stays so.
-    async fn opened(&self, walker: &Walker<'_>, inode: InodeId) -> Result<Arc<Open>, Stop> {
-        let known = self.open_files().get(&inode).cloned();
-        match known {
+    /// Returns the open file, opening it first if needed. It stays open.
+    async fn ensure_open(&self, runner: &StepRunner<'_>, inode: InodeId) -> Result<Arc<Open>, StepError> {
+        let existing = self.open_files().get(&inode).cloned();
+        match existing {
             Some(open) => Ok(open),
             None => {
-                let open = self.open(walker, inode).await?;
+                let open = self.open(runner, inode).await?;
                 self.open_files().insert(inode, open.clone());
                 Ok(open)
             }
         }
     }
 
-    async fn open(&self, walker: &Walker<'_>, inode: InodeId) -> Result<Arc<Open>, Stop> {
-        let opened = self.moment();
+    async fn open(&self, runner: &StepRunner<'_>, inode: InodeId) -> Result<Arc<Open>, StepError> {
+        let opened = self.tick();
         let access = Access::READ.and(Access::WRITE);
-        match walker.ask(Query::Access { inode, access }).await?.outcome {
+        match runner.query(Query::Access { inode, access }).await?.outcome {
             Ok(Answer::Attr(attr)) if inode.kind() == mooseng_core::id::IdKind::File => {
                 Ok(self.add(&attr, opened))
             }
-            _ => Err(Stop::Absent),
+            _ => Err(StepError::Absent),
         }
     }
 
-    fn add(&self, attr: &Attr, opened: Moment) -> Arc<Open> {
+    fn add(&self, attr: &Attr, opened: Tick) -> Arc<Open> {
         let file = self.files.open(attr.inode, attr.class, attr.into());
-        let handle = self.client.watch.record.handle();
-        self.say(|| format!("opens {:?}, {} bytes, as handle {handle}", attr.inode, attr.size));
+        let handle = self.client.monitor.record.handle();
+        self.trace(|| format!("opens {:?}, {} bytes, as handle {handle}", attr.inode, attr.size));
         let survives = usize::from(attr.class.parity()) >= self.damaged_max;
         Arc::new(Open { file, handle, opened, survives })
     }
 
-    /// Whoever is told of a failure closes the file; what is done with it next opens it again.
-    fn give_up(&self, open: &Open, verb: &str, error: &FileError) {
-        self.say(|| format!("{verb} of handle {}: {error}", open.handle));
+    /// Closes the file after an error. The next action on it reopens it.
+    fn close_on_error(&self, open: &Open, verb: &str, error: &FileError) {
+        self.trace(|| format!("{verb} of handle {}: {error}", open.handle));
         let mut all = self.open_files();
-        if all.get(&open.file.inode()).is_some_and(|known| known.handle == open.handle) {
+        if all.get(&open.file.inode()).is_some_and(|existing| existing.handle == open.handle) {
             all.remove(&open.file.inode());
         }
     }
 
-    async fn put(&self, open: &Open, offset: u64, length: u32) {
-        let (file, begun, record) = (open.file.inode(), self.moment(), &self.client.watch.record);
+    async fn write(&self, open: &Open, offset: u64, length: u32) {
+        let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
         let change = Change::Write { offset, length: u64::from(length) };
         let number = self.client.number;
-        let stamp = record.ledger(|ledger| ledger.begin(file, number, open.handle, change, begun));
-        self.say(|| format!("handle {}: change {stamp} writes {length} bytes at {offset}", open.handle));
-        match open.file.write(offset, &bytes_of(stamp, offset, length as usize)).await {
+        let id = record.contents(|contents| contents.begin(file, number, open.handle, change, begun));
+        self.trace(|| format!("handle {}: change {id} writes {length} bytes at {offset}", open.handle));
+        match open.file.write(offset, &bytes_of(id, offset, length as usize)).await {
             Ok(()) => {
-                let now = self.moment();
-                record.ledger(|ledger| ledger.taken(file, stamp, now));
+                let now = self.tick();
+                record.contents(|contents| contents.returned(file, id, now));
             }
-            Err(error) => self.give_up(open, "write", &error),
+            Err(error) => self.close_on_error(open, "write", &error),
         }
     }
 
-    async fn keep(&self, open: &Open, verb: &str) {
-        let (file, begun, record) = (open.file.inode(), self.moment(), &self.client.watch.record);
-        let kept = if verb == "close" { open.file.flush().await } else { open.file.fsync().await };
-        match kept {
+    async fn sync(&self, open: &Open, verb: &str) {
+        let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
+        let result = if verb == "close" { open.file.flush().await } else { open.file.fsync().await };
+        match result {
             Ok(()) => {
-                let now = self.moment();
-                record.ledger(|ledger| ledger.kept(file, open.handle, begun, now));
-                self.say(|| format!("{verb} of handle {} is acknowledged", open.handle));
+                let now = self.tick();
+                record.contents(|contents| contents.synced(file, open.handle, begun, now));
+                self.trace(|| format!("{verb} of handle {} is acknowledged", open.handle));
             }
-            Err(error) => self.give_up(open, verb, &error),
+            Err(error) => self.close_on_error(open, verb, &error),
         }
     }
 
-    async fn cut(&self, open: &Open, size: u64) {
-        let (file, begun, record) = (open.file.inode(), self.moment(), &self.client.watch.record);
+    async fn truncate(&self, open: &Open, size: u64) {
+        let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
         let number = self.client.number;
-        let change = Change::Cut { size };
-        let stamp = record.ledger(|ledger| ledger.begin(file, number, open.handle, change, begun));
-        self.say(|| format!("handle {}: change {stamp} cuts at {size}", open.handle));
+        let change = Change::Truncate { size };
+        let id = record.contents(|contents| contents.begin(file, number, open.handle, change, begun));
+        self.trace(|| format!("handle {}: change {id} truncates to {size}", open.handle));
         match open.file.truncate(size).await {
             Ok(()) => {
-                let now = self.moment();
-                record.ledger(|ledger| ledger.cut(file, stamp, now));
+                let now = self.tick();
+                record.contents(|contents| contents.committed(file, id, now));
             }
-            Err(error) => self.give_up(open, "cut", &error),
+            Err(error) => self.close_on_error(open, "truncate", &error),
         }
     }
 
     async fn copy(&self, source: &Open, from: u64, open: &Open, (offset, length): (u64, u64)) {
-        let (file, begun, record) = (open.file.inode(), self.moment(), &self.client.watch.record);
+        let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
         let origin = Origin { file: source.file.inode(), offset: from, opened: source.opened };
         let (number, change) = (self.client.number, Change::Copy { offset, length, origin });
-        let stamp = record.ledger(|ledger| ledger.begin(file, number, open.handle, change, begun));
+        let id = record.contents(|contents| contents.begin(file, number, open.handle, change, begun));
         let copied = match source.file.copy_range(from, (&open.file, offset), length).await {
             Ok(copied) => copied,
-            // A program reads and writes the bytes then, as other steps do.
+            // A program would fall back to read and write, which other steps cover.
             Err(FileError::Refused(Refusal::Unsupported)) => 0,
-            Err(error) => return self.give_up(open, "copy", &error),
+            Err(error) => return self.close_on_error(open, "copy", &error),
         };
-        let (inode, now) = (source.file.inode(), self.moment());
-        record.ledger(|ledger| ledger.copied(file, stamp, copied, now));
-        self.say(|| {
-            format!("handle {}: change {stamp} copies {copied} bytes at {from} of {inode:?}", open.handle)
+        let (inode, now) = (source.file.inode(), self.tick());
+        record.contents(|contents| contents.copied(file, id, copied, now));
+        self.trace(|| {
+            format!("handle {}: change {id} copies {copied} bytes at {from} of {inode:?}", open.handle)
         });
     }
 
-    /// Reads, and shows the judge what came of it.
-    async fn get(&self, open: &Open, offset: u64, wanted: u64, last: bool) -> Result<(), FileError> {
-        let (file, began) = (open.file.inode(), self.moment());
+    /// Reads and passes the result to the judge.
+    async fn read(&self, open: &Open, offset: u64, wanted: u64, last: bool) -> Result<(), FileError> {
+        let (file, began) = (open.file.inode(), self.tick());
         let result = open.file.read(offset, wanted as usize).await;
-        let (ended, record, client) = (self.moment(), &self.client.watch.record, self.client.number);
+        let (ended, record, client) = (self.tick(), &self.client.monitor.record, self.client.number);
         match &result {
             Ok(bytes) => {
-                self.say(|| format!("handle {}: reads {} bytes at {offset}", open.handle, bytes.len()));
+                self.trace(|| format!("handle {}: reads {} bytes at {offset}", open.handle, bytes.len()));
                 let read = Read { file, client, opened: open.opened, began, ended, offset, wanted, bytes };
                 let at = self.now();
                 record.judge(|judge| ((), judge.read(at, client, &read, last)));
             }
-            // Whoever removed it may have done so.
+            // The file may have been removed.
             Err(FileError::Refused(_) | FileError::SessionLost) if !last => {}
             Err(error) => {
-                self.say(|| format!("handle {}: read at {offset}: {error}", open.handle));
+                self.trace(|| format!("handle {}: read at {offset}: {error}", open.handle));
                 self.unreadable(open, &error.to_string(), matches!(error, FileError::Io { .. }), last);
             }
         }
@@ -344,28 +343,28 @@ impl Files {
     }
 
     fn unreadable(&self, open: &Open, what: &str, lost: bool, last: bool) {
-        let (at, record, client) = (self.now(), &self.client.watch.record, self.client.number);
+        let (at, record, client) = (self.now(), &self.client.monitor.record, self.client.number);
         let file = open.file.inode();
-        // Its class may not be made for what struck.
-        let promised = open.survives && record.ledger(|ledger| ledger.is_promised(file));
-        let sight = Sight::Unreadable { client, file, what, promised, lost, last };
-        record.judge(|judge| ((), judge.tell(at, sight)));
+        // The faults may exceed what its storage class tolerates.
+        let promised = open.survives && record.contents(|contents| contents.has_durable_change(file));
+        let fact = Fact::Unreadable { client, file, what, promised, lost, last };
+        record.judge(|judge| ((), judge.observe(at, fact)));
     }
 
-    /// Reads every file that still is one, all of it.
-    pub(super) async fn look_into(&self, walker: &Walker<'_>) -> Result<(), Stop> {
-        let record = &self.client.watch.record;
-        let files: Vec<InodeId> = record.ledger(|ledger| ledger.files().collect());
+    /// Reads every remaining file in full.
+    pub(super) async fn read_all(&self, runner: &StepRunner<'_>) -> Result<(), StepError> {
+        let record = &self.client.monitor.record;
+        let files: Vec<InodeId> = record.contents(|contents| contents.files().collect());
         for inode in files {
-            let opened = self.moment();
-            let attr = match walker.ask(Query::GetAttr { inode }).await?.outcome {
+            let opened = self.tick();
+            let attr = match runner.query(Query::GetAttr { inode }).await?.outcome {
                 Ok(Answer::Attr(attr)) => attr,
                 _ => continue,
             };
-            let wanted = record.ledger(|ledger| ledger.length_max(inode)).max(attr.size + 1);
+            let wanted = record.contents(|contents| contents.length_max(inode)).max(attr.size + 1);
             let open = self.add(&attr, opened);
-            if let Err(FileError::SessionLost) = self.get(&open, 0, wanted, true).await {
-                return Err(Stop::Failed(ClientError::SessionLost));
+            if let Err(FileError::SessionLost) = self.read(&open, 0, wanted, true).await {
+                return Err(StepError::Failed(ClientError::SessionLost));
             }
         }
         Ok(())

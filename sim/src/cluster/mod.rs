@@ -1,85 +1,83 @@
-//! A whole cluster in the simulated machine: servers, clients and the faults of a plan, in two
-//! phases. In the first everything may go wrong; in the second nothing does, and everything has
-//! to be well again.
+//! Runs a whole cluster on the simulated machine: the servers, clients and faults of a plan. Faults are
+//! injected in the safety phase. In the liveness phase all faults are healed and the cluster must recover.
 
-mod agenda;
 mod chunks;
 mod compactors;
 mod files;
+mod monitor;
 mod mounts;
 mod operator;
 mod record;
+mod schedule;
 mod servers;
-mod watch;
 mod workload;
 
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
-use crate::oracle::parts::unsettled;
-use crate::oracle::{FinalChunkServer, FinalReplica, Judge, Settings, Sight};
+use crate::oracle::parts::find_mismatch;
+use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, Settings};
 use crate::plan::{Budget, Member, Plan, WIRE_VERSION};
-use crate::run::{Came, Failure, Report, RunOptions, Told};
-use agenda::Agenda;
-use chunks::{ChunkServers, Thorough};
+use crate::run::{Failure, Reached, Report, RunOptions, RunTrace};
+use chunks::{ChunkServers, Depth};
 use compactors::Compactors;
 use files::DataConfig;
-use mooseng_core::chance;
+use monitor::Monitor;
 use mooseng_core::id::InodeId;
+use mooseng_core::random;
 use mooseng_core::time::Instant;
 use mounts::Mounts;
 use operator::Operator;
-use record::Record;
+use record::RunRecord;
+use schedule::FaultSchedule;
 use servers::Servers;
 use std::sync::Arc;
 use std::time::Duration;
-use watch::Watch;
 use workload::Client;
 
-/// How soon after the healing everything has to be as if nothing had happened.
+/// The cluster must recover within this time after healing.
 const PROGRESS_MAX: Duration = Duration::from_secs(8);
-/// How long workers may take to end what they are about.
+/// Max time for compaction workers to finish their jobs.
 const COMPACTORS_MAX: Duration = Duration::from_secs(10);
-/// By then a server that cannot start has said so.
+/// Max time for a server to report that it cannot start.
 const STARTING_MAX: Duration = Duration::from_secs(1);
-/// How long the last changes may take to reach everybody, and how often that is looked at.
-const SETTLING_MAX: Duration = Duration::from_secs(2);
-/// How long it may take until nothing is left that has no name and that nobody has open.
+/// Max time for the last changes to reach all replicas.
+const CONVERGE_MAX: Duration = Duration::from_secs(2);
+/// Max time to collect all orphans that are no longer open.
 const COLLECTING_MAX: Duration = Duration::from_secs(4);
-const SETTLING_STEP: Duration = Duration::from_millis(100);
-/// How long clients may go on with their steps when all else is over, and what they wrote without an
-/// fsync may take to be written.
+const CONVERGE_STEP: Duration = Duration::from_millis(100);
+/// Max time for clients to finish their steps after the plan ends, then for unsynced data to be written back.
 const CLIENTS_MAX: Duration = Duration::from_secs(60);
 const WRITE_BACK_MAX: Duration = Duration::from_millis(1_500);
 /// How long write-back may go on at the limit of map memory, and the longest time between two of its attempts.
 const MAP_RETRIES_MAX: Duration = Duration::from_secs(600);
 const MAP_RETRY_GAP_MAX: Duration = Duration::from_secs(3);
-/// How long chunk servers may take to have every part where it belongs, and how often that is looked at.
-const PARTS_SETTLING_MAX: Duration = Duration::from_secs(30);
-const PARTS_SETTLING_STEP: Duration = Duration::from_millis(500);
-/// How long reading every file may take in the end.
-const LAST_LOOK_MAX: Duration = Duration::from_secs(30);
-/// How often the judge is told how much every node has done.
-const WORK_STEP: Duration = Duration::from_millis(100);
+/// Max time for every part to reach its proper chunk server, and the polling interval.
+const PARTS_CONVERGE_MAX: Duration = Duration::from_secs(30);
+const PARTS_CONVERGE_STEP: Duration = Duration::from_millis(500);
+/// Max time for the final read of all files.
+const FINAL_READ_MAX: Duration = Duration::from_secs(30);
+/// How often the judge receives each node's poll count.
+const POLLS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a plan under one schedule.
 pub(crate) fn run(plan: &Plan, schedule: u64, options: &RunOptions) -> Report {
-    Run::new(plan, schedule, options).play()
+    Run::new(plan, schedule, options).execute()
 }
 
 struct Run<'a> {
     plan: &'a Plan,
     options: &'a RunOptions,
     sim: Sim,
-    record: Arc<Record>,
-    watch: Arc<Watch>,
+    record: Arc<RunRecord>,
+    monitor: Arc<Monitor>,
     servers: Servers,
     operator: Arc<Operator>,
     chunk_servers: ChunkServers,
     compactors: Option<Arc<Compactors>>,
     clients: Vec<(NodeId, Arc<Client>)>,
-    /// What each server had done when the safety phase ended.
+    /// Each server's operation counts at the end of the safety phase.
     counts: Vec<OperationCounts>,
-    /// When the judge was last told how much every node has done.
-    work_told: Instant,
+    /// When the judge last received the poll counts.
+    polls_at: Instant,
 }
 
 impl<'a> Run<'a> {
@@ -89,28 +87,28 @@ impl<'a> Run<'a> {
             sim.record();
         }
         let servers = Servers::add(&mut sim, plan);
-        // Before anything watches or breaks: a plan begins with a cluster that stands.
+        // Format before observers and faults start: a plan begins with an existing cluster.
         servers.format(&mut sim, plan);
         let chunk_servers = ChunkServers::add(&mut sim, plan, &servers.addresses());
-        if plan.lends_disks() {
+        if plan.has_temporary_disk_swaps() {
             chunk_servers.format(&mut sim);
         }
         drop(sim.take_stats());
         let settings = Settings { progress_max: PROGRESS_MAX, ..Settings::of(plan) };
-        let record = Arc::new(Record::new(sim.control().clone(), Judge::new(&settings)));
+        let record = Arc::new(RunRecord::new(sim.control().clone(), Judge::new(&settings)));
         let count = plan.topology.chunk_servers;
-        let watch =
-            Watch::new(record.clone(), Agenda::new(&plan.faults), servers.names(), count, options.trace);
-        let watch = Arc::new(watch);
-        let observer = watch.clone();
+        let faults = FaultSchedule::new(&plan.faults);
+        let monitor = Monitor::new(record.clone(), faults, servers.names(), count, options.trace);
+        let monitor = Arc::new(monitor);
+        let observer = monitor.clone();
         sim.on_event(Box::new(move |observation, control| {
-            observer.see(observation);
-            // What a milestone has made due strikes at once, not at the next turn.
-            observer.strike(control);
+            observer.observe(observation);
+            // Inject faults triggered by a milestone now, not in the next scheduler step.
+            observer.inject_due(control);
         }));
         let operator = Arc::new(Operator::new(plan, sim.control().clone(), servers.handles()));
         let mounts =
-            plan.topology.mounts.then(|| Arc::new(Mounts::new(plan, settings.limits, watch.clone())));
+            plan.topology.mounts.then(|| Arc::new(Mounts::new(plan, settings.limits, monitor.clone())));
         let clients = (0..plan.clients.len()).map(|number| {
             let node = sim.add_node(&format!("client-{}", number + 1), servers::node_config());
             let config = servers.session_config(plan, number);
@@ -124,37 +122,37 @@ impl<'a> Run<'a> {
                     number,
                     plan,
                     (config, data, mounts.clone()),
-                    watch.clone(),
+                    monitor.clone(),
                     operator.clone(),
                 )),
             )
         });
         let clients = clients.collect();
         let compactors = (!chunk_servers.is_empty()).then(|| {
-            // They are clients that cache nothing.
+            // Compaction workers are clients without a cache.
             let session = servers.session_config(plan, usize::MAX);
             let data = DataConfig::new(plan, String::new(), &session.channel);
             Compactors::new(plan, (session, data), &record)
         });
-        let work_told = sim.now();
+        let polls_at = sim.now();
         let counts = Vec::new();
         Self {
             plan,
             options,
             sim,
             record,
-            watch,
+            monitor,
             servers,
             operator,
             chunk_servers,
             compactors: compactors.flatten(),
             clients,
             counts,
-            work_told,
+            polls_at,
         }
     }
 
-    fn play(mut self) -> Report {
+    fn execute(mut self) -> Report {
         self.servers.boot(&mut self.sim, &self.record);
         self.chunk_servers.boot(&mut self.sim, self.compactors.as_ref());
         for (node, client) in &self.clients {
@@ -163,22 +161,22 @@ impl<'a> Run<'a> {
         }
         let faults_end = Instant::ZERO + self.plan.faults_end;
         let end = Instant::ZERO + self.plan.end.max(self.plan.faults_end);
-        self.until(faults_end);
+        self.run_until(faults_end);
         self.heal();
-        self.until(end);
-        self.settle();
+        self.run_until(end);
+        self.wait_for_replicas();
         self.wait_for_clients();
-        let (replicas, kept) = self.settle_everything();
-        let mut failure = self.judge(&replicas, &kept);
+        let (replicas, stored) = self.converge();
+        let mut failure = self.judge(&replicas, &stored);
         if failure.is_none() {
-            self.look_into_files();
+            self.read_all_files();
             self.lose_servers();
             failure = self.record.violation().map(Failure::from);
         }
         self.report(failure)
     }
 
-    fn is_over(&self) -> bool {
+    fn has_failed(&self) -> bool {
         self.record.violation().is_some()
     }
 
@@ -189,89 +187,89 @@ impl<'a> Run<'a> {
         names
     }
 
-    /// Runs up to a moment, striking with what is due, or up to the first broken promise.
-    fn until(&mut self, end: Instant) {
+    /// Runs until `end` or the first violation, injecting faults as they become due.
+    fn run_until(&mut self, end: Instant) {
         loop {
-            self.watch.strike(self.sim.control());
+            self.monitor.inject_due(self.sim.control());
             if self.record.violation().is_some() || self.sim.now() >= end {
                 return;
             }
-            self.record.attended();
-            let next = self.watch.next().map_or(end, |next| next.min(end));
+            self.record.clear_wakeup();
+            let next = self.monitor.next().map_or(end, |next| next.min(end));
             let record = self.record.clone();
-            self.sim.run_while(next.min(self.work_told + WORK_STEP), || !record.wants_attention());
-            self.tell_work();
+            self.sim.run_while(next.min(self.polls_at + POLLS_INTERVAL), || !record.is_woken());
+            self.report_polls();
         }
     }
 
-    /// How much everybody has done: somebody who never rests is found by that.
-    fn tell_work(&mut self) {
+    /// Reports each node's poll count, from which the judge detects busy loops.
+    fn report_polls(&mut self) {
         let now = self.sim.now();
-        if now < self.work_told + WORK_STEP {
+        if now < self.polls_at + POLLS_INTERVAL {
             return;
         }
-        self.work_told = now;
+        self.polls_at = now;
         let nodes = self.server_names().len() + self.clients.len();
         for node in (0..nodes as u32).map(NodeId) {
-            let sight =
-                Sight::Worked { node: self.watch.member(node), turns: self.sim.control().polls(node) };
-            self.record.judge(|judge| ((), judge.tell(now, sight)));
+            let fact =
+                Fact::Polled { node: self.monitor.member(node), polls: self.sim.control().polls(node) };
+            self.record.judge(|judge| ((), judge.observe(now, fact)));
         }
     }
 
-    /// The second phase begins: nothing is broken any more, everybody runs.
+    /// Starts the liveness phase: heals all faults and restarts the nodes that are down.
     fn heal(&mut self) {
         if self.record.violation().is_some() {
             return;
         }
-        self.watch.close();
+        self.monitor.stop_faults();
         let servers = (0..self.servers.names().len() as u32).map(NodeId);
         self.counts = servers.map(|node| self.sim.control().counts(node)).collect();
         self.sim.heal();
-        // No server takes another one's disk for its own, so somebody has to put in empty ones.
-        for node in self.watch.swapped() {
+        // A server refuses another server's disk, so replace swapped disks with empty ones.
+        for node in self.monitor.swapped() {
             self.sim.apply(&Fault::Empty { node, restart_ms: Some(0) }).expect("the node was added");
         }
-        // And somebody has to install the build that all of them understand.
-        for node in self.watch.reversioned() {
+        // Reinstall the wire version that all nodes support.
+        for node in self.monitor.version_changed() {
             let common = Fault::Version { node, wire_version: WIRE_VERSION, restart_ms: Some(0) };
             self.sim.apply(&common).expect("the node was added");
         }
         let names = self.server_names().into_iter();
         let clients = (1..=self.clients.len()).map(|number| format!("client-{number}"));
-        for node in names.chain(clients).filter(|name| self.has_lived(name)) {
+        for node in names.chain(clients).filter(|name| self.has_booted(name)) {
             self.sim.apply(&Fault::Restart { node }).expect("the node was added");
         }
         let now = self.sim.now();
-        self.record.judge(|judge| ((), judge.tell(now, Sight::Healed)));
-        self.until(now + STARTING_MAX);
+        self.record.judge(|judge| ((), judge.observe(now, Fact::Healed)));
+        self.run_until(now + STARTING_MAX);
         self.follow_remedies();
         self.finish_removals();
-        // A boot takes a turn; whoever looks around is then part of that life.
-        self.until(now + PROGRESS_MAX);
+        // Booting takes a scheduler step. The final check must run in the new incarnation.
+        self.run_until(now + PROGRESS_MAX);
         for (node, client) in &self.clients {
             let env = self.sim.env(*node);
-            self.sim.spawn(*node, "look around", client.clone().look_around(env));
+            self.sim.spawn(*node, "look around", client.clone().final_check(env));
         }
     }
 
-    /// Spares that nobody has started yet are no part of anything.
-    fn has_lived(&self, name: &str) -> bool {
-        self.sim.node(name).is_some_and(|node| self.sim.has_lived(node))
+    /// False for a spare that was never started, and so is not part of the cluster.
+    fn has_booted(&self, name: &str) -> bool {
+        self.sim.node(name).is_some_and(|node| self.sim.has_booted(node))
     }
 
-    /// What the operator was about when it was interrupted.
+    /// Completes the operator's interrupted server removals.
     fn finish_removals(&mut self) {
         let Some((node, _)) = self.clients.first().filter(|_| self.servers.have_spares()) else { return };
         let (operator, env) = (self.operator.clone(), self.sim.env(*node));
         self.sim.spawn(*node, "operator", async move { operator.finish(env).await });
     }
 
-    /// A server that cannot start says what its operator has to do. It has to help.
+    /// Applies the remedy named in a server's startup error. The remedy must work.
     fn follow_remedies(&mut self) {
         for name in self.server_names() {
             let node = self.sim.node(&name).expect("the node was added");
-            // Every disk is where it belongs again: one that somebody else has made his own is lost.
+            // All disks are back in place. A disk that another server has claimed is lost.
             let remedies = ["empty the data directory", "point each server at its own"];
             let halted = self.sim.halted(node);
             if halted.is_some_and(|reason| remedies.iter().any(|remedy| reason.contains(remedy))) {
@@ -281,58 +279,58 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// What the last calls changed has to reach every replica, and what they condemned to be dealt
-    /// with: a heartbeat or two, and a round of the leader's own. What has no name has to go, too,
-    /// unless a session that nobody has any more keeps it, and what goes leaves more to be dealt with.
-    fn settle(&mut self) -> Vec<FinalReplica> {
-        let mut stirred = self.sim.now();
+    /// Waits until all replicas have applied the last changes and the resulting garbage is collected: a
+    /// heartbeat or two, plus one maintenance round. Also waits for orphans to be collected, which creates
+    /// more garbage, unless an abandoned session may hold them.
+    fn wait_for_replicas(&mut self) -> Vec<FinalReplica> {
+        let mut progress_at = self.sim.now();
         let mut orphans_before = usize::MAX;
         loop {
             let replicas = self.servers.inspect(&mut self.sim);
-            // Looking takes a moment, in which a leader may commit something of its own.
+            // The leader may commit entries of its own during the inspection.
             let last = self.record.judge(|judge| (judge.log().last(), Ok(())));
             let (now, all) = (self.sim.now(), replicas.len() == self.servers.running(&self.sim));
-            let settled = |replica: &FinalReplica| {
-                replica.applied >= last && replica.tree.condemned.is_empty() && replica.tree.hidden.is_empty()
+            let caught_up = |replica: &FinalReplica| {
+                replica.applied >= last && replica.tree.garbage.is_empty() && replica.tree.hidden.is_empty()
             };
             let orphans = replicas.iter().map(|replica| replica.tree.orphans().count()).sum();
             if orphans < orphans_before {
-                (orphans_before, stirred) = (orphans, now);
+                (orphans_before, progress_at) = (orphans, now);
             }
-            let collecting = orphans > 0 && replicas.iter().all(|replica| self.knows_sessions_of(replica));
-            let level = all && replicas.iter().all(settled);
-            // Then they are kept for good; whoever lags behind meanwhile has its time all the same.
-            let given_up = now >= stirred + COLLECTING_MAX;
-            let settling = SETTLING_MAX + Duration::from_millis(self.plan.knobs.data.grace_ms);
-            let waited = if collecting { COLLECTING_MAX + settling } else { settling };
-            let done = level && (!collecting || given_up);
-            if done || now >= stirred + waited || self.record.violation().is_some() {
+            let collecting =
+                orphans > 0 && replicas.iter().all(|replica| self.clients_own_all_sessions(replica));
+            let converged = all && replicas.iter().all(caught_up);
+            // Orphans left by then count as leaked. Lagging replicas still get their full time.
+            let given_up = now >= progress_at + COLLECTING_MAX;
+            let converge_max = CONVERGE_MAX + Duration::from_millis(self.plan.knobs.data.grace_ms);
+            let wait_max = if collecting { COLLECTING_MAX + converge_max } else { converge_max };
+            let done = converged && (!collecting || given_up);
+            if done || now >= progress_at + wait_max || self.record.violation().is_some() {
                 return replicas;
             }
-            self.until(now + SETTLING_STEP);
+            self.run_until(now + CONVERGE_STEP);
         }
     }
 
-    fn knows_sessions_of(&self, replica: &FinalReplica) -> bool {
+    fn clients_own_all_sessions(&self, replica: &FinalReplica) -> bool {
         let held: Vec<_> = self.clients.iter().filter_map(|(_, client)| client.session()).collect();
         replica.tree.sessions.iter().all(|session| held.contains(session))
     }
 
-    /// Where files are written, until everybody has done what there was to do, and what was written has
-    /// gone its way.
+    /// If the run has chunk servers, waits until the clients finish their steps and write-back ends.
     fn wait_for_clients(&mut self) {
         if self.chunk_servers.is_empty() {
             return;
         }
         let latest = self.sim.now() + CLIENTS_MAX;
-        while !self.is_over() && self.sim.now() < latest {
+        while !self.has_failed() && self.sim.now() < latest {
             if self.clients.iter().all(|(_, client)| client.is_idle()) {
                 break;
             }
-            self.until(self.sim.now() + PARTS_SETTLING_STEP);
+            self.run_until(self.sim.now() + PARTS_CONVERGE_STEP);
         }
-        self.until(self.sim.now() + WRITE_BACK_MAX);
-        self.end_compactors();
+        self.run_until(self.sim.now() + WRITE_BACK_MAX);
+        self.stop_compactors();
         self.wait_for_map_retries();
     }
 
@@ -341,108 +339,108 @@ impl<'a> Run<'a> {
     fn wait_for_map_retries(&mut self) {
         let latest = self.sim.now() + MAP_RETRIES_MAX;
         let mut denials = 0;
-        while !self.is_over() && self.sim.now() < latest && self.record.map_denials() > denials {
+        while !self.has_failed() && self.sim.now() < latest && self.record.map_denials() > denials {
             denials = self.record.map_denials();
-            self.until(self.sim.now() + MAP_RETRY_GAP_MAX);
+            self.run_until(self.sim.now() + MAP_RETRY_GAP_MAX);
         }
     }
 
-    /// What is looked at in the end has to stand still.
-    fn end_compactors(&mut self) {
+    /// Stops compaction, so that the state is stable during the final checks.
+    fn stop_compactors(&mut self) {
         let Some(compactors) = self.compactors.clone() else { return };
-        compactors.end();
+        compactors.stop();
         let latest = self.sim.now() + COMPACTORS_MAX;
-        while !self.is_over() && self.sim.now() < latest && !compactors.are_over() {
-            self.until(self.sim.now() + SETTLING_STEP);
+        while !self.has_failed() && self.sim.now() < latest && !compactors.have_stopped() {
+            self.run_until(self.sim.now() + CONVERGE_STEP);
         }
     }
 
-    /// What the metadata and the chunk servers have when all is done. What a session kept goes late, when
-    /// all parts lay where they should, and takes its parts along: then those are looked at again.
-    fn settle_everything(&mut self) -> (Vec<FinalReplica>, Vec<FinalChunkServer>) {
-        let latest = self.sim.now() + PARTS_SETTLING_MAX;
+    /// Returns the final state of the replicas and chunk servers. Data held by a session may be deleted after
+    /// the parts have converged, so this repeats until both agree.
+    fn converge(&mut self) -> (Vec<FinalReplica>, Vec<FinalChunkServer>) {
+        let latest = self.sim.now() + PARTS_CONVERGE_MAX;
         loop {
-            let kept = self.settle_parts(latest);
-            let replicas = self.settle();
-            let late = self.is_over() || self.sim.now() >= latest;
-            if late || kept.is_empty() || are_settled(&replicas, &kept) {
-                return (replicas, kept);
+            let stored = self.wait_for_parts(latest);
+            let replicas = self.wait_for_replicas();
+            let late = self.has_failed() || self.sim.now() >= latest;
+            if late || stored.is_empty() || parts_match(&replicas, &stored) {
+                return (replicas, stored);
             }
         }
     }
 
-    /// Repair, collection and scrubbing have the time that they may take. Gives what the chunk servers
-    /// keep then.
-    fn settle_parts(&mut self, latest: Instant) -> Vec<FinalChunkServer> {
-        let Some((looker, _)) = self.clients.first().filter(|_| !self.chunk_servers.is_empty()) else {
+    /// Waits until `latest` at most for repair, garbage collection and scrubbing. Returns each server's
+    /// parts.
+    fn wait_for_parts(&mut self, latest: Instant) -> Vec<FinalChunkServer> {
+        let Some((node, _)) = self.clients.first().filter(|_| !self.chunk_servers.is_empty()) else {
             return Vec::new();
         };
-        let looker = *looker;
-        while !self.is_over() {
+        let node = *node;
+        while !self.has_failed() {
             let late = self.sim.now() >= latest;
-            let names = self.chunk_servers.inspect(&mut self.sim, looker, Thorough::Names);
-            if late || self.is_settled(&names) {
-                let bytes = self.chunk_servers.inspect(&mut self.sim, looker, Thorough::Bytes);
-                if late || self.is_settled(&bytes) {
+            let listed = self.chunk_servers.inspect(&mut self.sim, node, Depth::Inventory);
+            if late || self.parts_converged(&listed) {
+                let bytes = self.chunk_servers.inspect(&mut self.sim, node, Depth::Bytes);
+                if late || self.parts_converged(&bytes) {
                     return bytes;
                 }
             }
-            self.until(self.sim.now() + PARTS_SETTLING_STEP);
+            self.run_until(self.sim.now() + PARTS_CONVERGE_STEP);
         }
         Vec::new()
     }
 
-    fn is_settled(&mut self, kept: &[FinalChunkServer]) -> bool {
+    fn parts_converged(&mut self, stored: &[FinalChunkServer]) -> bool {
         let replicas = self.servers.inspect(&mut self.sim);
-        kept.len() == self.chunk_servers.names().len() && are_settled(&replicas, kept)
+        stored.len() == self.chunk_servers.names().len() && parts_match(&replicas, stored)
     }
 
-    /// The first client reads every file, as a mount that has just begun.
-    fn look_into_files(&mut self) {
+    /// The first client reads every file, as a fresh mount would.
+    fn read_all_files(&mut self) {
         let Some((node, client)) = self.clients.first().cloned() else { return };
-        if self.is_over() || self.chunk_servers.is_empty() {
+        if self.has_failed() || self.chunk_servers.is_empty() {
             return;
         }
         let env = self.sim.env(node);
-        let looked = self.sim.run(node, LAST_LOOK_MAX, client.look_into_files(env));
-        if looked != Some(true) {
-            // What is lost has to be said, too.
+        let finished = self.sim.run(node, FINAL_READ_MAX, client.read_all_files(env));
+        if finished != Some(true) {
+            // Lost data must produce an error, not a hang.
             let (at, file) = (self.sim.now(), InodeId::ROOT);
-            let what = "the files cannot be looked into in time";
-            let sight = Sight::Unreadable { client: 0, file, what, promised: true, lost: false, last: true };
-            self.record.judge(|judge| ((), judge.tell(at, sight)));
+            let what = "the final read of all files did not finish in time";
+            let fact = Fact::Unreadable { client: 0, file, what, promised: true, lost: false, last: true };
+            self.record.judge(|judge| ((), judge.observe(at, fact)));
         }
     }
 
-    /// As many chunk servers as may be lost are gone for good, and everything is read again.
+    /// Permanently stops as many chunk servers as the data tolerates, then reads all files again.
     fn lose_servers(&mut self) {
         let names = self.chunk_servers.names();
-        if self.is_over() || self.plan.budget == Budget::Beyond || names.is_empty() {
+        if self.has_failed() || self.plan.budget == Budget::Beyond || names.is_empty() {
             return;
         }
         let mut names = names;
-        for number in 0..self.bearable_losses() as u64 {
-            let lost = chance::once(self.plan.seed, "server lost in the end", 0, number) % names.len() as u64;
+        for number in 0..self.tolerated_losses() as u64 {
+            let lost = random::once(self.plan.seed, "server lost in the end", 0, number) % names.len() as u64;
             let node = names.remove(lost as usize);
             self.sim.apply(&Fault::Crash { node, restart_ms: None }).expect("the node was added");
         }
-        self.look_into_files();
+        self.read_all_files();
     }
 
-    /// How many servers every slice there is may lose, now that none has a deficit.
-    fn bearable_losses(&mut self) -> usize {
+    /// How many server losses every slice tolerates, now that none is under-replicated.
+    fn tolerated_losses(&mut self) -> usize {
         let replicas = self.servers.inspect(&mut self.sim);
         let slices = replicas.iter().filter(|replica| replica.serving).flat_map(|replica| &replica.slices);
         slices.map(|info| usize::from(info.class.parity())).min().unwrap_or(1)
     }
 
-    fn judge(&mut self, replicas: &[FinalReplica], kept: &[FinalChunkServer]) -> Option<Failure> {
+    fn judge(&mut self, replicas: &[FinalReplica], stored: &[FinalChunkServer]) -> Option<Failure> {
         let mut failure: Option<Failure> = self.record.violation().map(Failure::from);
         if failure.is_none() {
             let within = self.plan.budget == Budget::Within;
             let serving = if within { self.plan.topology.servers as usize } else { 0 };
             let at = self.sim.now();
-            let violations = self.record.judge(|judge| (judge.finish(at, replicas, kept, serving), Ok(())));
+            let violations = self.record.judge(|judge| (judge.finish(at, replicas, stored, serving), Ok(())));
             failure = violations.into_iter().next().map(Failure::from);
         }
         failure
@@ -450,54 +448,54 @@ impl<'a> Run<'a> {
 
     fn report(mut self, failure: Option<Failure>) -> Report {
         let stats = self.sim.take_stats();
-        let told = self.options.trace.then(|| self.tell(failure.as_ref()));
+        let trace = self.options.trace.then(|| self.build_trace(failure.as_ref()));
         let (operations, failovers) = self
             .record
             .judge(|judge| ((judge.history().operations().len() as u64, judge.failovers()), Ok(())));
-        let judged = self.record.answers_judged();
+        let checked = self.record.replies_checked();
         Report {
             failure,
-            operations: operations + judged,
-            acknowledged: self.record.acknowledged() + judged,
+            operations: operations + checked,
+            acknowledged: self.record.acknowledged() + checked,
             faults: stats.faults.iter().map(|(kind, count)| (*kind, count.struck)).collect(),
-            elections: self.watch.elections(),
+            elections: self.monitor.elections(),
             failovers,
             simulated: self.sim.now().since(Instant::ZERO),
-            events: stats.polls + stats.happenings,
+            events: stats.polls + stats.events,
             trace_hash: self.sim.trace_hash(),
-            came: Came {
-                faults: self.watch.came(),
+            reached: Reached {
+                faults: self.monitor.due_times(),
                 steps: self.clients.iter().map(|(_, client)| client.begun()).collect(),
             },
             counts: std::mem::take(&mut self.counts),
-            told,
+            trace,
             ..Report::default()
         }
     }
 
-    fn tell(&mut self, failure: Option<&Failure>) -> Told {
+    fn build_trace(&mut self, failure: Option<&Failure>) -> RunTrace {
         let history = self.record.judge(|judge| (judge.history().clone(), Ok(())));
         let lines = self.sim.take_lines();
-        let mut tape = self.watch.tape();
-        tape.machine(&lines, |node| self.watch.member(node));
-        tape.history(&history);
+        let mut recorder = self.monitor.trace();
+        recorder.machine(&lines, |node| self.monitor.member(node));
+        recorder.history(&history);
         if let Some(failure) = failure {
-            tape.broken(failure);
+            recorder.violation(failure);
         }
         let servers = (1..=self.servers.names().len() as u32).map(Member::Server);
         let chunk_servers = (1..=self.chunk_servers.names().len() as u32).map(Member::Chunk);
         let clients = (1..=self.clients.len() as u32).map(Member::Client);
-        Told {
+        RunTrace {
             history,
             members: servers.chain(chunk_servers).chain(clients).collect(),
-            lines: tape.finish(),
+            lines: recorder.finish(),
             turns: lines.iter().map(ToString::to_string).collect(),
             end: self.sim.now(),
         }
     }
 }
 
-fn are_settled(replicas: &[FinalReplica], kept: &[FinalChunkServer]) -> bool {
+fn parts_match(replicas: &[FinalReplica], stored: &[FinalChunkServer]) -> bool {
     let mut serving = replicas.iter().filter(|replica| replica.serving);
-    serving.all(|replica| unsettled(replica, kept).is_none())
+    serving.all(|replica| find_mismatch(replica, stored).is_none())
 }

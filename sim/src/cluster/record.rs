@@ -1,13 +1,13 @@
-//! What a run writes down as it happens, shared by its clients and its observer: the history, the
-//! inodes that steps made, and the first broken promise.
+//! The record of a run, shared by its clients and its monitor: the history, the inodes that labelled steps
+//! created, and the first violation.
 
 use super::workload::ending;
-use crate::history::{Asked, Ending, Request};
+use crate::history::{CallInput, Ending, Request};
 use crate::machine::Control;
-use crate::model::contents::Ledger;
-use crate::oracle::{Judge, Sight, Violation};
+use crate::model::contents::ContentModel;
+use crate::oracle::{Fact, Judge, Violation};
 use crate::plan::Member;
-use mooseng_client::{Answered, ClientError, Loss};
+use mooseng_client::{Answered, ClientError, SessionLoss};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Caller, FileLock};
 use mooseng_core::time::Instant;
@@ -16,27 +16,27 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub(super) struct Record {
+pub(super) struct RunRecord {
     control: Control,
     inner: Mutex<Inner>,
-    /// Somebody has to look: a promise was broken, or the agenda has changed.
-    attention: AtomicBool,
+    /// Wakes the run loop after a violation or a change to the fault schedule.
+    wakeup: AtomicBool,
     acknowledged: AtomicU64,
-    /// Answers of mounts that were held against the model.
-    judged: AtomicU64,
+    /// Mount replies checked against the model.
+    checked: AtomicU64,
     lock_waits: AtomicU64,
     /// Requests that met the limit of map memory.
     map_denials: AtomicU64,
 }
 
-/// A wait for a lock, as long as it is there.
+/// A wait for a lock. It ends when this is dropped.
 pub(super) struct LockWait<'a> {
-    record: &'a Record,
+    record: &'a RunRecord,
     number: u64,
 }
 
 impl LockWait<'_> {
-    /// Tells it from all others.
+    /// Unique among all waits of the run.
     pub(super) fn number(&self) -> u64 {
         self.number
     }
@@ -44,68 +44,68 @@ impl LockWait<'_> {
 
 impl Drop for LockWait<'_> {
     fn drop(&mut self) {
-        let (now, over) = (self.record.now(), Sight::WaitedForLock { number: self.number });
-        self.record.judge(|judge| ((), judge.tell(now, over)));
+        let (now, fact) = (self.record.now(), Fact::LockWaitEnded { number: self.number });
+        self.record.judge(|judge| ((), judge.observe(now, fact)));
     }
 }
 
 struct Inner {
     judge: Judge,
     violation: Option<Violation>,
-    made: BTreeMap<u32, InodeId>,
+    created: BTreeMap<u32, InodeId>,
     /// How many files were opened.
     handles: u64,
     /// Files whose write-back has failed.
-    unkept: Vec<InodeId>,
+    failed_files: Vec<InodeId>,
     /// How many of them the model has taken.
-    unkept_taken: usize,
+    failed_taken: usize,
 }
 
-impl Record {
+impl RunRecord {
     pub(super) fn new(control: Control, judge: Judge) -> Self {
         let inner = Inner {
             judge,
             violation: None,
-            made: BTreeMap::new(),
+            created: BTreeMap::new(),
             handles: 0,
-            unkept: Vec::new(),
-            unkept_taken: 0,
+            failed_files: Vec::new(),
+            failed_taken: 0,
         };
-        let attention = AtomicBool::new(false);
-        let (acknowledged, judged, lock_waits) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+        let wakeup = AtomicBool::new(false);
+        let (acknowledged, checked, lock_waits) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
         let map_denials = AtomicU64::new(0);
-        Self { control, inner: Mutex::new(inner), attention, acknowledged, judged, lock_waits, map_denials }
+        Self { control, inner: Mutex::new(inner), wakeup, acknowledged, checked, lock_waits, map_denials }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// True time.
+    /// The simulator's global time.
     pub(super) fn now(&self) -> Instant {
         self.control.now()
     }
 
-    /// Lets the judge look; keeps the first broken promise.
-    pub(super) fn judge<T>(&self, look: impl FnOnce(&mut Judge) -> (T, Result<(), Violation>)) -> T {
+    /// Calls `f` with the judge and stores the first violation.
+    pub(super) fn judge<T>(&self, f: impl FnOnce(&mut Judge) -> (T, Result<(), Violation>)) -> T {
         let mut inner = self.lock();
-        let (value, verdict) = look(&mut inner.judge);
+        let (value, verdict) = f(&mut inner.judge);
         if let (Err(violation), None) = (verdict, &inner.violation) {
             inner.violation = Some(violation);
             drop(inner);
-            self.call_attention();
+            self.wake();
         }
         value
     }
 
-    pub(super) fn call(&self, client: usize, caller: &Caller, asked: Asked) -> usize {
+    pub(super) fn call(&self, client: usize, caller: &Caller, input: CallInput) -> usize {
         let now = self.now();
-        self.judge(|judge| judge.call(now, client, caller.clone(), asked))
+        self.judge(|judge| judge.call(now, client, caller.clone(), input))
     }
 
-    pub(super) fn name(&self, number: usize, request: Request) {
+    pub(super) fn set_request(&self, number: usize, request: Request) {
         let now = self.now();
-        self.judge(|judge| ((), judge.name(now, number, request)));
+        self.judge(|judge| ((), judge.set_request(now, number, request)));
     }
 
     pub(super) fn end(&self, number: usize, result: &Result<Answered, ClientError>) {
@@ -114,12 +114,12 @@ impl Record {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
         if let Err(ClientError::NoSpace { .. }) = result {
-            self.judge(|judge| ((), judge.tell(now, Sight::NoRoom { number })));
+            self.judge(|judge| ((), judge.observe(now, Fact::NoSpace { number })));
         }
         self.judge(|judge| ((), judge.end(now, number, ending(now, result))));
     }
 
-    /// Nobody waits for the answer any more.
+    /// Ends a cancelled call with an unknown outcome.
     pub(super) fn interrupted(&self, number: usize) {
         let at = self.now();
         self.judge(|judge| ((), judge.end(at, number, Ending::Unknown { at })));
@@ -136,86 +136,86 @@ impl Record {
     pub(super) fn measured(&self, node: Member, loads: &[Load]) {
         let now = self.now();
         for Load { what, value, limit } in loads.iter().copied() {
-            let sight = Sight::Measured { node, what, value, limit };
-            self.judge(|judge| ((), judge.tell(now, sight)));
+            let fact = Fact::Measured { node, what, value, limit };
+            self.judge(|judge| ((), judge.observe(now, fact)));
         }
     }
 
-    pub(super) fn session_lost(&self, client: usize, loss: Loss) {
-        let (now, Loss { at: told, granted_until }) = (self.now(), loss);
-        let sight = Sight::SessionLost { client, told, granted_until };
-        self.judge(|judge| ((), judge.tell(now, sight)));
+    pub(super) fn session_lost(&self, client: usize, loss: SessionLoss) {
+        let (now, SessionLoss { at: notified, granted_until }) = (self.now(), loss);
+        let fact = Fact::SessionLost { client, notified, granted_until };
+        self.judge(|judge| ((), judge.observe(now, fact)));
     }
 
-    /// A client has this session from now on.
+    /// Records a client's new session.
     pub(super) fn session(&self, client: usize, session: SessionId) {
         let now = self.now();
-        self.judge(|judge| ((), judge.tell(now, Sight::Session { client, session })));
+        self.judge(|judge| ((), judge.observe(now, Fact::Session { client, session })));
     }
 
-    /// A session has this open once more from now on, or once less.
-    pub(super) fn holds(&self, session: SessionId, inode: InodeId, open: bool) {
+    /// Records that a session opened or closed an inode.
+    pub(super) fn open_changed(&self, session: SessionId, inode: InodeId, open: bool) {
         let now = self.now();
-        self.judge(|judge| ((), judge.tell(now, Sight::Holds { session, inode, open })));
+        self.judge(|judge| ((), judge.observe(now, Fact::OpenChanged { session, inode, open })));
     }
 
-    /// A session waits for a lock from now on, until what this gives is dropped.
+    /// Records a lock wait that lasts until the returned guard is dropped.
     pub(super) fn waits_for_lock(&self, session: SessionId, inode: InodeId, lock: FileLock) -> LockWait<'_> {
         let (now, number) = (self.now(), self.lock_waits.fetch_add(1, Ordering::Relaxed) + 1);
-        let wait = Sight::WaitsForLock { number, session, inode, lock };
-        self.judge(|judge| ((), judge.tell(now, wait)));
+        let wait = Fact::LockWaitBegan { number, session, inode, lock };
+        self.judge(|judge| ((), judge.observe(now, wait)));
         LockWait { record: self, number }
     }
 
-    /// A client found nothing where it has something open.
-    pub(super) fn open_is_gone(&self, client: usize, inode: InodeId) {
+    /// Records that a file disappeared while a client had it open.
+    pub(super) fn open_file_missing(&self, client: usize, inode: InodeId) {
         let now = self.now();
-        self.judge(|judge| ((), judge.tell(now, Sight::OpenIsGone { client, inode })));
+        self.judge(|judge| ((), judge.observe(now, Fact::OpenFileMissing { client, inode })));
     }
 
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// A mount's answer was held against the model.
-    pub(super) fn judged(&self) {
-        self.judged.fetch_add(1, Ordering::Relaxed);
+    /// Counts a checked mount reply.
+    pub(super) fn count_checked(&self) {
+        self.checked.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn answers_judged(&self) -> u64 {
-        self.judged.load(Ordering::Relaxed)
+    pub(super) fn replies_checked(&self) -> u64 {
+        self.checked.load(Ordering::Relaxed)
     }
 
-    pub(super) fn made(&self, label: u32, inode: InodeId) {
-        self.lock().made.insert(label, inode);
+    pub(super) fn created(&self, label: u32, inode: InodeId) {
+        self.lock().created.insert(label, inode);
     }
 
-    pub(super) fn of_label(&self, label: u32) -> Option<InodeId> {
-        self.lock().made.get(&label).copied()
+    pub(super) fn labelled_inode(&self, label: u32) -> Option<InodeId> {
+        self.lock().created.get(&label).copied()
     }
 
-    /// What clients wrote to files.
-    pub(super) fn ledger<T>(&self, look: impl FnOnce(&mut Ledger) -> T) -> T {
-        look(self.lock().judge.ledger())
+    /// Calls `f` with the model of expected file contents.
+    pub(super) fn contents<T>(&self, f: impl FnOnce(&mut ContentModel) -> T) -> T {
+        f(self.lock().judge.contents())
     }
 
-    /// A mount says that it could not keep what was written to a file.
-    pub(super) fn unkept(&self, file: InodeId) {
-        self.lock().unkept.push(file);
+    /// Records a failed write-back.
+    pub(super) fn write_back_failed(&self, file: InodeId) {
+        self.lock().failed_files.push(file);
     }
 
-    pub(super) fn take_unkept(&self) -> Vec<InodeId> {
+    pub(super) fn take_failed_files(&self) -> Vec<InodeId> {
         let inner = &mut *self.lock();
-        let first = std::mem::replace(&mut inner.unkept_taken, inner.unkept.len());
-        inner.unkept[first..].to_vec()
+        let first = std::mem::replace(&mut inner.failed_taken, inner.failed_files.len());
+        inner.failed_files[first..].to_vec()
     }
 
     /// Has any mount reported a failed write-back of this file?
     pub(super) fn has_lost_data(&self, file: InodeId) -> bool {
-        self.lock().unkept.contains(&file)
+        self.lock().failed_files.contains(&file)
     }
 
-    /// A number for what was opened just now.
+    /// Allocates a unique number for an open.
     pub(super) fn handle(&self) -> u64 {
         let mut inner = self.lock();
         inner.handles += 1;
@@ -226,15 +226,15 @@ impl Record {
         self.lock().violation.clone()
     }
 
-    pub(super) fn call_attention(&self) {
-        self.attention.store(true, Ordering::Relaxed);
+    pub(super) fn wake(&self) {
+        self.wakeup.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn wants_attention(&self) -> bool {
-        self.attention.load(Ordering::Relaxed)
+    pub(super) fn is_woken(&self) -> bool {
+        self.wakeup.load(Ordering::Relaxed)
     }
 
-    pub(super) fn attended(&self) {
-        self.attention.store(false, Ordering::Relaxed);
+    pub(super) fn clear_wakeup(&self) {
+        self.wakeup.store(false, Ordering::Relaxed);
     }
 }

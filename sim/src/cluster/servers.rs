@@ -1,8 +1,7 @@
-//! The metadata servers of a run: how a plan's knobs become their configuration, their formatting,
-//! and a look at what each of them holds in the end. Spares are there with empty disks, and do not run
-//! before somebody starts them.
+//! The metadata servers of a run: their configuration from the plan's knobs, formatting, and the final
+//! inspection of their state. Spares have empty disks and stay off until the operator starts them.
 
-use super::record::Record;
+use super::record::RunRecord;
 use crate::machine::{Fault, NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{Tree, TreeEntry};
 use crate::oracle::FinalReplica;
@@ -14,12 +13,12 @@ use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::namespace::Name;
-use mooseng_meta::group::ambiguity::Standing;
-use mooseng_meta::group::handle::{Handle, Look};
+use mooseng_meta::group::ambiguity::ReplicaHealth;
+use mooseng_meta::group::handle::{GroupHandle, GroupView};
 use mooseng_meta::server::{self, FormatConfig, ServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig};
 use mooseng_net::rpc::hello::Versions;
-use mooseng_net::rpc::{ChannelConfig, Rooms};
+use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_storage::JournalConfig;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,19 +27,19 @@ use std::time::Duration;
 pub(super) const GROUP: GroupId = GroupId(1);
 pub(super) const CLUSTER: ClusterId = ClusterId(0x6d6f_6f73_656e_6721);
 const PORT: u16 = 9421;
-/// Long enough for a disk to be formatted, and for a group's task to take its turn.
+/// Timeouts for formatting a disk and for a reply from a group's task.
 const FORMAT_MAX: Duration = Duration::from_secs(30);
-const LOOK_MAX: Duration = Duration::from_millis(100);
+const INSPECT_MAX: Duration = Duration::from_millis(100);
 
-/// How often it is looked at how much each server holds of what is limited.
-const MEASURED_EVERY: Duration = Duration::from_millis(200);
+/// How often each server's use of bounded resources is sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The way to what each server that runs holds.
-pub(super) type Handles = Arc<Mutex<BTreeMap<NodeId, (Handle, Rooms)>>>;
+/// Direct access to the state of each running server.
+pub(super) type Handles = Arc<Mutex<BTreeMap<NodeId, (GroupHandle, Admission)>>>;
 
 pub(super) struct Servers {
     nodes: Vec<NodeId>,
-    /// So many of them take part from the start.
+    /// The number of initial voters.
     voters: usize,
     configs: Vec<ServerConfig>,
     handles: Handles,
@@ -57,8 +56,8 @@ impl Servers {
             let (node, handles) = (*node, handles.clone());
             ServerConfig {
                 join: Some(addresses.iter().filter(|other| **other != address(number)).cloned().collect()),
-                tap: Tap::new(move |handle, rooms| {
-                    lock(&handles).insert(node, (handle, rooms));
+                tap: Tap::new(move |handle, admission| {
+                    lock(&handles).insert(node, (handle, admission));
                 }),
                 ..server_config(plan, number)
             }
@@ -71,7 +70,6 @@ impl Servers {
         self.handles.clone()
     }
 
-    /// Are there more of them than take part from the start?
     pub(super) fn have_spares(&self) -> bool {
         self.nodes.len() > self.voters
     }
@@ -80,7 +78,7 @@ impl Servers {
         (1..=self.nodes.len() as u32).map(name).collect()
     }
 
-    /// Makes every server's disk, before anything can go wrong.
+    /// Formats the disks of the initial voters before faults begin.
     pub(super) fn format(&self, sim: &mut Sim, plan: &Plan) {
         let voters: Vec<_> = (1..=self.voters as u32)
             .map(|number| (ReplicaId(u64::from(number)), ServerId(u64::from(number)), address(number)))
@@ -97,18 +95,18 @@ impl Servers {
             sim.boot_idle(*node);
             let env = sim.env(*node);
             let formatted = sim.run(*node, FORMAT_MAX, server::format(env, format));
-            formatted.expect("formatting comes to an end").expect("an empty disk can be formatted");
-            let over = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
-            sim.apply(&over).expect("the node was added");
+            formatted.expect("formatting finishes").expect("an empty disk can be formatted");
+            let kill = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
+            sim.apply(&kill).expect("the node was added");
         }
     }
 
-    pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<Record>) {
+    pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<RunRecord>) {
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             let (node, config) = (*node, config.clone());
             let (handles, record) = (self.handles.clone(), record.clone());
             sim.install(node, move |env| {
-                // What an earlier life left behind says nothing about this one.
+                // Drop the handle of the previous incarnation.
                 lock(&handles).remove(&node);
                 let measuring = measure(env.clone(), node, handles.clone(), record.clone());
                 env.spawn("measured", measuring);
@@ -120,7 +118,7 @@ impl Servers {
         }
     }
 
-    /// Of the client of this number, from 0.
+    /// The session configuration of client `number` (from 0).
     pub(super) fn session_config(&self, plan: &Plan, number: usize) -> SessionConfig {
         let servers = self.addresses();
         let queue_frames_max = plan.knobs.rpc_queue_frames_max as usize;
@@ -142,8 +140,7 @@ impl Servers {
         self.configs.iter().map(|config| config.address.clone()).collect()
     }
 
-    /// How many of them run, or should: spares do not, before somebody has started them, nor does who
-    /// was taken away.
+    /// How many servers should be running. Excludes unstarted spares and removed servers.
     pub(super) fn running(&self, sim: &Sim) -> usize {
         let voters = self.nodes.iter().take(self.voters);
         let switched_off = |node: &NodeId| self.have_spares() && !sim.is_up(*node);
@@ -151,36 +148,36 @@ impl Servers {
         voters.filter(|node| !switched_off(node)).count() + spares.count()
     }
 
-    /// What every server that runs holds.
+    /// Copies the state of every running server.
     pub(super) fn inspect(&self, sim: &mut Sim) -> Vec<FinalReplica> {
         let mut found = Vec::new();
         for (node, number) in self.nodes.iter().zip(1..) {
             let handle = lock(&self.handles).get(node).map(|(handle, _)| handle.clone());
             let Some(handle) = handle.filter(|_| sim.is_up(*node)) else { continue };
-            let copy = sim.run(*node, LOOK_MAX, async move { handle.copy().await });
-            if let Some(Ok((look, state))) = copy {
-                found.extend(final_replica(number, &look, &state));
+            let copy = sim.run(*node, INSPECT_MAX, async move { handle.copy().await });
+            if let Some(Ok((view, state))) = copy {
+                found.extend(final_replica(number, &view, &state));
             }
         }
         found
     }
 }
 
-fn final_replica(number: u32, look: &Look, state: &State) -> Option<FinalReplica> {
-    let replica = look.answer.replica?;
-    let voter = look.answer.members.voters().contains(&replica);
+fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalReplica> {
+    let replica = view.answer.replica?;
+    let voter = view.answer.members.voters().contains(&replica);
     let entries = state.names().map(|(parent, name, inode)| TreeEntry {
         parent,
-        name: Name::new(Bytes::copy_from_slice(name)).expect("a state holds names that can be"),
+        name: Name::new(Bytes::copy_from_slice(name)).expect("stored names are valid"),
         inode,
     });
     Some(FinalReplica {
         node: Member::Server(number),
         group: GROUP,
         replica,
-        applied: look.applied,
+        applied: view.applied,
         hash: state.hash(),
-        serving: look.answer.standing == Standing::Serving && voter,
+        serving: view.answer.health == ReplicaHealth::Serving && voter,
         tree: Tree {
             inodes: state.attrs().collect(),
             entries: entries.collect(),
@@ -188,7 +185,7 @@ fn final_replica(number: u32, look: &Look, state: &State) -> Option<FinalReplica
             live: state.referred().map(|(slice, _)| slice).collect(),
             hidden: state.hidden_extents().collect(),
             pending: state.pending().collect(),
-            condemned: state.condemned().map(|(slice, _)| slice).collect(),
+            garbage: state.garbage().map(|(slice, _)| slice).collect(),
             sessions: state.sessions().collect(),
         },
         slices: state.slices_from(None).collect(),
@@ -196,19 +193,19 @@ fn final_replica(number: u32, look: &Look, state: &State) -> Option<FinalReplica
     })
 }
 
-pub(super) fn lock(handles: &Handles) -> MutexGuard<'_, BTreeMap<NodeId, (Handle, Rooms)>> {
+pub(super) fn lock(handles: &Handles) -> MutexGuard<'_, BTreeMap<NodeId, (GroupHandle, Admission)>> {
     handles.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Looks again and again at how much a server holds of what is limited.
-async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<Record>) {
+/// Periodically samples a server's use of bounded resources.
+async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
     let member = Member::Server(node.0 + 1);
     loop {
-        sleep(&env, MEASURED_EVERY).await;
-        let Some((handle, rooms)) = lock(&handles).get(&node).cloned() else { continue };
-        record.measured(member, &rooms.loads());
-        if let Ok(look) = handle.look().await {
-            record.measured(member, &look.loads);
+        sleep(&env, SAMPLE_INTERVAL).await;
+        let Some((handle, admission)) = lock(&handles).get(&node).cloned() else { continue };
+        record.measured(member, &admission.loads());
+        if let Ok(view) = handle.view().await {
+            record.measured(member, &view.loads);
         }
     }
 }
@@ -225,7 +222,7 @@ async fn serve(env: SimEnv, mut config: ServerConfig) {
     config.rpc.versions = versions(env.wire_version());
     config.channel.versions = config.rpc.versions;
     if let Err(error) = server::run(env.clone(), config).await {
-        env.note(Event::Note(format!("the server does not start: {error}")));
+        env.note(Event::Note(format!("the server failed to start: {error}")));
         env.halt(error.to_string());
     }
 }
@@ -262,7 +259,7 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
     };
     config.rpc.clients.connections_max = knobs.rpc_connections_max as usize;
     config.rpc.clients.calls_max = knobs.rpc_calls_max as usize;
-    config.rpc.control.notices_max = knobs.rpc_notices_max as usize;
+    config.rpc.control.one_way_max = knobs.rpc_notices_max as usize;
     config.channel.queue_frames_max = knobs.rpc_queue_frames_max as usize;
     let driver = &mut config.driver;
     driver.requests_max = knobs.requests_max as usize;
@@ -278,10 +275,10 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
     driver.journal_pinned_bytes_max = knobs.pinned_bytes_max;
     driver.image_chunk_bytes = knobs.snapshot_chunk_bytes as usize;
     let data = &knobs.data;
-    config.census.silent_after = Duration::from_millis(data.silent_after_ms);
-    config.census.lost_after = Duration::from_millis(data.lost_after_ms);
-    config.keeper.pause = Duration::from_millis(data.keeper_pause_ms);
-    config.keeper.grace = Duration::from_millis(data.grace_ms);
+    config.registry.silent_after = Duration::from_millis(data.silent_after_ms);
+    config.registry.lost_after = Duration::from_millis(data.lost_after_ms);
+    config.maintenance.pause = Duration::from_millis(data.maintenance_pause_ms);
+    config.maintenance.grace = Duration::from_millis(data.grace_ms);
     config.compaction.pause = Duration::from_millis(data.compaction_idle_ms * 10);
     config.compaction.live_permille = data.compaction_live_permille;
     config.compaction.extents_max = data.compaction_extents_max as usize;
@@ -297,8 +294,8 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
     group.seed = plan.seed;
     group.tick = Duration::from_millis(knobs.tick_ms);
     group.heartbeat_ticks = knobs.heartbeat_ticks as usize;
-    group.election_ticks_least = (knobs.election_ms_min / knobs.tick_ms) as usize + 1;
-    group.election_ticks_most = (knobs.election_ms_max / knobs.tick_ms) as usize;
+    group.election_ticks_min = (knobs.election_ms_min / knobs.tick_ms) as usize + 1;
+    group.election_ticks_max = (knobs.election_ms_max / knobs.tick_ms) as usize;
     // Without a lease every read asks a quorum.
     group.lease = Duration::from_millis(if knobs.lease_reads { knobs.lease_ms } else { 0 });
     group.message_bytes_max = knobs.message_bytes_max;
@@ -310,24 +307,24 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
 mod tests {
     use super::*;
     use mooseng_core::env::Disk;
-    use mooseng_meta::census::CensusConfig;
     use mooseng_meta::compaction::CompactionConfig;
     use mooseng_meta::group::driver::DriverConfig;
-    use mooseng_meta::server::KeeperConfig;
+    use mooseng_meta::registry::RegistryConfig;
+    use mooseng_meta::server::MaintenanceConfig;
 
-    /// What is measured at usual settings is measured for the daemons.
+    /// Measurements with the default knobs must apply to the real daemons.
     #[test]
-    fn usual_knobs_are_what_daemons_run_with() {
+    fn default_knobs_match_the_daemon_defaults() {
         let config = server_config(&Plan::quiet("usual", 0), 1);
         assert_eq!(config.driver, DriverConfig::default());
-        assert_eq!(config.census, CensusConfig::default());
-        assert_eq!(config.keeper, KeeperConfig::default());
+        assert_eq!(config.registry, RegistryConfig::default());
+        assert_eq!(config.maintenance, MaintenanceConfig::default());
         assert_eq!(config.compaction, CompactionConfig::default());
     }
 
-    /// No majority is left that could give them other replicas: their snapshots may be all that there is.
+    /// No quorum is left to replace these replicas, so their snapshots may be the only copies.
     #[test]
-    fn replicas_that_are_all_lost_keep_their_snapshots() {
+    fn snapshots_are_kept_when_all_journals_are_lost() {
         let plan = Plan::quiet("all journals are lost", 0);
         let mut sim = Sim::new(plan.seed, plan.machine.clone());
         let servers = Servers::add(&mut sim, &plan);
@@ -342,15 +339,15 @@ mod tests {
                 env.disk().sync_dir("journal").await
             });
             assert_eq!(emptied, Some(Ok(())));
-            let over = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
-            sim.apply(&over).expect("the node was added");
+            let kill = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
+            sim.apply(&kill).expect("the node was added");
             let config = config.clone();
             sim.boot(*node, move |env| serve(env, config.clone()));
         }
         sim.run_for(Duration::from_secs(10));
         for node in &servers.nodes {
             let env = sim.env(*node);
-            let names = sim.run(*node, LOOK_MAX, async move { env.disk().list("group-1").await });
+            let names = sim.run(*node, INSPECT_MAX, async move { env.disk().list("group-1").await });
             assert_eq!(names, Some(Ok(vec![format!("{:020}.snapshot", 1)])));
         }
     }

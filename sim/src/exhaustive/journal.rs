@@ -1,8 +1,8 @@
-//! The journal on the simulated disk: every workload of up to so many appends and releases, a power
-//! cut before, during and after every disk operation of it, and one more in the life after that.
+//! Exhaustive crash test of the journal. Runs every short sequence of appends and releases on the simulated
+//! disk. Cuts power before, during and after each disk operation, and again after recovery.
 
-use super::lives::{Lives, Spot};
-use super::{Tried, sequences};
+use super::harness::{FaultPoint, Harness};
+use super::{SearchStats, sequences};
 use crate::machine::SimEnv;
 use bytes::Bytes;
 use mooseng_storage::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
@@ -16,9 +16,9 @@ enum Step {
     Pair,
     /// A record that nearly fills a segment.
     Large,
-    /// Two appends at once, of two streams: one batch or two.
+    /// Concurrent appends to two streams, which form one or two batches.
     Both,
-    /// Everything before is not needed any more.
+    /// Releases all earlier records.
     Release,
 }
 
@@ -37,92 +37,93 @@ fn config() -> JournalConfig {
 struct Appended {
     stream: StreamId,
     bytes: Bytes,
-    /// The serial number of the first record of its append: all of them are recovered, or none.
+    /// Serial number of the first record in the same append. An append is recovered atomically.
     first: usize,
     acknowledged: Option<Position>,
 }
 
-/// What one journal was asked and has promised, over all lives of its node.
+/// The journal's expected contents, tracked across restarts.
 #[derive(Default)]
-struct Ledger {
+struct Expectations {
     /// By serial number.
     appended: Vec<Appended>,
-    /// Records below were given up, by stream.
+    /// Per stream, the position below which records are released.
     released: [Position; 2],
-    lives: u32,
-    fault: Option<String>,
+    opens: u32,
+    failure: Option<String>,
 }
 
-type Shared = Arc<Mutex<Ledger>>;
+type SharedExpectations = Arc<Mutex<Expectations>>;
 
-fn lock(ledger: &Shared) -> std::sync::MutexGuard<'_, Ledger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(expected: &SharedExpectations) -> std::sync::MutexGuard<'_, Expectations> {
+    expected.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Tries everything; an error says what went wrong and how to see it again.
-pub fn journal(longest: usize) -> Result<Tried, String> {
-    let mut tried = Tried::default();
+/// Tests all workloads of up to `longest` steps. An error describes the failure and how to reproduce it.
+pub fn journal(longest: usize) -> Result<SearchStats, String> {
+    let mut stats = SearchStats::default();
     for steps in sequences(&STEPS, longest) {
-        tried.workloads += 1;
-        for spot in play(&steps, None)?.spots() {
-            tried.crashes += 1;
-            play(&steps, Some(spot)).map_err(|what| format!("{steps:?}, crash {spot:?}: {what}"))?;
+        stats.workloads += 1;
+        for point in play(&steps, None)?.fault_points() {
+            stats.crashes += 1;
+            play(&steps, Some(point)).map_err(|what| format!("{steps:?}, crash {point:?}: {what}"))?;
         }
     }
-    Ok(tried)
+    Ok(stats)
 }
 
-/// The workload with a crash in it, the workload again with a crash at the end, and a last look.
-fn play(steps: &[Step], crash: Option<Spot>) -> Result<Lives, String> {
-    let ledger = Shared::default();
-    let seed = crash.map_or(0, |spot| u64::from(spot.count));
+/// Runs the workload in each incarnation of the node, with an optional injected crash.
+fn play(steps: &[Step], crash: Option<FaultPoint>) -> Result<Harness, String> {
+    let expected = SharedExpectations::default();
+    let seed = crash.map_or(0, |point| u64::from(point.count));
     let format = |env| async move { Journal::<SimEnv>::format(&env, DIRECTORY, &config()).await };
-    let mut lives = Lives::begin(seed, format)?;
-    if let Some(spot) = crash {
-        lives.strike_at(spot, Lives::power_cut())?;
+    let mut harness = Harness::begin(seed, format)?;
+    if let Some(point) = crash {
+        harness.inject_at(point, Harness::power_cut())?;
     }
-    let (shared, steps) = (ledger.clone(), steps.to_vec());
-    lives.live(move |env| live(env, shared.clone(), steps.clone()), || lock(&ledger).fault.take())?;
-    // The first life may have been cut short before it had opened the journal; the others were not.
-    assert!(lock(&ledger).lives >= 2, "the journal was opened {} times", lock(&ledger).lives);
-    Ok(lives)
+    let (shared, steps) = (expected.clone(), steps.to_vec());
+    harness
+        .run(move |env| run_once(env, shared.clone(), steps.clone()), || lock(&expected).failure.take())?;
+    // The injected crash can keep one incarnation from opening the journal.
+    assert!(lock(&expected).opens >= 2, "the journal was opened {} times", lock(&expected).opens);
+    Ok(harness)
 }
 
-async fn live(env: SimEnv, ledger: Shared, steps: Vec<Step>) {
+async fn run_once(env: SimEnv, expected: SharedExpectations, steps: Vec<Step>) {
     let opened = Journal::open(&env, DIRECTORY, config()).await;
     let journal = {
-        let mut ledger = lock(&ledger);
+        let mut expected = lock(&expected);
         match opened {
             Ok((journal, recovered)) => {
-                ledger.lives += 1;
-                ledger.fault = verify(&ledger, &recovered).err();
+                expected.opens += 1;
+                expected.failure = verify(&expected, &recovered).err();
                 journal
             }
             Err(error) => {
-                ledger.fault = Some(format!("the journal cannot be opened: {error}"));
+                expected.failure = Some(format!("the journal cannot be opened: {error}"));
                 return;
             }
         }
     };
-    if journal.settle().await.is_err() {
+    if journal.resolve_tail().await.is_err() {
         return;
     }
     for step in steps {
         let done = match step {
-            Step::Pair => append(&journal, &ledger, 0, &[100, 200]).await,
-            Step::Large => append(&journal, &ledger, 0, &[3_000]).await,
+            Step::Pair => append(&journal, &expected, 0, &[100, 200]).await,
+            Step::Large => append(&journal, &expected, 0, &[3_000]).await,
             Step::Both => {
-                let one = append(&journal, &ledger, 0, &[300]);
-                let other = append(&journal, &ledger, 1, &[600]);
+                let one = append(&journal, &expected, 0, &[300]);
+                let other = append(&journal, &expected, 1, &[600]);
                 let (one, other) = futures::future::join(one, other).await;
                 one.and(other)
             }
             Step::Release => {
-                let mut ledger = lock(&ledger);
+                let mut expected = lock(&expected);
                 for stream in 0..2 {
-                    let own = ledger.appended.iter().filter(|record| record.stream.0 == stream as u64);
+                    let own = expected.appended.iter().filter(|record| record.stream.0 == stream as u64);
                     if let Some(last) = own.filter_map(|record| record.acknowledged).max() {
-                        ledger.released[stream] = last;
+                        expected.released[stream] = last;
                         journal.release(StreamId(stream as u64), last);
                     }
                 }
@@ -135,53 +136,58 @@ async fn live(env: SimEnv, ledger: Shared, steps: Vec<Step>) {
     }
 }
 
-async fn append(journal: &Journal<SimEnv>, ledger: &Shared, stream: u64, sizes: &[usize]) -> Result<(), ()> {
+async fn append(
+    journal: &Journal<SimEnv>,
+    expected: &SharedExpectations,
+    stream: u64,
+    sizes: &[usize],
+) -> Result<(), ()> {
     let (records, serials): (Vec<Bytes>, Vec<usize>) = {
-        let mut ledger = lock(ledger);
-        let first = ledger.appended.len();
+        let mut expected = lock(expected);
+        let first = expected.appended.len();
         let make = |size: &usize| {
-            let serial = ledger.appended.len();
+            let serial = expected.appended.len();
             let mut bytes = vec![serial as u8; *size];
             bytes[..8].copy_from_slice(&(serial as u64).to_le_bytes());
             let bytes = Bytes::from(bytes);
             let (stream, acknowledged) = (StreamId(stream), None);
-            ledger.appended.push(Appended { stream, bytes: bytes.clone(), first, acknowledged });
+            expected.appended.push(Appended { stream, bytes: bytes.clone(), first, acknowledged });
             (bytes, serial)
         };
         sizes.iter().map(make).unzip()
     };
     let position = journal.append(StreamId(stream), records).await.map_err(drop)?;
-    let mut ledger = lock(ledger);
-    serials.iter().for_each(|serial| ledger.appended[*serial].acknowledged = Some(position));
+    let mut expected = lock(expected);
+    serials.iter().for_each(|serial| expected.appended[*serial].acknowledged = Some(position));
     Ok(())
 }
 
-/// What an opening gave against what was promised before it.
-fn verify(ledger: &Ledger, recovered: &Recovered) -> Result<(), String> {
+/// Checks the recovered records against the expected contents.
+fn verify(expected: &Expectations, recovered: &Recovered) -> Result<(), String> {
     if let Tail::Damaged { why, .. } = &recovered.tail {
-        return Err(format!("a power cut is taken for damage: {why}"));
+        return Err(format!("a power cut was reported as damage: {why}"));
     }
-    let mut found = vec![false; ledger.appended.len()];
+    let mut found = vec![false; expected.appended.len()];
     let mut before = None;
     for record in &recovered.records {
         let serial = u64::from_le_bytes(std::array::from_fn(|index| record.bytes[index])) as usize;
-        let Some(appended) = ledger.appended.get(serial) else {
+        let Some(appended) = expected.appended.get(serial) else {
             return Err(format!("record {serial} was never appended"));
         };
         if appended.stream != record.stream || appended.bytes != record.bytes {
-            return Err(format!("record {serial} is not what was appended"));
+            return Err(format!("record {serial} differs from the appended record"));
         }
         if before.is_some_and(|before| before > record.position) || found[serial] {
-            return Err(format!("record {serial} is out of order, or there twice"));
+            return Err(format!("record {serial} is out of order or duplicated"));
         }
         before = Some(record.position);
         found[serial] = true;
     }
-    for (serial, record) in ledger.appended.iter().enumerate() {
-        let released = ledger.released[record.stream.0 as usize];
-        let kept = record.acknowledged.is_some_and(|position| position >= released);
-        if kept && !found[serial] {
-            return Err(format!("record {serial}, acknowledged at {:?}, is gone", record.acknowledged));
+    for (serial, record) in expected.appended.iter().enumerate() {
+        let released = expected.released[record.stream.0 as usize];
+        let required = record.acknowledged.is_some_and(|position| position >= released);
+        if required && !found[serial] {
+            return Err(format!("record {serial}, acknowledged at {:?}, is missing", record.acknowledged));
         }
         if found[serial] != found[record.first] {
             return Err(format!("record {serial} was recovered without all of its append"));
@@ -197,12 +203,12 @@ mod tests {
 
     #[test]
     fn every_crash_of_every_small_workload_is_survived() {
-        let tried = journal(2).unwrap();
-        assert_eq!(tried.workloads, 4 + 16);
-        assert!(tried.crashes > 300, "{tried:?}");
+        let stats = journal(2).unwrap();
+        assert_eq!(stats.workloads, 4 + 16);
+        assert!(stats.crashes > 300, "{stats:?}");
     }
 
-    /// The search can see: each of these loses something, and it says so.
+    /// Each of these bugs loses data, so the search must fail.
     #[test]
     fn planted_bugs_of_the_journal_are_found() {
         for bug in ["journal-ack-before-sync", "journal-missing-sync-dir"] {

@@ -1,8 +1,8 @@
-//! Everything small: all workloads of a few operations, and a crash at every disk operation and
-//! every message of each. What the swarm finds by luck, this finds by counting.
+//! Exhaustive crash tests: all short workloads, with a crash at every disk operation and message. Enumerates
+//! the cases that swarm testing only samples.
 
+mod harness;
 mod journal;
-mod lives;
 mod shard;
 mod store;
 
@@ -10,9 +10,9 @@ pub use journal::journal;
 pub use shard::{Workload, workloads};
 pub use store::store;
 
-/// What was tried.
+/// Number of workloads and crashes tested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Tried {
+pub struct SearchStats {
     pub workloads: u64,
     pub crashes: u64,
 }

@@ -1,12 +1,12 @@
-//! The shard: every workload of up to so many operations of one client, and the power of one server
-//! failing at every disk operation and every message of it, with all oracles watching.
+//! Exhaustive crash test of a shard. Runs every short single-client workload under all oracles, and cuts one
+//! server's power at each disk operation and message.
 //!
-//! There is one of each kind of change, on names that are given in one order only: other names would
-//! be the same workloads once more. Of three operations or more, only those are tried of which each
-//! takes effect: one that is refused leaves what a shorter workload leaves as well.
+//! The steps cover each kind of change on fixed names, since other names would give equivalent workloads. A
+//! workload of three or more steps is skipped if any step is refused, because a shorter workload reaches the
+//! same state.
 
 use super::sequences;
-use crate::machine::{Fault, Moment, OperationCounts, OperationKind};
+use crate::machine::{Fault, OperationCounts, OperationKind, Timing};
 use crate::plan::{Plan, PlannedFault, Step, When};
 use crate::run::{Report, RunOptions, run};
 use mooseng_core::namespace::Op;
@@ -34,22 +34,22 @@ const STEPS: [&str; 16] = [
 /// Longer workloads are only tried if every step of them takes effect.
 const REFUSED_LENGTH_MAX: usize = 2;
 
-/// Where a server's power may fail.
-const PLACES: [(OperationKind, Moment); 8] = [
-    (OperationKind::Write, Moment::During),
-    (OperationKind::Sync, Moment::Before),
-    (OperationKind::Sync, Moment::During),
-    (OperationKind::Sync, Moment::After),
-    (OperationKind::SyncDir, Moment::During),
-    (OperationKind::Names, Moment::During),
-    (OperationKind::Send, Moment::Before),
-    (OperationKind::Receive, Moment::After),
+/// Points at which a server may lose power.
+const CRASH_POINTS: [(OperationKind, Timing); 8] = [
+    (OperationKind::Write, Timing::During),
+    (OperationKind::Sync, Timing::Before),
+    (OperationKind::Sync, Timing::During),
+    (OperationKind::Sync, Timing::After),
+    (OperationKind::SyncDir, Timing::During),
+    (OperationKind::Names, Timing::During),
+    (OperationKind::Send, Timing::Before),
+    (OperationKind::Receive, Timing::After),
 ];
 
 const SERVERS: usize = 3;
 const FAULTS_END: Duration = Duration::from_secs(3);
 
-/// One workload.
+/// A sequence of steps in plan syntax.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Workload(Vec<&'static str>);
 
@@ -59,9 +59,10 @@ pub fn workloads(longest: usize) -> Vec<Workload> {
 }
 
 impl Workload {
-    /// Tries the workload, and then again with a crash at every `stride`-th place of those from
-    /// `first` on. Gives how many crashes were tried; none at all if it is left out. An error is the
-    /// plan that failed.
+    /// Runs the workload without faults, then with a crash at every `stride`-th point, offset by `first`.
+    ///
+    /// Returns the number of crashes, or `None` if the workload is skipped. An error contains the failing
+    /// plan.
     pub fn check(&self, first: u64, stride: u64) -> Result<Option<u64>, String> {
         let Self(steps) = self;
         let whole = check(&self.plan(FAULTS_END, None), &RunOptions { trace: true })?;
@@ -69,15 +70,15 @@ impl Workload {
         if steps.len() > REFUSED_LENGTH_MAX && effective < steps.len() {
             return Ok(None);
         }
-        // Heartbeats never end, so the last answer ends the search.
+        // Heartbeats never end, so the last reply ends the search.
         let faults_end = Duration::from_millis(over.as_nanos().div_ceil(1_000_000));
         let counts = check(&self.plan(faults_end, None), &RunOptions::default())?.counts;
         let mut crashes = 0;
-        for (place, (server, kind, moment, count)) in places(&counts).enumerate() {
+        for (place, (server, kind, timing, count)) in crash_points(&counts).enumerate() {
             if !(first + place as u64).is_multiple_of(stride.max(1)) {
                 continue;
             }
-            let when = When::at(Duration::ZERO).then(&format!("meta-{server}"), kind, count, moment);
+            let when = When::at(Duration::ZERO).then(&format!("meta-{server}"), kind, count, timing);
             let fault = Fault::Crash { node: format!("meta-{server}"), restart_ms: Some(300) };
             let report =
                 check(&self.plan(FAULTS_END, Some(PlannedFault { when, fault })), &RunOptions::default())?;
@@ -89,7 +90,7 @@ impl Workload {
     fn plan(&self, faults_end: Duration, crash: Option<PlannedFault>) -> Plan {
         let mut plan = Plan::quiet("exhaustive", 0);
         (plan.faults_end, plan.end) = (faults_end, faults_end + Duration::from_secs(10));
-        let step = |step: &&str| step.parse::<Step>().expect("a step as plans write it");
+        let step = |step: &&str| step.parse::<Step>().expect("valid step syntax");
         plan.clients = vec![self.0.iter().map(step).collect()];
         plan.faults.extend(crash);
         plan.knobs.data.grace_ms = 0;
@@ -97,18 +98,18 @@ impl Workload {
     }
 }
 
-/// Every operation of every server, as it may be crashed at.
-fn places(counts: &[OperationCounts]) -> impl Iterator<Item = (usize, OperationKind, Moment, u32)> {
+/// All crash points of all servers.
+fn crash_points(counts: &[OperationCounts]) -> impl Iterator<Item = (usize, OperationKind, Timing, u32)> {
     (1..).zip(counts).take(SERVERS).flat_map(|(server, counts)| {
-        PLACES.into_iter().flat_map(move |(kind, moment)| {
-            (1..=counts.of(kind) as u32).map(move |count| (server, kind, moment, count))
+        CRASH_POINTS.into_iter().flat_map(move |(kind, timing)| {
+            (1..=counts.of(kind) as u32).map(move |count| (server, kind, timing, count))
         })
     })
 }
 
-/// How many steps of the safety phase took effect, and when the last call of it was answered.
+/// Returns how many steps of the safety phase took effect, and the time of its last reply.
 fn outcome(report: &Report) -> (usize, Instant) {
-    let operations = report.told.iter().flat_map(|told| told.history.operations());
+    let operations = report.trace.iter().flat_map(|trace| trace.history.operations());
     let (mut effective, mut over) = (0, Instant::ZERO);
     for operation in operations.filter(|operation| operation.called < Instant::ZERO + FAULTS_END) {
         let Some((at, outcome, _)) = operation.answered() else { continue };
@@ -119,7 +120,7 @@ fn outcome(report: &Report) -> (usize, Instant) {
     (effective, over)
 }
 
-/// An error is a broken promise.
+/// Runs the plan. Fails if an oracle reports a violation.
 fn check(plan: &Plan, options: &RunOptions) -> Result<Report, String> {
     let report = run(plan, options);
     match report.failure {
@@ -138,13 +139,13 @@ mod tests {
     fn crashes_of_every_single_operation_are_survived() {
         let mut crashes = 0;
         for (number, workload) in (0..).zip(workloads(1)) {
-            crashes += workload.check(number, 9).unwrap().expect("one operation is never left out");
+            crashes += workload.check(number, 9).unwrap().expect("one operation is never skipped");
         }
         assert!(crashes > 300, "{crashes}");
     }
 
     #[test]
-    fn long_workloads_of_which_a_step_is_refused_are_left_out() {
+    fn long_workloads_with_a_refused_step_are_skipped() {
         let left_out = Workload(vec!["mkdir /a", "create /b", "create /b"]);
         assert_eq!(left_out.check(1, u64::MAX), Ok(None));
         let tried = Workload(vec!["mkdir /a", "create /b", "rename /b /a/x"]);

@@ -1,14 +1,14 @@
-//! The chunk store on the simulated disk: every workload of up to so many puts, deletions and
-//! compactions, a power cut before, during and after every disk operation of it, in this life and
-//! the two after it, and a bit that flips in a segment before every read.
+//! Exhaustive crash test of the chunk store. Runs every short sequence of puts, deletions and compactions on
+//! the simulated disk, over three incarnations. Cuts power before, during and after each disk operation, and
+//! flips a bit in a segment before each read.
 
-use super::lives::{Lives, NODE, Spot};
-use super::{Tried, sequences};
-use crate::machine::{Fault, Moment, OperationKind, SimEnv, Spot as DiskSpot};
+use super::harness::{FaultPoint, Harness, NODE};
+use super::{SearchStats, sequences};
+use crate::machine::{Fault, OperationKind, SimEnv, Spot as DiskSpot, Timing};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
 use mooseng_core::id::{PartId, SliceId, Slot};
-use mooseng_storage::store::{Given, Opened};
+use mooseng_storage::store::{DeleteOutcome, Opened};
 use mooseng_storage::{Store, StoreConfig, StoreError};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,9 +23,9 @@ enum Step {
     Small,
     /// A part with a file of its own.
     Large,
-    /// The oldest small parts but one, and the oldest large one, are given up.
+    /// Deletes the second and third oldest small parts, and the oldest large part.
     Delete,
-    /// Whatever segment is mostly dead is emptied.
+    /// Compacts all segments that are mostly garbage.
     Compact,
 }
 
@@ -44,145 +44,149 @@ fn config() -> StoreConfig {
     }
 }
 
-/// What was promised about a part.
 #[derive(Clone, Copy, Default, Debug)]
-struct Known {
+struct ExpectedPart {
     length: usize,
-    /// It was asked for, and not certainly given up.
-    may: bool,
-    /// It was acknowledged, and nobody asked to give it up.
-    must: bool,
+    /// The put was issued, and no deletion was acknowledged.
+    may_exist: bool,
+    /// The put was acknowledged, and no deletion was issued.
+    must_exist: bool,
 }
 
-/// What one store was asked and has promised, over all lives of its node.
+/// The store's expected contents, tracked across restarts.
 #[derive(Default)]
-struct Ledger {
-    parts: BTreeMap<PartId, Known>,
-    lives: u32,
-    /// Bits flipped: parts may be damaged or gone, and none may have other bytes.
-    rotten: bool,
-    fault: Option<String>,
+struct Expectations {
+    parts: BTreeMap<PartId, ExpectedPart>,
+    opens: u32,
+    /// Bit rot was injected. Parts may be damaged or missing, but reads must never return wrong data.
+    bit_rot: bool,
+    failure: Option<String>,
 }
 
-type Shared = Arc<Mutex<Ledger>>;
+type SharedExpectations = Arc<Mutex<Expectations>>;
 
-fn lock(ledger: &Shared) -> std::sync::MutexGuard<'_, Ledger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(expected: &SharedExpectations) -> std::sync::MutexGuard<'_, Expectations> {
+    expected.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What strikes a run.
+/// The fault injected into a run.
 #[derive(Clone, Copy, Debug)]
-enum Strike {
-    Crash(Spot),
-    /// A bit flips before this read, in a sector that is drawn.
+enum Injection {
+    Crash(FaultPoint),
+    /// Flips a bit in a random sector before the n-th read.
     Rot(u32),
 }
 
-/// Tries everything; an error says what went wrong and how to see it again.
-pub fn store(longest: usize) -> Result<Tried, String> {
-    let mut tried = Tried::default();
+/// Tests all workloads of up to `longest` steps. An error describes the failure and how to reproduce it.
+pub fn store(longest: usize) -> Result<SearchStats, String> {
+    let mut stats = SearchStats::default();
     for steps in sequences(&STEPS, longest) {
-        tried.workloads += 1;
-        let lives = play(&steps, None).map_err(|what| format!("{steps:?}: {what}"))?;
-        let reads = 1..=lives.count(OperationKind::Read);
-        for strike in lives.spots().into_iter().map(Strike::Crash).chain(reads.map(Strike::Rot)) {
-            tried.crashes += 1;
-            play(&steps, Some(strike)).map_err(|what| format!("{steps:?}, {strike:?}: {what}"))?;
+        stats.workloads += 1;
+        let harness = play(&steps, None).map_err(|what| format!("{steps:?}: {what}"))?;
+        let reads = 1..=harness.count(OperationKind::Read);
+        for injection in
+            harness.fault_points().into_iter().map(Injection::Crash).chain(reads.map(Injection::Rot))
+        {
+            stats.crashes += 1;
+            play(&steps, Some(injection)).map_err(|what| format!("{steps:?}, {injection:?}: {what}"))?;
         }
     }
-    Ok(tried)
+    Ok(stats)
 }
 
-/// The workload with a strike in it, the workload again with a crash at the end, and a last one.
-fn play(steps: &[Step], strike: Option<Strike>) -> Result<Lives, String> {
-    let ledger = Shared::default();
-    let seed = match strike {
+/// Runs the workload in each incarnation of the node, with an optional injected fault.
+fn play(steps: &[Step], injection: Option<Injection>) -> Result<Harness, String> {
+    let expected = SharedExpectations::default();
+    let seed = match injection {
         None => 0,
-        Some(Strike::Crash(Spot { count, .. }) | Strike::Rot(count)) => u64::from(count),
+        Some(Injection::Crash(FaultPoint { count, .. }) | Injection::Rot(count)) => u64::from(count),
     };
     let format = |env| async move { Store::<SimEnv>::format(&env, DIRECTORY, &config()).await };
-    let mut lives = Lives::begin(seed, format)?;
-    match strike {
+    let mut harness = Harness::begin(seed, format)?;
+    match injection {
         None => {}
-        Some(Strike::Crash(spot)) => lives.strike_at(spot, Lives::power_cut())?,
-        Some(Strike::Rot(count)) => {
-            lock(&ledger).rotten = true;
+        Some(Injection::Crash(point)) => harness.inject_at(point, Harness::power_cut())?,
+        Some(Injection::Rot(count)) => {
+            lock(&expected).bit_rot = true;
             let spot = DiskSpot { prefix: format!("{DIRECTORY}/0"), from: Some(512), ..DiskSpot::default() };
             let rot = Fault::BitRot { node: NODE.to_owned(), spot, sectors: 1 };
-            lives.strike_at(Spot { kind: OperationKind::Read, count, moment: Moment::Before }, rot)?;
+            harness
+                .inject_at(FaultPoint { kind: OperationKind::Read, count, timing: Timing::Before }, rot)?;
         }
     }
-    let (shared, steps) = (ledger.clone(), steps.to_vec());
-    lives.live(move |env| live(env, shared.clone(), steps.clone()), || lock(&ledger).fault.take())?;
-    // The first life may have been cut short before it had opened the store; the others were not.
-    assert!(lock(&ledger).lives >= 2, "the store was opened {} times", lock(&ledger).lives);
-    Ok(lives)
+    let (shared, steps) = (expected.clone(), steps.to_vec());
+    harness
+        .run(move |env| run_once(env, shared.clone(), steps.clone()), || lock(&expected).failure.take())?;
+    // The injected crash can keep one incarnation from opening the store.
+    assert!(lock(&expected).opens >= 2, "the store was opened {} times", lock(&expected).opens);
+    Ok(harness)
 }
 
-async fn live(env: SimEnv, ledger: Shared, steps: Vec<Step>) {
-    let lived = async {
+async fn run_once(env: SimEnv, expected: SharedExpectations, steps: Vec<Step>) {
+    let workload = async {
         let (store, opened) =
             Store::open(&env, DIRECTORY, config()).await.map_err(|error| error.to_string())?;
-        lock(&ledger).lives += 1;
-        check_opened(&ledger, &opened)?;
-        check(&store, &ledger).await?;
+        lock(&expected).opens += 1;
+        check_opened(&expected, &opened)?;
+        check(&store, &expected).await?;
         for step in steps {
-            take(&store, &ledger, step).await?;
-            check(&store, &ledger).await?;
+            run_step(&store, &expected, step).await?;
+            check(&store, &expected).await?;
         }
         Ok::<(), String>(())
     };
-    if let Err(fault) = lived.await {
-        lock(&ledger).fault = Some(fault);
+    if let Err(failure) = workload.await {
+        lock(&expected).failure = Some(failure);
     }
 }
 
-/// A power cut is no damage, apart from a batch that nobody was promised.
-fn check_opened(ledger: &Shared, opened: &Opened) -> Result<(), String> {
-    let torn = |what: &str| what.contains("perhaps parts") || what.contains("torn or damaged");
+/// Checks that a power cut damages nothing except an unacknowledged batch.
+fn check_opened(expected: &SharedExpectations, opened: &Opened) -> Result<(), String> {
+    let torn = |what: &str| what.contains("a torn write") || what.contains("torn or damaged");
     match opened.damage.iter().find(|damage| !torn(&damage.what)) {
-        Some(damage) if !lock(ledger).rotten => {
-            Err(format!("a power cut is taken for damage: {}: {}", damage.file, damage.what))
+        Some(damage) if !lock(expected).bit_rot => {
+            Err(format!("a power cut was reported as damage: {}: {}", damage.file, damage.what))
         }
         _ => Ok(()),
     }
 }
 
-async fn take(store: &Store<SimEnv>, ledger: &Shared, step: Step) -> Result<(), String> {
+async fn run_step(store: &Store<SimEnv>, expected: &SharedExpectations, step: Step) -> Result<(), String> {
     match step {
         Step::Small => {
-            let puts = [(); 3].map(|()| put(store, ledger, SMALL_BYTES));
+            let puts = [(); 3].map(|()| put(store, expected, SMALL_BYTES));
             futures::future::join_all(puts).await.into_iter().collect()
         }
-        Step::Large => put(store, ledger, LARGE_BYTES).await,
+        Step::Large => put(store, expected, LARGE_BYTES).await,
         Step::Delete => {
             let gone: Vec<PartId> = {
-                let mut ledger = lock(ledger);
-                let kept = |length| {
-                    let of_length =
-                        move |(_, known): &(&PartId, &Known)| known.must && known.length == length;
-                    ledger.parts.iter().filter(of_length).map(|(part, _)| *part)
+                let mut expected = lock(expected);
+                let stored = |length| {
+                    let of_length = move |(_, known): &(&PartId, &ExpectedPart)| {
+                        known.must_exist && known.length == length
+                    };
+                    expected.parts.iter().filter(of_length).map(|(part, _)| *part)
                 };
                 let gone: Vec<_> =
-                    kept(SMALL_BYTES).skip(1).take(2).chain(kept(LARGE_BYTES).take(1)).collect();
-                gone.iter().for_each(|part| ledger.parts.entry(*part).or_default().must = false);
+                    stored(SMALL_BYTES).skip(1).take(2).chain(stored(LARGE_BYTES).take(1)).collect();
+                gone.iter().for_each(|part| expected.parts.entry(*part).or_default().must_exist = false);
                 gone
             };
-            let wishes: Vec<_> = gone.iter().map(|part| (*part, 0)).collect();
-            let given = store.give_up(&wishes).await.map_err(|error| error.to_string())?;
+            let deletions: Vec<_> = gone.iter().map(|part| (*part, 0)).collect();
+            let given = store.delete(&deletions).await.map_err(|error| error.to_string())?;
             for (part, given) in gone.iter().zip(given) {
-                if given == Given::Other {
-                    return Err(format!("{part} has another incarnation"));
+                if given == DeleteOutcome::Conflict {
+                    return Err(format!("{part} has a different incarnation"));
                 }
-                lock(ledger).parts.entry(*part).or_default().may = false;
+                lock(expected).parts.entry(*part).or_default().may_exist = false;
             }
             Ok(())
         }
         Step::Compact => loop {
             match store.compact().await {
                 Ok(done) if done.segments == 0 => return Ok(()),
-                // What goes bad on the move is kept where it was, and moved another time.
-                Err(StoreError::Busy(_)) if lock(ledger).rotten => return Ok(()),
+                // A part that is corrupted during compaction stays in place and is moved later.
+                Err(StoreError::Busy(_)) if lock(expected).bit_rot => return Ok(()),
                 Ok(_) => {}
                 Err(error) => return Err(error.to_string()),
             }
@@ -196,43 +200,45 @@ fn bytes(part: PartId, length: usize) -> Bytes {
     bytes.into()
 }
 
-async fn put(store: &Store<SimEnv>, ledger: &Shared, length: usize) -> Result<(), String> {
+async fn put(store: &Store<SimEnv>, expected: &SharedExpectations, length: usize) -> Result<(), String> {
     let part = {
-        let mut ledger = lock(ledger);
-        let counter = ledger.parts.len() as u64 + 1;
+        let mut expected = lock(expected);
+        let counter = expected.parts.len() as u64 + 1;
         let slice = Slot::new(1).and_then(|slot| SliceId::new(0, slot, counter)).ok_or("no slice")?;
         let part = PartId { slice, index: 0 };
-        ledger.parts.insert(part, Known { length, may: true, must: false });
+        expected.parts.insert(part, ExpectedPart { length, may_exist: true, must_exist: false });
         part
     };
     let data = bytes(part, length);
-    let sums = leaves(part, 0, &data);
-    store.put(part, sums, data).await.map_err(|error| format!("{part}: {error}"))?;
-    lock(ledger).parts.entry(part).or_default().must = true;
+    let checksums = leaves(part, 0, &data);
+    store.put(part, checksums, data).await.map_err(|error| format!("{part}: {error}"))?;
+    lock(expected).parts.entry(part).or_default().must_exist = true;
     Ok(())
 }
 
-/// What is there against what was promised.
-async fn check(store: &Store<SimEnv>, ledger: &Shared) -> Result<(), String> {
-    let (parts, rotten) = {
-        let ledger = lock(ledger);
-        (ledger.parts.clone(), ledger.rotten)
+/// Checks the store against its expected contents.
+async fn check(store: &Store<SimEnv>, expected: &SharedExpectations) -> Result<(), String> {
+    let (parts, bit_rot) = {
+        let expected = lock(expected);
+        (expected.parts.clone(), expected.bit_rot)
     };
-    let (kept, _) = store.inventory(None, usize::MAX);
-    for kept in kept {
-        if !parts.get(&kept.part).is_some_and(|known| known.may) && !rotten {
-            return Err(format!("{} was given up, or never put, and is there", kept.part));
+    let (stored, _) = store.inventory(None, usize::MAX);
+    for stored in stored {
+        if !parts.get(&stored.part).is_some_and(|known| known.may_exist) && !bit_rot {
+            return Err(format!("{} exists, but was deleted or never written", stored.part));
         }
     }
     for (part, known) in parts {
         match store.read_whole(part).await {
             Ok((data, _)) if data != bytes(part, known.length) => {
-                return Err(format!("{part} has other bytes than were put"));
+                return Err(format!("{part} differs from the written data"));
             }
-            Ok(_) if !known.may && !rotten => return Err(format!("{part} was given up and is back")),
+            Ok(_) if !known.may_exist && !bit_rot => return Err(format!("{part} reappeared after deletion")),
             Ok(_) => {}
-            Err(StoreError::Absent) if known.must && !rotten => return Err(format!("{part} is gone")),
-            Err(StoreError::Damaged) if !rotten => return Err(format!("{part} is damaged")),
+            Err(StoreError::Absent) if known.must_exist && !bit_rot => {
+                return Err(format!("{part} is missing"));
+            }
+            Err(StoreError::Damaged) if !bit_rot => return Err(format!("{part} is damaged")),
             Err(StoreError::Absent | StoreError::Damaged) => {}
             Err(error) => return Err(format!("{part}: {error}")),
         }
@@ -248,12 +254,12 @@ mod tests {
 
     #[test]
     fn every_crash_of_every_small_workload_is_survived() {
-        let tried = store(2).unwrap();
-        assert_eq!(tried.workloads, 4 + 16);
-        assert!(tried.crashes > 1_000, "{tried:?}");
+        let stats = store(2).unwrap();
+        assert_eq!(stats.workloads, 4 + 16);
+        assert!(stats.crashes > 1_000, "{stats:?}");
     }
 
-    /// The search can see: each of these loses something, and it says so.
+    /// The search must fail with each of these bugs.
     #[test]
     fn planted_bugs_of_the_store_are_found() {
         let own = BUGS_ELSEWHERE.iter().filter(|(_, seen_by)| file!().ends_with(seen_by));

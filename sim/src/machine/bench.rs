@@ -1,5 +1,4 @@
-//! How fast the machine itself is: hosts that ping one another and do nothing else. Whoever runs
-//! it brings the wall clock along.
+//! Benchmark of the simulator itself: hosts that only ping each other. The caller supplies the wall clock.
 
 use super::config::MachineConfig;
 use super::env::SimEnv;
@@ -20,7 +19,7 @@ pub struct PingLoad {
 }
 
 impl PingLoad {
-    /// The load that published numbers of simulators are compared by.
+    /// The load that other simulators use for their published numbers.
     pub fn standard() -> Self {
         Self { hosts: 20, every: Duration::from_secs(1), simulated: Duration::from_secs(10_000) }
     }
@@ -31,11 +30,11 @@ pub struct PingResult {
     pub wall: Duration,
     pub pings: u64,
     pub polls: u64,
-    pub happenings: u64,
+    pub events: u64,
     pub trace_hash: u128,
 }
 
-/// Runs the load and takes the time on `wall_clock`, which counts from anywhere.
+/// Runs the load and times it with `wall_clock`, whose origin is arbitrary.
 pub fn bench(seed: u64, load: PingLoad, wall_clock: impl Fn() -> Duration) -> PingResult {
     let mut sim = Sim::new(seed, MachineConfig::calm());
     for index in 0..load.hosts {
@@ -58,7 +57,7 @@ pub fn bench(seed: u64, load: PingLoad, wall_clock: impl Fn() -> Duration) -> Pi
         wall,
         pings: stats.frames / 2,
         polls: stats.polls,
-        happenings: stats.happenings,
+        events: stats.events,
         trace_hash: sim.trace_hash(),
     }
 }
@@ -95,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_pings_and_is_answered() {
+    fn every_host_pings_and_gets_replies() {
         let load = PingLoad { hosts: 5, every: Duration::from_secs(1), simulated: Duration::from_secs(100) };
         let result = bench(1, load, || Duration::ZERO);
         assert!((495..=505).contains(&result.pings), "{result:?}");

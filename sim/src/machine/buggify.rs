@@ -1,17 +1,17 @@
-//! Buggify points: rarely taken but legal turns of the logic. A seed switches some of them on for
-//! a whole run; such a point then fires at its rate. What one draws is no business of the others.
+//! Buggify points: rare but legal code paths. The seed enables some of them for a whole run, and each enabled
+//! point fires at the configured rate. Points have independent random streams.
 
-use super::lane::Lane;
 use super::node::NodeId;
+use super::rng::TimedRng;
 use super::stats::PointCount;
-use mooseng_core::chance::Dice;
+use mooseng_core::random::Rng;
 use std::collections::BTreeMap;
 
 struct Point {
     enabled: bool,
     count: PointCount,
     /// By node.
-    lanes: Vec<Lane>,
+    rngs: Vec<TimedRng>,
 }
 
 pub(crate) struct Points {
@@ -24,8 +24,8 @@ impl Points {
         Self { seed, points: BTreeMap::new() }
     }
 
-    /// Does the point fire for this node now? `point_ppm` of all points are on, and they fire
-    /// `fire_ppm` of the times they are asked.
+    /// Returns whether the point fires for this node now. `point_ppm` of all points are enabled, and an
+    /// enabled point fires on `fire_ppm` of its calls.
     pub(crate) fn fires(
         &mut self,
         point: &'static str,
@@ -35,20 +35,20 @@ impl Points {
         fire_ppm: u32,
     ) -> bool {
         let seed = self.seed;
-        let place = self.points.entry(point).or_insert_with(|| Point {
-            enabled: Lane::new(seed, point, 0, u64::MAX).chance(point_ppm),
+        let state = self.points.entry(point).or_insert_with(|| Point {
+            enabled: TimedRng::new(seed, point, 0, u64::MAX).chance(point_ppm),
             count: PointCount::default(),
-            lanes: Vec::new(),
+            rngs: Vec::new(),
         });
-        place.count.asked += 1;
-        if !place.enabled {
+        state.count.calls += 1;
+        if !state.enabled {
             return false;
         }
-        for index in place.lanes.len()..=node.0 as usize {
-            place.lanes.push(Lane::new(seed, point, index as u64, 0));
+        for index in state.rngs.len()..=node.0 as usize {
+            state.rngs.push(TimedRng::new(seed, point, index as u64, 0));
         }
-        let fires = place.lanes[node.0 as usize].at(now).chance(fire_ppm);
-        place.count.fired += u64::from(fires);
+        let fires = state.rngs[node.0 as usize].at(now).chance(fire_ppm);
+        state.count.fired += u64::from(fires);
         fires
     }
 
@@ -56,7 +56,7 @@ impl Points {
         self.points.iter().map(|(name, point)| (*name, point.count)).collect()
     }
 
-    pub(crate) fn forget_counts(&mut self) {
+    pub(crate) fn reset_counts(&mut self) {
         self.points.values_mut().for_each(|point| point.count = PointCount::default());
     }
 }

@@ -1,13 +1,13 @@
-//! A node's clocks and the timers that wait for them. True time is the world's; a node sees only
-//! its own monotonic time, which drifts, and its wall time, which may do anything.
+//! A node's clocks and timers. True time is the simulator's global time. A node sees only its own monotonic
+//! time, which drifts, and its wall time, which may change arbitrarily.
 
 use super::slab::{Key, Slab};
 use std::task::Waker;
 
-/// Deadlines further ahead than this (about 36 years) never come.
+/// Deadlines further ahead than this (about 36 years) never expire.
 const NEVER_NS: u64 = 1 << 60;
 
-/// A node's clocks: straight lines over true time since the last change.
+/// A node's clocks, as linear functions of true time since the last adjustment.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeClock {
     anchor_true: u64,
@@ -15,7 +15,7 @@ pub(crate) struct NodeClock {
     drift_ppm: i32,
     /// Drift, in 2^-32 of true time.
     rate: i64,
-    /// Wall time less monotonic time.
+    /// Wall time minus monotonic time.
     wall_offset: i64,
     wall_frozen: Option<i64>,
 }
@@ -35,7 +35,7 @@ impl NodeClock {
     }
 
     pub(crate) fn local(&self, now: u64) -> u64 {
-        assert!(now >= self.anchor_true, "true time only grows");
+        assert!(now >= self.anchor_true, "true time went backwards");
         let elapsed = now - self.anchor_true;
         let drift = (i128::from(elapsed) * i128::from(self.rate)) >> 32;
         self.anchor_local.saturating_add_signed((i128::from(elapsed) + drift) as i64)
@@ -45,14 +45,14 @@ impl NodeClock {
         self.wall_frozen.unwrap_or_else(|| (self.local(now) as i64).wrapping_add(self.wall_offset))
     }
 
-    /// The first true time at which the local clock shows `deadline`; `None` if that never comes.
+    /// The earliest true time at which the local clock reaches `deadline`; `None` if it never does.
     pub(crate) fn when(&self, now: u64, deadline: u64) -> Option<u64> {
         let ahead = deadline.saturating_sub(self.local(now));
         if ahead >= NEVER_NS {
             return None;
         }
-        // The estimate is short by a rounding error at most; the deficit is then added, which a
-        // clock that runs at half speed or faster turns into fewer than 64 rounds.
+        // The estimate is short by at most a rounding error. Adding the deficit converges in fewer than 64
+        // rounds if the clock runs at half speed or faster.
         let speed = (1_i128 << 32) + i128::from(self.rate);
         let mut time = now.saturating_add(((i128::from(ahead) << 32) / speed) as u64);
         for _ in 0..64 {
@@ -75,13 +75,13 @@ impl NodeClock {
     }
 
     pub(crate) fn set_drift(&mut self, now: u64, ppm: i32) {
-        assert!(ppm > -500_000, "a clock that nearly stands still is no clock");
+        assert!(ppm > -500_000, "a clock must run at more than half speed");
         self.anchor(now);
         self.drift_ppm = ppm;
         self.rate = (i64::from(ppm) << 32) / 1_000_000;
     }
 
-    /// Monotonic time jumps ahead, wall time with it.
+    /// Advances both monotonic and wall time by `ahead`.
     pub(crate) fn jump(&mut self, now: u64, ahead: u64) {
         self.anchor(now);
         self.anchor_local = self.anchor_local.saturating_add(ahead);
@@ -108,7 +108,7 @@ impl NodeClock {
     }
 }
 
-/// Somebody waits for a node's clock.
+/// A task waiting for a deadline on its node's clock.
 pub(crate) struct Timer {
     pub(crate) node: u32,
     /// In the node's monotonic time.
@@ -118,7 +118,7 @@ pub(crate) struct Timer {
 
 pub(crate) type Timers = Slab<Timer>;
 
-/// The timers of a node, to be set anew after its clock changed its pace.
+/// A node's timers, for rescheduling after its clock changes.
 pub(crate) fn timers_of(timers: &Timers, node: u32) -> Vec<(Key, u64)> {
     timers.iter().filter(|(_, timer)| timer.node == node).map(|(key, timer)| (key, timer.deadline)).collect()
 }
@@ -136,19 +136,19 @@ mod tests {
             let when = clock.when(0, 10 * SECOND).unwrap();
             assert!(when.abs_diff(expected) < 20, "{ppm}: {when}");
             assert!(clock.local(when) >= 10 * SECOND, "never early");
-            assert!(clock.local(when - 1) < 10 * SECOND, "never later than it must");
+            assert!(clock.local(when - 1) < 10 * SECOND, "never late");
         }
     }
 
     #[test]
-    fn deadlines_that_never_come_and_those_that_have() {
+    fn a_distant_deadline_never_expires_and_a_past_one_expires_now() {
         let clock = NodeClock::new(0, 1 << 62, -77, 0);
         assert_eq!(clock.when(5, u64::MAX), None);
         assert_eq!(clock.when(5, 3), Some(5));
     }
 
     #[test]
-    fn a_change_of_pace_does_not_step_the_clock() {
+    fn changing_drift_does_not_step_the_clock() {
         let mut clock = NodeClock::new(0, 7, 5_000, 1_000);
         let before = clock.local(SECOND);
         clock.set_drift(SECOND, -300_000);

@@ -1,14 +1,14 @@
-//! Every knob of the machine, so that a seed can draw them and a plan can hold them. Durations are
-//! in nanoseconds of virtual time, chances in millionths.
+//! The simulated machine's knobs, drawn from a seed or stored in a plan. Durations are in nanoseconds of
+//! virtual time, probabilities in parts per million (ppm).
 
-use mooseng_core::chance::Dice;
+use mooseng_core::random::Rng;
 use serde::{Deserialize, Serialize};
 
 const MICRO: u64 = 1_000;
 const MILLI: u64 = 1_000_000;
 const SECOND: u64 = 1_000_000_000;
 
-/// A range to draw from evenly, both ends included.
+/// An inclusive range to sample uniformly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Span {
     pub low: u64,
@@ -21,35 +21,35 @@ impl Span {
         Self { low, high }
     }
 
-    pub(crate) fn draw(self, dice: &mut impl Dice) -> u64 {
-        dice.between(self.low, self.high)
+    pub(crate) fn draw(self, rng: &mut impl Rng) -> u64 {
+        rng.between(self.low, self.high)
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NetworkConfig {
-    /// The least latency of a link, drawn once per link and direction.
+    /// Minimum latency of a link, drawn once per link and direction.
     pub latency_base_ns: Span,
-    /// Added to every message, drawn from zero to this.
+    /// Max random latency added to each message.
     pub latency_jitter_ns: u64,
-    /// How often a message takes a spike longer.
+    /// Probability of a latency spike, per message.
     pub spike_ppm: u32,
     pub spike_ns: Span,
     pub bytes_per_second: u64,
-    /// Bytes of one direction of a connection that may be under way or unread.
+    /// Max bytes in flight or unread in one direction of a connection.
     pub window_bytes: u64,
-    /// Connections that wait to be accepted.
+    /// Max connections waiting to be accepted.
     pub backlog: u32,
-    /// How long a request to connect that nobody answers is repeated.
+    /// How long an unanswered SYN is retransmitted.
     pub connect_timeout_ns: u64,
     pub connect_retry_ns: u64,
-    /// How long a connection may be without any acknowledgement before its sender gives it up.
+    /// How long a sender waits for an acknowledgement before it aborts the connection.
     pub silence_timeout_ns: u64,
-    /// How often, per frame, a connection is lost.
+    /// Probability of a connection reset, per frame.
     pub reset_ppm: u32,
-    /// How often, per frame, a bit of it is flipped on the way.
+    /// Probability of a bit flip in transit, per frame.
     pub corrupt_ppm: u32,
-    /// One of so many frames is really encoded and decoded.
+    /// One in this many frames goes through the real encoder and decoder.
     pub encode_one_in: u32,
 }
 
@@ -58,53 +58,52 @@ pub struct DiskConfig {
     pub read_ns: Span,
     pub write_ns: Span,
     pub sync_ns: Span,
-    /// Opening, renaming, listing and the like.
+    /// Latency of metadata operations such as open, rename and list.
     pub name_ns: Span,
-    /// How often an operation finds the disk stalled, and for how long.
+    /// Probability that an operation starts a stall of `stall_ns`.
     pub stall_ppm: u32,
     pub stall_ns: Span,
     pub bytes_per_second: u64,
     pub capacity_bytes: u64,
-    /// What becomes of a write whose future was dropped: how often it never lands, and how often
-    /// it lands up to `late_ns` too late. The rest lands in time.
+    /// Probabilities that a write whose future was dropped is never applied, or is applied up to `late_ns`
+    /// late. The other dropped writes are applied on time.
     pub dropped_never_ppm: u32,
     pub dropped_late_ppm: u32,
     pub late_ns: u64,
-    /// How often, per write, some of what is written becomes durable without being asked to.
+    /// Probability, per write, that background write-back makes some dirty data durable.
     pub writeback_ppm: u32,
-    /// How often an image is kept to which the disk may be rolled back; 0 for never.
+    /// Interval between checkpoints that the disk can be rolled back to; 0 disables them.
     pub checkpoint_every_ns: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockConfig {
-    /// Every node's clock runs at a rate drawn from within this of true time.
+    /// Bound on each node's randomly drawn clock drift.
     pub drift_ppm_max: u32,
-    /// How long the machines have been up when the run begins, and after a power cut.
+    /// Monotonic clock value at the start of the run and after a power cut.
     pub uptime_ns: Span,
-    /// Wall time of the beginning, and how far a node's may be off.
+    /// Wall time at the start of the run. Each node is off by up to `wall_error_ns`.
     pub wall_ns: i64,
     pub wall_error_ns: u64,
 }
 
-/// All of them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineConfig {
     pub network: NetworkConfig,
     pub disk: DiskConfig,
     pub clock: ClockConfig,
-    /// What heavy work costs: a fixed part, and a part per KiB.
+    /// Cost of a `compute` job: a fixed part, plus a part per KiB.
     pub compute_ns: u64,
     pub compute_kib_ns: u64,
-    /// How many buggify points a seed switches on, and how often such a point then fires.
+    /// Fraction of buggify points that a seed enables, and the rate at which they fire.
     pub buggify_point_ppm: u32,
     pub buggify_fire_ppm: u32,
-    /// More polls than this at one moment are a bug: somebody spins.
-    pub polls_per_moment_max: u32,
+    /// Max polls without time advancing. More means that a task is spinning.
+    pub polls_per_instant_max: u32,
 }
 
 impl MachineConfig {
-    /// A good day: nothing fails, everything takes its ordinary time.
+    /// A configuration with no failures and typical latencies.
     pub fn calm() -> Self {
         Self {
             network: NetworkConfig {
@@ -147,66 +146,66 @@ impl MachineConfig {
             compute_kib_ns: 200,
             buggify_point_ppm: 0,
             buggify_fire_ppm: 0,
-            polls_per_moment_max: 200_000,
+            polls_per_instant_max: 200_000,
         }
     }
 
-    /// A day drawn by the dice: from fast and quiet to slow, lossy and stalling, clocks anywhere
-    /// within the documented bound of 1 %.
-    pub fn draw(dice: &mut impl Dice) -> Self {
+    /// A random configuration, from fast and reliable to slow, lossy and stalling. Clock drift stays within
+    /// the documented bound of 1 %.
+    pub fn draw(rng: &mut impl Rng) -> Self {
         let mut config = Self::calm();
-        draw_network(&mut config.network, dice);
-        draw_disk(&mut config.disk, dice);
+        draw_network(&mut config.network, rng);
+        draw_disk(&mut config.disk, rng);
         let clock = &mut config.clock;
-        clock.drift_ppm_max = *dice.pick(&[0, 100, 1_000, 10_000, 10_000]);
-        // Up for a moment, for days, or so long that nanoseconds come near the end of 63 bits.
+        clock.drift_ppm_max = *rng.pick(&[0, 100, 1_000, 10_000, 10_000]);
+        // Uptime of up to a second, up to a day, or close to the 63-bit limit in nanoseconds.
         let uptimes = [Span::new(0, SECOND), Span::new(0, 86_400 * SECOND), Span::new(1 << 62, 1 << 62)];
-        clock.uptime_ns = *dice.pick(&uptimes);
-        clock.wall_error_ns = *dice.pick(&[0, 20 * MILLI, 2 * SECOND, 3_600 * SECOND]);
-        config.compute_ns = *dice.pick(&[0, 2 * MICRO, 50 * MICRO]);
-        config.compute_kib_ns = *dice.pick(&[100, 300, 3_000]);
-        config.buggify_point_ppm = *dice.pick(&[0, 250_000, 500_000]);
-        config.buggify_fire_ppm = *dice.pick(&[10_000, 50_000, 250_000]);
+        clock.uptime_ns = *rng.pick(&uptimes);
+        clock.wall_error_ns = *rng.pick(&[0, 20 * MILLI, 2 * SECOND, 3_600 * SECOND]);
+        config.compute_ns = *rng.pick(&[0, 2 * MICRO, 50 * MICRO]);
+        config.compute_kib_ns = *rng.pick(&[100, 300, 3_000]);
+        config.buggify_point_ppm = *rng.pick(&[0, 250_000, 500_000]);
+        config.buggify_fire_ppm = *rng.pick(&[10_000, 50_000, 250_000]);
         config
     }
 }
 
-fn draw_network(network: &mut NetworkConfig, dice: &mut impl Dice) {
+fn draw_network(network: &mut NetworkConfig, rng: &mut impl Rng) {
     let bases = [
         Span::new(20 * MICRO, 60 * MICRO),
         Span::new(60 * MICRO, 140 * MICRO),
         Span::new(200 * MICRO, 2 * MILLI),
         Span::new(MILLI, 15 * MILLI),
     ];
-    network.latency_base_ns = bases[dice.weighted(&[2, 4, 2, 1])];
-    network.latency_jitter_ns = *dice.pick(&[0, 40 * MICRO, 500 * MICRO, 5 * MILLI]);
-    network.spike_ppm = *dice.pick(&[0, 100, 1_000, 10_000]);
-    network.spike_ns = Span::new(MILLI, *dice.pick(&[10 * MILLI, 100 * MILLI, 400 * MILLI]));
-    network.bytes_per_second = *dice.pick(&[12_500_000, 125_000_000, 1_250_000_000]);
-    network.window_bytes = *dice.pick(&[4 << 10, 64 << 10, 256 << 10, 1 << 20]);
-    network.backlog = *dice.pick(&[2, 16, 128]);
-    network.connect_timeout_ns = dice.between(500, 5_000) * MILLI;
-    network.connect_retry_ns = dice.between(20, 1_000) * MILLI;
-    network.silence_timeout_ns = dice.between(1, 20) * SECOND;
-    network.reset_ppm = *dice.pick(&[0, 0, 20, 200]);
-    network.corrupt_ppm = *dice.pick(&[0, 0, 20, 200]);
+    network.latency_base_ns = bases[rng.weighted(&[2, 4, 2, 1])];
+    network.latency_jitter_ns = *rng.pick(&[0, 40 * MICRO, 500 * MICRO, 5 * MILLI]);
+    network.spike_ppm = *rng.pick(&[0, 100, 1_000, 10_000]);
+    network.spike_ns = Span::new(MILLI, *rng.pick(&[10 * MILLI, 100 * MILLI, 400 * MILLI]));
+    network.bytes_per_second = *rng.pick(&[12_500_000, 125_000_000, 1_250_000_000]);
+    network.window_bytes = *rng.pick(&[4 << 10, 64 << 10, 256 << 10, 1 << 20]);
+    network.backlog = *rng.pick(&[2, 16, 128]);
+    network.connect_timeout_ns = rng.between(500, 5_000) * MILLI;
+    network.connect_retry_ns = rng.between(20, 1_000) * MILLI;
+    network.silence_timeout_ns = rng.between(1, 20) * SECOND;
+    network.reset_ppm = *rng.pick(&[0, 0, 20, 200]);
+    network.corrupt_ppm = *rng.pick(&[0, 0, 20, 200]);
 }
 
-fn draw_disk(disk: &mut DiskConfig, dice: &mut impl Dice) {
+fn draw_disk(disk: &mut DiskConfig, rng: &mut impl Rng) {
     let syncs = [
         Span::new(20 * MICRO, 60 * MICRO),
         Span::new(70 * MICRO, 130 * MICRO),
         Span::new(500 * MICRO, 4 * MILLI),
         Span::new(5 * MILLI, 25 * MILLI),
     ];
-    disk.sync_ns = syncs[dice.weighted(&[2, 4, 2, 1])];
-    disk.write_ns = *dice.pick(&[Span::new(MICRO, 5 * MICRO), disk.write_ns, Span::new(MICRO, MILLI)]);
-    disk.read_ns = *dice.pick(&[Span::new(MICRO, 5 * MICRO), disk.read_ns, Span::new(MILLI, 12 * MILLI)]);
-    disk.bytes_per_second = *dice.pick(&[50_000_000, 500_000_000, 3_000_000_000]);
-    disk.stall_ppm = *dice.pick(&[0, 0, 50, 500]);
-    disk.stall_ns = Span::new(MILLI, *dice.pick(&[20 * MILLI, 200 * MILLI, 900 * MILLI]));
-    disk.dropped_never_ppm = *dice.pick(&[0, 250_000, 600_000]);
-    disk.dropped_late_ppm = *dice.pick(&[100_000, 400_000]);
-    disk.late_ns = *dice.pick(&[MILLI, 50 * MILLI, 2 * SECOND]);
-    disk.writeback_ppm = *dice.pick(&[0, 20_000, 300_000]);
+    disk.sync_ns = syncs[rng.weighted(&[2, 4, 2, 1])];
+    disk.write_ns = *rng.pick(&[Span::new(MICRO, 5 * MICRO), disk.write_ns, Span::new(MICRO, MILLI)]);
+    disk.read_ns = *rng.pick(&[Span::new(MICRO, 5 * MICRO), disk.read_ns, Span::new(MILLI, 12 * MILLI)]);
+    disk.bytes_per_second = *rng.pick(&[50_000_000, 500_000_000, 3_000_000_000]);
+    disk.stall_ppm = *rng.pick(&[0, 0, 50, 500]);
+    disk.stall_ns = Span::new(MILLI, *rng.pick(&[20 * MILLI, 200 * MILLI, 900 * MILLI]));
+    disk.dropped_never_ppm = *rng.pick(&[0, 250_000, 600_000]);
+    disk.dropped_late_ppm = *rng.pick(&[100_000, 400_000]);
+    disk.late_ns = *rng.pick(&[MILLI, 50 * MILLI, 2 * SECOND]);
+    disk.writeback_ppm = *rng.pick(&[0, 20_000, 300_000]);
 }

@@ -1,6 +1,5 @@
-//! The hand that reaches into a running machine: faults, triggers and questions, for those who
-//! drive a run and for observers in the midst of it. Tasks that a fault kills are gone before any
-//! of them runs again.
+//! Control interface of a running simulation. Drivers and observers use it to inject faults, arm triggers and
+//! query state. Tasks that a fault kills are never polled again.
 
 use super::fault::Fault;
 use super::inject::UnknownNode;
@@ -8,13 +7,13 @@ use super::node::NodeId;
 use super::observe::MachineEvent;
 use super::stats::Stats;
 use super::trigger::{OperationCounts, Trigger};
-use super::world::Shared;
+use super::world::SharedWorld;
 use mooseng_core::time::Instant;
 use std::sync::Arc;
 
-/// What a machine keeps for its processes: none of it may grow without bound.
+/// Resources that the simulator holds for its processes. None may grow without bound.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Load {
+pub struct ResourceUsage {
     pub timers: usize,
     pub connections: usize,
     pub disk_operations: usize,
@@ -22,7 +21,7 @@ pub struct Load {
 
 #[derive(Clone)]
 pub struct Control {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedWorld>,
 }
 
 impl Control {
@@ -39,7 +38,7 @@ impl Control {
         Ok(())
     }
 
-    /// Injects faults when an operation is met.
+    /// Arms a trigger, which injects its faults at a matching operation.
     pub fn arm(&self, trigger: Trigger) -> Result<(), UnknownNode> {
         let mut world = self.shared.lock();
         trigger.faults.iter().try_for_each(|fault| world.check_names(fault))?;
@@ -48,13 +47,12 @@ impl Control {
         Ok(())
     }
 
-    /// Ends every fault that lasts or waits, and what chance does by itself, for good: links,
-    /// clocks, disks and processors work as they should, what was paused runs. Damage stays damage,
-    /// and a node that is down stays down.
+    /// Permanently ends all active, pending and random faults. Links, clocks, disks and CPUs work normally
+    /// and paused nodes resume. Damaged data stays damaged, and down nodes stay down.
     pub fn heal(&self) {
         let mut world = self.shared.lock();
         world.heal();
-        world.tell(None, MachineEvent::Healed);
+        world.emit(None, MachineEvent::Healed);
     }
 
     pub fn node(&self, name: &str) -> Option<NodeId> {
@@ -65,25 +63,24 @@ impl Control {
         self.shared.lock().node(node).name.clone()
     }
 
-    /// Does its process live?
+    /// Whether the node's process is running.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.shared.lock().node(node).up
     }
 
-    /// Has it ever been started?
-    pub fn has_lived(&self, node: NodeId) -> bool {
-        self.shared.lock().node(node).life > 0
+    /// Whether the node has ever been started.
+    pub fn has_booted(&self, node: NodeId) -> bool {
+        self.shared.lock().node(node).incarnation > 0
     }
 
-    /// Why its server stopped itself, if it did and has not booted since.
+    /// Why the node's server halted itself, if it did and has not booted since.
     pub fn halted(&self, node: NodeId) -> Option<String> {
         self.shared.lock().node(node).halted.clone()
     }
 
-    /// What the machine keeps for its processes now.
-    pub fn load(&self) -> Load {
+    pub fn load(&self) -> ResourceUsage {
         let world = self.shared.lock();
-        Load {
+        ResourceUsage {
             timers: world.timers.len(),
             connections: world.network.open_connections(),
             disk_operations: world.operations.len(),
@@ -95,7 +92,7 @@ impl Control {
         self.shared.lock().node(node).counts
     }
 
-    /// How often the node's tasks took a turn so far, over all its lives.
+    /// Number of polls of the node's tasks, over all its incarnations.
     pub fn polls(&self, node: NodeId) -> u64 {
         self.shared.lock().node(node).polls
     }

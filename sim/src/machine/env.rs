@@ -1,15 +1,15 @@
-//! The simulated machine's side of the door: one cheap handle that is a node's clock, disk and
-//! network at once. A handle of a process that is gone does nothing, and its futures never end.
+//! The simulated `Env`: one cheap handle that is a node's clock, disk and network. Once its process has
+//! stopped, the handle does nothing and its futures never complete.
 
 use super::clock::Timer;
-use super::node::{NodeId, Stop};
-use super::queue::Happening;
+use super::node::{NodeId, StopCause};
+use super::queue::Scheduled;
 use super::slab::Key;
-use super::world::{Shared, Spawned};
+use super::world::{SharedWorld, Spawned};
 use futures::FutureExt;
-use mooseng_core::chance;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::random;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::future::Future;
@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 
 #[derive(Clone)]
 pub struct SimEnv {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedWorld>,
     pub(crate) node: NodeId,
     pub(crate) epoch: u32,
 }
@@ -34,12 +34,12 @@ impl SimEnv {
         self.shared.lock().node(self.node).name.clone()
     }
 
-    /// The version of messages this node is to speak.
+    /// The wire protocol version that this node uses.
     pub fn wire_version(&self) -> u32 {
         self.shared.lock().node(self.node).config.wire_version
     }
 
-    /// True time: for drivers and oracles only, no node can know it.
+    /// True time. Only for drivers and oracles: a real node cannot know it.
     pub fn true_time(&self) -> Instant {
         Instant::from_nanos(self.shared.lock().now)
     }
@@ -63,25 +63,25 @@ impl Env for SimEnv {
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
-        // Each life of a process has dice of its own, as a process that starts anew has elsewhere.
-        let (seed, life) = {
+        // Each incarnation gets its own random stream, as a restarted real process does.
+        let (seed, incarnation) = {
             let world = self.shared.lock();
-            (world.seed, world.node(self.node).life)
+            (world.seed, world.node(self.node).incarnation)
         };
-        chance::stream(seed, purpose, u64::from(life) << 32 | u64::from(self.node.0), key)
+        random::stream(seed, purpose, u64::from(incarnation) << 32 | u64::from(self.node.0), key)
     }
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let future = task.boxed();
         let mut world = self.shared.lock();
-        if !world.lives(self.node, self.epoch) {
+        if !world.is_alive(self.node, self.epoch) {
             drop(world);
             drop(future);
             return;
         }
         world.stats.tasks_spawned += 1;
-        world.chores.spawned.push(Spawned { node: self.node, epoch: self.epoch, name, future });
-        world.chores.pending = true;
+        world.actions.spawned.push(Spawned { node: self.node, epoch: self.epoch, name, future });
+        world.actions.pending = true;
     }
 
     async fn compute<T: Send + 'static>(&self, bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
@@ -103,20 +103,20 @@ impl Env for SimEnv {
 
     fn note(&self, event: Event) {
         let mut world = self.shared.lock();
-        if !world.lives(self.node, self.epoch) {
+        if !world.is_alive(self.node, self.epoch) {
             return;
         }
         world.note(self.node, event);
         if world.observed {
             drop(world);
-            self.shared.clone().announce();
+            self.shared.clone().notify_observers();
         }
     }
 
     fn halt(&self, reason: String) {
         let mut world = self.shared.lock();
-        if world.lives(self.node, self.epoch) {
-            world.stop(self.node, Stop::Halt(reason));
+        if world.is_alive(self.node, self.epoch) {
+            world.stop(self.node, StopCause::Halt(reason));
         }
     }
 }
@@ -150,16 +150,16 @@ impl Future for Sleep<'_> {
         let env = self.env;
         let mut guard = env.shared.lock();
         let world = &mut *guard;
-        if !world.lives(env.node, env.epoch) {
+        if !world.is_alive(env.node, env.epoch) {
             return Poll::Pending;
         }
         let clock = &world.nodes[env.node.0 as usize].clock;
         if clock.local(world.now) >= self.deadline {
-            // A loop of sleeps that do not wait never gives its thread back.
-            world.sleepless += 1;
+            // A loop of already expired sleeps would never yield.
+            world.expired_sleeps += 1;
             assert!(
-                world.sleepless < world.config.polls_per_moment_max,
-                "a task sleeps on and on without waiting"
+                world.expired_sleeps < world.config.polls_per_instant_max,
+                "a task loops on expired sleeps without yielding"
             );
             return Poll::Ready(());
         }
@@ -170,7 +170,7 @@ impl Future for Sleep<'_> {
         if let Some(timer) = set {
             if !timer.waker.will_wake(context.waker()) {
                 let old = std::mem::replace(&mut timer.waker, context.waker().clone());
-                world.chores.retire(old);
+                world.actions.retire(old);
             }
             return Poll::Pending;
         }
@@ -178,7 +178,7 @@ impl Future for Sleep<'_> {
         let timer = Timer { node: env.node.0, deadline: self.deadline, waker: context.waker().clone() };
         let key = world.timers.insert(timer);
         if let Some(when) = when {
-            world.queue.push(when, Happening::Timer(key));
+            world.queue.push(when, Scheduled::Timer(key));
         }
         drop(guard);
         self.timer = Some(key);

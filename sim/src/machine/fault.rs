@@ -1,5 +1,4 @@
-//! What can go wrong, as values that a plan can hold: each names its nodes and its duration and
-//! nothing else. How each is done to the machine is told elsewhere.
+//! Faults as serializable values for plans. `inject` applies them to the machine.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,18 +6,18 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "kebab-case")]
 pub enum Fault {
-    /// The power fails: tasks are gone, connections fall silent, the disk keeps any subset of what
-    /// was not synced. With `restart_ms` the node boots again by itself.
+    /// Power cut: tasks are dropped, peers are not notified, and any subset of the unsynced data survives.
+    /// With `restart_ms` the node reboots after that delay.
     Crash {
         node: String,
         restart_ms: Option<u64>,
     },
-    /// The process dies and its kernel lives: what was written stays, connections are reset.
+    /// Kills the process but not the kernel: written data survives and connections are reset.
     Kill {
         node: String,
         restart_ms: Option<u64>,
     },
-    /// The process is killed and comes back speaking another version of messages.
+    /// Kills the process. It restarts with another wire protocol version.
     Version {
         node: String,
         wire_version: u32,
@@ -28,41 +27,41 @@ pub enum Fault {
     Restart {
         node: String,
     },
-    /// None of the node's tasks runs; its clock, disk and connections go on.
+    /// Pauses the node's tasks. Its clock, disk and connections keep running.
     Pause {
         node: String,
         for_ms: Option<u64>,
     },
-    /// The whole machine sleeps: nothing arrives and nothing is done, but its clock counts.
+    /// Suspends the whole host: tasks, disk and network stop, but its clock keeps running.
     Suspend {
         node: String,
         for_ms: Option<u64>,
     },
-    /// Heavy work takes so many times longer.
+    /// `compute` jobs take `factor` times longer.
     SlowCpu {
         node: String,
         factor: u32,
         for_ms: Option<u64>,
     },
 
-    /// Nothing passes from `source` to `target`; the other direction is as it was.
+    /// Drops all traffic from `source` to `target`. The other direction is unaffected.
     Cut {
         source: String,
         target: String,
         for_ms: Option<u64>,
     },
-    /// Nothing passes between the two groups.
+    /// Drops all traffic between the two groups.
     Partition {
         left: Vec<String>,
         right: Vec<String>,
         for_ms: Option<u64>,
     },
-    /// Nothing passes between the node and all others.
+    /// Drops all traffic between the node and all others.
     Isolate {
         node: String,
         for_ms: Option<u64>,
     },
-    /// What goes from `source` to `target` waits, and arrives afterwards.
+    /// Delays traffic from `source` to `target` until the fault ends.
     Clog {
         source: String,
         target: String,
@@ -75,39 +74,38 @@ pub enum Fault {
         bytes_per_second: Option<u64>,
         for_ms: Option<u64>,
     },
-    /// Every connection between the two is lost.
+    /// Resets every connection between the two nodes.
     Reset {
         left: String,
         right: String,
     },
-    /// `source` knows nothing any more of its connections to `target`, which believes that they stand
-    /// until it sends something: then it is answered with a reset, or with nothing, where something
-    /// between the two has forgotten them as well (`silent`).
+    /// `source` loses its connections to `target`, which does not notice until it sends. It then gets a reset
+    /// or, with `silent`, no reply, as if a middlebox had lost the connections too.
     HalfOpen {
         source: String,
         target: String,
         silent: bool,
     },
-    /// The next frames from `source` to `target` have a bit flipped on the way.
+    /// Flips one bit in each of the next frames from `source` to `target`.
     Corrupt {
         source: String,
         target: String,
         frames: u32,
     },
-    /// The next frames from `source` to `target` say something else on the way, and their checksums
-    /// are right: what a peer sends that is broken, or none of ours.
-    Rubbish {
+    /// The next frames from `source` to `target` get random headers with valid checksums, as from a broken or
+    /// foreign peer.
+    Malformed {
         source: String,
         target: String,
         frames: u32,
     },
 
-    /// The clock runs this much too fast (or too slow).
+    /// The clock runs `ppm` too fast, or too slow if negative.
     Drift {
         node: String,
         ppm: i32,
     },
-    /// Monotonic time jumps ahead of everyone else's: no clock within its bound does that.
+    /// Monotonic time jumps ahead on this node only, which violates the drift bound.
     ClockJump {
         node: String,
         by_ms: u64,
@@ -121,19 +119,19 @@ pub enum Fault {
         for_ms: Option<u64>,
     },
 
-    /// Only so much space is left.
+    /// Only `free_bytes` of space are left.
     DiskFull {
         node: String,
         free_bytes: u64,
         for_ms: Option<u64>,
     },
-    /// Every operation takes so many times longer.
+    /// Every disk operation takes `factor` times longer.
     DiskSlow {
         node: String,
         factor: u32,
         for_ms: Option<u64>,
     },
-    /// No operation is done for a while.
+    /// No disk operation completes for `for_ms`.
     DiskStall {
         node: String,
         for_ms: u64,
@@ -143,65 +141,65 @@ pub enum Fault {
         node: String,
         prefix: String,
     },
-    /// Syncs are acknowledged and not done.
+    /// Syncs report success without making anything durable.
     SyncLies {
         node: String,
         for_ms: Option<u64>,
     },
-    /// So many durable sectors cannot be read any more until they are written again.
+    /// Durable sectors become unreadable until they are rewritten.
     LatentError {
         node: String,
         spot: Spot,
         sectors: u32,
     },
-    /// One bit flips in each of so many durable sectors.
+    /// Flips one bit in each of `sectors` durable sectors.
     BitRot {
         node: String,
         spot: Spot,
         sectors: u32,
     },
-    /// The next write to such a file lands elsewhere in it.
+    /// The next write to a file matching `prefix` goes to the wrong offset.
     MisdirectedWrite {
         node: String,
         prefix: String,
     },
-    /// The next read of such a file brings another part of it.
+    /// The next read of a file matching `prefix` comes from the wrong offset.
     MisdirectedRead {
         node: String,
         prefix: String,
     },
-    /// Keeps an image of what is durable now.
+    /// Saves the disk's durable state for a later `Rollback`.
     Checkpoint {
         node: String,
     },
-    /// The power fails and the disk comes back as the last image that was kept.
+    /// Power cut, after which the disk reverts to its last checkpoint.
     Rollback {
         node: String,
         restart_ms: Option<u64>,
     },
-    /// The power fails on both, and each comes back with the other's disk: for so long, and then the
-    /// power fails again and each has its own, or, where it is not said how long, for good.
+    /// Power cut on both nodes, after which each has the other's disk. After `for_ms` a second power cut
+    /// swaps them back. Without `for_ms` the swap is permanent.
     SwapDisks {
         left: String,
         right: String,
         restart_ms: Option<u64>,
         for_ms: Option<u64>,
     },
-    /// The power fails and the node comes back with an empty disk.
+    /// Power cut, after which the disk is empty.
     Empty {
         node: String,
         restart_ms: Option<u64>,
     },
 }
 
-/// Where damage strikes: sectors that were written, of files whose path begins with `prefix`,
-/// between two offsets. Which of them is drawn.
+/// The target of disk damage: randomly chosen written sectors between two offsets, in files whose path begins
+/// with `prefix`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Spot {
     pub prefix: String,
     pub from: Option<u64>,
     pub to: Option<u64>,
-    /// Only what the last sync of such a file made durable.
+    /// Only sectors that the most recent sync of a matching file made durable.
     #[serde(default)]
     pub newest: bool,
 }
@@ -228,7 +226,7 @@ impl Fault {
             Fault::Reset { .. } => "reset",
             Fault::HalfOpen { .. } => "half-open",
             Fault::Corrupt { .. } => "corrupt",
-            Fault::Rubbish { .. } => "rubbish",
+            Fault::Malformed { .. } => "malformed",
             Fault::Drift { .. } => "drift",
             Fault::ClockJump { .. } => "clock-jump",
             Fault::WallStep { .. } => "wall-step",
@@ -249,8 +247,8 @@ impl Fault {
         }
     }
 
-    /// How long the fault lasts, if it ends by itself: then [`super::MachineEvent::FaultOver`] is
-    /// told. A fault that is done in a moment, and one that waits to be healed, have no such end.
+    /// The fault's duration, after which [`super::MachineEvent::FaultOver`] is emitted. `None` if the fault
+    /// is instantaneous or lasts until healed.
     pub fn lasts_ms(&self) -> Option<u64> {
         match self {
             Fault::DiskStall { for_ms, .. } => Some(*for_ms),
@@ -279,7 +277,7 @@ impl Fault {
             | Fault::SlowLink { source, target, .. }
             | Fault::HalfOpen { source, target, .. }
             | Fault::Corrupt { source, target, .. }
-            | Fault::Rubbish { source, target, .. } => vec![source, target],
+            | Fault::Malformed { source, target, .. } => vec![source, target],
             Fault::Reset { left, right } | Fault::SwapDisks { left, right, .. } => vec![left, right],
             Fault::Partition { left, right, .. } => left.iter().chain(right).map(String::as_str).collect(),
             Fault::Crash { node, .. }
@@ -315,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_a_readable_table_and_comes_back_from_it() {
+    fn a_fault_round_trips_through_readable_toml() {
         let spot = Spot { prefix: "journal/".into(), from: Some(4096), to: None, newest: false };
         let fault = Fault::BitRot { node: "meta-1".into(), spot, sectors: 2 };
         let text = toml::to_string(&fault).unwrap();
@@ -326,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_are_named_as_plans_write_them() {
+    fn kind_matches_the_serialized_name() {
         let fault = Fault::SyncFails { node: "a".into(), prefix: String::new() };
         let value = serde_json::to_value(&fault).unwrap();
         assert_eq!(value["fault"], fault.kind());

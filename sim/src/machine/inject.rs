@@ -1,20 +1,20 @@
-//! How each fault is done to the machine, how it ends, and how everything is healed.
+//! Injects faults, ends them, and heals the machine.
 
 use super::fault::Fault;
-use super::node::{NodeId, Stop};
+use super::node::{NodeId, StopCause};
 use super::observe::MachineEvent;
 use super::trigger::Triggers;
-use super::world::{Deferred, World};
+use super::world::{Deferred, SimWorld};
 use std::sync::Arc;
 
 const MILLI: u64 = 1_000_000;
 
-/// A fault or a trigger names a node that is not there.
+/// A fault or trigger names a node that does not exist.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("no node is called {0:?}")]
 pub struct UnknownNode(pub String);
 
-impl World {
+impl SimWorld {
     pub(crate) fn find(&self, name: &str) -> Result<NodeId, UnknownNode> {
         self.names.get(name).copied().ok_or_else(|| UnknownNode(name.into()))
     }
@@ -23,11 +23,11 @@ impl World {
         fault.nodes().into_iter().try_for_each(|name| self.find(name).map(drop))
     }
 
-    /// The node of a name that was checked.
+    /// Looks up a node by an already validated name.
     fn named(&self, name: &str) -> NodeId {
         match self.find(name) {
             Ok(node) => node,
-            Err(error) => unreachable!("names are checked before: {error}"),
+            Err(error) => unreachable!("node names were validated: {error}"),
         }
     }
 
@@ -38,25 +38,25 @@ impl World {
             [one] => Some(self.named(one)),
             _ => None,
         };
-        self.tell(node, MachineEvent::Fault(fault.clone()));
+        self.emit(node, MachineEvent::Fault(fault.clone()));
         if self.inject_now(fault) {
             self.stats.struck(fault.kind());
         }
         if let Some(for_ms) = fault.lasts_ms() {
-            let over = Deferred::FaultOver { fault: fault.clone(), round: self.round };
+            let over = Deferred::FaultOver { fault: fault.clone(), heal_count: self.heal_count };
             self.defer(for_ms.saturating_mul(MILLI), over);
         }
     }
 
-    /// True if it changed anything already; faults that wait say so when they strike.
+    /// Returns whether the fault took effect immediately. Pending faults are counted when they hit.
     fn inject_now(&mut self, fault: &Fault) -> bool {
         match fault {
-            Fault::Crash { node, restart_ms } => self.stop_named(node, Stop::Power, *restart_ms),
-            Fault::Kill { node, restart_ms } => self.stop_named(node, Stop::Kill, *restart_ms),
+            Fault::Crash { node, restart_ms } => self.stop_named(node, StopCause::Power, *restart_ms),
+            Fault::Kill { node, restart_ms } => self.stop_named(node, StopCause::Kill, *restart_ms),
             Fault::Version { node, wire_version, restart_ms } => {
                 let host = self.named(node);
                 self.node_mut(host).config.wire_version = *wire_version;
-                self.stop_named(node, Stop::Kill, *restart_ms)
+                self.stop_named(node, StopCause::Kill, *restart_ms)
             }
             Fault::Restart { node } => {
                 let node = self.named(node);
@@ -67,13 +67,13 @@ impl World {
             Fault::Pause { node, .. } => {
                 let node = self.named(node);
                 self.node_mut(node).pauses += 1;
-                self.tell(Some(node), MachineEvent::Paused);
+                self.emit(Some(node), MachineEvent::Paused);
                 true
             }
             Fault::Suspend { node, .. } => {
                 let node = self.named(node);
-                self.node_mut(node).sleeps += 1;
-                self.tell(Some(node), MachineEvent::Suspended);
+                self.node_mut(node).suspensions += 1;
+                self.emit(Some(node), MachineEvent::Suspended);
                 true
             }
             Fault::SlowCpu { node, factor, .. } => {
@@ -89,7 +89,7 @@ impl World {
             | Fault::Reset { .. }
             | Fault::HalfOpen { .. }
             | Fault::Corrupt { .. }
-            | Fault::Rubbish { .. } => self.inject_network(fault),
+            | Fault::Malformed { .. } => self.inject_network(fault),
             Fault::Drift { .. }
             | Fault::ClockJump { .. }
             | Fault::WallStep { .. }
@@ -98,11 +98,11 @@ impl World {
         }
     }
 
-    fn stop_named(&mut self, node: &str, how: Stop, restart_ms: Option<u64>) -> bool {
+    fn stop_named(&mut self, node: &str, how: StopCause, restart_ms: Option<u64>) -> bool {
         let node = self.named(node);
         let was_up = self.node(node).up;
-        // The power of a machine whose process is down can fail all the same.
-        if was_up || (how == Stop::Power && self.node(node).powered) {
+        // A host can lose power even while its process is down.
+        if was_up || (how == StopCause::Power && self.node(node).powered) {
             self.stop(node, how);
         }
         self.restart_in(node, restart_ms);
@@ -123,7 +123,7 @@ impl World {
             | Fault::Clog { source, target, .. }
             | Fault::SlowLink { source, target, .. }
             | Fault::Corrupt { source, target, .. }
-            | Fault::Rubbish { source, target, .. } => vec![(self.named(source), self.named(target))],
+            | Fault::Malformed { source, target, .. } => vec![(self.named(source), self.named(target))],
             Fault::Partition { left, right, .. } => {
                 let mut links = Vec::new();
                 for one in left.iter().map(|name| self.named(name)) {
@@ -147,7 +147,7 @@ impl World {
             return self.reset_between(self.named(left), self.named(right));
         }
         if let Fault::HalfOpen { source, target, silent } = fault {
-            return self.forget_between(self.named(source), self.named(target), *silent);
+            return self.half_open_between(self.named(source), self.named(target), *silent);
         }
         for (source, target) in self.links_of(fault) {
             let link = self.network.link_mut(source, target);
@@ -158,11 +158,11 @@ impl World {
                     link.slow_bytes_per_second = *bytes_per_second;
                 }
                 Fault::Corrupt { frames, .. } => link.corrupt_frames += frames,
-                Fault::Rubbish { frames, .. } => link.rubbish_frames += frames,
+                Fault::Malformed { frames, .. } => link.malformed_frames += frames,
                 _ => link.cuts += 1,
             }
         }
-        !matches!(fault, Fault::Corrupt { .. } | Fault::Rubbish { .. })
+        !matches!(fault, Fault::Corrupt { .. } | Fault::Malformed { .. })
     }
 
     fn inject_clock(&mut self, fault: &Fault) -> bool {
@@ -198,24 +198,24 @@ impl World {
             Fault::MisdirectedWrite { prefix, .. } => disk.damage.misdirected_writes.push(prefix.clone()),
             Fault::MisdirectedRead { prefix, .. } => disk.damage.misdirected_reads.push(prefix.clone()),
             Fault::LatentError { spot, sectors, .. } => {
-                let told = disk.spoil(spot, *sectors, now);
-                return self.tell_damage(node, told);
+                let locations = disk.make_unreadable(spot, *sectors, now);
+                return self.report_damage(node, locations);
             }
             Fault::BitRot { spot, sectors, .. } => {
-                let told = disk.rot(spot, *sectors, now);
-                return self.tell_damage(node, told);
+                let locations = disk.flip_bits(spot, *sectors, now);
+                return self.report_damage(node, locations);
             }
             Fault::Checkpoint { .. } => {
                 disk.checkpoint();
                 return true;
             }
             Fault::Rollback { restart_ms, .. } => {
-                self.stop(node, Stop::Power);
+                self.stop(node, StopCause::Power);
                 self.restart_in(node, *restart_ms);
                 return self.node_mut(node).disk.roll_back();
             }
             Fault::Empty { restart_ms, .. } => {
-                self.stop(node, Stop::Power);
+                self.stop(node, StopCause::Power);
                 self.node_mut(node).disk.empty();
                 self.restart_in(node, *restart_ms);
                 return true;
@@ -224,77 +224,77 @@ impl World {
                 let other = self.named(right);
                 self.swap_disks(node, other, *restart_ms);
                 if for_ms.is_some() {
-                    self.disks_lent.extend([node, other]);
+                    self.disks_to_restore.extend([node, other]);
                 }
                 return true;
             }
-            _ => unreachable!("{} is no fault of a disk", fault.kind()),
+            _ => unreachable!("{} is not a disk fault", fault.kind()),
         }
         false
     }
 
-    fn tell_damage(&mut self, node: NodeId, told: Vec<String>) -> bool {
-        for what in &told {
-            self.tell(Some(node), MachineEvent::Struck { kind: "damage", what: what.clone() });
+    fn report_damage(&mut self, node: NodeId, locations: Vec<String>) -> bool {
+        for what in &locations {
+            self.emit(Some(node), MachineEvent::Struck { kind: "damage", what: what.clone() });
         }
-        !told.is_empty()
+        !locations.is_empty()
     }
 
     fn swap_disks(&mut self, one: NodeId, other: NodeId, restart_ms: Option<u64>) {
-        self.stop(one, Stop::Power);
-        self.stop(other, Stop::Power);
+        self.stop(one, StopCause::Power);
+        self.stop(other, StopCause::Power);
         let (low, high) = (one.0.min(other.0) as usize, one.0.max(other.0) as usize);
         if low < high {
             let (left, right) = self.nodes.split_at_mut(high);
             std::mem::swap(&mut left[low].disk, &mut right[0].disk);
-            std::mem::swap(&mut left[low].disk_of, &mut right[0].disk_of);
+            std::mem::swap(&mut left[low].disk_owner, &mut right[0].disk_owner);
         }
         self.restart_in(one, restart_ms);
         self.restart_in(other, restart_ms);
     }
 
-    /// The node has its own disk again, and whoever had it has what the node had.
-    fn bring_disk_home(&mut self, node: NodeId, restart_ms: Option<u64>) {
+    /// Returns a node's original disk to it by swapping with the node that has it.
+    fn restore_disk(&mut self, node: NodeId, restart_ms: Option<u64>) {
         let holder =
-            (0..self.nodes.len() as u32).map(NodeId).find(|holder| self.node(*holder).disk_of == node);
-        let holder = holder.expect("a disk is always somewhere");
+            (0..self.nodes.len() as u32).map(NodeId).find(|holder| self.node(*holder).disk_owner == node);
+        let holder = holder.expect("every disk is attached to a node");
         if holder != node {
             self.swap_disks(node, holder, restart_ms);
         }
     }
 
-    /// A fault that lasted is over.
+    /// Ends a fault whose duration has elapsed.
     pub(crate) fn fault_over(&mut self, fault: &Fault) {
-        self.tell(None, MachineEvent::FaultOver(fault.clone()));
+        self.emit(None, MachineEvent::FaultOver(fault.clone()));
         let links = self.links_of(fault);
         for (source, target) in links {
             let link = self.network.link_mut(source, target);
             match fault {
                 Fault::Clog { .. } => link.clogs = link.clogs.saturating_sub(1),
-                Fault::SlowLink { .. } => link.lift_slowness(),
+                Fault::SlowLink { .. } => link.restore_speed(),
                 _ => link.cuts = link.cuts.saturating_sub(1),
             }
-            self.path_heals(source, target);
+            self.resume_path(source, target);
         }
         let node = self.named(fault.nodes()[0]);
         let host = self.node_mut(node);
         match fault {
             Fault::Pause { .. } => {
                 host.pauses = host.pauses.saturating_sub(1);
-                self.tell(Some(node), MachineEvent::Resumed);
+                self.emit(Some(node), MachineEvent::Resumed);
             }
             Fault::Suspend { .. } => {
-                host.sleeps = host.sleeps.saturating_sub(1);
+                host.suspensions = host.suspensions.saturating_sub(1);
                 self.wake_machine(node);
-                self.tell(Some(node), MachineEvent::Woke);
+                self.emit(Some(node), MachineEvent::Woke);
             }
             Fault::SlowCpu { .. } => host.cpu_factor = 1,
             Fault::WallFreeze { .. } => host.clock.thaw_wall(),
             Fault::DiskFull { .. } => host.disk.damage.used_pages_max = u64::MAX,
             Fault::SwapDisks { right, restart_ms, .. } => {
                 let other = self.named(right);
-                self.bring_disk_home(node, *restart_ms);
-                self.bring_disk_home(other, *restart_ms);
+                self.restore_disk(node, *restart_ms);
+                self.restore_disk(other, *restart_ms);
             }
             Fault::DiskSlow { .. } => host.disk.damage.slow_factor = 1,
             Fault::SyncLies { .. } => host.disk.damage.lies = host.disk.damage.lies.saturating_sub(1),
@@ -304,20 +304,20 @@ impl World {
     }
 
     fn unpark(&mut self) {
-        self.chores.unpark = true;
-        self.chores.pending = true;
+        self.actions.unpark = true;
+        self.actions.pending = true;
     }
 
     fn wake_machine(&mut self, node: NodeId) {
-        if self.node(node).sleeps == 0 {
+        if self.node(node).suspensions == 0 {
             self.resume_operations(node);
-            self.network_wakes(node);
+            self.resume_network(node);
         }
     }
 
     pub(crate) fn heal(&mut self) {
-        self.round += 1;
-        // Nothing waits for its occasion any more, and nothing fails by itself.
+        self.heal_count += 1;
+        // Disarm all triggers and disable random failures.
         self.triggers = Triggers::default();
         let config = Arc::make_mut(&mut self.config);
         config.buggify_fire_ppm = 0;
@@ -328,7 +328,7 @@ impl World {
             let now = self.now;
             let bound = self.config.clock.drift_ppm_max as i32;
             let host = self.node_mut(node);
-            (host.pauses, host.sleeps, host.cpu_factor) = (0, 0, 1);
+            (host.pauses, host.suspensions, host.cpu_factor) = (0, 0, 1);
             host.clock.thaw_wall();
             host.disk.damage.heal();
             if host.clock.drift_ppm().abs() > bound {
@@ -337,8 +337,8 @@ impl World {
             }
             self.wake_machine(node);
         }
-        for node in std::mem::take(&mut self.disks_lent) {
-            self.bring_disk_home(node, Some(0));
+        for node in std::mem::take(&mut self.disks_to_restore) {
+            self.restore_disk(node, Some(0));
         }
         self.unpark();
     }

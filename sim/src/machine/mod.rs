@@ -1,16 +1,16 @@
-//! The simulated machine: hosts with processes, clocks, disks and a network between them, on one
-//! thread and one seed. It is one of the two implementations of [`mooseng_core::env::Env`]; the
-//! code that runs on it cannot tell.
+//! The simulated machine: hosts with processes, clocks, disks and a network, run on one thread from one seed.
+//! It is one of the two implementations of [`mooseng_core::env::Env`], and code that runs on it cannot
+//! distinguish it from the real one.
 //!
 //! ```text
-//!   Sim ── executor: tasks, the seed's pick among them, virtual time
-//!    └── World (one lock, never held while others' code runs)
-//!         ├── queue: what happens next      ├── nodes: clock, disk, process
+//!   Sim ── executor: tasks, seeded scheduling, virtual time
+//!    └── SimWorld (one lock, never held while task or observer code runs)
+//!         ├── queue: scheduled events       ├── nodes: clock, disk, process
 //!         ├── network: links, connections   ├── trace, stats, triggers
 //! ```
 //!
-//! It knows nothing of MooseNG but the door and the bytes of a frame: no cluster, no oracle, no
-//! workload. Nothing here is global, so simulations run side by side on as many threads as wanted.
+//! It depends only on MooseNG's `Env` interface and frame encoding, not on clusters, oracles or workloads. It
+//! has no global state, so simulations can run in parallel threads.
 
 mod bench;
 mod buggify;
@@ -21,11 +21,11 @@ mod disk;
 mod env;
 mod fault;
 mod inject;
-mod lane;
 mod network;
 mod node;
 mod observe;
 mod queue;
+mod rng;
 mod sim;
 mod slab;
 mod stats;
@@ -39,15 +39,15 @@ mod tests;
 
 pub use bench::{PingLoad, PingResult, bench};
 pub use config::{ClockConfig, DiskConfig, MachineConfig, NetworkConfig, Span};
-pub use control::{Control, Load};
+pub use control::{Control, ResourceUsage};
 pub use disk::{SimExtent, SimFile};
 pub use env::SimEnv;
 pub use fault::{Fault, Spot};
 pub use inject::UnknownNode;
 pub use network::{SimConn, SimListener, SimReceiver, SimSender};
 pub use node::{NodeConfig, NodeId};
-pub use observe::{MachineEvent, Observation, Observer, Seen};
+pub use observe::{MachineEvent, Observation, Observed, Observer};
 pub use sim::{RunEnd, Sim};
 pub use stats::{FaultCount, PointCount, Stats};
-pub use trace::{TraceLine, TraceWhat};
-pub use trigger::{Moment, OperationCounts, OperationKind, Trigger};
+pub use trace::{TraceEvent, TraceLine};
+pub use trigger::{OperationCounts, OperationKind, Timing, Trigger};

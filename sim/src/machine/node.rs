@@ -1,10 +1,9 @@
-//! A node: one host with its process, clock and disk. Holds what is true of it now; what its code
-//! does is the executor's business.
+//! The state of a node: one host with its process, clock and disk. The executor runs its tasks.
 
 use super::clock::NodeClock;
 use super::disk::Disk;
 use super::env::SimEnv;
-use super::lane::Lane;
+use super::rng::TimedRng;
 use super::slab::Key;
 use super::trigger::OperationCounts;
 use futures::future::BoxFuture;
@@ -14,10 +13,10 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u32);
 
-/// What makes a node different from others.
+/// Per-node settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NodeConfig {
-    /// The version of messages that it speaks, for code that asks [`SimEnv::wire_version`].
+    /// The wire protocol version that [`SimEnv::wire_version`] returns.
     pub wire_version: u32,
     /// The rate of its clock; drawn within the configured bound if not given.
     pub drift_ppm: Option<i32>,
@@ -25,15 +24,15 @@ pub struct NodeConfig {
     pub capacity_bytes: Option<u64>,
 }
 
-/// Makes the first task of a process; called again at each boot.
+/// Creates a process's main task. Called at every boot.
 pub(crate) type BootProcess = Arc<dyn Fn(SimEnv) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Why a process stops.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Stop {
+pub(crate) enum StopCause {
     /// The power fails.
     Power,
-    /// The process is killed; its kernel lives.
+    /// The process is killed; its kernel keeps running.
     Kill,
     /// The server stops itself.
     Halt(String),
@@ -42,38 +41,38 @@ pub(crate) enum Stop {
 pub(crate) struct Node {
     pub(crate) name: Arc<str>,
     pub(crate) config: NodeConfig,
-    /// Handles of another epoch belong to a process that is gone, and do nothing.
+    /// Handles with another epoch belong to a stopped process and do nothing.
     pub(crate) epoch: u32,
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     pub(crate) up: bool,
     pub(crate) powered: bool,
-    /// How many faults hold it paused, and how many asleep.
+    /// Numbers of active `Pause` and `Suspend` faults.
     pub(crate) pauses: u32,
-    pub(crate) sleeps: u32,
+    pub(crate) suspensions: u32,
     pub(crate) clock: NodeClock,
     pub(crate) disk: Disk,
-    /// Whose disk that is, if everybody has his own.
-    pub(crate) disk_of: NodeId,
-    /// Disk operations that were done while the machine slept.
+    /// The node that `disk` originally belonged to.
+    pub(crate) disk_owner: NodeId,
+    /// Disk operations that came due while the node was suspended.
     pub(crate) held: Vec<Key>,
     pub(crate) cpu_factor: u32,
     pub(crate) counts: OperationCounts,
-    /// How often its tasks took a turn, over all its lives.
+    /// Number of polls of its tasks, over all incarnations.
     pub(crate) polls: u64,
     pub(crate) boot: Option<BootProcess>,
     /// Why its server stopped itself, until it boots again.
     pub(crate) halted: Option<String>,
-    pub(crate) lane: Lane,
+    pub(crate) rng: TimedRng,
 }
 
 impl Node {
-    /// Do its tasks run?
+    /// Whether its tasks may be polled.
     pub(crate) fn runs(&self) -> bool {
-        self.pauses == 0 && self.sleeps == 0
+        self.pauses == 0 && self.suspensions == 0
     }
 
-    /// Does its kernel work: answer packets, finish disk operations?
+    /// Whether its kernel handles packets and completes disk operations.
     pub(crate) fn awake(&self) -> bool {
-        self.powered && self.sleeps == 0
+        self.powered && self.suspensions == 0
     }
 }

@@ -1,5 +1,4 @@
-//! What the machine tells whoever watches a run: changes of state that logic noted, and what
-//! became of the machines themselves.
+//! Events reported to observers: those noted by the code under test, and those of the simulated machine.
 
 use super::control::Control;
 use super::fault::Fault;
@@ -8,26 +7,26 @@ use super::trigger::Trigger;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 
-/// Something happened, at a moment of true time.
+/// An event with its true time and node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Observation {
     pub time: Instant,
     pub node: Option<NodeId>,
-    pub seen: Seen,
+    pub event: Observed,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Seen {
+pub enum Observed {
     Logic(Event),
     Machine(MachineEvent),
 }
 
-/// What became of a machine.
+/// An event of the simulated machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MachineEvent {
-    /// Its process started; the count of its lives begins with 1.
+    /// The process started. Incarnations count from 1.
     Booted {
-        life: u32,
+        incarnation: u32,
     },
     /// Its power failed.
     Crashed,
@@ -37,7 +36,7 @@ pub enum MachineEvent {
     Halted {
         reason: String,
     },
-    /// Its process's first task came to its end by itself.
+    /// The process's main task returned.
     Finished,
     Paused,
     Resumed,
@@ -47,17 +46,17 @@ pub enum MachineEvent {
     Fault(Fault),
     /// A fault with a duration is over.
     FaultOver(Fault),
-    /// A fault that waited for its occasion struck.
+    /// A pending fault took effect.
     Struck {
         kind: &'static str,
         what: String,
     },
-    /// A trigger met its operation.
+    /// A trigger fired.
     Triggered(Trigger),
     /// All links, clocks and disks work again.
     Healed,
 }
 
-/// Called for every observation, at once, while no task of the machine runs on. It may inject
-/// faults and arm triggers through the control it is given.
+/// Called synchronously for every observation, before any task continues. It may inject faults and arm
+/// triggers through the `Control`.
 pub type Observer = Box<dyn FnMut(&Observation, &Control) + Send>;

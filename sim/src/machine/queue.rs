@@ -1,59 +1,58 @@
-//! What will happen, in order of time; among things of one moment the seed decides. Knows when,
-//! and which thing is meant, but not what happens then.
+//! The event queue, ordered by time, with ties broken by the seed. `world` handles the events.
 
 use super::slab::Key;
-use mooseng_core::chance;
+use mooseng_core::random;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// What happens at a moment. Whatever is meant may be gone by then; keys tell.
+/// A scheduled event. Its key may be stale by the time it is due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Happening {
-    /// A timer runs out.
+pub(crate) enum Scheduled {
+    /// A timer expires.
     Timer(Key),
-    /// The first frame under way on one side's pipe reaches the far end, if `arming` still holds.
-    Deliver { connection: Key, side: u8, arming: u16 },
-    /// A request to connect reaches the far end.
+    /// The first in-flight frame from `side` reaches the peer, if `delivery_id` is still current.
+    Deliver { connection: Key, side: u8, delivery_id: u16 },
+    /// A connection request reaches the peer.
     Syn(Key),
-    /// The answer to a request to connect is back.
+    /// The reply to a connection request arrives.
     SynAck { connection: Key, refused: bool },
-    /// Nobody answered a request to connect.
+    /// A connection request times out.
     ConnectTimeout(Key),
     /// A reset reaches the end on this side.
     Reset { connection: Key, side: u8 },
-    /// The sender on this side hears that there is room again.
+    /// A window update reaches the sender on this side.
     Credit { connection: Key, side: u8 },
-    /// The end on this side has heard nothing for too long, if `suspicion` still holds.
-    Silence { connection: Key, side: u8, suspicion: u16 },
-    /// A disk operation is done.
+    /// This side times out waiting for acknowledgements, if `timeout_id` is still current.
+    AckTimeout { connection: Key, side: u8, timeout_id: u16 },
+    /// A disk operation completes.
     Disk(Key),
-    /// Something that was put off: the end of a fault, a restart, a trigger's shot.
+    /// A deferred action is due, such as the end of a fault, a restart or a trigger.
     Deferred(Key),
 }
 
-impl Happening {
-    /// Tells happenings of one moment apart.
-    fn word(self) -> u64 {
+impl Scheduled {
+    /// Distinguishes events scheduled for the same time.
+    fn identity(self) -> u64 {
         let (kind, side, key) = match self {
-            Happening::Timer(key) => (1, 0, key),
-            Happening::Deliver { connection, side, .. } => (2, side, connection),
-            Happening::Syn(key) => (3, 0, key),
-            Happening::SynAck { connection, .. } => (4, 0, connection),
-            Happening::ConnectTimeout(key) => (5, 0, key),
-            Happening::Reset { connection, side } => (6, side, connection),
-            Happening::Credit { connection, side } => (7, side, connection),
-            Happening::Silence { connection, side, .. } => (8, side, connection),
-            Happening::Disk(key) => (9, 0, key),
-            Happening::Deferred(key) => (10, 0, key),
+            Scheduled::Timer(key) => (1, 0, key),
+            Scheduled::Deliver { connection, side, .. } => (2, side, connection),
+            Scheduled::Syn(key) => (3, 0, key),
+            Scheduled::SynAck { connection, .. } => (4, 0, connection),
+            Scheduled::ConnectTimeout(key) => (5, 0, key),
+            Scheduled::Reset { connection, side } => (6, side, connection),
+            Scheduled::Credit { connection, side } => (7, side, connection),
+            Scheduled::AckTimeout { connection, side, .. } => (8, side, connection),
+            Scheduled::Disk(key) => (9, 0, key),
+            Scheduled::Deferred(key) => (10, 0, key),
         };
         kind << 40 | u64::from(side) << 32 | u64::from(key.index)
     }
 }
 
 struct Entry {
-    /// The time above, the tie-break below.
+    /// The time in the high 64 bits, the tie-breaker in the low 64 bits.
     order: u128,
-    what: Happening,
+    event: Scheduled,
 }
 
 impl PartialEq for Entry {
@@ -70,7 +69,7 @@ impl PartialOrd for Entry {
     }
 }
 
-/// The earliest is the greatest, because the heap hands out the greatest.
+/// Reversed, because `BinaryHeap` is a max-heap.
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
         other.order.cmp(&self.order)
@@ -86,39 +85,39 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { heap: BinaryHeap::new(), key: chance::once(seed, "ties", 0, 0), stale: 0 }
+        Self { heap: BinaryHeap::new(), key: random::once(seed, "ties", 0, 0), stale: 0 }
     }
 
-    pub(crate) fn push(&mut self, time: u64, what: Happening) {
-        // Drawn from what happens and when, not from how much was pushed before: what else is in
-        // the queue shifts no tie.
-        let tie = chance::mix(self.key ^ chance::mix(time) ^ what.word());
-        self.heap.push(Entry { order: u128::from(time) << 64 | u128::from(tie), what });
+    pub(crate) fn push(&mut self, time: u64, event: Scheduled) {
+        // Derive the tie-breaker from the event and its time, not from the push order, so that other events
+        // do not affect it.
+        let tie = random::mix(self.key ^ random::mix(time) ^ event.identity());
+        self.heap.push(Entry { order: u128::from(time) << 64 | u128::from(tie), event });
     }
 
     pub(crate) fn next_time(&self) -> Option<u64> {
         self.heap.peek().map(|entry| (entry.order >> 64) as u64)
     }
 
-    pub(crate) fn pop(&mut self) -> Option<(u64, Happening)> {
-        self.heap.pop().map(|entry| ((entry.order >> 64) as u64, entry.what))
+    pub(crate) fn pop(&mut self) -> Option<(u64, Scheduled)> {
+        self.heap.pop().map(|entry| ((entry.order >> 64) as u64, entry.event))
     }
 
-    /// A timer in the queue was cancelled. Once most entries are such, they are swept out: a
-    /// deadline far ahead that is nearly always cancelled must not make every push slower.
+    /// Records a cancelled timer, and sweeps the queue once most entries are stale. Otherwise distant
+    /// deadlines that are nearly always cancelled would slow down every push.
     pub(crate) fn cancelled(&mut self, alive: impl Fn(Key) -> bool) {
         self.stale += 1;
         if self.stale > 256 && self.stale * 2 > self.heap.len() {
-            self.heap.retain(|entry| match entry.what {
-                Happening::Timer(key) => alive(key),
+            self.heap.retain(|entry| match entry.event {
+                Scheduled::Timer(key) => alive(key),
                 _ => true,
             });
             self.stale = 0;
         }
     }
 
-    /// A cancelled timer's entry came up.
-    pub(crate) fn passed_stale(&mut self) {
+    /// Records that a cancelled timer's entry was popped.
+    pub(crate) fn popped_stale(&mut self) {
         self.stale = self.stale.saturating_sub(1);
     }
 }
@@ -127,17 +126,17 @@ impl Queue {
 mod tests {
     use super::*;
 
-    fn timer(index: u32) -> Happening {
-        Happening::Timer(Key { index, generation: 0 })
+    fn timer(index: u32) -> Scheduled {
+        Scheduled::Timer(Key { index, generation: 0 })
     }
 
     #[test]
-    fn the_earliest_comes_first_and_ties_are_drawn() {
+    fn the_earliest_comes_first_and_the_seed_breaks_ties() {
         let order = |seed| {
             let mut queue = Queue::new(seed);
             queue.push(9, timer(100));
             (0..8).for_each(|index| queue.push(7, timer(index)));
-            std::iter::from_fn(|| queue.pop()).map(|(_, what)| what).collect::<Vec<_>>()
+            std::iter::from_fn(|| queue.pop()).map(|(_, event)| event).collect::<Vec<_>>()
         };
         assert_eq!(order(1).last(), Some(&timer(100)));
         assert_eq!(order(1), order(1));

@@ -1,19 +1,19 @@
-//! The executor: one thread, virtual time that jumps to the next thing that happens, and the
-//! seed's dice to pick which of the ready tasks runs. It knows nodes only as owners of tasks.
+//! The single-threaded executor. Virtual time jumps to the next event, and a seeded RNG picks which ready
+//! task runs. It treats nodes only as owners of tasks.
 
 use super::config::MachineConfig;
 use super::control::Control;
 use super::env::SimEnv;
-use super::lane::Lane;
 use super::node::{NodeConfig, NodeId};
 use super::observe::{MachineEvent, Observer};
+use super::rng::TimedRng;
 use super::slab::{Key, Slab};
 use super::stats::Stats;
 use super::task::{Ready, Task};
-use super::trace::{Tag, TraceLine, TraceWhat};
-use super::world::{Shared, Spawned, World};
+use super::trace::{Tag, TraceEvent, TraceLine};
+use super::world::{SharedWorld, SimWorld, Spawned};
 use futures::FutureExt;
-use mooseng_core::chance::Dice;
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::future::Future;
 use std::ops::Deref;
@@ -21,28 +21,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-/// Why a run came back.
+/// Why a run returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RunEnd {
-    /// The moment it was to run until has come.
+    /// The time limit was reached.
     Reached,
-    /// The condition it was to run under no longer holds.
+    /// The run condition became false.
     Stopped,
 }
 
-/// A simulated world of nodes. Everything it can be asked while it runs is on [`Control`], which
-/// it gives access to.
+/// A simulation of several nodes. Dereferences to [`Control`] for queries and fault injection.
 pub struct Sim {
     control: Control,
     tasks: Slab<Task>,
     ready: Arc<Ready>,
-    /// Ready tasks of nodes that do not run now.
+    /// Ready tasks of paused or suspended nodes.
     parked: Vec<Key>,
-    /// Empty between turns; kept for its room.
+    /// Empty between turns; retained to reuse its allocation.
     wakes: Vec<Waker>,
-    lane: Lane,
-    polls_at_moment: u32,
-    polls_per_moment_max: u32,
+    rng: TimedRng,
+    polls_at_instant: u32,
+    polls_per_instant_max: u32,
     polling: Option<(NodeId, &'static str)>,
 }
 
@@ -59,24 +58,24 @@ impl Sim {
         Self::with_schedule(seed, 0, config)
     }
 
-    /// All chance comes from `seed`, but for the order of tasks, which comes from `schedule` too.
+    /// All randomness comes from `seed`. The order of tasks also depends on `schedule`.
     pub fn with_schedule(seed: u64, schedule: u64, config: MachineConfig) -> Self {
-        let polls_per_moment_max = config.polls_per_moment_max;
-        let shared = Arc::new(Shared::new(World::new(seed, config)));
+        let polls_per_instant_max = config.polls_per_instant_max;
+        let shared = Arc::new(SharedWorld::new(SimWorld::new(seed, config)));
         Self {
             control: Control { shared },
             tasks: Slab::default(),
             ready: Arc::default(),
             parked: Vec::new(),
             wakes: Vec::new(),
-            lane: Lane::new(seed, "schedule", 0, schedule),
-            polls_at_moment: 0,
-            polls_per_moment_max,
+            rng: TimedRng::new(seed, "schedule", 0, schedule),
+            polls_at_instant: 0,
+            polls_per_instant_max,
             polling: None,
         }
     }
 
-    /// For whoever wants to reach in from elsewhere, such as an observer.
+    /// The control handle, which can be cloned for use elsewhere, such as in an observer.
     pub fn control(&self) -> &Control {
         &self.control
     }
@@ -86,7 +85,7 @@ impl Sim {
         self.shared.lock().add_node(name, config)
     }
 
-    /// Starts a node's process and keeps `process` for its later lives.
+    /// Starts a node's process and stores `process` for restarts.
     pub fn boot<F>(&mut self, node: NodeId, process: impl Fn(SimEnv) -> F + Send + Sync + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -95,7 +94,7 @@ impl Sim {
         self.start(node);
     }
 
-    /// Keeps `process` for when somebody starts the node.
+    /// Stores `process` without starting the node.
     pub fn install<F>(&mut self, node: NodeId, process: impl Fn(SimEnv) -> F + Send + Sync + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -103,18 +102,18 @@ impl Sim {
         self.shared.lock().node_mut(node).boot = Some(Arc::new(move |env| process(env).boxed()));
     }
 
-    /// Starts a process whose tasks come from outside, through [`Sim::spawn`]: a driver of the run.
+    /// Starts an empty process for a driver, which adds tasks through [`Sim::spawn`].
     pub fn boot_idle(&mut self, node: NodeId) {
         self.boot(node, |_| std::future::ready(()));
     }
 
-    /// A handle on a node as its present process has it. It does nothing after that process ends.
+    /// The `Env` of a node's current process. It does nothing after that process stops.
     pub fn env(&self, node: NodeId) -> SimEnv {
         let epoch = self.shared.lock().node(node).epoch;
         SimEnv { shared: self.shared.clone(), node, epoch }
     }
 
-    /// Adds a task to a node's present process.
+    /// Adds a task to a node's current process.
     pub fn spawn(
         &mut self,
         node: NodeId,
@@ -123,10 +122,10 @@ impl Sim {
     ) {
         let epoch = {
             let world = self.shared.lock();
-            assert!(world.node(node).up, "{} is down: nothing runs there", world.node(node).name);
+            assert!(world.node(node).up, "cannot spawn a task: {} is down", world.node(node).name);
             world.node(node).epoch
         };
-        self.take_in(Spawned { node, epoch, name, future: task.boxed() });
+        self.add_task(Spawned { node, epoch, name, future: task.boxed() });
     }
 
     /// Runs a task on a node until it is done; `None` if the node died or `limit` passed first.
@@ -152,7 +151,7 @@ impl Sim {
         found
     }
 
-    /// Runs up to a moment of true time and leaves the clock there.
+    /// Runs until true time reaches `until`.
     pub fn run_until(&mut self, until: Instant) -> RunEnd {
         self.run_while(until, || true)
     }
@@ -161,8 +160,7 @@ impl Sim {
         self.run_until(self.now() + wait)
     }
 
-    /// As [`Sim::run_until`], but stops as soon as `holds` no longer does. It is asked before
-    /// every turn.
+    /// Like [`Sim::run_until`], but stops once `holds`, checked before every turn, returns false.
     pub fn run_while(&mut self, until: Instant, mut holds: impl FnMut() -> bool) -> RunEnd {
         while holds() {
             if !self.turn(until.as_nanos()) {
@@ -174,43 +172,42 @@ impl Sim {
         RunEnd::Stopped
     }
 
-    /// Takes one step: a poll, or the next thing that happens. False if nothing is left to do
-    /// before `until`.
+    /// Runs one poll or one event. Returns false if there is nothing to do before `until`.
     pub fn step(&mut self, until: Instant) -> bool {
         self.turn(until.as_nanos())
     }
 
-    /// Tells `observer` of everything from now on.
+    /// Registers an observer for all future events.
     pub fn on_event(&mut self, observer: Observer) {
         let mut world = self.shared.lock();
         world.observed = true;
         match &mut world.observers {
             Some(observers) => observers.push(observer),
-            None => unreachable!("observers do not hold the simulation"),
+            None => unreachable!("an observer cannot register observers"),
         }
     }
 
-    /// Keeps a readable line of everything from now on.
+    /// Starts recording trace lines.
     pub fn record(&mut self) {
         self.shared.lock().trace.record();
     }
 
-    /// The lines since the last call.
+    /// The trace lines recorded since the last call.
     pub fn take_lines(&mut self) -> Vec<TraceLine> {
         self.shared.lock().trace.take_lines()
     }
 
-    /// The node and the name of the task that is being polled: after a panic, whose it was.
+    /// The node and name of the task being polled. After a panic, the task that panicked.
     pub fn polling(&self) -> Option<(NodeId, &'static str)> {
         self.polling
     }
 
-    /// The numbers since the last call.
+    /// The statistics since the last call.
     pub fn take_stats(&self) -> Stats {
         self.shared.lock().take_stats()
     }
 
-    /// Starts a node that was installed and does not run.
+    /// Starts an installed node unless it is already up.
     pub fn start(&mut self, node: NodeId) {
         let (epoch, process) = {
             let mut world = self.shared.lock();
@@ -218,7 +215,7 @@ impl Sim {
                 return;
             }
             let Some(process) = world.node(node).boot.clone() else { return };
-            (world.begin_life(node), process)
+            (world.begin_incarnation(node), process)
         };
         let env = SimEnv { shared: self.shared.clone(), node, epoch };
         let main = process(env.clone());
@@ -226,10 +223,10 @@ impl Sim {
             main.await;
             env.finished();
         };
-        self.take_in(Spawned { node, epoch, name: "main", future: future.boxed() });
+        self.add_task(Spawned { node, epoch, name: "main", future: future.boxed() });
     }
 
-    fn take_in(&mut self, spawned: Spawned) {
+    fn add_task(&mut self, spawned: Spawned) {
         let Spawned { node, epoch, name, future } = spawned;
         let ready = &self.ready;
         self.tasks.insert_with(|key| Task::new(key, ready, node, epoch, name, future));
@@ -238,20 +235,20 @@ impl Sim {
     fn turn(&mut self, until: u64) -> bool {
         let mut guard = self.control.shared.lock();
         let world = &mut *guard;
-        if world.chores.pending {
+        if world.actions.pending {
             drop(guard);
-            self.chores();
+            self.run_actions();
             return true;
         }
-        if !world.chores.wakes.is_empty() {
-            std::mem::swap(&mut world.chores.wakes, &mut self.wakes);
+        if !world.actions.wakes.is_empty() {
+            std::mem::swap(&mut world.actions.wakes, &mut self.wakes);
             drop(guard);
             self.wakes.drain(..).for_each(Waker::wake);
             return true;
         }
         let mut ready = self.ready.lock();
         if !ready.is_empty() {
-            let pick = if ready.len() == 1 { 0 } else { self.lane.at(world.now).below(ready.len() as u64) };
+            let pick = if ready.len() == 1 { 0 } else { self.rng.at(world.now).below(ready.len() as u64) };
             let key = ready.swap_remove(pick as usize);
             drop(ready);
             let Some(task) = self.tasks.get(key) else { return true };
@@ -261,12 +258,12 @@ impl Sim {
             }
             world.stats.polls += 1;
             world.node_mut(task.node).polls += 1;
-            world.sleepless = 0;
+            world.expired_sleeps = 0;
             let details = [u64::from(key.index), u64::from(task.epoch)];
             let name = task.name;
             world
                 .trace
-                .absorb(Tag::Poll, world.now, Some(task.node), details, || TraceWhat::Poll { task: name });
+                .absorb(Tag::Poll, world.now, Some(task.node), details, || TraceEvent::Poll { task: name });
             drop(guard);
             self.poll(key);
             return true;
@@ -277,22 +274,22 @@ impl Sim {
             return false;
         }
         if world.now != before {
-            self.polls_at_moment = 0;
+            self.polls_at_instant = 0;
         }
-        std::mem::swap(&mut world.chores.wakes, &mut self.wakes);
+        std::mem::swap(&mut world.actions.wakes, &mut self.wakes);
         drop(guard);
         self.wakes.drain(..).for_each(Waker::wake);
         true
     }
 
     fn poll(&mut self, key: Key) {
-        self.polls_at_moment += 1;
-        if self.polls_at_moment > self.polls_per_moment_max {
-            self.run_away(key);
+        self.polls_at_instant += 1;
+        if self.polls_at_instant > self.polls_per_instant_max {
+            self.panic_on_spin(key);
         }
         let Some(task) = self.tasks.get_mut(key) else { return };
         self.polling = Some((task.node, task.name));
-        task.state.taken();
+        task.state.clear_queued();
         let done = task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready();
         self.polling = None;
         if done {
@@ -301,8 +298,8 @@ impl Sim {
         }
     }
 
-    /// Somebody spins: names everybody who is ready again and again.
-    fn run_away(&self, next: Key) -> ! {
+    /// Panics with the names of all ready tasks, at least one of which is spinning.
+    fn panic_on_spin(&self, next: Key) -> ! {
         let world = self.shared.lock();
         let mut names: Vec<String> = self
             .ready
@@ -314,31 +311,31 @@ impl Sim {
             .collect();
         names.sort();
         names.dedup();
-        let (polls, now) = (self.polls_at_moment, Instant::from_nanos(world.now));
+        let (polls, now) = (self.polls_at_instant, Instant::from_nanos(world.now));
         drop(world);
-        panic!("{polls} polls at {now:?} and no end; ready are {}", names.join(", "))
+        panic!("{polls} polls at {now:?} without time advancing; ready tasks: {}", names.join(", "))
     }
 
-    /// Does what could not be done under the lock.
-    fn chores(&mut self) {
-        let mut chores = std::mem::take(&mut self.shared.lock().chores);
-        chores.wakes.drain(..).for_each(Waker::wake);
-        chores.retired.clear();
-        chores.spawned.drain(..).for_each(|spawned| self.take_in(spawned));
-        // After taking in: a process may have died with tasks that it had just spawned.
-        if chores.purge {
+    /// Executes the actions that could not run under the lock.
+    fn run_actions(&mut self) {
+        let mut actions = std::mem::take(&mut self.shared.lock().actions);
+        actions.wakes.drain(..).for_each(Waker::wake);
+        actions.retired.clear();
+        actions.spawned.drain(..).for_each(|spawned| self.add_task(spawned));
+        // Purge after adding tasks: a process may have died right after spawning some.
+        if actions.purge {
             self.purge();
         }
-        if chores.unpark {
+        if actions.unpark {
             self.ready.lock().append(&mut self.parked);
         }
-        for node in chores.boots {
+        for node in actions.boots {
             self.start(node);
         }
-        self.control.shared.clone().announce();
+        self.control.shared.clone().notify_observers();
     }
 
-    /// Drops the tasks of processes that are gone.
+    /// Drops the tasks of stopped processes.
     fn purge(&mut self) {
         let epochs: Vec<u32> = self.shared.lock().nodes.iter().map(|node| node.epoch).collect();
         let dead = |task: &Task| task.epoch != epochs[task.node.0 as usize];
@@ -349,25 +346,25 @@ impl Sim {
     }
 }
 
-/// Tasks, processes and observers hold the world, and the world holds them: the knot is cut here.
+/// Breaks the reference cycles between the world and its tasks, processes and observers.
 impl Drop for Sim {
     fn drop(&mut self) {
         for key in self.tasks.keys() {
             drop(self.tasks.remove(key));
         }
         let mut world = self.shared.lock();
-        let chores = std::mem::take(&mut world.chores);
+        let actions = std::mem::take(&mut world.actions);
         let observers = world.observers.take();
         let boots: Vec<_> = world.nodes.iter_mut().map(|node| node.boot.take()).collect();
         drop(world);
-        drop((chores, observers, boots));
+        drop((actions, observers, boots));
     }
 }
 
-impl Shared {
-    /// Tells the observers what was seen, unless one of them is being told right now; then it will
-    /// be told when that one is done.
-    pub(crate) fn announce(self: Arc<Self>) {
+impl SharedWorld {
+    /// Delivers queued observations. If an observer is already running, the outer call delivers them after it
+    /// returns.
+    pub(crate) fn notify_observers(self: Arc<Self>) {
         let control = Control { shared: self };
         loop {
             let mut world = control.shared.lock();
@@ -383,11 +380,11 @@ impl Shared {
 }
 
 impl SimEnv {
-    /// The first task of the process came to its end.
+    /// Reports that the process's main task returned.
     fn finished(&self) {
         let mut world = self.shared.lock();
-        if world.lives(self.node, self.epoch) {
-            world.tell(Some(self.node), MachineEvent::Finished);
+        if world.is_alive(self.node, self.epoch) {
+            world.emit(Some(self.node), MachineEvent::Finished);
         }
     }
 }

@@ -1,26 +1,26 @@
-//! What a run did, in numbers.
+//! Statistics of a run.
 
 use super::fault::FaultKind;
 use std::collections::BTreeMap;
 
-/// How often a kind of fault was injected, and how often it changed anything.
+/// How often a kind of fault was injected, and how often it took effect (`struck`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FaultCount {
     pub injected: u64,
     pub struck: u64,
 }
 
-/// What one buggify point did.
+/// Counters of one buggify point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PointCount {
-    pub asked: u64,
+    pub calls: u64,
     pub fired: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stats {
     pub polls: u64,
-    pub happenings: u64,
+    pub events: u64,
     pub tasks_spawned: u64,
     pub connections: u64,
     pub frames: u64,
@@ -30,7 +30,7 @@ pub struct Stats {
     pub disk_operations: u64,
     pub disk_bytes: u64,
     pub syncs: u64,
-    /// Writes whose futures were dropped and that landed after all.
+    /// Writes that were applied after their futures were dropped.
     pub late_writes: u64,
     pub faults: BTreeMap<&'static str, FaultCount>,
     pub points: BTreeMap<&'static str, PointCount>,

@@ -1,5 +1,4 @@
-//! Tasks and their wakers. A waker knows its task only by key, so the waker of a task that is gone
-//! does nothing.
+//! Tasks and their wakers. A waker refers to its task by key, so waking a dropped task does nothing.
 
 use super::node::NodeId;
 use super::slab::Key;
@@ -8,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Wake, Waker};
 
-/// The tasks that are to be polled.
+/// The run queue.
 #[derive(Default)]
 pub(crate) struct Ready(Mutex<Vec<Key>>);
 
@@ -25,8 +24,8 @@ pub(crate) struct TaskWaker {
 }
 
 impl TaskWaker {
-    /// The task is about to be polled: what wakes it from now on queues it again.
-    pub(crate) fn taken(&self) {
+    /// Called before each poll, so that the next wake queues the task again.
+    pub(crate) fn clear_queued(&self) {
         self.queued.store(false, Ordering::Relaxed);
     }
 }
@@ -53,7 +52,7 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    /// A task that is queued from the start.
+    /// Creates a task and queues it.
     pub(crate) fn new(
         key: Key,
         ready: &Arc<Ready>,

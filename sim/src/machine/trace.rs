@@ -1,29 +1,28 @@
-//! The rolling hash over everything that happens, and, if asked for, a readable line for each.
-//! Two runs are the same exactly if their hashes are; where they are not, the lines tell which was
-//! the first to differ.
+//! A rolling hash of all events and, optionally, a readable line for each. Two runs are identical exactly if
+//! their hashes are equal. If they differ, the lines show the first divergence.
 
 use super::node::NodeId;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::fmt;
 
-/// One thing that happened.
+/// One traced event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TraceLine {
     pub time: Instant,
     pub node: Option<NodeId>,
-    pub what: TraceWhat,
+    pub what: TraceEvent,
     /// The rolling hash after it.
     pub hash: u128,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TraceWhat {
+pub enum TraceEvent {
     Poll {
         task: &'static str,
     },
     Timer,
-    /// A frame left the line's node. `serial` counts the frames from this node to that one; `Delivered` has the same.
+    /// The node sent a frame. `serial` numbers the frames on this link and matches `Delivered`.
     Sent {
         target: NodeId,
         serial: u64,
@@ -33,7 +32,7 @@ pub enum TraceWhat {
         source: NodeId,
         serial: u64,
     },
-    /// Something else on a connection: what, and with whom.
+    /// A connection to `peer` changed state.
     Connection {
         what: &'static str,
         peer: NodeId,
@@ -61,25 +60,25 @@ impl fmt::Display for TraceLine {
             None => write!(f, "     ")?,
         }
         match &self.what {
-            TraceWhat::Poll { task } => write!(f, "poll {task}"),
-            TraceWhat::Timer => write!(f, "timer"),
-            TraceWhat::Sent { target, serial, bytes } => {
+            TraceEvent::Poll { task } => write!(f, "poll {task}"),
+            TraceEvent::Timer => write!(f, "timer"),
+            TraceEvent::Sent { target, serial, bytes } => {
                 write!(f, "sent #{serial} to n{}, {bytes} bytes", target.0)
             }
-            TraceWhat::Delivered { source, serial } => write!(f, "got #{serial} from n{}", source.0),
-            TraceWhat::Connection { what, peer } => write!(f, "{what} (n{})", peer.0),
-            TraceWhat::DiskBegun { what, path, offset, bytes } => {
+            TraceEvent::Delivered { source, serial } => write!(f, "got #{serial} from n{}", source.0),
+            TraceEvent::Connection { what, peer } => write!(f, "{what} (n{})", peer.0),
+            TraceEvent::DiskBegun { what, path, offset, bytes } => {
                 write!(f, "{what} {path} at {offset}, {bytes} bytes")
             }
-            TraceWhat::DiskDone { what, error: None } => write!(f, "{what} done"),
-            TraceWhat::DiskDone { what, error: Some(error) } => write!(f, "{what} failed: {error}"),
-            TraceWhat::Noted(event) => write!(f, "noted {event:?}"),
-            TraceWhat::Machine(what) => f.write_str(what),
+            TraceEvent::DiskDone { what, error: None } => write!(f, "{what} done"),
+            TraceEvent::DiskDone { what, error: Some(error) } => write!(f, "{what} failed: {error}"),
+            TraceEvent::Noted(event) => write!(f, "noted {event:?}"),
+            TraceEvent::Machine(what) => f.write_str(what),
         }
     }
 }
 
-/// What kind of thing is hashed.
+/// The kind of event, as input to the hash.
 #[derive(Clone, Copy)]
 pub(crate) enum Tag {
     Poll = 1,
@@ -117,17 +116,17 @@ impl Trace {
         self.lines.get_or_insert_default();
     }
 
-    /// Takes in one thing; the line is made only if somebody keeps lines.
+    /// Hashes one event. Calls `line` only if lines are being recorded.
     pub(crate) fn absorb(
         &mut self,
         tag: Tag,
         time: u64,
         node: Option<NodeId>,
         details: [u64; 2],
-        line: impl FnOnce() -> TraceWhat,
+        line: impl FnOnce() -> TraceEvent,
     ) {
-        let place = (tag as u64) << 32 | node.map_or(0xffff_ffff, |node| u64::from(node.0));
-        self.low = fold(self.low ^ time, LOW ^ place);
+        let tag_and_node = (tag as u64) << 32 | node.map_or(0xffff_ffff, |node| u64::from(node.0));
+        self.low = fold(self.low ^ time, LOW ^ tag_and_node);
         self.high = fold(self.high ^ self.low ^ details[0], HIGH ^ details[1]);
         if let Some(lines) = &mut self.lines {
             let hash = u128::from(self.high) << 64 | u128::from(self.low);
@@ -144,7 +143,7 @@ impl Trace {
     }
 }
 
-/// Hashes what is written to it: for events that are too rare to deserve fields of their own.
+/// Hashes formatted text. Used for events too rare to need a fast path.
 struct TextHash(u64);
 
 impl fmt::Write for TextHash {
@@ -160,28 +159,28 @@ impl fmt::Write for TextHash {
 
 pub(crate) fn text_hash(text: fmt::Arguments<'_>) -> u64 {
     let mut hash = TextHash(HIGH);
-    // Hashing never fails, so nothing is lost by not looking.
+    // Writing to the hash cannot fail.
     let _ = fmt::write(&mut hash, text);
     hash.0
 }
 
-/// The details of an event that are hashed; the frequent ones without making text of them.
+/// The hash input for an event. Frequent events avoid the cost of formatting.
 pub(crate) fn event_details(event: &Event) -> [u64; 2] {
     match event {
         Event::Applied { group, replica, index, term, hash, .. } => {
-            let whence = fold(group.0 ^ LOW, replica.0 ^ HIGH) ^ fold(index ^ LOW, term ^ HIGH);
-            [whence, fold(*hash as u64 ^ LOW, (hash >> 64) as u64 ^ HIGH)]
+            let origin = fold(group.0 ^ LOW, replica.0 ^ HIGH) ^ fold(index ^ LOW, term ^ HIGH);
+            [origin, fold(*hash as u64 ^ LOW, (hash >> 64) as u64 ^ HIGH)]
         }
         Event::LeaseRead { group, replica, term, applied } => {
             [fold(group.0 ^ HIGH, replica.0 ^ LOW), fold(term ^ HIGH, applied ^ LOW)]
         }
         Event::Acknowledged { group, replica, term, leader, index } => {
-            let whence = fold(group.0 ^ LOW, replica.0 ^ LOW) ^ fold(leader.0 ^ HIGH, 1);
-            [whence, fold(term ^ LOW, index ^ HIGH)]
+            let origin = fold(group.0 ^ LOW, replica.0 ^ LOW) ^ fold(leader.0 ^ HIGH, 1);
+            [origin, fold(term ^ LOW, index ^ HIGH)]
         }
         Event::Committed { group, replica, term, index, counted } => {
-            let whence = fold(group.0 ^ HIGH, replica.0 ^ HIGH) ^ fold(counted ^ LOW, 2);
-            [whence, fold(term ^ LOW, index ^ HIGH)]
+            let origin = fold(group.0 ^ HIGH, replica.0 ^ HIGH) ^ fold(counted ^ LOW, 2);
+            [origin, fold(term ^ LOW, index ^ HIGH)]
         }
         other => [text_hash(format_args!("{other:?}")), 0],
     }
@@ -191,16 +190,16 @@ pub(crate) fn event_details(event: &Event) -> [u64; 2] {
 mod tests {
     use super::*;
 
-    fn hash_of(things: &[(u64, u32, [u64; 2])]) -> u128 {
+    fn hash_of(events: &[(u64, u32, [u64; 2])]) -> u128 {
         let mut trace = Trace::new();
-        for (time, node, details) in things {
-            trace.absorb(Tag::Timer, *time, Some(NodeId(*node)), *details, || TraceWhat::Timer);
+        for (time, node, details) in events {
+            trace.absorb(Tag::Timer, *time, Some(NodeId(*node)), *details, || TraceEvent::Timer);
         }
         trace.hash()
     }
 
     #[test]
-    fn every_part_and_the_order_count() {
+    fn the_hash_depends_on_every_field_and_on_order() {
         let base = hash_of(&[(1, 2, [3, 4]), (5, 6, [7, 8])]);
         for other in [
             hash_of(&[(2, 2, [3, 4]), (5, 6, [7, 8])]),
@@ -215,11 +214,11 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_kept_only_when_asked_for() {
+    fn lines_are_recorded_only_when_enabled() {
         let mut trace = Trace::new();
-        trace.absorb(Tag::Timer, 1, None, [0, 0], || unreachable!("nobody keeps lines"));
+        trace.absorb(Tag::Timer, 1, None, [0, 0], || unreachable!("lines are not being recorded"));
         trace.record();
-        trace.absorb(Tag::Poll, 2_000_000_001, Some(NodeId(1)), [0, 0], || TraceWhat::Poll { task: "main" });
+        trace.absorb(Tag::Poll, 2_000_000_001, Some(NodeId(1)), [0, 0], || TraceEvent::Poll { task: "main" });
         let lines = trace.take_lines();
         assert_eq!(lines[0].to_string(), "+2.000000001s n1   poll main");
         assert_eq!(lines[0].hash, trace.hash());

@@ -1,5 +1,5 @@
-//! Faults that wait for an operation instead of a time: "crash it at its second sync from now".
-//! Counts operations per node; knows nothing of what they do.
+//! Triggers inject faults at an operation instead of at a time: "crash the node at its second sync from now".
+//! Operations are counted per node.
 
 use super::fault::Fault;
 use super::node::NodeId;
@@ -13,7 +13,7 @@ pub enum OperationKind {
     Write,
     Sync,
     SyncDir,
-    /// Opening a new file, renaming, removing, making a directory.
+    /// Creating a file or directory, renaming, or removing.
     Names,
     Connect,
     Send,
@@ -22,15 +22,15 @@ pub enum OperationKind {
 
 pub(crate) const OPERATION_KINDS: usize = 8;
 
-/// When, in the life of the operation that is waited for.
+/// When a trigger fires, relative to its operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Moment {
-    /// Before anything of it is done.
+pub enum Timing {
+    /// Before the operation has any effect.
     Before,
-    /// While the disk works on it, or the frame is on its way.
+    /// While the disk operation or frame is in flight.
     During,
-    /// Once it is done, before anybody hears of it.
+    /// After the operation completes, before the task sees the result.
     After,
 }
 
@@ -40,8 +40,8 @@ pub struct Trigger {
     pub node: String,
     pub kind: OperationKind,
     pub count: u32,
-    pub moment: Moment,
-    /// Only operations on files, or with peers, whose name begins so.
+    pub timing: Timing,
+    /// Matches only operations whose file path or peer name has this prefix.
     #[serde(default)]
     pub prefix: String,
     pub faults: Vec<Fault>,
@@ -61,14 +61,14 @@ impl OperationCounts {
     }
 }
 
-/// A trigger that waits.
+/// An armed trigger, with the number of operations left until it fires.
 pub(crate) struct Armed {
     pub(crate) node: NodeId,
     pub(crate) trigger: Trigger,
     pub(crate) left: u32,
 }
 
-/// The triggers that wait, and those of them that an operation just set off.
+/// All armed triggers.
 #[derive(Default)]
 pub(crate) struct Triggers {
     armed: Vec<Armed>,
@@ -76,7 +76,7 @@ pub(crate) struct Triggers {
 
 impl Triggers {
     pub(crate) fn arm(&mut self, node: NodeId, trigger: Trigger) {
-        assert!(trigger.count > 0, "a trigger waits for an operation to come");
+        assert!(trigger.count > 0, "a trigger's count must be at least 1");
         let left = trigger.count;
         self.armed.push(Armed { node, trigger, left });
     }
@@ -85,8 +85,8 @@ impl Triggers {
         self.armed.is_empty()
     }
 
-    /// An operation begins: the triggers that have waited for it.
-    pub(crate) fn meet(&mut self, node: NodeId, kind: OperationKind, name: &str) -> Vec<Trigger> {
+    /// Counts an operation and returns the triggers that it fires.
+    pub(crate) fn on_operation(&mut self, node: NodeId, kind: OperationKind, name: &str) -> Vec<Trigger> {
         let mut fired = Vec::new();
         self.armed.retain_mut(|armed| {
             let trigger = &armed.trigger;
@@ -108,24 +108,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trigger_counts_only_what_it_waits_for_and_fires_once() {
+    fn a_trigger_counts_only_matching_operations_and_fires_once() {
         let mut triggers = Triggers::default();
         let trigger = Trigger {
             node: "a".into(),
             kind: OperationKind::Sync,
             count: 2,
-            moment: Moment::Before,
+            timing: Timing::Before,
             prefix: "journal/".into(),
             faults: Vec::new(),
         };
         triggers.arm(NodeId(0), trigger);
-        let mut meet = |node, kind, name| triggers.meet(NodeId(node), kind, name).len();
-        assert_eq!(meet(0, OperationKind::Sync, "journal/1"), 0);
-        assert_eq!(meet(1, OperationKind::Sync, "journal/1"), 0);
-        assert_eq!(meet(0, OperationKind::Write, "journal/1"), 0);
-        assert_eq!(meet(0, OperationKind::Sync, "identity"), 0);
-        assert_eq!(meet(0, OperationKind::Sync, "journal/2"), 1);
-        assert_eq!(meet(0, OperationKind::Sync, "journal/2"), 0);
+        let mut on_operation = |node, kind, name| triggers.on_operation(NodeId(node), kind, name).len();
+        assert_eq!(on_operation(0, OperationKind::Sync, "journal/1"), 0);
+        assert_eq!(on_operation(1, OperationKind::Sync, "journal/1"), 0);
+        assert_eq!(on_operation(0, OperationKind::Write, "journal/1"), 0);
+        assert_eq!(on_operation(0, OperationKind::Sync, "identity"), 0);
+        assert_eq!(on_operation(0, OperationKind::Sync, "journal/2"), 1);
+        assert_eq!(on_operation(0, OperationKind::Sync, "journal/2"), 0);
         assert!(triggers.is_empty());
     }
 }

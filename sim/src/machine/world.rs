@@ -1,30 +1,30 @@
-//! Everything that is true at a moment of the simulation, behind one lock that is never contended
-//! and never held while anybody else's code runs: no future is polled or dropped, no waker called
-//! or dropped, no observer told under it. What must be done without the lock is left in `Chores`.
+//! All simulation state, behind one uncontended lock. No outside code runs under the lock: no future is
+//! polled or dropped, no waker is called or dropped, and no observer is notified. Such work is queued in
+//! `ExecutorActions`.
 
 use super::buggify::Points;
 use super::clock::{NodeClock, Timer, Timers, timers_of};
 use super::config::MachineConfig;
 use super::disk::{Disk, Operation};
 use super::fault::Fault;
-use super::lane::Lane;
 use super::network::Network;
-use super::node::{Node, NodeConfig, NodeId, Stop};
-use super::observe::{MachineEvent, Observation, Observer, Seen};
-use super::queue::{Happening, Queue};
+use super::node::{Node, NodeConfig, NodeId, StopCause};
+use super::observe::{MachineEvent, Observation, Observed, Observer};
+use super::queue::{Queue, Scheduled};
+use super::rng::TimedRng;
 use super::slab::{Key, Slab};
 use super::stats::Stats;
-use super::trace::{Tag, Trace, TraceWhat, event_details, text_hash};
-use super::trigger::{Moment, OperationKind, Trigger, Triggers};
+use super::trace::{Tag, Trace, TraceEvent, event_details, text_hash};
+use super::trigger::{OperationKind, Timing, Trigger, Triggers};
 use futures::future::BoxFuture;
-use mooseng_core::chance::Dice;
 use mooseng_core::event::Event;
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-/// A task that waits to be taken in by the executor.
+/// A spawned task that the executor has not added yet.
 pub(crate) struct Spawned {
     pub(crate) node: NodeId,
     pub(crate) epoch: u32,
@@ -32,36 +32,36 @@ pub(crate) struct Spawned {
     pub(crate) future: BoxFuture<'static, ()>,
 }
 
-/// What the executor has to do once the lock is free.
+/// Work for the executor to do after the lock is released.
 #[derive(Default)]
-pub(crate) struct Chores {
-    /// To be woken; the executor looks here after every turn.
+pub(crate) struct ExecutorActions {
+    /// Wakers to call. The executor checks these after every turn.
     pub(crate) wakes: Vec<Waker>,
-    /// Is there anything below?
+    /// Whether any of the following fields has work.
     pub(crate) pending: bool,
     /// Wakers to be dropped.
     pub(crate) retired: Vec<Waker>,
     pub(crate) spawned: Vec<Spawned>,
-    /// Some node stopped: its tasks are to be dropped.
+    /// A node stopped, so its tasks must be dropped.
     pub(crate) purge: bool,
-    /// Some node runs again: its tasks may be polled.
+    /// A node resumed, so its tasks may be polled again.
     pub(crate) unpark: bool,
     pub(crate) boots: Vec<NodeId>,
 }
 
-impl Chores {
+impl ExecutorActions {
     pub(crate) fn wake(&mut self, waker: &mut Option<Waker>) {
         if let Some(waker) = waker.take() {
             self.wakes.push(waker);
         }
     }
 
-    /// Remembers whom to wake.
-    pub(crate) fn park(&mut self, place: &mut Option<Waker>, waker: &Waker) {
-        match place {
+    /// Stores `waker` in `slot` and retires the one it replaces.
+    pub(crate) fn park(&mut self, slot: &mut Option<Waker>, waker: &Waker) {
+        match slot {
             Some(parked) if parked.will_wake(waker) => {}
             _ => {
-                if let Some(old) = place.replace(waker.clone()) {
+                if let Some(old) = slot.replace(waker.clone()) {
                     self.retire(old);
                 }
             }
@@ -74,7 +74,7 @@ impl Chores {
     }
 }
 
-/// What was put off to a later moment.
+/// An action scheduled for later.
 pub(crate) enum Deferred {
     /// A node boots again, unless it stopped or booted meanwhile.
     Restart {
@@ -84,13 +84,13 @@ pub(crate) enum Deferred {
     /// A fault ends, unless everything was healed since.
     FaultOver {
         fault: Fault,
-        round: u32,
+        heal_count: u32,
     },
     Fire(Trigger),
     Checkpoint(NodeId),
 }
 
-pub(crate) struct World {
+pub(crate) struct SimWorld {
     pub(crate) seed: u64,
     pub(crate) config: Arc<MachineConfig>,
     pub(crate) now: u64,
@@ -105,37 +105,36 @@ pub(crate) struct World {
     pub(crate) points: Points,
     pub(crate) trace: Trace,
     pub(crate) stats: Stats,
-    pub(crate) chores: Chores,
-    /// Sleeps of the poll under way that did not wait.
-    pub(crate) sleepless: u32,
-    /// Counts the times that everything was healed.
-    pub(crate) round: u32,
-    /// Nodes whose disks change places for a while only.
-    pub(crate) disks_lent: Vec<NodeId>,
-    /// `None` while they are being told.
+    pub(crate) actions: ExecutorActions,
+    /// Number of already expired sleeps in the current poll.
+    pub(crate) expired_sleeps: u32,
+    pub(crate) heal_count: u32,
+    /// Nodes whose disks are swapped temporarily.
+    pub(crate) disks_to_restore: Vec<NodeId>,
+    /// `None` while the observers are running.
     pub(crate) observers: Option<Vec<Observer>>,
     pub(crate) observed: bool,
     pub(crate) observations: VecDeque<Observation>,
 }
 
 /// The world and its lock.
-pub(crate) struct Shared {
-    world: Mutex<World>,
+pub(crate) struct SharedWorld {
+    world: Mutex<SimWorld>,
 }
 
-impl Shared {
-    pub(crate) fn new(world: World) -> Self {
+impl SharedWorld {
+    pub(crate) fn new(world: SimWorld) -> Self {
         Self { world: Mutex::new(world) }
     }
 
-    /// A panic of ours under the lock fails the run; whoever looks at the world after that wants
-    /// to know how far it came.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, World> {
+    /// Ignores poisoning: a panic under the lock fails the run, but the state is still needed to see how far
+    /// it got.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, SimWorld> {
         self.world.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl World {
+impl SimWorld {
     pub(crate) fn new(seed: u64, config: MachineConfig) -> Self {
         Self {
             seed,
@@ -151,10 +150,10 @@ impl World {
             points: Points::new(seed),
             trace: Trace::new(),
             stats: Stats::default(),
-            chores: Chores::default(),
-            sleepless: 0,
-            round: 0,
-            disks_lent: Vec::new(),
+            actions: ExecutorActions::default(),
+            expired_sleeps: 0,
+            heal_count: 0,
+            disks_to_restore: Vec::new(),
             observers: Some(Vec::new()),
             observed: false,
             observations: VecDeque::new(),
@@ -168,25 +167,25 @@ impl World {
         let name: Arc<str> = name.into();
         assert!(self.names.insert(name.clone(), id).is_none(), "two nodes are called {name}");
         // Keyed by the name: adding or removing another node changes nothing for this one.
-        let mut lane = Lane::new(self.seed, &format!("node/{name}"), 0, 0);
+        let mut rng = TimedRng::new(self.seed, &format!("node/{name}"), 0, 0);
         let clocks = &self.config.clock;
         let bound = u64::from(clocks.drift_ppm_max);
-        let drawn = lane.below(2 * bound + 1) as i32 - bound as i32;
-        let uptime = clocks.uptime_ns.draw(&mut lane);
-        let error = lane.below(clocks.wall_error_ns.saturating_mul(2).saturating_add(1)) as i64;
+        let drawn = rng.below(2 * bound + 1) as i32 - bound as i32;
+        let uptime = clocks.uptime_ns.draw(&mut rng);
+        let error = rng.below(clocks.wall_error_ns.saturating_mul(2).saturating_add(1)) as i64;
         let wall = clocks.wall_ns + error - clocks.wall_error_ns as i64;
         let capacity = config.capacity_bytes.unwrap_or(self.config.disk.capacity_bytes);
         self.nodes.push(Node {
             disk: Disk::new(self.seed, &name, capacity),
-            disk_of: id,
+            disk_owner: id,
             name: name.clone(),
             config,
             epoch: 0,
-            life: 0,
+            incarnation: 0,
             up: false,
             powered: true,
             pauses: 0,
-            sleeps: 0,
+            suspensions: 0,
             clock: NodeClock::new(self.now, uptime, config.drift_ppm.unwrap_or(drawn), wall),
             held: Vec::new(),
             cpu_factor: 1,
@@ -194,7 +193,7 @@ impl World {
             polls: 0,
             boot: None,
             halted: None,
-            lane,
+            rng,
         });
         let names: Vec<Arc<str>> = self.nodes.iter().map(|node| node.name.clone()).collect();
         self.network.add_host(&names, &self.config.network);
@@ -212,58 +211,63 @@ impl World {
         &mut self.nodes[node.0 as usize]
     }
 
-    /// Does this handle belong to a process that lives?
-    pub(crate) fn lives(&self, node: NodeId, epoch: u32) -> bool {
+    /// Whether the process with this epoch is still running.
+    pub(crate) fn is_alive(&self, node: NodeId, epoch: u32) -> bool {
         self.node(node).epoch == epoch
     }
 
     pub(crate) fn defer(&mut self, wait: u64, what: Deferred) {
         let key = self.deferred.insert(what);
-        self.queue.push(self.now.saturating_add(wait), Happening::Deferred(key));
+        self.queue.push(self.now.saturating_add(wait), Scheduled::Deferred(key));
     }
 
-    /// Moves time to the next thing that happens, if that is not after `until`, and lets it happen.
+    /// Advances time to the next event and handles it. Returns false if none is due by `until`.
     pub(crate) fn advance(&mut self, until: u64) -> bool {
         if self.queue.next_time().is_none_or(|time| time > until) {
             return false;
         }
         let Some((time, what)) = self.queue.pop() else { return false };
-        assert!(time >= self.now, "time only grows");
+        assert!(time >= self.now, "time went backwards");
         self.now = time;
-        self.stats.happenings += 1;
+        self.stats.events += 1;
         match what {
-            Happening::Timer(key) => self.timer(key),
-            Happening::Deliver { connection, side, arming } => self.deliver(connection, side, arming),
-            Happening::Syn(connection) => self.syn(connection),
-            Happening::SynAck { connection, refused } => self.syn_ack(connection, refused),
-            Happening::ConnectTimeout(connection) => self.connect_timeout(connection),
-            Happening::Reset { connection, side } => self.reset_arrives(connection, side),
-            Happening::Credit { connection, side } => self.credit(connection, side),
-            Happening::Silence { connection, side, suspicion } => self.silence(connection, side, suspicion),
-            Happening::Disk(operation) => self.disk_done(operation),
-            Happening::Deferred(key) => self.deferred_due(key),
+            Scheduled::Timer(key) => self.timer(key),
+            Scheduled::Deliver { connection, side, delivery_id } => {
+                self.deliver(connection, side, delivery_id)
+            }
+            Scheduled::Syn(connection) => self.syn(connection),
+            Scheduled::SynAck { connection, refused } => self.syn_ack(connection, refused),
+            Scheduled::ConnectTimeout(connection) => self.connect_timeout(connection),
+            Scheduled::Reset { connection, side } => self.reset_arrives(connection, side),
+            Scheduled::Credit { connection, side } => self.credit(connection, side),
+            Scheduled::AckTimeout { connection, side, timeout_id } => {
+                self.ack_timeout(connection, side, timeout_id)
+            }
+            Scheduled::Disk(operation) => self.disk_done(operation),
+            Scheduled::Deferred(key) => self.deferred_due(key),
         }
         true
     }
 
     fn timer(&mut self, key: Key) {
-        let Some(timer) = self.timers.get(key) else { return self.queue.passed_stale() };
+        let Some(timer) = self.timers.get(key) else { return self.queue.popped_stale() };
         let clock = &self.nodes[timer.node as usize].clock;
         if clock.local(self.now) < timer.deadline {
-            // The clock slowed down since; the change set the timer anew.
+            // The clock has slowed down, and that change rescheduled the timer.
             return;
         }
         let Some(Timer { node, waker, .. }) = self.timers.remove(key) else { return };
-        self.trace
-            .absorb(Tag::Timer, self.now, Some(NodeId(node)), [u64::from(key.index), 0], || TraceWhat::Timer);
-        self.chores.wake(&mut Some(waker));
+        self.trace.absorb(Tag::Timer, self.now, Some(NodeId(node)), [u64::from(key.index), 0], || {
+            TraceEvent::Timer
+        });
+        self.actions.wake(&mut Some(waker));
     }
 
-    /// A node's clock changed its pace: its timers run out at other moments.
+    /// Reschedules a node's timers after its clock changed.
     pub(crate) fn reset_timers(&mut self, node: NodeId) {
         for (key, deadline) in timers_of(&self.timers, node.0) {
             if let Some(when) = self.node(node).clock.when(self.now, deadline) {
-                self.queue.push(when, Happening::Timer(key));
+                self.queue.push(when, Scheduled::Timer(key));
             }
         }
     }
@@ -272,12 +276,12 @@ impl World {
         let Some(what) = self.deferred.remove(key) else { return };
         match what {
             Deferred::Restart { node, epoch } => {
-                if self.lives(node, epoch) {
+                if self.is_alive(node, epoch) {
                     self.request_boot(node);
                 }
             }
-            Deferred::FaultOver { fault, round } => {
-                if round == self.round {
+            Deferred::FaultOver { fault, heal_count } => {
+                if heal_count == self.heal_count {
                     self.fault_over(&fault);
                 }
             }
@@ -289,41 +293,41 @@ impl World {
         }
     }
 
-    /// The executor is to boot a node that is down.
+    /// Asks the executor to boot a node that is down.
     pub(crate) fn request_boot(&mut self, node: NodeId) {
         if !self.node(node).up && self.node(node).boot.is_some() {
-            self.chores.boots.push(node);
-            self.chores.pending = true;
+            self.actions.boots.push(node);
+            self.actions.pending = true;
         }
     }
 
-    /// Starts a new life of a node; the executor then makes its first task.
-    pub(crate) fn begin_life(&mut self, node: NodeId) -> u32 {
+    /// Marks a node as up and returns its new epoch. The executor then creates the main task.
+    pub(crate) fn begin_incarnation(&mut self, node: NodeId) -> u32 {
         let host = self.node_mut(node);
         assert!(!host.up, "{} is up already", host.name);
         host.up = true;
         host.powered = true;
         host.halted = None;
-        host.life += 1;
+        host.incarnation += 1;
         host.epoch += 1;
-        let (epoch, life) = (host.epoch, host.life);
-        self.tell(Some(node), MachineEvent::Booted { life });
-        self.network_wakes(node);
+        let (epoch, incarnation) = (host.epoch, host.incarnation);
+        self.emit(Some(node), MachineEvent::Booted { incarnation });
+        self.resume_network(node);
         epoch
     }
 
-    /// Ends a node's process: at once for everybody else, while its tasks are dropped as soon as
-    /// the one that may be running now comes back.
-    pub(crate) fn stop(&mut self, node: NodeId, how: Stop) {
-        let power = how == Stop::Power;
+    /// Stops a node's process. The effect is immediate, but its tasks are dropped only after the current
+    /// poll, if any, returns.
+    pub(crate) fn stop(&mut self, node: NodeId, how: StopCause) {
+        let power = how == StopCause::Power;
         let was_up = self.node(node).up;
         let host = self.node_mut(node);
         host.up = false;
         host.epoch += 1;
         host.pauses = 0;
-        host.sleeps = if power { 0 } else { host.sleeps };
-        self.chores.purge = true;
-        self.chores.pending = true;
+        host.suspensions = if power { 0 } else { host.suspensions };
+        self.actions.purge = true;
+        self.actions.pending = true;
         self.stop_operations(node);
         self.node_mut(node).powered &= !power;
         self.stop_sockets(node, power);
@@ -331,58 +335,59 @@ impl World {
         if power {
             let uptime = self.config.clock.uptime_ns;
             let host = self.node_mut(node);
-            let uptime = uptime.draw(host.lane.at(now));
+            let uptime = uptime.draw(host.rng.at(now));
             host.clock.reboot(now, uptime);
             host.disk.crash(now);
         }
         if was_up {
             let event = match how {
-                Stop::Power => MachineEvent::Crashed,
-                Stop::Kill => MachineEvent::Killed,
-                Stop::Halt(reason) => {
+                StopCause::Power => MachineEvent::Crashed,
+                StopCause::Kill => MachineEvent::Killed,
+                StopCause::Halt(reason) => {
                     self.node_mut(node).halted = Some(reason.clone());
                     MachineEvent::Halted { reason }
                 }
             };
-            self.tell(Some(node), event);
+            self.emit(Some(node), event);
         }
     }
 
-    /// Tells the trace and the observers of something that became of a machine.
-    pub(crate) fn tell(&mut self, node: Option<NodeId>, event: MachineEvent) {
+    /// Reports a machine event to the trace and the observers.
+    pub(crate) fn emit(&mut self, node: Option<NodeId>, event: MachineEvent) {
         let details = [text_hash(format_args!("{event:?}")), 0];
-        self.trace.absorb(Tag::Machine, self.now, node, details, || TraceWhat::Machine(format!("{event:?}")));
-        self.observe(node, Seen::Machine(event));
+        self.trace
+            .absorb(Tag::Machine, self.now, node, details, || TraceEvent::Machine(format!("{event:?}")));
+        self.observe(node, Observed::Machine(event));
     }
 
-    /// A fault that waited for its occasion struck.
+    /// Records that a pending fault took effect.
     pub(crate) fn struck(&mut self, node: NodeId, kind: &'static str, what: String) {
         self.stats.struck(kind);
-        self.tell(Some(node), MachineEvent::Struck { kind, what });
+        self.emit(Some(node), MachineEvent::Struck { kind, what });
     }
 
     pub(crate) fn note(&mut self, node: NodeId, event: Event) {
         self.trace.absorb(Tag::Noted, self.now, Some(node), event_details(&event), || {
-            TraceWhat::Noted(event.clone())
+            TraceEvent::Noted(event.clone())
         });
-        self.observe(Some(node), Seen::Logic(event));
+        self.observe(Some(node), Observed::Logic(event));
     }
 
-    fn observe(&mut self, node: Option<NodeId>, seen: Seen) {
+    fn observe(&mut self, node: Option<NodeId>, event: Observed) {
         if self.observed {
-            self.observations.push_back(Observation { time: Instant::from_nanos(self.now), node, seen });
-            self.chores.pending = true;
+            self.observations.push_back(Observation { time: Instant::from_nanos(self.now), node, event });
+            self.actions.pending = true;
         }
     }
 
-    /// Counts an operation of a node, which will take `takes`, and lets the triggers that waited for
-    /// it fire. Gives those that are to fire when it is done; `None` if the node went with it.
-    pub(crate) fn meet(
+    /// Counts an operation and fires or schedules the triggers that match it. Returns the triggers to fire on
+    /// completion, or `None` if a trigger stopped the node.
+    pub(crate) fn on_operation(
         &mut self,
         node: NodeId,
         kind: OperationKind,
         name: &str,
-        takes: u64,
+        latency: u64,
     ) -> Option<Vec<Trigger>> {
         self.node_mut(node).counts.count(kind);
         if self.triggers.is_empty() {
@@ -390,22 +395,22 @@ impl World {
         }
         let epoch = self.node(node).epoch;
         let mut after = Vec::new();
-        for trigger in self.triggers.meet(node, kind, name) {
-            match trigger.moment {
-                Moment::Before => self.fire(trigger),
-                Moment::During => {
+        for trigger in self.triggers.on_operation(node, kind, name) {
+            match trigger.timing {
+                Timing::Before => self.fire(trigger),
+                Timing::During => {
                     let now = self.now;
-                    let wait = self.node_mut(node).lane.at(now).below(takes.max(1));
+                    let wait = self.node_mut(node).rng.at(now).below(latency.max(1));
                     self.defer(wait, Deferred::Fire(trigger));
                 }
-                Moment::After => after.push(trigger),
+                Timing::After => after.push(trigger),
             }
         }
-        self.lives(node, epoch).then_some(after)
+        self.is_alive(node, epoch).then_some(after)
     }
 
-    /// As [`World::meet`], for an operation with another node. It takes as long as its link.
-    pub(crate) fn meet_peer(
+    /// Like [`SimWorld::on_operation`], for a network operation. Uses the link's base latency.
+    pub(crate) fn on_peer_operation(
         &mut self,
         node: NodeId,
         kind: OperationKind,
@@ -416,8 +421,8 @@ impl World {
             return Some(Vec::new());
         }
         let name = self.node(peer).name.clone();
-        let takes = self.network.link(node, peer).base_ns();
-        self.meet(node, kind, &name, takes)
+        let latency = self.network.link(node, peer).base_ns();
+        self.on_operation(node, kind, &name, latency)
     }
 
     pub(crate) fn fire_all(&mut self, triggers: Vec<Trigger>) {
@@ -425,7 +430,7 @@ impl World {
     }
 
     fn fire(&mut self, trigger: Trigger) {
-        self.tell(self.names.get(trigger.node.as_str()).copied(), MachineEvent::Triggered(trigger.clone()));
+        self.emit(self.names.get(trigger.node.as_str()).copied(), MachineEvent::Triggered(trigger.clone()));
         for fault in &trigger.faults {
             self.inject(fault);
         }
@@ -444,7 +449,7 @@ impl World {
     pub(crate) fn take_stats(&mut self) -> Stats {
         let stats = self.stats();
         self.stats = Stats::default();
-        self.points.forget_counts();
+        self.points.reset_counts();
         stats
     }
 }

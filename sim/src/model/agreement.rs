@@ -1,8 +1,7 @@
-//! The model and the system's own `apply`, side by side on long random histories: as long as both
-//! are right they agree on every answer and on the whole tree.
+//! Differential tests of the model against the real `apply` on long random histories. They must agree on
+//! every reply and on the final tree.
 
 use super::{Limits, Model, Tree, TreeEntry};
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
@@ -11,23 +10,24 @@ use mooseng_core::namespace::{
     Name, NewSlice, NewTime, Op, Outcome, Query, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::plant;
+use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, Stamp, WallTime};
 use mooseng_meta::apply::apply;
 use mooseng_meta::command::{Command, CommandKind, Reply};
-use mooseng_meta::group::leases::{Changer, Leases, LeasesConfig};
+use mooseng_meta::group::leases::{ClientChange, Leases, LeasesConfig};
 use mooseng_meta::query::query;
 use mooseng_meta::state::{State, StateConfig};
 use rand_chacha::ChaCha8Rng;
 
 const LINKS_MAX: u32 = 5;
 
-/// The system's own way to carry out operations, one after the other.
+/// The real state machine, driven one operation at a time.
 pub(crate) struct Shard {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) session: SessionId,
     sequence: u64,
-    /// The most extents that a command deletes.
+    /// Max extents deleted per command.
     deleted_max: u32,
 }
 
@@ -38,7 +38,7 @@ impl Shard {
         let Reply::Session { session } =
             shard.apply(CommandKind::OpenSession { nonce: [0; 16], caches: false })
         else {
-            panic!("a session is opened")
+            panic!("cannot open a session")
         };
         shard.session = session;
         shard
@@ -67,13 +67,13 @@ impl Shard {
         }
     }
 
-    /// Nobody has anything open.
+    /// Deletes all orphans, as if no file were open.
     pub(crate) fn collect(&mut self) {
         let orphans = self.state.orphans_from(None).collect();
         assert_eq!(self.apply(CommandKind::Collect { orphans }), Reply::Done);
     }
 
-    /// Everything that can be reached by names.
+    /// Returns the tree reachable from the root.
     fn tree(&self) -> Tree {
         let mut tree = Tree::default();
         let mut left = vec![InodeId::ROOT];
@@ -81,7 +81,7 @@ impl Shard {
             if tree.inodes.iter().any(|attr| attr.inode == id) {
                 continue;
             }
-            tree.inodes.push(self.state.attr(id).expect("names lead to inodes"));
+            tree.inodes.push(self.state.attr(id).expect("every entry has an inode"));
             let listing = Query::ReadDir { directory: id, cookie: 0, limit: 1_000 };
             let Ok(Answer::Entries { entries, .. }) = query(&self.state, &Caller::ROOT, &listing) else {
                 continue;
@@ -98,45 +98,45 @@ impl Shard {
     }
 }
 
-/// Draws operations on the inodes it knows.
-pub(crate) struct Draw {
-    pub(crate) dice: ChaCha8Rng,
+/// Generates random operations on the inodes it has seen.
+pub(crate) struct OpGenerator {
+    pub(crate) rng: ChaCha8Rng,
     pub(crate) ids: Vec<InodeId>,
-    /// Slices that were granted at any time, and what files are made of as far as that was told.
+    /// All slices granted so far. `mapped` holds the extent maps seen in replies.
     pub(crate) slices: Vec<SliceId>,
     pub(crate) mapped: Vec<(InodeId, Vec<FileExtent>)>,
 }
 
-impl Draw {
-    pub(crate) fn new(dice: ChaCha8Rng) -> Self {
-        Self { dice, ids: vec![InodeId::ROOT], slices: Vec::new(), mapped: Vec::new() }
+impl OpGenerator {
+    pub(crate) fn new(rng: ChaCha8Rng) -> Self {
+        Self { rng, ids: vec![InodeId::ROOT], slices: Vec::new(), mapped: Vec::new() }
     }
 
     fn id(&mut self) -> InodeId {
-        // Young ones are more likely to be there still.
+        // Recent inodes are more likely to still exist.
         let recent = self.ids.len().saturating_sub(12);
-        let from = if self.dice.chance(700_000) { recent } else { 0 };
-        if self.dice.chance(200_000) { InodeId::ROOT } else { *self.dice.pick(&self.ids[from..]) }
+        let from = if self.rng.chance(700_000) { recent } else { 0 };
+        if self.rng.chance(200_000) { InodeId::ROOT } else { *self.rng.pick(&self.ids[from..]) }
     }
 
     fn name(&mut self) -> Name {
-        Name::new(self.dice.pick(&["a", "b", "c", "d"]).as_bytes().to_vec()).unwrap()
+        Name::new(self.rng.pick(&["a", "b", "c", "d"]).as_bytes().to_vec()).unwrap()
     }
 
-    /// Mostly root, who gets furthest.
+    /// Usually returns root, whose operations are refused least often.
     pub(crate) fn caller(&mut self) -> Caller {
-        if self.dice.chance(600_000) {
+        if self.rng.chance(600_000) {
             return Caller::ROOT;
         }
-        let (uid, gid) = (self.dice.between(1, 2) as u32, self.dice.below(3) as u32);
-        Caller { uid, gid, groups: self.dice.pick(&[vec![], vec![1], vec![0, 2]]).clone() }
+        let (uid, gid) = (self.rng.between(1, 2) as u32, self.rng.below(3) as u32);
+        Caller { uid, gid, groups: self.rng.pick(&[vec![], vec![1], vec![0, 2]]).clone() }
     }
 
     pub(crate) fn op(&mut self) -> Op {
-        // Most of them let others do something.
-        let mode = self.dice.below(1 << 16) as u16 | *self.dice.pick(&[0, 0o755, 0o777]);
-        let (uid, gid) = (self.dice.below(3) as u32, self.dice.below(3) as u32);
-        match self.dice.below(22) {
+        // Most modes grant access to other users.
+        let mode = self.rng.below(1 << 16) as u16 | *self.rng.pick(&[0, 0o755, 0o777]);
+        let (uid, gid) = (self.rng.below(3) as u32, self.rng.below(3) as u32);
+        match self.rng.below(22) {
             20..=21 => self.xattr_op(),
             14..=19 => self.data_op(),
             0..=2 => Op::Mkdir { parent: self.id(), name: self.name(), mode, uid, gid },
@@ -146,12 +146,12 @@ impl Draw {
             7 => Op::Link { inode: self.id(), parent: self.id(), name: self.name() },
             8 => Op::SetAttr { inode: self.id(), change: self.attributes(mode) },
             9 => {
-                let target = Target::new(self.dice.pick(&["a", "../b"]).as_bytes().to_vec()).unwrap();
+                let target = Target::new(self.rng.pick(&["a", "../b"]).as_bytes().to_vec()).unwrap();
                 Op::Symlink { parent: self.id(), name: self.name(), target, uid, gid }
             }
             10 => {
                 let kinds = [FileKind::Fifo, FileKind::Regular, FileKind::CharDevice, FileKind::Directory];
-                let (kind, rdev) = (*self.dice.pick(&kinds), self.dice.below(3) as u32);
+                let (kind, rdev) = (*self.rng.pick(&kinds), self.rng.below(3) as u32);
                 Op::Mknod { parent: self.id(), name: self.name(), kind, mode, rdev, uid, gid }
             }
             _ => Op::Rename {
@@ -159,7 +159,7 @@ impl Draw {
                 source_name: self.name(),
                 target_parent: self.id(),
                 target_name: self.name(),
-                mode: *self.dice.pick(&[
+                mode: *self.rng.pick(&[
                     RenameMode::Replace,
                     RenameMode::Replace,
                     RenameMode::Keep,
@@ -170,7 +170,7 @@ impl Draw {
     }
 
     fn attributes(&mut self, mode: u16) -> AttrChange {
-        let mut one = |value| self.dice.chance(300_000).then_some(value);
+        let mut one = |value| self.rng.chance(300_000).then_some(value);
         AttrChange {
             mode: one(0).map(|_: u64| mode),
             uid: one(4).map(|uid| uid as u32),
@@ -182,7 +182,7 @@ impl Draw {
         }
     }
 
-    /// What an answer tells that later operations may use.
+    /// Records the inodes and slices in a reply for later operations.
     pub(crate) fn learn(&mut self, op: &Op, outcome: &Outcome) {
         match (op, outcome) {
             (_, Ok(Answer::Attr(attr))) if !self.ids.contains(&attr.inode) => self.ids.push(attr.inode),
@@ -193,7 +193,7 @@ impl Draw {
         }
     }
 
-    /// What an answer tells of a file's data.
+    /// Records the extent map in a reply.
     pub(crate) fn learn_map(&mut self, query: &Query, outcome: &Outcome) {
         if let (Query::Map { inode, .. }, Ok(Answer::Map { extents, .. })) = (query, outcome)
             && !extents.is_empty()
@@ -205,48 +205,44 @@ impl Draw {
     fn file(&mut self) -> InodeId {
         let files: Vec<InodeId> = self.ids.iter().copied().filter(|id| id.kind() == IdKind::File).collect();
         let recent = files.len().saturating_sub(3);
-        if files.is_empty() || self.dice.chance(50_000) {
-            self.id()
-        } else {
-            *self.dice.pick(&files[recent..])
-        }
+        if files.is_empty() || self.rng.chance(50_000) { self.id() } else { *self.rng.pick(&files[recent..]) }
     }
 
     fn xattr_name(&mut self) -> XattrName {
-        XattrName::new(*self.dice.pick(&["user.a", "user.b", "trusted.a", "security.a"])).unwrap()
+        XattrName::new(*self.rng.pick(&["user.a", "user.b", "trusted.a", "security.a"])).unwrap()
     }
 
     fn xattr_op(&mut self) -> Op {
         let (inode, name) = (self.id(), self.xattr_name());
-        if self.dice.chance(300_000) {
+        if self.rng.chance(300_000) {
             return Op::RemoveXattr { inode, name };
         }
-        let mode = *self.dice.pick(&[XattrMode::Set, XattrMode::Create, XattrMode::Replace]);
-        let length = *self.dice.pick(&[0, 3, 65_527, 65_529, 65_536, 65_537]);
+        let mode = *self.rng.pick(&[XattrMode::Set, XattrMode::Create, XattrMode::Replace]);
+        let length = *self.rng.pick(&[0, 3, 65_527, 65_529, 65_536, 65_537]);
         Op::SetXattr { inode, name, value: vec![b'v'; length].into(), mode }
     }
 
     fn data_op(&mut self) -> Op {
         let inode = self.file();
-        match self.dice.below(10) {
-            0..=2 => Op::GrantSlices { inode, count: self.dice.below(4) as u32 },
-            3 => match (self.dice.below(90), self.dice.below(60)) {
+        match self.rng.below(10) {
+            0..=2 => Op::GrantSlices { inode, count: self.rng.below(4) as u32 },
+            3 => match (self.rng.below(90), self.rng.below(60)) {
                 (offset, length) if offset.is_multiple_of(3) => Op::Lengthen { inode, size: offset + length },
                 (offset, length) => Op::Punch { inode, offset, length },
             },
             4 => {
-                let class = *self.dice.pick(&["copies=2", "copies=3,strict", "ec=4+2"]);
+                let class = *self.rng.pick(&["copies=2", "copies=3,strict", "ec=4+2"]);
                 Op::SetClass { inode, class: class.parse().unwrap() }
             }
             5 => Op::AbandonSlices { slices: self.some_slices() },
             9 => {
-                let (source, source_offset) = (self.file(), self.dice.below(60));
-                let (offset, length) = (self.dice.below(90), self.dice.below(40));
+                let (source, source_offset) = (self.file(), self.rng.below(60));
+                let (offset, length) = (self.rng.below(90), self.rng.below(40));
                 Op::CopyRange { source, source_offset, inode, offset, length }
             }
             6 if !self.mapped.is_empty() => {
                 let (inode, replaced) = self.mapped.pop().unwrap();
-                if self.dice.chance(200_000) {
+                if self.rng.chance(200_000) {
                     let (slices, extents) = self.data(replaced[0].offset);
                     return Op::Compact { inode, replaced, slices, extents };
                 }
@@ -255,17 +251,17 @@ impl Draw {
             _ => {
                 let (slices, extents) = self.data(0);
                 let terms = CommitTerms {
-                    version: self.dice.chance(200_000).then(|| self.dice.below(12)),
+                    version: self.rng.chance(200_000).then(|| self.rng.below(12)),
                     delegated_since: 0,
-                    append: self.dice.chance(300_000),
-                    clear_set_id: self.dice.chance(200_000),
+                    append: self.rng.chance(300_000),
+                    clear_set_id: self.rng.chance(200_000),
                 };
-                Op::Commit { inode, slices, extents, mtime: WallTime(self.dice.below(9) as i64), terms }
+                Op::Commit { inode, slices, extents, mtime: WallTime(self.rng.below(9) as i64), terms }
             }
         }
     }
 
-    /// As a worker compacts what it was told of, whatever has changed since.
+    /// Compacts a possibly outdated extent map, as a worker does.
     fn compact(&mut self, inode: InodeId, replaced: Vec<FileExtent>) -> Op {
         let (mut slices, mut extents) = (Vec::new(), Vec::new());
         if let Some(slice) = self.slices.last().copied() {
@@ -283,23 +279,23 @@ impl Draw {
     fn some_slices(&mut self) -> Vec<SliceId> {
         let recent = self.slices.len().saturating_sub(4);
         let recent = self.slices[recent..].to_vec();
-        recent.into_iter().filter(|_| self.dice.chance(400_000)).collect()
+        recent.into_iter().filter(|_| self.rng.chance(400_000)).collect()
     }
 
-    /// New slices and extents of them, now and then such that make no sense.
+    /// Generates new slices and their extents, occasionally invalid ones.
     fn data(&mut self, base: u64) -> (Vec<NewSlice>, Vec<FileExtent>) {
         let (mut slices, mut extents) = (Vec::new(), Vec::new());
         for slice in self.some_slices() {
-            let class: StorageClass = self.dice.pick(&["copies=2", "copies=3"]).parse().unwrap();
+            let class: StorageClass = self.rng.pick(&["copies=2", "copies=3"]).parse().unwrap();
             let server =
-                |part| (part != 2).then_some(ServerId(self.dice.between(1, 40) + 40 * u64::from(part)));
+                |part| (part != 2).then_some(ServerId(self.rng.between(1, 40) + 40 * u64::from(part)));
             let parts: Vec<Option<ServerId>> = (0..class.parts()).map(server).collect();
-            let length = self.dice.below(40) as u32;
+            let length = self.rng.below(40) as u32;
             slices.push(NewSlice::stored(slice, class, length, parts));
-            for _ in 0..self.dice.between(1, 2) {
-                let slice_offset = self.dice.below(5) as u32;
-                let length = self.dice.between(1, u64::from(length.max(1))) as u32;
-                let offset = base + self.dice.below(50);
+            for _ in 0..self.rng.between(1, 2) {
+                let slice_offset = self.rng.below(5) as u32;
+                let length = self.rng.between(1, u64::from(length.max(1))) as u32;
+                let offset = base + self.rng.below(50);
                 extents.push(FileExtent { offset, length, slice, slice_offset });
             }
         }
@@ -307,48 +303,48 @@ impl Draw {
     }
 
     pub(crate) fn query(&mut self) -> Query {
-        match self.dice.below(9) {
+        match self.rng.below(9) {
             8 => Query::Parent { directory: self.id() },
             7 => Query::ListXattr { inode: self.id() },
             6 => Query::GetXattr { inode: self.id(), name: self.xattr_name() },
-            5 => Query::Map { inode: self.file(), offset: self.dice.below(70), length: self.dice.below(90) },
+            5 => Query::Map { inode: self.file(), offset: self.rng.below(70), length: self.rng.below(90) },
             0 => Query::Lookup { parent: self.id(), name: self.name() },
             1 => Query::GetAttr { inode: self.id() },
             2 => Query::ReadLink { inode: self.id() },
-            3 => Query::Access { inode: self.id(), access: Access::new(self.dice.below(8) as u8).unwrap() },
+            3 => Query::Access { inode: self.id(), access: Access::new(self.rng.below(8) as u8).unwrap() },
             _ => {
-                let cookie = if self.dice.chance(500_000) { 0 } else { self.dice.word() };
-                Query::ReadDir { directory: self.id(), cookie, limit: *self.dice.pick(&[0, 1, 2, 9]) }
+                let cookie = if self.rng.chance(500_000) { 0 } else { self.rng.word() };
+                Query::ReadDir { directory: self.id(), cookie, limit: *self.rng.pick(&[0, 1, 2, 9]) }
             }
         }
     }
 }
 
-/// A client reports reads of some inodes that are there, were there, or have changed since.
-fn reads(dice: &mut impl Dice, ids: &[InodeId]) -> Op {
-    let times = (0..dice.between(0, 3)).map(|_| AccessTime {
-        inode: *dice.pick(ids),
-        atime: WallTime(dice.below(9) as i64),
-        seen_version: dice.below(6),
-        seen_atime: WallTime(dice.below(7) as i64),
+/// Generates an access time report. The inodes may have changed or been deleted.
+fn reads(rng: &mut impl Rng, ids: &[InodeId]) -> Op {
+    let times = (0..rng.between(0, 3)).map(|_| AccessTime {
+        inode: *rng.pick(ids),
+        atime: WallTime(rng.below(9) as i64),
+        seen_version: rng.below(6),
+        seen_atime: WallTime(rng.below(7) as i64),
     });
     Op::SetAccessTimes { times: times.collect() }
 }
 
-/// A client commits a few bytes without storing them, or a worker stores all that were committed so, if they are
-/// there still.
-fn inline(dice: &mut impl Dice, draw: &Draw, committed: &mut Vec<(SliceId, u32)>) -> Op {
-    let recent = draw.slices.len().saturating_sub(3);
+/// Generates either an inline commit, or a `StoreInline` for earlier inline slices, which may no longer
+/// exist.
+fn inline(rng: &mut impl Rng, generator: &OpGenerator, committed: &mut Vec<(SliceId, u32)>) -> Op {
+    let recent = generator.slices.len().saturating_sub(3);
     let first = SliceId::from_raw(1).unwrap();
-    let slice = if draw.slices.is_empty() { first } else { *dice.pick(&draw.slices[recent..]) };
+    let slice = if generator.slices.is_empty() { first } else { *rng.pick(&generator.slices[recent..]) };
     let class = StorageClass::default();
     let is_near = |id: &InodeId| id.kind() == IdKind::File && id.slot() == slice.slot();
-    if committed.is_empty() || dice.chance(600_000) {
-        let files: Vec<InodeId> = draw.ids.iter().copied().filter(is_near).collect();
-        let inode = if files.is_empty() { InodeId::ROOT } else { *dice.pick(&files) };
-        let length = dice.between(1, 40) as u32;
-        let bytes = vec![dice.word() as u8; length as usize].into();
-        let extents = vec![FileExtent { offset: dice.below(60), length, slice, slice_offset: 0 }];
+    if committed.is_empty() || rng.chance(600_000) {
+        let files: Vec<InodeId> = generator.ids.iter().copied().filter(is_near).collect();
+        let inode = if files.is_empty() { InodeId::ROOT } else { *rng.pick(&files) };
+        let length = rng.between(1, 40) as u32;
+        let bytes = vec![rng.word() as u8; length as usize].into();
+        let extents = vec![FileExtent { offset: rng.below(60), length, slice, slice_offset: 0 }];
         let slices = vec![NewSlice { inline: bytes, ..NewSlice::stored(slice, class, length, vec![]) }];
         committed.push((slice, length));
         return Op::Commit { inode, slices, extents, mtime: WallTime(7), terms: CommitTerms::default() };
@@ -359,7 +355,7 @@ fn inline(dice: &mut impl Dice, draw: &Draw, committed: &mut Vec<(SliceId, u32)>
         length += bytes;
     }
     // The last of them may not fit.
-    length -= dice.below(2) as u32 * length.min(9);
+    length -= rng.below(2) as u32 * length.min(9);
     let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
     Op::StoreInline { slice: NewSlice::stored(slice, class, length, parts), places }
 }
@@ -368,43 +364,42 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     let mut shard = Shard::new(config);
     let mut model =
         Model::new(Limits { links_max: config.links_max, numbers_max: (1 << 44) - config.first_counter });
-    let mut draw = Draw::new(chance::stream(seed, "agreement", 0, 0));
-    let mut read_dice = chance::stream(seed, "agreement on reads", 0, 0);
-    let mut inline_dice = chance::stream(seed, "agreement on inline slices", 0, 0);
+    let mut generator = OpGenerator::new(random::stream(seed, "agreement", 0, 0));
+    let mut read_rng = random::stream(seed, "agreement on reads", 0, 0);
+    let mut inline_rng = random::stream(seed, "agreement on inline slices", 0, 0);
     let mut committed = Vec::new();
     let mut counts = [0, 0];
     shard.deleted_max = [u32::MAX, 1, 2, 5, 4_096][seed as usize % 5];
     for number in 1..=300 {
-        if draw.dice.chance(100_000) {
+        if generator.rng.chance(100_000) {
             shard.collect();
         }
-        let op = draw.op();
-        let caller = draw.caller();
+        let op = generator.op();
+        let caller = generator.caller();
         let outcome = shard.change(&caller, &op);
         counts[usize::from(outcome.is_err())] += 1;
-        draw.learn(&op, &outcome);
-        let judged = model.carry_out_of(Some(shard.session), &caller, number, &op, Some(&outcome));
-        judged.unwrap_or_else(|why| {
+        generator.learn(&op, &outcome);
+        let checked = model.apply_as(Some(shard.session), &caller, number, &op, Some(&outcome));
+        checked.unwrap_or_else(|why| {
             panic!("seed {seed}, {number}: {op:?} by {caller:?} gave {outcome:?}, not {why}")
         });
-        let op = reads(&mut read_dice, &draw.ids);
+        let op = reads(&mut read_rng, &generator.ids);
         let outcome = shard.change(&Caller::ROOT, &op);
-        let judged = model.carry_out_of(None, &Caller::ROOT, 1_000 + number, &op, Some(&outcome));
-        judged.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
-        let op = inline(&mut inline_dice, &draw, &mut committed);
+        let checked = model.apply_as(None, &Caller::ROOT, 1_000 + number, &op, Some(&outcome));
+        checked.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
+        let op = inline(&mut inline_rng, &generator, &mut committed);
         let outcome = shard.change(&Caller::ROOT, &op);
-        let judged =
-            model.carry_out_of(Some(shard.session), &Caller::ROOT, 2_000 + number, &op, Some(&outcome));
-        judged.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
-        let query_one = draw.query();
-        let caller = draw.caller();
+        let checked = model.apply_as(Some(shard.session), &Caller::ROOT, 2_000 + number, &op, Some(&outcome));
+        checked.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
+        let query_one = generator.query();
+        let caller = generator.caller();
         let outcome = query(&shard.state, &caller, &query_one);
-        draw.learn_map(&query_one, &outcome);
-        let judged = model.answer_as(&caller, &query_one, &outcome);
-        judged
+        generator.learn_map(&query_one, &outcome);
+        let checked = model.check_query_as(&caller, &query_one, &outcome);
+        checked
             .unwrap_or_else(|why| panic!("seed {seed}, {number}: {query_one:?} gave {outcome:?}, not {why}"));
     }
-    // What has no name is not in the tree, and must not have extents either.
+    // The tree omits orphans, so their extents must be deleted first.
     shard.collect();
     let tree = shard.tree();
     assert_eq!(crate::oracle::tree::well_formed(&tree), Ok(()), "seed {seed}");
@@ -426,14 +421,14 @@ fn the_model_and_the_system_agree() {
         let counts = agree(seed, configs[seed as usize % configs.len()]);
         total = [total[0] + counts[0], total[1] + counts[1]];
     }
-    let [carried_out, refused] = total;
-    assert!(carried_out > 2_000 && refused > 2_000, "{total:?}");
+    let [succeeded, refused] = total;
+    assert!(succeeded > 2_000 && refused > 2_000, "{total:?}");
 }
 
-/// Parts of a slice are moved by leaders that know where they are and by leaders that are behind.
+/// Moves the parts of a slice, using both current and stale source locations.
 fn parts_moved(seed: u64) -> Result<(), String> {
     let mut shard = Shard::new(StateConfig::default());
-    let mut dice = chance::stream(seed, "moves", 0, 0);
+    let mut rng = random::stream(seed, "moves", 0, 0);
     let name = Name::new(&b"f"[..]).unwrap();
     let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, uid: 0, gid: 0 };
     let Ok(Answer::Attr(Attr { inode, .. })) = shard.change(&Caller::ROOT, &create) else { panic!("a file") };
@@ -447,12 +442,12 @@ fn parts_moved(seed: u64) -> Result<(), String> {
     let extents = vec![FileExtent { offset: 0, length: 9, slice, slice_offset: 0 }];
     let commit = Op::Commit { inode, slices, extents, mtime: WallTime(0), terms: CommitTerms::default() };
     assert!(shard.change(&Caller::ROOT, &commit).is_ok());
-    let mut behind = places.clone();
+    let mut stale = places.clone();
     for _ in 0..100 {
-        let believed = if dice.chance(500_000) { &places } else { &behind };
-        let index = dice.below(3) as usize;
+        let believed = if rng.chance(500_000) { &places } else { &stale };
+        let index = rng.below(3) as usize;
         let source = believed[index];
-        let target = dice.chance(900_000).then(|| ServerId(dice.between(1, 6)));
+        let target = rng.chance(900_000).then(|| ServerId(rng.between(1, 6)));
         let twice = target.is_some() && places.contains(&target);
         let right = places[index] == source && !twice;
         let moved = CommandKind::MovePart { slice, index: index as u8, source, target };
@@ -462,7 +457,7 @@ fn parts_moved(seed: u64) -> Result<(), String> {
             ));
         }
         if right {
-            behind.clone_from(&places);
+            stale.clone_from(&places);
             places[index] = target;
         }
     }
@@ -471,67 +466,67 @@ fn parts_moved(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn parts_move_only_from_where_they_are() {
+fn move_part_requires_the_current_location() {
     (0..20).for_each(|seed| assert_eq!(parts_moved(seed), Ok(()), "seed {seed}"));
 }
 
 #[test]
-fn a_move_without_a_look_at_where_the_part_is_is_seen() {
+fn planted_move_without_compare_is_detected() {
     plant::activate(Some("move-part-without-compare"));
     let seen = (0..20).filter(|seed| parts_moved(*seed).is_err()).count();
     plant::activate(None);
     assert_eq!(seen, 20);
 }
 
-/// A leader of leases that knows two sessions, the second of them not yet, and a change of the first.
-fn with_leases(look: impl Fn(&mut Leases, &Changer<'_>, &State) -> bool) -> bool {
+/// Runs `check` with a new leader's lease table and a change by session 1. Session 2 has not polled yet.
+fn with_leases(check: impl Fn(&mut Leases, &ClientChange<'_>, &State) -> bool) -> bool {
     let state = State::new(StateConfig::default());
     let mut leases = Leases::new(LeasesConfig::default(), 0);
     leases.lead(1, [SessionId(2)].into_iter(), Instant::ZERO);
-    let name = Name::new(&b"a"[..]).expect("a plain name");
+    let name = Name::new(&b"a"[..]).expect("a valid name");
     let op = Op::Unlink { parent: InodeId::ROOT, name };
-    look(&mut leases, &Changer { session: SessionId(1), op: &op, given_up: 0, dropped: &[] }, &state)
+    check(&mut leases, &ClientChange { session: SessionId(1), op: &op, given_up: 0, dropped: &[] }, &state)
 }
 
 /// Does the second of two changes of one name wait for the first?
-fn wait_for_one_another(leases: &mut Leases, changer: &Changer<'_>, state: &State) -> bool {
+fn changes_are_serialized(leases: &mut Leases, request: &ClientChange<'_>, state: &State) -> bool {
     let later = Instant::ZERO + LeasesConfig::default().lease * 2;
-    let [first, second] = [leases.enter(changer.op), leases.enter(changer.op)];
-    leases.may_go(first, changer, state, later) && !leases.may_go(second, changer, state, later)
+    let [first, second] = [leases.track(request.op), leases.track(request.op)];
+    leases.may_propose(first, request, state, later) && !leases.may_propose(second, request, state, later)
 }
 
-/// Does a change wait until a session that was given an epoch has taken it on?
-fn wait_for_its_word(leases: &mut Leases, changer: &Changer<'_>, state: &State) -> bool {
+/// Does a change wait until a session has confirmed its new epoch?
+fn change_waits_for_epoch(leases: &mut Leases, request: &ClientChange<'_>, state: &State) -> bool {
     leases.poll(SessionId(2), &Poll { epoch: 7, ..Poll::default() }, Instant::ZERO);
-    let change = leases.enter(changer.op);
-    let waits = !leases.may_go(change, changer, state, Instant::ZERO);
+    let change = leases.track(request.op);
+    let waits = !leases.may_propose(change, request, state, Instant::ZERO);
     let epoch = leases.answer(SessionId(2), Instant::ZERO).epoch;
     leases.poll(SessionId(2), &Poll { epoch, ..Poll::default() }, Instant::ZERO);
-    waits && leases.may_go(change, changer, state, Instant::ZERO)
+    waits && leases.may_propose(change, request, state, Instant::ZERO)
 }
 
-/// Is it proposed once, and not again before it is known what becomes of it, that a session holds no leases?
-fn rest_once(leases: &mut Leases, _: &Changer<'_>, _: &State) -> bool {
+/// Does the leader propose only once that a session holds no leases, until it knows the outcome?
+fn idle_is_proposed_once(leases: &mut Leases, _: &ClientChange<'_>, _: &State) -> bool {
     let later = Instant::ZERO + LeasesConfig::default().lease * 2;
-    leases.rest(later, 9) == [SessionId(2)]
-        && leases.rest(later + LeasesConfig::default().lease * 2, 9).is_empty()
+    leases.begin_disable(later, 9) == [SessionId(2)]
+        && leases.begin_disable(later + LeasesConfig::default().lease * 2, 9).is_empty()
 }
 
-/// For the first both changes would have to be under way, and a lease be granted between their ends; for
-/// the second a leader be new, its answer be late, and somebody change just then what its session
-/// reads once more; for the third a session be awake again between two of its rests, each of which waits for
-/// the disk, and somebody change what it has read since: too rare for runs.
+/// Random runs trigger these bugs too rarely. The first needs a lease grant between the completions of two
+/// in-flight changes. The second needs a late reply from a new leader while another client changes what the
+/// session rereads. The third needs a session to become active between two proposals to mark it idle, both
+/// waiting for the disk, and another client to change what it then read.
 #[test]
-fn changes_that_do_not_wait_are_seen() {
-    let in_turn = || with_leases(wait_for_one_another);
-    let at_its_word = || with_leases(wait_for_its_word);
-    let once = || with_leases(rest_once);
-    assert!(in_turn() && at_its_word() && once());
-    plant::activate(Some("change-overtakes-its-name"));
-    let overtaken = !in_turn();
-    plant::activate(Some("session-believed-before-it-confirms"));
-    let believed = !at_its_word();
-    plant::activate(Some("session-rests-twice"));
+fn planted_lease_ordering_bugs_are_detected() {
+    let serialized = || with_leases(changes_are_serialized);
+    let waits_for_epoch = || with_leases(change_waits_for_epoch);
+    let once = || with_leases(idle_is_proposed_once);
+    assert!(serialized() && waits_for_epoch() && once());
+    plant::activate(Some("same-name-changes-reordered"));
+    let overtaken = !serialized();
+    plant::activate(Some("epoch-confirmed-early"));
+    let believed = !waits_for_epoch();
+    plant::activate(Some("caching-disabled-twice"));
     let again = !once();
     plant::activate(None);
     assert!(overtaken && believed && again);

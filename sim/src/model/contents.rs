@@ -1,25 +1,24 @@
-//! What clients wrote to files, and what a read of them may show. Small, slow and obviously right:
-//! it keeps every change of a file's bytes and no file.
+//! Model of file contents: decides which data a read may return. It favors simplicity over speed, and stores
+//! the list of changes instead of the files.
 //!
-//! Every write has bytes of its own, a function of its number and of the offset, so that it can be told
-//! whose bytes a read has brought. Which of several writes a byte is from is not always decided: two
-//! clients write at the same time, a change whose client heard nothing may have taken effect or may
-//! yet. What is decided is this: a change that was acknowledged before a file was opened is seen
-//! through it, and what it replaced for certain is not.
+//! Each write has a unique pattern derived from its id and the offset, so read data identifies its writer.
+//! Several writes may be valid for one byte: clients write concurrently, and a change without a reply may
+//! take effect at any time. The guarantee: a change acknowledged before an open is visible through that
+//! handle, and data that it definitely replaced is not.
 
-use mooseng_core::chance::mix;
 use mooseng_core::id::InodeId;
+use mooseng_core::random::mix;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bytes that may have been copied more often, one copy from the other, are not judged.
+/// Data that may have passed through a longer chain of copies is not checked.
 const COPIES_MAX: usize = 4;
 
-/// Which change of all that were made, from 1.
-pub type Stamp = u64;
+/// Sequence number of a change, starting at 1.
+pub type ChangeId = u64;
 
-/// A place in the order in which everything happened, also of what happened at one instant.
+/// Logical time. Orders all events, including those at the same simulated instant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Moment(u64);
+pub struct Tick(u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
@@ -27,25 +26,25 @@ pub enum Change {
         offset: u64,
         length: u64,
     },
-    /// A write behind the end of the file, wherever that is. Its bytes are those of a write at `base`.
+    /// A write at the end of the file. Uses the pattern of a write at offset `base`.
     Append {
         base: u64,
         length: u64,
     },
-    /// The file is so long from then on.
-    Cut {
+    /// Sets the file size.
+    Truncate {
         size: u64,
     },
-    /// The file is at least so long from then on, and nothing is taken away.
+    /// Grows the file to at least `size`. Never removes data.
     Lengthen {
         size: u64,
     },
-    /// There is nothing in this range, which reads as zeros; the length is as it was.
+    /// Punches a hole, which reads as zeros. The size is unchanged.
     Punch {
         offset: u64,
         length: u64,
     },
-    /// The range has the bytes that another one had while it was copied.
+    /// Copies the data that the source range holds during the call.
     Copy {
         offset: u64,
         length: u64,
@@ -58,8 +57,8 @@ pub enum Change {
 pub struct Origin {
     pub file: InodeId,
     pub offset: u64,
-    /// When the opening began through which they are read.
-    pub opened: Moment,
+    /// When the open of the source handle began.
+    pub opened: Tick,
 }
 
 impl Change {
@@ -71,14 +70,14 @@ impl Change {
         offset <= at && at < offset + length
     }
 
-    /// Does it leave nothing at `at`?
+    /// Does it remove the data at `at`?
     fn clears(self, at: u64) -> bool {
-        self.ends(at) || self.punches(at)
+        self.truncates(at) || self.punches(at)
     }
 
-    /// Does the file end before `at`, or there?
-    fn ends(self, at: u64) -> bool {
-        matches!(self, Change::Cut { size } if size <= at)
+    /// Does it truncate the file to `at` bytes or fewer?
+    fn truncates(self, at: u64) -> bool {
+        matches!(self, Change::Truncate { size } if size <= at)
     }
 
     fn punches(self, at: u64) -> bool {
@@ -90,7 +89,7 @@ impl Change {
         match self {
             Change::Write { offset, length } => offset + length > at,
             Change::Copy { offset, length, .. } => length > 0 && offset + length > at,
-            Change::Cut { size } | Change::Lengthen { size } => size > at,
+            Change::Truncate { size } | Change::Lengthen { size } => size > at,
             Change::Append { .. } | Change::Punch { .. } => false,
         }
     }
@@ -98,39 +97,41 @@ impl Change {
 
 #[derive(Clone, Debug)]
 struct Entry {
-    stamp: Stamp,
+    id: ChangeId,
     client: usize,
-    /// What was open when it was asked for: it answers for what went through it.
+    /// The handle used for the change. Its fsync or close makes the change durable.
     handle: u64,
     change: Change,
-    /// The offset for which the bytes at the beginning of a write were made: an append moves them.
+    /// Pattern offset of the first byte. Differs from the file offset for an append.
     base: u64,
-    /// Of an append that has returned: where the file ended.
+    /// The offset at which an append landed, once it has returned.
     appended_at: Option<u64>,
-    begun: Moment,
-    /// When its caller went on. A write is then taken in, and no more than that.
-    taken: Option<Moment>,
-    /// Since when it is known to be durable and seen by whoever opens the file.
-    kept: Option<Moment>,
+    begun: Tick,
+    /// When the call returned. A write is only buffered at that point.
+    returned: Option<Tick>,
+    /// When the change became known to be durable and visible to later opens.
+    durable_since: Option<Tick>,
 }
 
 impl Entry {
-    /// Has a read to see it? Whoever made it sees it at once, through whatever is open.
-    fn is_due_to(&self, read: &Read<'_>) -> bool {
+    /// A client sees its own changes through any handle. Other clients must reopen the file.
+    fn must_be_visible_to(&self, read: &Read<'_>) -> bool {
         let since = if self.client == read.client { read.began } else { read.opened };
-        self.kept.is_some_and(|kept| kept <= since)
+        self.durable_since.is_some_and(|durable| durable <= since)
     }
 
-    /// Did it take effect before the other one, for certain?
+    /// Did this change definitely take effect before `other`?
     fn precedes(&self, other: &Entry) -> bool {
-        let in_turn = self.client == other.client && self.taken.is_some_and(|taken| taken <= other.begun);
-        self.stamp < other.stamp && self.kept.is_some_and(|kept| in_turn || kept <= other.begun)
+        let program_order =
+            self.client == other.client && self.returned.is_some_and(|returned| returned <= other.begun);
+        self.id < other.id
+            && self.durable_since.is_some_and(|durable| program_order || durable <= other.begun)
     }
 
-    /// What a write put at `at` and behind.
+    /// The data of this write, starting at file offset `at`.
     fn bytes(&self, at: u64, length: usize) -> Vec<u8> {
         let offset = if let Change::Write { offset, .. } = self.change { offset } else { self.base };
-        bytes_of(self.stamp, at - offset + self.base, length)
+        bytes_of(self.id, at - offset + self.base, length)
     }
 }
 
@@ -139,100 +140,100 @@ impl Entry {
 pub struct Read<'a> {
     pub file: InodeId,
     pub client: usize,
-    /// When the opening began through which it went, and when it began itself.
-    pub opened: Moment,
-    pub began: Moment,
-    pub ended: Moment,
+    /// When the open of its handle began.
+    pub opened: Tick,
+    pub began: Tick,
+    pub ended: Tick,
     pub offset: u64,
-    /// So many bytes were asked for; fewer came where the file ended.
+    /// Requested length. `bytes` is shorter only at the end of the file.
     pub wanted: u64,
     pub bytes: &'a [u8],
 }
 
 impl<'a> Read<'a> {
-    /// What it shows of a part of its range.
+    /// The data read in the file range `from..to`.
     fn between(&self, from: u64, to: u64) -> &'a [u8] {
         &self.bytes[(from - self.offset) as usize..(to - self.offset) as usize]
     }
 }
 
-/// What is wrong with a read, if anything is.
+/// The result of checking a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
-    Right,
-    /// Something is shown that an acknowledged change had replaced.
+pub enum ReadVerdict {
+    Valid,
+    /// The read returned data that an acknowledged change had replaced.
     Stale(String),
-    /// Bytes are shown that nobody wrote there.
+    /// The read returned data that was never written at that offset.
     Foreign(String),
 }
 
-/// Every change of every file's bytes.
+/// The history of data changes for every file.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
-    last: Stamp,
-    moments: u64,
+pub struct ContentModel {
+    last: ChangeId,
+    ticks: u64,
     files: BTreeMap<InodeId, Vec<Entry>>,
 }
 
-/// The bytes that a write puts at `offset` and behind.
-pub fn bytes_of(stamp: Stamp, offset: u64, length: usize) -> Vec<u8> {
+/// The pattern of write `id`, starting at `offset`.
+pub fn bytes_of(id: ChangeId, offset: u64, length: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(length + 16);
     let first = offset / 8;
     let words = (offset + length as u64).div_ceil(8) - first;
     for word in first..first + words {
-        bytes.extend_from_slice(&mix(stamp << 40 ^ word).to_le_bytes());
+        bytes.extend_from_slice(&mix(id << 40 ^ word).to_le_bytes());
     }
     bytes.drain(..(offset % 8) as usize);
     bytes.truncate(length);
     bytes
 }
 
-impl Ledger {
-    /// Now: after all that was given before.
-    pub fn moment(&mut self) -> Moment {
-        self.moments += 1;
-        Moment(self.moments)
+impl ContentModel {
+    /// Advances the logical clock and returns the new time.
+    pub fn tick(&mut self) -> Tick {
+        self.ticks += 1;
+        Tick(self.ticks)
     }
 
-    /// A change is asked for.
+    /// Records the start of a change.
     pub fn begin(
         &mut self,
         file: InodeId,
         client: usize,
         handle: u64,
         change: Change,
-        begun: Moment,
-    ) -> Stamp {
+        begun: Tick,
+    ) -> ChangeId {
         self.last += 1;
         let base = match change {
             Change::Write { offset: base, .. } | Change::Append { base, .. } => base,
             _ => 0,
         };
         let entry = Entry {
-            stamp: self.last,
+            id: self.last,
             client,
             handle,
             change,
             base,
             appended_at: None,
             begun,
-            taken: None,
-            kept: None,
+            returned: None,
+            durable_since: None,
         };
         self.files.entry(file).or_default().push(entry);
         self.last
     }
 
-    /// Its caller goes on: a write is taken in.
-    pub fn taken(&mut self, file: InodeId, stamp: Stamp, at: Moment) {
-        if let Some(entry) = self.entry(file, stamp) {
-            entry.taken = Some(at);
+    /// Records that the call returned. A write is now buffered.
+    pub fn returned(&mut self, file: InodeId, id: ChangeId, at: Tick) {
+        if let Some(entry) = self.entry(file, id) {
+            entry.returned = Some(at);
         }
     }
 
-    /// The caller of an append heard where its bytes are.
-    pub fn placed(&mut self, file: InodeId, stamp: Stamp, offset: u64) {
-        if let Some(entry) = self.entry(file, stamp)
+    /// Records the offset at which an append landed.
+    pub fn placed(&mut self, file: InodeId, id: ChangeId, offset: u64) {
+        if let Some(entry) = self.entry(file, id)
             && let Change::Append { length, .. } = entry.change
         {
             entry.change = Change::Write { offset, length };
@@ -240,49 +241,47 @@ impl Ledger {
         }
     }
 
-    /// A cut, a hole or a lengthening was acknowledged.
-    pub fn cut(&mut self, file: InodeId, stamp: Stamp, at: Moment) {
-        if let Some(entry) = self.entry(file, stamp) {
-            (entry.taken, entry.kept) = (Some(at), Some(at));
+    /// Records that a truncate, punch or lengthen was acknowledged.
+    pub fn committed(&mut self, file: InodeId, id: ChangeId, at: Tick) {
+        if let Some(entry) = self.entry(file, id) {
+            (entry.returned, entry.durable_since) = (Some(at), Some(at));
         }
     }
 
-    /// So many bytes were copied, and are committed.
-    pub fn copied(&mut self, file: InodeId, stamp: Stamp, copied: u64, at: Moment) {
-        if let Some(entry) = self.entry(file, stamp)
+    /// Records that `copied` bytes were copied and committed.
+    pub fn copied(&mut self, file: InodeId, id: ChangeId, copied: u64, at: Tick) {
+        if let Some(entry) = self.entry(file, id)
             && let Change::Copy { length, .. } = &mut entry.change
         {
             *length = copied;
         }
-        self.cut(file, stamp, at);
+        self.committed(file, id, at);
     }
 
-    /// An fsync or a close that began at `begun` was acknowledged: what went through the handle before
-    /// is kept.
-    pub fn kept(&mut self, file: InodeId, handle: u64, begun: Moment, at: Moment) {
+    /// Records a successful fsync or close. The handle's writes that returned by `begun` are now durable.
+    pub fn synced(&mut self, file: InodeId, handle: u64, begun: Tick, at: Tick) {
         for entry in self.files.get_mut(&file).into_iter().flatten() {
-            let before = entry.taken.is_some_and(|taken| taken <= begun);
-            if entry.handle == handle && before && entry.kept.is_none() {
-                entry.kept = Some(at);
+            let before = entry.returned.is_some_and(|returned| returned <= begun);
+            if entry.handle == handle && before && entry.durable_since.is_none() {
+                entry.durable_since = Some(at);
             }
         }
     }
 
-    fn entry(&mut self, file: InodeId, stamp: Stamp) -> Option<&mut Entry> {
-        self.files.get_mut(&file)?.iter_mut().find(|entry| entry.stamp == stamp)
+    fn entry(&mut self, file: InodeId, id: ChangeId) -> Option<&mut Entry> {
+        self.files.get_mut(&file)?.iter_mut().find(|entry| entry.id == id)
     }
 
-    /// The files of which something was written.
+    /// The files with at least one recorded change.
     pub fn files(&self) -> impl Iterator<Item = InodeId> + '_ {
         self.files.keys().copied()
     }
 
-    /// Was anything in it acknowledged?
-    pub fn is_promised(&self, file: InodeId) -> bool {
-        self.files.get(&file).is_some_and(|entries| entries.iter().any(|entry| entry.kept.is_some()))
+    pub fn has_durable_change(&self, file: InodeId) -> bool {
+        self.files.get(&file).is_some_and(|entries| entries.iter().any(|entry| entry.durable_since.is_some()))
     }
 
-    /// Longer than the file can be.
+    /// An exclusive upper bound on the file size.
     pub fn length_max(&self, file: InodeId) -> u64 {
         let (mut end, mut appended) = (0, 0);
         for entry in self.files.get(&file).into_iter().flatten() {
@@ -291,7 +290,7 @@ impl Ledger {
                     end = end.max(offset + length);
                 }
                 Change::Append { length, .. } => appended += length,
-                Change::Cut { size } | Change::Lengthen { size } => end = end.max(size),
+                Change::Truncate { size } | Change::Lengthen { size } => end = end.max(size),
                 Change::Punch { .. } => {}
             }
         }
@@ -301,21 +300,24 @@ impl Ledger {
     /// Checks that every durable append began at the end of the file, and so replaced nothing.
     pub fn check_appends(&self, file: InodeId) -> Result<(), String> {
         let all = || self.files.get(&file).into_iter().flatten();
-        let durable = || all().filter(|entry| entry.kept.is_some());
+        let durable = || all().filter(|entry| entry.durable_since.is_some());
         // An append begins below the end of an earlier change only if a truncation came between them.
         let may_be_in_order = |first: &Entry, second: &Entry| {
-            let is_cut =
-                |at| all().any(|cut| cut.change.ends(at) && !cut.precedes(first) && !second.precedes(cut));
+            let is_truncated = |at| {
+                all().any(|truncate| {
+                    truncate.change.truncates(at) && !truncate.precedes(first) && !second.precedes(truncate)
+                })
+            };
             !second.precedes(first)
-                && second.appended_at.is_none_or(|at| !first.change.extends(at) || is_cut(at))
+                && second.appended_at.is_none_or(|at| !first.change.extends(at) || is_truncated(at))
         };
         for append in durable() {
             let Some(at) = append.appended_at else { continue };
-            for other in durable().filter(|other| other.stamp != append.stamp && other.change.extends(at)) {
+            for other in durable().filter(|other| other.id != append.id && other.change.extends(at)) {
                 if !may_be_in_order(other, append) && !may_be_in_order(append, other) {
                     return Err(format!(
                         "appends at the end of the file: change {} at offset {at} conflicts with change {}, {:?}",
-                        append.stamp, other.stamp, other.change
+                        append.id, other.id, other.change
                     ));
                 }
             }
@@ -323,30 +325,42 @@ impl Ledger {
         Ok(())
     }
 
-    pub fn judge(&self, read: &Read<'_>) -> Verdict {
-        let known = self.known(read);
-        for (from, to) in segments(&known, read) {
-            let shown = read.between(from, to);
-            let segment = Segment::new(&known, from, read);
-            let explained = self.explain(&segment, shown, read, &[]);
-            if let Some(place) = segment.unexplained(&explained, shown) {
-                return segment.wrong(place, shown);
+    pub fn check_read(&self, read: &Read<'_>) -> ReadVerdict {
+        let changes = self.changes(read);
+        for (from, to) in segments(&changes, read) {
+            let observed = read.between(from, to);
+            let segment = Segment::new(&changes, from, read);
+            let explained = self.explain(&segment, observed, read, &[]);
+            if let Some(place) = segment.unexplained(&explained, observed) {
+                return segment.diagnose(place, observed);
             }
         }
         let end = read.offset + read.bytes.len() as u64;
-        if (read.bytes.len() as u64) < read.wanted { ends(&known, end, read) } else { Verdict::Right }
+        if (read.bytes.len() as u64) < read.wanted {
+            check_eof(&changes, end, read)
+        } else {
+            ReadVerdict::Valid
+        }
     }
 
-    /// The changes that a read may show.
-    fn known(&self, read: &Read<'_>) -> Vec<&Entry> {
+    /// The changes that may be visible to a read.
+    fn changes(&self, read: &Read<'_>) -> Vec<&Entry> {
         let all = self.files.get(&read.file).into_iter().flatten();
         all.filter(|entry| entry.begun <= read.ended).collect()
     }
 
-    /// Which of these bytes may be there, appends aside? They came through these copies, and no copy twice.
-    fn explain(&self, segment: &Segment<'_>, shown: &[u8], read: &Read<'_>, through: &[Stamp]) -> Vec<bool> {
-        let mut explained = segment.explain(shown);
-        for copy in segment.copies.iter().filter(|copy| !through.contains(&copy.stamp)) {
+    /// Marks the bytes that are valid here, ignoring appends.
+    ///
+    /// `through` lists the copies already followed, so that none is followed twice.
+    fn explain(
+        &self,
+        segment: &Segment<'_>,
+        observed: &[u8],
+        read: &Read<'_>,
+        through: &[ChangeId],
+    ) -> Vec<bool> {
+        let mut explained = segment.explain(observed);
+        for copy in segment.copies.iter().filter(|copy| !through.contains(&copy.id)) {
             if explained.iter().all(|explained| *explained) {
                 break;
             }
@@ -356,134 +370,139 @@ impl Ledger {
                 client: copy.client,
                 opened: origin.opened,
                 began: copy.begun,
-                ended: copy.taken.unwrap_or(read.ended),
+                ended: copy.returned.unwrap_or(read.ended),
                 offset: segment.at - offset + origin.offset,
-                wanted: shown.len() as u64,
-                bytes: shown,
+                wanted: observed.len() as u64,
+                bytes: observed,
             };
-            let copied = self.explain_all(&source, &[through, &[copy.stamp]].concat());
+            let copied = self.explain_all(&source, &[through, &[copy.id]].concat());
             explained.iter_mut().zip(copied).for_each(|(explained, copied)| *explained |= copied);
         }
         explained
     }
 
-    fn explain_all(&self, read: &Read<'_>, through: &[Stamp]) -> Vec<bool> {
-        let known = self.known(read);
+    fn explain_all(&self, read: &Read<'_>, through: &[ChangeId]) -> Vec<bool> {
+        let changes = self.changes(read);
         let explain = |(from, to)| {
-            let (segment, shown) = (Segment::new(&known, from, read), read.between(from, to));
-            // Of such bytes nobody knows enough.
+            let (segment, observed) = (Segment::new(&changes, from, read), read.between(from, to));
+            // The model cannot predict these bytes.
             if through.len() > COPIES_MAX || !segment.appends.is_empty() {
-                return vec![true; shown.len()];
+                return vec![true; observed.len()];
             }
-            self.explain(&segment, shown, read, through)
+            self.explain(&segment, observed, read, through)
         };
-        segments(&known, read).into_iter().flat_map(explain).collect()
+        segments(&changes, read).into_iter().flat_map(explain).collect()
     }
 }
 
-/// The parts of what was read of which every change concerns all or nothing.
-fn segments(known: &[&Entry], read: &Read<'_>) -> Vec<(u64, u64)> {
+/// Splits the read range into segments that each change affects fully or not at all.
+fn segments(changes: &[&Entry], read: &Read<'_>) -> Vec<(u64, u64)> {
     let end = read.offset + read.bytes.len() as u64;
-    let mut borders = BTreeSet::from([read.offset, end]);
-    for entry in known {
+    let mut boundaries = BTreeSet::from([read.offset, end]);
+    for entry in changes {
         let (from, to) = match entry.change {
             Change::Write { offset, length }
             | Change::Punch { offset, length }
             | Change::Copy { offset, length, .. } => (offset, offset + length),
-            Change::Cut { size } | Change::Lengthen { size } => (size, size),
+            Change::Truncate { size } | Change::Lengthen { size } => (size, size),
             Change::Append { .. } => continue,
         };
-        borders.extend([from, to].into_iter().filter(|at| (read.offset..end).contains(at)));
+        boundaries.extend([from, to].into_iter().filter(|at| (read.offset..end).contains(at)));
     }
-    let borders: Vec<u64> = borders.into_iter().collect();
-    borders.windows(2).map(|pair| (pair[0], pair[1])).collect()
+    let boundaries: Vec<u64> = boundaries.into_iter().collect();
+    boundaries.windows(2).map(|pair| (pair[0], pair[1])).collect()
 }
 
-/// May the file end at `at`?
-fn ends(known: &[&Entry], at: u64, read: &Read<'_>) -> Verdict {
-    let longer = || known.iter().filter(|entry| entry.is_due_to(read) && entry.change.extends(at));
-    let cuts = known.iter().filter(|entry| entry.change.ends(at));
-    let still = |cut: &&Entry| !longer().any(|entry| cut.precedes(entry));
+/// Checks that the file may end at `at`.
+fn check_eof(changes: &[&Entry], at: u64, read: &Read<'_>) -> ReadVerdict {
+    let longer = || changes.iter().filter(|entry| entry.must_be_visible_to(read) && entry.change.extends(at));
+    let truncations = changes.iter().filter(|entry| entry.change.truncates(at));
+    let may_be_last = |truncate: &&Entry| !longer().any(|entry| truncate.precedes(entry));
     match longer().next() {
-        Some(entry) if !cuts.copied().any(|cut| still(&cut)) => Verdict::Stale(format!(
-            "the file ends at offset {at}, and change {} of client-{}, acknowledged before, made it longer",
-            entry.stamp,
-            entry.client + 1
-        )),
-        _ => Verdict::Right,
+        Some(entry) if !truncations.copied().any(|truncate| may_be_last(&truncate)) => {
+            ReadVerdict::Stale(format!(
+                "the file ends at offset {at}, but change {} of client-{}, acknowledged before, extended it",
+                entry.id,
+                entry.client + 1
+            ))
+        }
+        _ => ReadVerdict::Valid,
     }
 }
 
-/// A write that may be seen, and by which change it is replaced for certain, if it is.
+/// A write, and the change that definitely replaced it, if any.
 type Candidate<'a> = (&'a Entry, Option<&'a Entry>);
 
-/// A run of bytes of which every change concerns all or nothing.
+/// A byte range that each change affects fully or not at all.
 struct Segment<'a> {
     at: u64,
     writes: Vec<Candidate<'a>>,
-    /// Copies that nothing has replaced for certain.
+    /// Copies that may still be visible.
     copies: Vec<&'a Entry>,
-    /// Appends of which nobody knows where they are.
+    /// Appends whose offset is unknown.
     appends: Vec<&'a Entry>,
-    /// May there be nothing, which reads as zeros? Otherwise who wrote there.
+    /// `Ok` if the range may be a hole. Otherwise the change that wrote there, if any.
     zeros: Result<(), Option<&'a Entry>>,
 }
 
 impl<'a> Segment<'a> {
-    fn new(known: &[&'a Entry], at: u64, read: &Read<'_>) -> Self {
-        let seen = |entry: &&&Entry| entry.is_due_to(read);
-        let replaces: Vec<&Entry> = known
+    fn new(changes: &[&'a Entry], at: u64, read: &Read<'_>) -> Self {
+        let seen = |entry: &&&Entry| entry.must_be_visible_to(read);
+        let replaces: Vec<&Entry> = changes
             .iter()
             .filter(seen)
             .filter(|entry| entry.change.covers(at) || entry.change.clears(at))
             .copied()
             .collect();
-        let covering = known.iter().filter(|entry| entry.change.covers(at)).copied();
+        let covering = changes.iter().filter(|entry| entry.change.covers(at)).copied();
         let replaced = |write: &'a Entry| replaces.iter().find(|by| write.precedes(by)).copied();
-        // The newest is the likeliest.
+        // Try the newest write first: it is the most likely match.
         let mut covering: Vec<_> = covering.map(|write| (write, replaced(write))).collect();
         covering.reverse();
         let (copies, writes): (Vec<_>, Vec<_>) =
             covering.into_iter().partition(|(entry, _)| matches!(entry.change, Change::Copy { .. }));
         let copies = copies.into_iter().filter(|(_, by)| by.is_none()).map(|(copy, _)| copy).collect();
         let over: Vec<&Entry> = replaces.iter().filter(|by| by.change.covers(at)).copied().collect();
-        let cuts: Vec<&Entry> = known.iter().filter(|entry| entry.change.clears(at)).copied().collect();
-        let empty = over.is_empty() || cuts.iter().any(|cut| !over.iter().any(|by| cut.precedes(by)));
-        // The end of a long write may come after a cut that took its beginning away.
-        let torn = |write: &Entry| cuts.iter().any(|cut| !cut.precedes(write) && !write.precedes(cut));
-        // A hole takes bytes away, and no length.
-        let punched = cuts.iter().any(|cut| cut.change.punches(at));
+        let removals: Vec<&Entry> = changes.iter().filter(|entry| entry.change.clears(at)).copied().collect();
+        let empty =
+            over.is_empty() || removals.iter().any(|removal| !over.iter().any(|by| removal.precedes(by)));
+        // The tail of a long write may land after a truncate removed its start.
+        let torn = |write: &Entry| {
+            removals.iter().any(|removal| !removal.precedes(write) && !write.precedes(removal))
+        };
+        // A punch removes data but keeps the size.
+        let punched = removals.iter().any(|removal| removal.change.punches(at));
         let extends =
             |entry: &&Entry| entry.change.extends(at) && (!entry.change.covers(at) || punched || torn(entry));
-        let inside = known.iter().any(extends);
+        let inside = changes.iter().any(extends);
         let zeros = if empty && inside { Ok(()) } else { Err(over.first().copied()) };
-        let appends = known.iter().filter(|entry| matches!(entry.change, Change::Append { .. }));
+        let appends = changes.iter().filter(|entry| matches!(entry.change, Change::Append { .. }));
         Self { at, writes, copies, appends: appends.copied().collect(), zeros }
     }
 
-    /// Which of these bytes may be there, copies and appends aside?
-    fn explain(&self, shown: &[u8]) -> Vec<bool> {
+    /// Marks the bytes that are valid here, ignoring copies and appends.
+    fn explain(&self, observed: &[u8]) -> Vec<bool> {
         let zeros = self.zeros.is_ok();
-        if zeros && shown.iter().all(|byte| *byte == 0) {
-            return vec![true; shown.len()];
+        if zeros && observed.iter().all(|byte| *byte == 0) {
+            return vec![true; observed.len()];
         }
-        let mut explained: Vec<bool> = shown.iter().map(|byte| zeros && *byte == 0).collect();
+        let mut explained: Vec<bool> = observed.iter().map(|byte| zeros && *byte == 0).collect();
         for (write, _) in self.writes.iter().filter(|(_, replaced)| replaced.is_none()) {
-            let bytes = write.bytes(self.at, shown.len());
-            if bytes == shown {
-                return vec![true; shown.len()];
+            let bytes = write.bytes(self.at, observed.len());
+            if bytes == observed {
+                return vec![true; observed.len()];
             }
-            let alike = bytes.iter().zip(shown).map(|(one, other)| one == other);
-            explained.iter_mut().zip(alike).for_each(|(explained, alike)| *explained |= alike);
+            let matching = bytes.iter().zip(observed).map(|(one, other)| one == other);
+            explained.iter_mut().zip(matching).for_each(|(explained, matching)| *explained |= matching);
         }
         explained
     }
 
-    /// The first byte that cannot be there. Appends may be anywhere.
-    fn unexplained(&self, explained: &[bool], shown: &[u8]) -> Option<usize> {
+    /// Returns the index of the first invalid byte. Appends may be anywhere.
+    fn unexplained(&self, explained: &[bool], observed: &[u8]) -> Option<usize> {
         let mut place = 0;
-        while place < shown.len() {
-            let run = if explained[place] { 1 } else { self.appended(&shown[place..]) };
+        while place < observed.len() {
+            let run = if explained[place] { 1 } else { self.appended(&observed[place..]) };
             if run == 0 {
                 return Some(place);
             }
@@ -492,16 +511,17 @@ impl<'a> Segment<'a> {
         None
     }
 
-    /// How many of these bytes are from an append that may be here.
-    fn appended(&self, shown: &[u8]) -> usize {
-        /// So many bytes are not alike by chance.
-        const SURE: usize = 8;
-        let alike = |bytes: &[u8]| bytes.iter().zip(shown).take_while(|(one, other)| one == other).count();
+    /// Length of the longest prefix that matches an append with an unknown offset.
+    fn appended(&self, observed: &[u8]) -> usize {
+        /// A match of this length is not a coincidence.
+        const MATCH_BYTES_MIN: usize = 8;
+        let matching =
+            |bytes: &[u8]| bytes.iter().zip(observed).take_while(|(one, other)| one == other).count();
         let run = |entry: &&Entry| {
             let Change::Append { base, length } = entry.change else { return 0 };
             let bytes = entry.bytes(base, length as usize);
-            let runs = (0..bytes.len()).map(|from| (alike(&bytes[from..]), bytes.len() - from));
-            runs.filter(|(run, rest)| *run >= SURE.min(*rest).min(shown.len()))
+            let runs = (0..bytes.len()).map(|from| (matching(&bytes[from..]), bytes.len() - from));
+            runs.filter(|(run, rest)| *run >= MATCH_BYTES_MIN.min(*rest).min(observed.len()))
                 .map(|(run, _)| run)
                 .max()
                 .unwrap_or(0)
@@ -509,23 +529,24 @@ impl<'a> Segment<'a> {
         self.appends.iter().map(run).max().unwrap_or(0)
     }
 
-    fn wrong(&self, place: usize, shown: &[u8]) -> Verdict {
+    fn diagnose(&self, place: usize, observed: &[u8]) -> ReadVerdict {
         let at = self.at + place as u64;
-        let old = self.writes.iter().find(|(write, _)| write.bytes(at, 1) == shown[place..=place]).copied();
-        let run = &shown[place..shown.len().min(place + 8)];
+        let old =
+            self.writes.iter().find(|(write, _)| write.bytes(at, 1) == observed[place..=place]).copied();
+        let run = &observed[place..observed.len().min(place + 8)];
         match (old, self.zeros) {
-            (Some((write, Some(by))), _) => Verdict::Stale(format!(
-                "at offset {at} is what change {} wrote, and change {} of client-{}, acknowledged before, replaced it",
-                write.stamp,
-                by.stamp,
+            (Some((write, Some(by))), _) => ReadVerdict::Stale(format!(
+                "offset {at} holds data of change {}, but change {} of client-{}, acknowledged before, replaced it",
+                write.id,
+                by.id,
                 by.client + 1
             )),
-            (_, Err(Some(by))) if run.iter().all(|byte| *byte == 0) => Verdict::Stale(format!(
-                "at offset {at} are zeros, and change {} of client-{}, acknowledged before, wrote there",
-                by.stamp,
+            (_, Err(Some(by))) if run.iter().all(|byte| *byte == 0) => ReadVerdict::Stale(format!(
+                "offset {at} holds zeros, but change {} of client-{}, acknowledged before, wrote there",
+                by.id,
                 by.client + 1
             )),
-            _ => Verdict::Foreign(format!("at offset {at} is {run:02x?}, which nobody wrote there")),
+            _ => ReadVerdict::Foreign(format!("data at offset {at} is {run:02x?}, never written there")),
         }
     }
 }

@@ -1,19 +1,18 @@
-//! What files are made of, as the model keeps it: every change of a file's bytes is a layer over
-//! those before, a hole no less than a run of a slice. What a byte is, the topmost layer says that
-//! reaches over it. Nothing is ever cut.
+//! Model of extent maps. Each change adds a layer, either a slice range or a hole. The topmost layer that
+//! covers a byte defines it. Layers are never split.
 
-use super::{Expected, Maker, Model, Tree};
+use super::{Expected, Model, NodeKey, Tree};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Attr, FileExtent, FileKind, InlinePlace, NewSlice, Op, Refusal, SliceInfo};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An offset in a file is a signed number to applications.
+/// Applications use signed file offsets.
 const SIZE_MAX: u64 = i64::MAX as u64;
-/// The most slices of one request to grant or give back.
+/// Max slices granted or abandoned per request.
 const GRANT_MAX: u64 = 256;
-/// The most inodes of one report of what was read.
+/// Max inodes per access time report.
 const READS_MAX: usize = 256;
 
 /// A change of a file's bytes from `from` up to `to`.
@@ -21,11 +20,11 @@ const READS_MAX: usize = 256;
 pub(super) struct Layer {
     from: u64,
     to: u64,
-    /// Where in which slice it begins; `None` is a hole.
-    what: Option<(SliceId, u64)>,
+    /// The slice and the offset in it, or `None` for a hole.
+    source: Option<(SliceId, u64)>,
 }
 
-/// How a slice was committed. Without parts it is inline, and has the checksum of its bytes.
+/// A committed slice. An inline slice has no parts, and `inline` is the checksum of its data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Stored {
     class: u32,
@@ -41,25 +40,25 @@ impl Stored {
     }
 }
 
-/// What became of a slice that somebody was told they have.
+/// The state of a granted slice.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Slice {
     Pending(SessionId),
-    GivenBack,
+    Abandoned,
     Committed(Stored),
-    /// The same, or still pending: nobody heard whether the file without a name that it was committed to
-    /// was still there.
-    Doubtful(SessionId, Stored),
+    /// Committed or still pending: the commit got no reply, and its target was an orphan that may have been
+    /// deleted.
+    Uncertain(SessionId, Stored),
 }
 
-/// Every slice that an answer has shown.
+/// All slices seen in replies.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Slices(BTreeMap<SliceId, Slice>);
 
-/// A run of bytes, and where in which slice they are.
+/// File start, file end, slice, and offset in the slice.
 type Run = (u64, u64, SliceId, u64);
 
-/// Runs that follow one another in file and slice alike are one.
+/// Merges runs that are contiguous in both the file and the slice.
 fn joined(runs: impl IntoIterator<Item = Run>) -> Vec<Run> {
     let mut joined: Vec<Run> = Vec::new();
     for (from, to, slice, start) in runs {
@@ -85,13 +84,14 @@ fn runs_of(extents: &[FileExtent]) -> Vec<Run> {
 }
 
 fn topmost(layers: &[Layer], from: u64, to: u64) -> Vec<Run> {
-    let borders = layers.iter().flat_map(|layer| [layer.from, layer.to]);
-    let mut borders: Vec<u64> = borders.filter(|at| (from..to).contains(at)).chain([from, to]).collect();
-    borders.sort_unstable();
-    borders.dedup();
-    joined(borders.windows(2).filter_map(|pair| {
+    let boundaries = layers.iter().flat_map(|layer| [layer.from, layer.to]);
+    let mut boundaries: Vec<u64> =
+        boundaries.filter(|at| (from..to).contains(at)).chain([from, to]).collect();
+    boundaries.sort_unstable();
+    boundaries.dedup();
+    joined(boundaries.windows(2).filter_map(|pair| {
         let top = layers.iter().rev().find(|layer| layer.from <= pair[0] && pair[1] <= layer.to)?;
-        let (slice, start) = top.what?;
+        let (slice, start) = top.source?;
         Some((pair[0], pair[1], slice, start + (pair[0] - top.from)))
     }))
 }
@@ -99,40 +99,40 @@ fn topmost(layers: &[Layer], from: u64, to: u64) -> Vec<Run> {
 impl Model {
     /// Every reason to refuse an operation on the data of a file.
     pub(super) fn data_refusals(&self, session: Option<SessionId>, operation: &Op) -> Vec<Refusal> {
-        let sensible = |sensible: bool| if sensible { vec![] } else { vec![Refusal::Invalid] };
+        let require = |valid: bool| if valid { vec![] } else { vec![Refusal::Invalid] };
         match operation {
             Op::GrantSlices { inode, count } => {
-                let mut reasons = self.at_file(*inode);
-                reasons.extend(sensible((1..=GRANT_MAX).contains(&u64::from(*count))));
+                let mut reasons = self.file_refusals(*inode);
+                reasons.extend(require((1..=GRANT_MAX).contains(&u64::from(*count))));
                 reasons
             }
             Op::AbandonSlices { slices } => {
                 let one_slot = slices.windows(2).all(|pair| pair[0].slot() == pair[1].slot());
                 let count = slices.len() as u64;
-                let mut reasons = sensible(one_slot && (1..=GRANT_MAX).contains(&count));
+                let mut reasons = require(one_slot && (1..=GRANT_MAX).contains(&count));
                 reasons.extend(self.not_pending(session, slices.iter().copied()));
                 reasons
             }
             Op::Commit { inode, slices, extents, terms, .. } => {
-                let mut reasons = self.at_file(*inode);
+                let mut reasons = self.file_refusals(*inode);
                 let fits = !terms.append || self.may_append(*inode, extents);
-                reasons.extend(sensible(is_sensible(*inode, slices, extents) && fits));
-                let node = self.find(*inode).map(|node| &self.nodes[&node].shown);
-                let other = |version| node.is_some_and(|shown| shown.is_other_version(version));
+                reasons.extend(require(is_valid_commit(*inode, slices, extents) && fits));
+                let node = self.find(*inode).map(|node| &self.nodes[&node].observed);
+                let other = |version| node.is_some_and(|observed| observed.is_other_version(version));
                 reasons.extend(terms.version.is_some_and(other).then_some(Refusal::Conflict));
                 reasons.extend(self.not_pending(session, slices.iter().map(|info| info.slice)));
                 reasons.extend(too_few_parts(slices));
                 reasons
             }
             Op::Compact { inode, replaced, slices, extents } => {
-                let mut reasons = self.at_file(*inode);
-                let old = replaced.iter().all(is_possible) && replaced.len() <= 1_024;
+                let mut reasons = self.file_refusals(*inode);
+                let old = replaced.iter().all(is_valid_extent) && replaced.len() <= 1_024;
                 let same = old
                     && !slices.iter().any(|info| info.parts.is_empty())
                     && is_in_order(replaced)
                     && is_in_order(extents)
-                    && lie_in_one_place(replaced, extents);
-                reasons.extend(sensible(is_sensible(*inode, slices, extents) && same));
+                    && cover_same_bytes(replaced, extents);
+                reasons.extend(require(is_valid_commit(*inode, slices, extents) && same));
                 reasons.extend(self.not_pending(session, slices.iter().map(|info| info.slice)));
                 reasons.extend(too_few_parts(slices));
                 reasons
@@ -140,20 +140,21 @@ impl Model {
             Op::StoreInline { slice, places } => {
                 let one_slot = places.iter().all(|place| place.inline.slot() == slice.slice.slot());
                 let few = (1..=1_024).contains(&places.len());
-                let mut reasons = sensible(one_slot && few && !slice.parts.is_empty() && is_slice(slice));
+                let mut reasons =
+                    require(one_slot && few && !slice.parts.is_empty() && is_valid_slice(slice));
                 reasons.extend(self.not_pending(session, [slice.slice].into_iter()));
                 reasons.extend(too_few_parts(std::slice::from_ref(slice)));
                 reasons
             }
             Op::Punch { inode, offset, length } => {
-                let mut reasons = self.at_file(*inode);
+                let mut reasons = self.file_refusals(*inode);
                 let end = offset.checked_add(*length);
-                reasons.extend(sensible(*length > 0 && end.is_some_and(|end| end <= SIZE_MAX)));
+                reasons.extend(require(*length > 0 && end.is_some_and(|end| end <= SIZE_MAX)));
                 reasons
             }
             Op::Lengthen { inode, size } => {
-                let mut reasons = self.at_file(*inode);
-                reasons.extend(sensible(*size <= SIZE_MAX));
+                let mut reasons = self.file_refusals(*inode);
+                reasons.extend(require(*size <= SIZE_MAX));
                 reasons
             }
             Op::CopyRange { .. } => self.copy_refusals(operation),
@@ -162,9 +163,9 @@ impl Model {
                 Some(FileKind::Regular | FileKind::Directory) => vec![],
                 Some(_) => vec![Refusal::Invalid],
             },
-            Op::Lock { inode, .. } | Op::Unlock { inode, .. } => self.at_file(*inode),
-            Op::SetAccessTimes { times } => sensible((1..=READS_MAX).contains(&times.len())),
-            _ => unreachable!("{operation:?} is not about data"),
+            Op::Lock { inode, .. } | Op::Unlock { inode, .. } => self.file_refusals(*inode),
+            Op::SetAccessTimes { times } => require((1..=READS_MAX).contains(&times.len())),
+            _ => unreachable!("{operation:?} is not a data operation"),
         }
     }
 
@@ -172,7 +173,7 @@ impl Model {
         let Op::CopyRange { source, source_offset, inode, offset, length } = *operation else {
             return vec![];
         };
-        let mut reasons = [self.at_file(inode), self.at_file(source)].concat();
+        let mut reasons = [self.file_refusals(inode), self.file_refusals(source)].concat();
         let ends = [source_offset, offset].map(|from| from.checked_add(length));
         let overlap = source == inode && source_offset.abs_diff(offset) < length;
         if length == 0 || overlap || !ends.iter().all(|end| end.is_some_and(|end| end <= SIZE_MAX)) {
@@ -180,7 +181,7 @@ impl Model {
         }
         let Some(from) = self.find(source) else { return reasons };
         if self.is_orphan(from) {
-            // Perhaps it is gone.
+            // The orphan may already be deleted.
             reasons.extend([Refusal::Unsupported, Refusal::Stale]);
         }
         let end = source_offset.saturating_add(length);
@@ -200,7 +201,7 @@ impl Model {
         reasons
     }
 
-    /// Is a slice stored as it would be now, were it written to a file of this class?
+    /// Does the slice have the layout that a new write to a file of this class would get?
     fn is_stored_as(&self, slice: SliceId, class: StorageClass) -> bool {
         let Some(Slice::Committed(stored)) = self.slices.0.get(&slice) else { return false };
         // An inline one has not been stored yet.
@@ -209,7 +210,7 @@ impl Model {
         asked.to_raw() & 0xffff == stored.class & 0xffff
     }
 
-    pub(super) fn at_file(&self, inode: InodeId) -> Vec<Refusal> {
+    pub(super) fn file_refusals(&self, inode: InodeId) -> Vec<Refusal> {
         match self.find(inode).map(|node| self.nodes[&node].kind) {
             None => vec![Refusal::Stale],
             Some(FileKind::Regular) => vec![],
@@ -224,64 +225,66 @@ impl Model {
         slices: impl Iterator<Item = SliceId>,
     ) -> Option<Refusal> {
         let pending = |slice| match self.slices.0.get(&slice) {
-            Some(Slice::Pending(of) | Slice::Doubtful(of, _)) => session.is_none_or(|session| session == *of),
+            Some(Slice::Pending(of) | Slice::Uncertain(of, _)) => {
+                session.is_none_or(|session| session == *of)
+            }
             _ => false,
         };
         let mut slices = slices;
         slices.any(|slice| !pending(slice)).then_some(Refusal::NotPending)
     }
 
-    /// A commit to a file without a name was carried out, unless that was gone: nobody heard which.
-    pub(super) fn doubt_slices(&mut self, operation: &Op, pending: &Slices) {
+    /// Handles a commit to an orphan that got no reply. It took effect only if the orphan still existed.
+    pub(super) fn mark_slices_uncertain(&mut self, operation: &Op, pending: &Slices) {
         let (Op::Commit { slices, .. } | Op::Compact { slices, .. }) = operation else { return };
         for NewSlice { slice, .. } in slices {
             let before = pending.0.get(slice).copied();
             if let (Some(Slice::Pending(of)), Some(now)) = (before, self.slices.0.get_mut(slice))
                 && let Slice::Committed(stored) = *now
             {
-                *now = Slice::Doubtful(of, stored);
+                *now = Slice::Uncertain(of, stored);
             }
         }
     }
 
-    /// Is this refused as if slices were committed of which nobody knows whether they are?
+    /// Does the operation use a slice that may already be committed?
     pub(super) fn may_be_committed(&self, operation: &Op) -> bool {
-        let is_doubtful = |slice: &SliceId| matches!(self.slices.0.get(slice), Some(Slice::Doubtful(..)));
+        let is_uncertain = |slice: &SliceId| matches!(self.slices.0.get(slice), Some(Slice::Uncertain(..)));
         match operation {
-            Op::AbandonSlices { slices } => slices.iter().any(is_doubtful),
+            Op::AbandonSlices { slices } => slices.iter().any(is_uncertain),
             Op::Commit { slices, .. } | Op::Compact { slices, .. } => {
-                slices.iter().any(|info| is_doubtful(&info.slice))
+                slices.iter().any(|info| is_uncertain(&info.slice))
             }
-            Op::StoreInline { slice, .. } => is_doubtful(&slice.slice),
+            Op::StoreInline { slice, .. } => is_uncertain(&slice.slice),
             _ => false,
         }
     }
 
-    /// Carries out what nothing forbids. Gives the inode that the answer has to show.
-    pub(super) fn change_data(&mut self, operation: &Op) -> Option<Maker> {
+    /// Applies a valid data operation. Returns the inode whose attributes the reply must contain.
+    pub(super) fn change_data(&mut self, operation: &Op) -> Option<NodeKey> {
         match operation {
             Op::GrantSlices { .. } => None,
             Op::AbandonSlices { slices } => {
-                self.slices.0.extend(slices.iter().map(|slice| (*slice, Slice::GivenBack)));
+                self.slices.0.extend(slices.iter().map(|slice| (*slice, Slice::Abandoned)));
                 None
             }
             Op::Commit { inode, slices, extents, mtime, terms } => {
                 let size = self.nodes[&self.live(*inode)].size;
                 let base = extents.first().map_or(0, |first| first.offset);
                 let distance = if terms.append { size.wrapping_sub(base) } else { 0 };
-                let node = self.lay(*inode, slices, extents, distance);
+                let node = self.add_extents(*inode, slices, extents, distance);
                 let ends = extents.iter().map(|extent| run_of(extent).1.wrapping_add(distance));
                 let end = ends.max().unwrap_or(0);
                 let held = self.node(node);
                 held.size = held.size.max(end);
-                held.shown.attributes_change();
-                held.shown.mtime = Some(*mtime);
+                held.observed.attributes_change();
+                held.observed.mtime = Some(*mtime);
                 Some(node)
             }
             Op::Compact { inode, replaced, slices, extents } => {
                 let node = self.live(*inode);
                 self.commit_slices(slices);
-                // What is there before any of it moves.
+                // Find the unchanged ranges before moving any of them.
                 let moves: Vec<Run> = replaced
                     .iter()
                     .map(run_of)
@@ -304,14 +307,14 @@ impl Model {
             Op::Punch { inode, offset, length } => {
                 let node = self.live(*inode);
                 self.cover(node, *offset, offset + length, None);
-                self.node(node).shown.content_changes();
+                self.node(node).observed.content_changes();
                 Some(node)
             }
             Op::Lengthen { inode, size } => {
                 let node = self.live(*inode);
                 if !self.is_long_enough(operation) {
                     self.node(node).size = *size;
-                    self.node(node).shown.content_changes();
+                    self.node(node).observed.content_changes();
                 }
                 Some(node)
             }
@@ -321,19 +324,19 @@ impl Model {
             Op::SetClass { inode, class } => {
                 let node = self.live(*inode);
                 self.node(node).class = *class;
-                self.node(node).shown.attributes_may_change();
+                self.node(node).observed.attributes_may_change();
                 Some(node)
             }
             Op::SetAccessTimes { times } => {
-                self.were_read(times);
+                self.record_reads(times);
                 None
             }
-            _ => unreachable!("{operation:?} is not about data"),
+            _ => unreachable!("{operation:?} is not a data operation"),
         }
     }
 
-    /// Whatever shows inline slices shows the same bytes of another one from now on. The answer shows no file.
-    fn store_inline(&mut self, target: &NewSlice, places: &[InlinePlace]) -> Option<Maker> {
+    /// Redirects references to inline slices into `target`. The reply contains no attributes.
+    fn store_inline(&mut self, target: &NewSlice, places: &[InlinePlace]) -> Option<NodeKey> {
         self.commit_slices(std::slice::from_ref(target));
         places.iter().for_each(|place| self.store_one_inline(*place, target));
         None
@@ -341,13 +344,13 @@ impl Model {
 
     fn store_one_inline(&mut self, InlinePlace { inline, offset }: InlinePlace, target: &NewSlice) {
         let known = self.slices.0.get(&inline).copied();
-        let Some(Slice::Committed(stored) | Slice::Doubtful(_, stored)) = known else { return };
+        let Some(Slice::Committed(stored) | Slice::Uncertain(_, stored)) = known else { return };
         let end = u64::from(offset) + u64::from(stored.length);
         if stored.parts > 0 || end > u64::from(target.length) {
             return;
         }
         for layer in self.nodes.values_mut().flat_map(|node| &mut node.layers) {
-            if let Some((slice, at)) = &mut layer.what
+            if let Some((slice, at)) = &mut layer.source
                 && *slice == inline
             {
                 (*slice, *at) = (target.slice, *at + u64::from(offset));
@@ -355,13 +358,13 @@ impl Model {
         }
     }
 
-    /// What the source is made of, the target is made of, too; where there is nothing, there is nothing.
+    /// Copies the source's extents and holes to the target.
     fn copy_range(
         &mut self,
         (source, from): (InodeId, u64),
         (inode, offset): (InodeId, u64),
         length: u64,
-    ) -> Maker {
+    ) -> NodeKey {
         let (source, node) = (self.live(source), self.live(inode));
         let runs = topmost(&self.nodes[&source].layers, from, from + length);
         self.cover(node, offset, offset + length, None);
@@ -371,16 +374,16 @@ impl Model {
         }
         let held = self.node(node);
         held.size = held.size.max(offset + length);
-        held.shown.content_changes();
+        held.observed.content_changes();
         node
     }
 
-    /// Is this to lengthen a file that is as long already? Then it stays as it is.
+    /// Is this a `Lengthen` of a file that is already long enough, and thus a no-op?
     pub(super) fn is_long_enough(&self, operation: &Op) -> bool {
         matches!(operation, Op::Lengthen { inode, size } if self.nodes[&self.live(*inode)].size >= *size)
     }
 
-    /// May appended extents be moved to the end of the file? The first of them is the lowest.
+    /// Can the extents be shifted to the end of the file? The first must have the lowest offset.
     fn may_append(&self, inode: InodeId, extents: &[FileExtent]) -> bool {
         let Some(first) = extents.first() else { return false };
         let size = self.find(inode).map_or(0, |node| self.nodes[&node].size);
@@ -389,15 +392,21 @@ impl Model {
         in_order && size.checked_add(end - first.offset).is_some_and(|end| end <= SIZE_MAX)
     }
 
-    /// Is this a commit on a condition of which nobody knows whether it holds?
+    /// Is this a conditional commit whose version may not match?
     pub(super) fn may_conflict(&self, operation: &Op) -> bool {
         let Op::Commit { inode, terms, .. } = operation else { return false };
-        let shown = self.find(*inode).map(|node| &self.nodes[&node].shown);
-        terms.version.is_some_and(|version| shown.is_some_and(|shown| !shown.is_version(version)))
+        let observed = self.find(*inode).map(|node| &self.nodes[&node].observed);
+        terms.version.is_some_and(|version| observed.is_some_and(|observed| !observed.is_version(version)))
     }
 
-    /// Every extent lies `distance` farther than it says.
-    fn lay(&mut self, inode: InodeId, slices: &[NewSlice], extents: &[FileExtent], distance: u64) -> Maker {
+    /// Commits the slices and adds the extents, shifted by `distance`.
+    fn add_extents(
+        &mut self,
+        inode: InodeId,
+        slices: &[NewSlice],
+        extents: &[FileExtent],
+        distance: u64,
+    ) -> NodeKey {
         let node = self.live(inode);
         self.commit_slices(slices);
         for (from, to, slice, start) in extents.iter().map(run_of) {
@@ -411,28 +420,28 @@ impl Model {
         self.slices.0.extend(slices.iter().map(|info| (info.slice, Slice::Committed(Stored::of(info)))));
     }
 
-    /// A file's bytes behind its end are gone.
-    pub(super) fn cut_off(&mut self, node: Maker, size: u64) {
+    /// Removes the data from `size` onward.
+    pub(super) fn truncate(&mut self, node: NodeKey, size: u64) {
         self.cover(node, size, u64::MAX, None);
     }
 
-    fn cover(&mut self, node: Maker, from: u64, to: u64, what: Option<(SliceId, u64)>) {
+    fn cover(&mut self, node: NodeKey, from: u64, to: u64, source: Option<(SliceId, u64)>) {
         let layers = &mut self.node(node).layers;
         layers.retain(|layer| layer.from < from || layer.to > to);
-        // A hole over nothing tells nothing.
-        if what.is_some() || !layers.is_empty() {
-            layers.push(Layer { from, to, what });
+        // A file without layers is already one hole.
+        if source.is_some() || !layers.is_empty() {
+            layers.push(Layer { from, to, source });
         }
     }
 
-    /// Slices were granted to a session, as an answer tells.
-    pub(super) fn show_granted(
+    /// Checks and records the slices that a reply granted to a session.
+    pub(super) fn observe_granted(
         &mut self,
         session: Option<SessionId>,
         inode: InodeId,
         (first, count): (SliceId, u32),
     ) -> Result<(), Expected> {
-        let wrong = |what: String| Err(Expected::Shown(what));
+        let wrong = |what: String| Err(Expected::Reply(what));
         let Some(session) = session else { return Ok(()) };
         for slice in (0..u64::from(count)).map(|ahead| first.plus(ahead)) {
             let Some(slice) = slice.filter(|slice| slice.slot() == inode.slot()) else {
@@ -445,49 +454,49 @@ impl Model {
         Ok(())
     }
 
-    /// An answer says that a range of a file is made of this.
-    pub(super) fn show_map(
+    /// Checks the extent map in a reply.
+    pub(super) fn observe_map(
         &mut self,
         (inode, offset, length): (InodeId, u64, u64),
         attr: &Attr,
         (extents, infos, end): (&[FileExtent], &[SliceInfo], u64),
     ) -> Result<(), Expected> {
         let node = self.live(inode);
-        self.show(node, attr)?;
-        let wrong = |what: String| Err(Expected::Shown(what));
+        self.observe(node, attr)?;
+        let wrong = |what: String| Err(Expected::Reply(what));
         let asked = offset.saturating_add(length);
         if end > asked || (end <= offset && asked > offset) {
-            return wrong(format!("a map up to somewhere in {offset}..{asked}, not {end}"));
+            return wrong(format!("a map that ends within {offset}..{asked}, not {end}"));
         }
         let runs = topmost(&self.nodes[&node].layers, offset, end);
         if runs != runs_of(extents) {
             return wrong(format!("the map {runs:?}"));
         }
         let used: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-        let told: BTreeSet<SliceId> = infos.iter().map(|info| info.slice).collect();
-        if used != told || told.len() != infos.len() {
+        let reported: BTreeSet<SliceId> = infos.iter().map(|info| info.slice).collect();
+        if used != reported || reported.len() != infos.len() {
             return wrong(format!("the slices {used:?}, each once"));
         }
-        infos.iter().try_for_each(|info| self.show_slice(info))
+        infos.iter().try_for_each(|info| self.observe_slice(info))
     }
 
-    fn show_slice(&self, info: &SliceInfo) -> Result<(), Expected> {
+    fn observe_slice(&self, info: &SliceInfo) -> Result<(), Expected> {
         match self.slices.0.get(&info.slice) {
-            // Who sees the file sees that the commit was carried out.
-            Some(Slice::Committed(stored) | Slice::Doubtful(_, stored)) if *stored == Stored::of(info) => {
+            // A slice that appears in a map was committed.
+            Some(Slice::Committed(stored) | Slice::Uncertain(_, stored)) if *stored == Stored::of(info) => {
                 Ok(())
             }
-            known => Err(Expected::Shown(format!("{:?} to be {known:?}", info.slice))),
+            known => Err(Expected::Reply(format!("{:?} to be {known:?}", info.slice))),
         }
     }
 
     /// How many bytes of a file are not holes.
-    pub(super) fn covered(&self, node: Maker) -> u64 {
+    pub(super) fn covered(&self, node: NodeKey) -> u64 {
         topmost(&self.nodes[&node].layers, 0, u64::MAX).into_iter().map(|(from, to, ..)| to - from).sum()
     }
 
-    /// Are a state's extents those of the model's files, and its live slices those that the extents
-    /// refer to, or hidden ones?
+    /// Checks that the tree's extents match the model, and that its live slices are exactly those referenced
+    /// by visible or hidden extents.
     pub(super) fn compare_data(&self, tree: &Tree) -> Result<(), String> {
         let mut files: BTreeMap<InodeId, Vec<FileExtent>> = BTreeMap::new();
         tree.extents.iter().for_each(|(inode, extent)| files.entry(*inode).or_default().push(*extent));
@@ -497,11 +506,11 @@ impl Model {
             used.extend(runs.iter().map(|(_, _, slice, _)| *slice));
             let held = node.id.and_then(|id| files.remove(&id)).unwrap_or_default();
             if runs != runs_of(&held) {
-                return Err(format!("{:?} made of {runs:?}, not {held:?}", node.id));
+                return Err(format!("{:?} with the extents {runs:?}, not {held:?}", node.id));
             }
         }
         if let Some((inode, _)) = files.first_key_value() {
-            return Err(format!("no extents of {inode:?}, which is gone"));
+            return Err(format!("no extents of {inode:?}, which is deleted"));
         }
         used.extend(tree.hidden.iter().map(|(slice, _)| slice));
         let live: BTreeSet<SliceId> = tree.live.iter().copied().collect();
@@ -512,12 +521,12 @@ impl Model {
     }
 }
 
-/// New slices of the file's slot, none twice, each with as many places as parts and none at two,
-/// each in some extent; extents of them and of nothing else, each in its slice and in one chunk.
-fn is_sensible(inode: InodeId, slices: &[NewSlice], extents: &[FileExtent]) -> bool {
+/// Slices must be valid, distinct, in the file's slot, and used by an extent. Each extent must lie within one
+/// of these slices and within one chunk.
+fn is_valid_commit(inode: InodeId, slices: &[NewSlice], extents: &[FileExtent]) -> bool {
     let inline: usize = slices.iter().map(|info| info.inline.len()).sum();
-    let one_by_one = slices.iter().all(|info| {
-        is_slice(info)
+    let slices_valid = slices.iter().all(|info| {
+        is_valid_slice(info)
             && info.slice.slot() == inode.slot()
             && extents.iter().any(|extent| extent.slice == info.slice)
             && slices.iter().filter(|other| other.slice == info.slice).count() == 1
@@ -531,11 +540,12 @@ fn is_sensible(inode: InodeId, slices: &[NewSlice], extents: &[FileExtent]) -> b
             && of.is_some_and(|info| start + (to - from) <= u64::from(info.length))
     });
     let few = extents.len() <= 1_024 && slices.len() <= 256 && inline <= 65_536;
-    one_by_one && fits && few && !extents.is_empty()
+    slices_valid && fits && few && !extents.is_empty()
 }
 
-/// As many places as parts and none twice, or no place and all of its bytes.
-fn is_slice(info: &NewSlice) -> bool {
+/// A stored slice has one location per part, on distinct servers. An inline slice carries all its data
+/// instead.
+fn is_valid_slice(info: &NewSlice) -> bool {
     if info.parts.is_empty() {
         return info.length > 0 && info.inline.len() == info.length as usize;
     }
@@ -549,20 +559,19 @@ fn is_slice(info: &NewSlice) -> bool {
         && info.inline.is_empty()
 }
 
-/// Can there be such an extent, of whatever slice?
-fn is_possible(extent: &FileExtent) -> bool {
+/// Checks an extent's bounds without looking at its slice.
+fn is_valid_extent(extent: &FileExtent) -> bool {
     let (from, to, _, start) = run_of(extent);
     let in_slice = start + (to - from) <= u64::from(SLICE_BYTES_MAX);
     from < to && to <= SIZE_MAX && from / CHUNK_BYTES == (to - 1) / CHUNK_BYTES && in_slice
 }
 
-/// One behind the other, none over another.
+/// Are the extents sorted and non-overlapping?
 fn is_in_order(extents: &[FileExtent]) -> bool {
     extents.windows(2).all(|pair| run_of(&pair[0]).1 <= pair[1].offset)
 }
 
-/// Is every byte of the one in the other, and the other way round?
-fn lie_in_one_place(one: &[FileExtent], other: &[FileExtent]) -> bool {
+fn cover_same_bytes(one: &[FileExtent], other: &[FileExtent]) -> bool {
     let within = |inner: &[FileExtent], outer: &[FileExtent]| {
         inner.iter().map(run_of).all(|(from, to, ..)| {
             let covered =

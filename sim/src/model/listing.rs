@@ -1,19 +1,20 @@
-//! A directory listing, which may be one of several pages, held against the directory.
+//! Checks a page of a directory listing against the model.
 
-use super::{Expected, Maker, Model};
+use super::{Expected, Model, NodeKey};
 use mooseng_core::namespace::{DirEntry, Name};
 
 fn wrong(what: String) -> Result<(), Expected> {
-    Err(Expected::Shown(what))
+    Err(Expected::Reply(what))
 }
 
 impl Model {
-    /// A page of the entries behind `cookie`. Cookies are the system's, so a page is judged by what
-    /// is known of them: they ascend, they stay with their entry, and a page leaves nothing out
-    /// that lies between its two ends.
+    /// Checks the page of entries after `cookie`.
+    ///
+    /// The system chooses cookies, so the model checks only that they ascend, that each entry keeps its
+    /// cookie, and that the page omits no entry within its range.
     pub(super) fn list(
         &mut self,
-        directory: Maker,
+        directory: NodeKey,
         cookie: u64,
         limit: u32,
         entries: &[DirEntry],
@@ -31,7 +32,7 @@ impl Model {
                 return wrong(format!("cookies that ascend, not {} after {last}", entry.cookie));
             }
             last = entry.cookie;
-            self.show_entry(directory, entry)?;
+            self.observe_entry(directory, entry)?;
         }
         let covered_to = if end { u64::MAX } else { last };
         let listed = |name: &Name| entries.iter().any(|entry| entry.name == *name);
@@ -47,24 +48,24 @@ impl Model {
         Ok(())
     }
 
-    fn show_entry(&mut self, directory: Maker, shown: &DirEntry) -> Result<(), Expected> {
-        let Some(entry) = self.nodes[&directory].entries.get(&shown.name) else {
-            return wrong(format!("no entry {:?} in the listing", shown.name));
+    fn observe_entry(&mut self, directory: NodeKey, observed: &DirEntry) -> Result<(), Expected> {
+        let Some(entry) = self.nodes[&directory].entries.get(&observed.name) else {
+            return wrong(format!("no entry {:?} in the listing", observed.name));
         };
         let (child, known) = (entry.child, entry.cookie);
-        if known.is_some_and(|known| known != shown.cookie) {
+        if known.is_some_and(|known| known != observed.cookie) {
             return wrong(format!(
                 "the cookie of {:?} as it was, {known:?}, not {}",
-                shown.name, shown.cookie
+                observed.name, observed.cookie
             ));
         }
         let kind = self.nodes[&child].kind;
-        if kind != shown.kind {
-            return wrong(format!("that {:?} is listed as {kind:?}, not {:?}", shown.name, shown.kind));
+        if kind != observed.kind {
+            return wrong(format!("that {:?} is listed as {kind:?}, not {:?}", observed.name, observed.kind));
         }
-        self.show_id(child, shown.inode)?;
-        let entry = self.node(directory).entries.get_mut(&shown.name).expect("it was just there");
-        entry.cookie = Some(shown.cookie);
+        self.observe_id(child, observed.inode)?;
+        let entry = self.node(directory).entries.get_mut(&observed.name).expect("looked up above");
+        entry.cookie = Some(observed.cookie);
         Ok(())
     }
 }

@@ -1,10 +1,10 @@
-//! File locks, the slow way: every lock and unlock is a claim over those before it, and what an owner holds of
-//! a byte, its newest claim on that byte says. Nothing is ever cut or joined.
+//! Model of file locks. Each lock or unlock adds a claim, and an owner's newest claim on a byte decides how
+//! it holds that byte. Ranges are never split or merged.
 
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{FileLock, LockKind, LockOwner, LockRange};
 
-/// Somebody locked bytes in some way, or unlocked them (`None`).
+/// A lock of a byte range, or an unlock if `exclusive` is `None`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Claim {
     inode: InodeId,
@@ -14,7 +14,7 @@ struct Claim {
     exclusive: Option<bool>,
 }
 
-/// Who holds which bytes of which file.
+/// The locks on all files.
 #[derive(Clone, Debug, Default)]
 pub struct Locks {
     claims: Vec<Claim>,
@@ -34,20 +34,25 @@ impl Locks {
         self.claims.push(Claim { inode, session, owner, range, exclusive: None });
     }
 
-    /// A session is over, and all its locks with it.
+    /// Releases all locks of a session.
     pub fn end(&mut self, session: SessionId) {
         self.claims.retain(|claim| claim.session != session);
     }
 
-    /// Does anybody else hold a byte of it in a way that forbids this lock? Gives one who does.
-    pub fn in_the_way(&self, inode: InodeId, session: SessionId, lock: &FileLock) -> Option<SessionId> {
+    /// Returns the session of another owner that holds a conflicting lock, if any.
+    pub fn conflicting_holder(
+        &self,
+        inode: InodeId,
+        session: SessionId,
+        lock: &FileLock,
+    ) -> Option<SessionId> {
         let others = |claim: &&Claim| {
             claim.inode == inode
                 && claim.owner.kind == lock.owner.kind
                 && (claim.session, claim.owner) != (session, lock.owner)
         };
         let range = lock.held.range;
-        for byte in self.borders(inode, range) {
+        for byte in self.boundaries(inode, range) {
             for claim in self.claims.iter().filter(others) {
                 let held = self.held(inode, (claim.session, claim.owner), byte);
                 if held.is_some_and(|exclusive| exclusive || lock.held.exclusive) {
@@ -58,15 +63,15 @@ impl Locks {
         None
     }
 
-    /// How an owner holds a byte.
+    /// Returns whether the owner's lock on a byte is exclusive, or `None` if it has none.
     fn held(&self, inode: InodeId, owner: (SessionId, LockOwner), byte: u64) -> Option<bool> {
         let of = |claim: &&Claim| (claim.inode, (claim.session, claim.owner)) == (inode, owner);
         let over = |claim: &&Claim| (claim.range.first()..=claim.range.last()).contains(&byte);
         self.claims.iter().rev().filter(of).find(over)?.exclusive
     }
 
-    /// Between two of these bytes nothing changes.
-    fn borders(&self, inode: InodeId, range: LockRange) -> Vec<u64> {
+    /// The offsets in `range` at which the lock state can change.
+    fn boundaries(&self, inode: InodeId, range: LockRange) -> Vec<u64> {
         let claims = self.claims.iter().filter(|claim| claim.inode == inode);
         let ends = claims.flat_map(|claim| [claim.range.first(), claim.range.last().saturating_add(1)]);
         let inside = ends.filter(|byte| (range.first()..=range.last()).contains(byte));
@@ -74,7 +79,7 @@ impl Locks {
     }
 
     /// Does any session hold a lock of this kind anywhere?
-    pub fn is_any(&self, kind: LockKind) -> bool {
+    pub fn has_any(&self, kind: LockKind) -> bool {
         self.claims.iter().any(|claim| claim.owner.kind == kind && claim.exclusive.is_some())
     }
 }
@@ -101,12 +106,12 @@ mod tests {
         locks.lock(file, ONE, &lock(0, 9, true));
         locks.lock(file, ONE, &lock(4, 5, false));
         locks.unlock(file, ONE, lock(0, 0, true).owner, LockRange::new(7, 7).unwrap());
-        let free = |locks: &Locks, lock| locks.in_the_way(file, TWO, &lock).is_none();
+        let free = |locks: &Locks, lock| locks.conflicting_holder(file, TWO, &lock).is_none();
         assert!(free(&locks, lock(4, 5, false)) && !free(&locks, lock(4, 5, true)));
         assert!(free(&locks, lock(7, 7, true)) && !free(&locks, lock(6, 7, false)));
         assert!(free(&locks, lock(10, 20, true)));
-        assert_eq!(locks.in_the_way(file, ONE, &lock(0, 9, true)), None);
+        assert_eq!(locks.conflicting_holder(file, ONE, &lock(0, 9, true)), None);
         locks.end(ONE);
-        assert!(free(&locks, lock(0, 9, true)) && !locks.is_any(LockKind::Fcntl));
+        assert!(free(&locks, lock(0, 9, true)) && !locks.has_any(LockKind::Fcntl));
     }
 }

@@ -1,29 +1,28 @@
-//! The reference file system: small, slow, and meant to be obviously right. It shares the
-//! vocabulary of the namespace with the system and nothing else: no data structure, no rule.
+//! The reference file system: small, slow and easy to verify. It shares only the namespace types with the
+//! real system, and no data structures or logic.
 //!
-//! Link counts and parents are counted afresh from the names whenever they are asked for, so they
-//! cannot go wrong here. Three things it does not predict, because the system chooses them, and
-//! only holds the system to what it said before:
+//! Link counts and parents are recomputed from the directory entries on demand, so they cannot drift. The
+//! system chooses three kinds of values, which the model checks only for consistency.
 //!
-//! - inode numbers: learned from the first answer that shows them, never to be used twice;
-//! - cookies of a listing: learned likewise, fixed while their entry lives, and ascending;
-//! - times and versions: what a change must touch grows (version) or becomes unknown (times) until
-//!   it is seen again; what it must not touch stays exactly as it was seen. The size of a directory
-//!   is not compared at all.
+//! Inode numbers are learned from the first reply that contains them, and must never be reused. The model
+//! counts them per slot, because they can run out.
 //!
-//! It counts how many numbers each slot has given out, though, for they come to an end.
+//! Listing cookies are learned the same way. They must ascend, and stay fixed while their entry exists.
 //!
-//! Where several reasons to refuse hold at once, POSIX leaves the choice open and so does this.
+//! A change must increase the version, and makes the affected times unknown until they are next observed.
+//! Unaffected values must stay the same. Directory sizes are not compared.
+//!
+//! If several errors apply, the model accepts any of them, as POSIX does.
 
 pub mod contents;
 mod data;
 mod listing;
 pub mod locks;
+pub mod multi_mount;
+mod observed;
 mod orphan;
 mod permission;
 mod rules;
-mod shown;
-pub mod together;
 mod tree;
 mod xattr;
 
@@ -41,27 +40,26 @@ use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{
     Answer, Caller, FileKind, Name, Op, Outcome, Query, Refusal, Target, XattrName,
 };
-use shown::Shown;
+use observed::Observed;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Tells the operations of one history apart, and with that the inodes they made: an inode has its
-/// maker's number long before anybody has seen its id. Number 0 is the root's.
-pub type Maker = u64;
+/// Identifies an inode by the number of the operation that created it. Unlike the inode id, this is known
+/// without a reply. The root is 0.
+pub type NodeKey = u64;
 
-const ROOT: Maker = 0;
-/// What an inode keeps of a mode.
+const ROOT: NodeKey = 0;
+/// The mode bits stored in an inode.
 const MODE_MASK: u16 = 0o7777;
 
-/// What the model would have answered, where the system's answer cannot be right.
+/// What the model expected instead of the system's reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Expected {
-    /// It had to be refused, for one of these reasons.
+    /// A refusal for one of these reasons.
     Refused(Vec<Refusal>),
-    /// It had to be carried out.
-    CarriedOut,
-    /// It was carried out and the answer shows something that cannot be.
-    Shown(String),
+    Success,
+    /// A reply with different contents, as described.
+    Reply(String),
 }
 
 impl fmt::Display for Expected {
@@ -71,62 +69,62 @@ impl fmt::Display for Expected {
                 let reasons: Vec<String> = reasons.iter().map(Refusal::to_string).collect();
                 write!(f, "a refusal ({})", reasons.join(", or "))
             }
-            Expected::CarriedOut => f.write_str("that it is carried out"),
-            Expected::Shown(what) => f.write_str(what),
+            Expected::Success => f.write_str("success"),
+            Expected::Reply(what) => f.write_str(what),
         }
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Entry {
-    child: Maker,
+    child: NodeKey,
     cookie: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Node {
-    /// Unknown until an answer has shown it.
+    /// Unknown until it appears in a reply.
     id: Option<InodeId>,
     kind: FileKind,
     mode: u16,
     uid: u32,
     gid: u32,
-    /// Of a device.
+    /// Devices only.
     rdev: u32,
     size: u64,
     class: StorageClass,
-    /// What a symbolic link says.
+    /// Symbolic links only.
     target: Option<Target>,
-    shown: Shown,
-    /// Of a directory.
+    observed: Observed,
+    /// Directories only.
     entries: BTreeMap<Name, Entry>,
-    /// Of a file, the oldest first.
+    /// Regular files only, oldest first.
     layers: Vec<Layer>,
     xattrs: BTreeMap<XattrName, Bytes>,
 }
 
-/// See the module.
+/// The state of the reference file system.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Model {
-    nodes: BTreeMap<Maker, Node>,
-    /// Every id ever shown, those of inodes that are gone included.
-    ids: BTreeMap<InodeId, Maker>,
+    nodes: BTreeMap<NodeKey, Node>,
+    /// Every id observed so far, including those of deleted inodes.
+    ids: BTreeMap<InodeId, NodeKey>,
     limits: Limits,
-    /// How many inodes each slot has given a number, whatever became of them.
+    /// Inode numbers allocated per slot, including those of deleted inodes.
     numbers: BTreeMap<Slot, u64>,
     slices: Slices,
 }
 
-/// What a file system runs out of.
+/// Resource limits of the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Limits {
-    /// The most names an inode may have.
+    /// Max link count of an inode.
     pub links_max: u32,
-    /// How many inodes a slot has numbers for.
+    /// Max inode numbers per slot.
     pub numbers_max: u64,
 }
 
-/// Numbers without end.
+/// A link limit with unlimited inode numbers.
 impl From<u32> for Limits {
     fn from(links_max: u32) -> Self {
         Self { links_max, numbers_max: u64::MAX }
@@ -134,38 +132,39 @@ impl From<u32> for Limits {
 }
 
 impl Model {
-    /// A file system that holds a root directory, which is root's.
+    /// Creates a file system with an empty root directory owned by root.
     pub fn new(limits: impl Into<Limits>) -> Self {
         let (nodes, ids, numbers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut model = Self { nodes, ids, limits: limits.into(), numbers, slices: Slices::default() };
         model.nodes.insert(ROOT, Node::new(FileKind::Directory, 0o755, 0, 0));
-        model.name(ROOT, InodeId::ROOT);
+        model.assign_id(ROOT, InodeId::ROOT);
         model
     }
 
-    /// An operation of root's took effect now, of whichever session had the right to it. `observed` is
-    /// what the system answered, if anybody heard it. After an error the model is of no further use.
-    pub fn carry_out(
+    /// Applies an operation as root, without checking session ownership.
+    ///
+    /// `observed` is the system's reply, if one arrived. The model is unusable after an error.
+    pub fn apply(
         &mut self,
-        maker: Maker,
+        key: NodeKey,
         operation: &Op,
         observed: Option<&Outcome>,
     ) -> Result<(), Expected> {
-        self.carry_out_of(None, &Caller::ROOT, maker, operation, observed)
+        self.apply_as(None, &Caller::ROOT, key, operation, observed)
     }
 
-    /// The same, of a session and in somebody's name.
-    pub fn carry_out_of(
+    /// Like [`Self::apply`], for a given session and caller.
+    pub fn apply_as(
         &mut self,
         session: Option<SessionId>,
         caller: &Caller,
-        maker: Maker,
+        key: NodeKey,
         operation: &Op,
         observed: Option<&Outcome>,
     ) -> Result<(), Expected> {
-        assert!(!self.nodes.contains_key(&maker), "operation {maker} is carried out twice");
+        assert!(!self.nodes.contains_key(&key), "operation {key} is applied twice");
         let reasons = self.refusals(session, caller, operation);
-        if self.vanishes(&operation.inodes(), &reasons, observed) {
+        if self.accept_deleted_orphan(&operation.inodes(), &reasons, observed) {
             return Ok(());
         }
         if !reasons.is_empty() {
@@ -176,7 +175,7 @@ impl Model {
             };
         }
         if let Op::Lock { inode, .. } | Op::Unlock { inode, .. } = operation {
-            return self.show_locked(*inode, observed);
+            return self.observe_locked(*inode, observed);
         }
         if observed == Some(&Err(Refusal::NotPending)) && self.may_be_committed(operation) {
             return Ok(());
@@ -187,36 +186,41 @@ impl Model {
         let named = operation.inodes().into_iter().flatten().filter_map(|inode| self.find(inode));
         let unseen = observed.is_none() && named.into_iter().any(|node| self.is_orphan(node));
         let before = unseen.then(|| self.slices.clone());
-        let showing = self.change(maker, caller, operation);
+        let replied_node = self.change(key, caller, operation);
         if let Some(before) = before {
-            self.doubt_slices(operation, &before);
+            self.mark_slices_uncertain(operation, &before);
         }
         if let Op::GrantSlices { inode, count } = operation {
             return match observed {
                 None => Ok(()),
                 Some(Ok(Answer::Slices { first, count: granted })) if granted == count => {
-                    self.show_granted(session, *inode, (*first, *count))
+                    self.observe_granted(session, *inode, (*first, *count))
                 }
-                Some(_) => Err(Expected::Shown(format!("{count} slices"))),
+                Some(_) => Err(Expected::Reply(format!("{count} slices"))),
             };
         }
-        match (observed, showing) {
+        match (observed, replied_node) {
             (None, _) | (Some(Ok(Answer::Done)), None) => Ok(()),
-            (Some(Err(_)), _) => Err(Expected::CarriedOut),
-            (Some(Ok(Answer::Attr(attr))), Some(node)) => self.show(node, attr),
-            (Some(Ok(_)), _) => Err(Expected::Shown("an answer of the kind this operation has".to_owned())),
+            (Some(Err(_)), _) => Err(Expected::Success),
+            (Some(Ok(Answer::Attr(attr))), Some(node)) => self.observe(node, attr),
+            (Some(Ok(_)), _) => Err(Expected::Reply("a reply type that matches the operation".to_owned())),
         }
     }
 
-    /// A question of root's was answered from the state as it is now.
-    pub fn answer(&mut self, query: &Query, observed: &Outcome) -> Result<(), Expected> {
-        self.answer_as(&Caller::ROOT, query, observed)
+    /// Checks the reply to a query by root against the current state.
+    pub fn check_query(&mut self, query: &Query, observed: &Outcome) -> Result<(), Expected> {
+        self.check_query_as(&Caller::ROOT, query, observed)
     }
 
-    /// A question of somebody's was answered.
-    pub fn answer_as(&mut self, caller: &Caller, query: &Query, observed: &Outcome) -> Result<(), Expected> {
+    /// Like [`Self::check_query`], for a given caller.
+    pub fn check_query_as(
+        &mut self,
+        caller: &Caller,
+        query: &Query,
+        observed: &Outcome,
+    ) -> Result<(), Expected> {
         let reasons = self.refusals_of_query(caller, query);
-        if self.vanishes(&[Some(query.inode())], &reasons, Some(observed)) {
+        if self.accept_deleted_orphan(&[Some(query.inode())], &reasons, Some(observed)) {
             return Ok(());
         }
         if !reasons.is_empty() {
@@ -226,66 +230,64 @@ impl Model {
             };
         }
         match (query, observed) {
-            (_, Err(_)) => Err(Expected::CarriedOut),
+            (_, Err(_)) => Err(Expected::Success),
             (Query::Lookup { parent, name }, Ok(Answer::Attr(attr))) => {
                 let child = self.child(self.live(*parent), name);
-                self.show(child.expect("a missing name is refused"), attr)
+                self.observe(child.expect("a missing name is refused"), attr)
             }
             (Query::GetAttr { inode } | Query::Access { inode, .. }, Ok(Answer::Attr(attr))) => {
-                self.show(self.live(*inode), attr)
+                self.observe(self.live(*inode), attr)
             }
             (Query::Parent { directory }, Ok(Answer::Parent(parent))) => {
                 // The root has no name, and is its own parent.
                 let known = self.parent(self.live(*directory)).unwrap_or(ROOT);
-                self.show_id(known, *parent)
+                self.observe_id(known, *parent)
             }
             (Query::ReadLink { inode }, Ok(Answer::Target(target))) => {
                 match &self.nodes[&self.live(*inode)].target {
-                    Some(said) if said == target => Ok(()),
-                    said => Err(Expected::Shown(format!("{said:?}"))),
+                    Some(expected) if expected == target => Ok(()),
+                    expected => Err(Expected::Reply(format!("{expected:?}"))),
                 }
             }
             (Query::ReadDir { directory, cookie, limit }, Ok(Answer::Entries { entries, end })) => {
                 self.list(self.live(*directory), *cookie, *limit, entries, *end)
             }
             (Query::GetXattr { inode, name }, Ok(Answer::Value(value))) => {
-                self.show_xattr(self.live(*inode), name, value)
+                self.observe_xattr(self.live(*inode), name, value)
             }
             (Query::ListXattr { inode }, Ok(Answer::XattrNames(names))) => {
-                self.show_xattr_names(caller, self.live(*inode), names)
+                self.observe_xattr_names(caller, self.live(*inode), names)
             }
-            // Who holds what, the oracle of locks knows.
+            // The lock oracle checks lock holders.
             (Query::GetLock { .. }, Ok(Answer::Lock(_))) => Ok(()),
             (Query::Map { inode, offset, length }, Ok(Answer::Map { attr, extents, slices, end })) => {
-                self.show_map((*inode, *offset, *length), attr, (extents, slices, *end))
+                self.observe_map((*inode, *offset, *length), attr, (extents, slices, *end))
             }
-            _ => Err(Expected::Shown("an answer of the kind this question has".to_owned())),
+            _ => Err(Expected::Reply("a reply type that matches the query".to_owned())),
         }
     }
 
-    /// A lock changes nothing else of its file. Whether it is free, the oracle of locks knows.
-    fn show_locked(&mut self, inode: InodeId, observed: Option<&Outcome>) -> Result<(), Expected> {
+    /// Checks that a lock leaves the file unchanged. The lock oracle checks for conflicts.
+    fn observe_locked(&mut self, inode: InodeId, observed: Option<&Outcome>) -> Result<(), Expected> {
         match observed {
             None | Some(Ok(Answer::Done) | Err(Refusal::Locked | Refusal::TooManyLocks)) => Ok(()),
-            Some(Ok(Answer::Attr(attr))) => self.show(self.live(inode), attr),
-            Some(_) => {
-                Err(Expected::Shown("that it is locked, or that somebody else has done so".to_owned()))
-            }
+            Some(Ok(Answer::Attr(attr))) => self.observe(self.live(inode), attr),
+            Some(_) => Err(Expected::Reply("success or a lock conflict".to_owned())),
         }
     }
 
-    /// A directory that was there before the history begins, hanging under no name of it.
-    pub fn adopt(&mut self, maker: Maker, operation: &Op, observed: &Outcome) -> Result<(), Expected> {
+    /// Adds a directory that existed before the history began, without linking it to a parent.
+    pub fn adopt(&mut self, key: NodeKey, operation: &Op, observed: &Outcome) -> Result<(), Expected> {
         let (Op::Mkdir { .. }, Ok(Answer::Attr(attr))) = (operation, observed) else {
-            return Err(Expected::Shown("the making of a directory".to_owned()));
+            return Err(Expected::Reply("a successful mkdir".to_owned()));
         };
         let node = Node::new(FileKind::Directory, attr.mode, attr.uid, attr.gid);
-        // Class, group and mode depend on a parent that is not looked at here.
-        self.nodes.insert(maker, Node { class: attr.class, ..node });
-        self.show(maker, attr)
+        // Class, group and mode depend on the parent, which is not modeled here.
+        self.nodes.insert(key, Node { class: attr.class, ..node });
+        self.observe(key, attr)
     }
 
-    /// 128 bits that stand for the whole state: what a search remembers it by.
+    /// A 128-bit hash of the whole state. Searches use it to detect visited states.
     pub fn fingerprint(&self) -> u128 {
         struct Feed(blake3::Hasher);
         impl std::hash::Hasher for Feed {
@@ -293,7 +295,7 @@ impl Model {
                 self.0.update(bytes);
             }
             fn finish(&self) -> u64 {
-                unreachable!("the whole hash is taken, not 64 bits of it")
+                unreachable!("only the full hash is used")
             }
         }
         let mut feed = Feed(blake3::Hasher::new());
@@ -302,26 +304,25 @@ impl Model {
         u128::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
     }
 
-    /// Who made the inode with this id, if it still exists.
-    fn find(&self, id: InodeId) -> Option<Maker> {
-        self.ids.get(&id).copied().filter(|maker| self.nodes.contains_key(maker))
+    /// Looks up an existing inode by id.
+    fn find(&self, id: InodeId) -> Option<NodeKey> {
+        self.ids.get(&id).copied().filter(|key| self.nodes.contains_key(key))
     }
 
-    fn live(&self, id: InodeId) -> Maker {
-        self.find(id).expect("what is gone was refused before")
+    fn live(&self, id: InodeId) -> NodeKey {
+        self.find(id).expect("a missing inode is refused earlier")
     }
 
-    fn child(&self, directory: Maker, name: &Name) -> Option<Maker> {
+    fn child(&self, directory: NodeKey, name: &Name) -> Option<NodeKey> {
         self.nodes[&directory].entries.get(name).map(|entry| entry.child)
     }
 
-    fn is_directory(&self, node: Maker) -> bool {
+    fn is_directory(&self, node: NodeKey) -> bool {
         self.nodes[&node].kind == FileKind::Directory
     }
 
-    /// A file's names, or 2 and the subdirectories of a directory: `.` in itself, its name in its
-    /// parent, and `..` in each of them.
-    fn links(&self, node: Maker) -> u32 {
+    /// The link count. For a directory: its own `.`, its name in the parent, and each subdirectory's `..`.
+    fn links(&self, node: NodeKey) -> u32 {
         let count = if self.is_directory(node) {
             2 + self.nodes[&node].entries.values().filter(|entry| self.is_directory(entry.child)).count()
         } else {
@@ -331,13 +332,13 @@ impl Model {
         u32::try_from(count).expect("a model holds few names")
     }
 
-    fn parent(&self, node: Maker) -> Option<Maker> {
+    fn parent(&self, node: NodeKey) -> Option<NodeKey> {
         let holds = |other: &Node| other.entries.values().any(|entry| entry.child == node);
-        self.nodes.iter().find(|(_, other)| holds(other)).map(|(maker, _)| *maker)
+        self.nodes.iter().find(|(_, other)| holds(other)).map(|(key, _)| *key)
     }
 
-    /// Does `node` lie in the tree under `above`, or is it `above` itself?
-    fn lies_under(&self, node: Maker, above: Maker) -> bool {
+    /// Is `node` equal to `above` or one of its descendants?
+    fn is_in_subtree(&self, node: NodeKey, above: NodeKey) -> bool {
         let mut at = Some(node);
         while let Some(here) = at {
             if here == above {
@@ -348,10 +349,10 @@ impl Model {
         false
     }
 
-    fn name(&mut self, node: Maker, id: InodeId) {
+    fn assign_id(&mut self, node: NodeKey, id: InodeId) {
         let before = self.ids.insert(id, node);
-        assert!(before.is_none(), "{id:?} was given out twice");
-        self.nodes.get_mut(&node).expect("only what exists is named").id = Some(id);
+        assert!(before.is_none(), "{id:?} was allocated twice");
+        self.nodes.get_mut(&node).expect("the node exists").id = Some(id);
     }
 }
 
@@ -367,7 +368,7 @@ impl Node {
             size: 0,
             class: StorageClass::default(),
             target: None,
-            shown: Shown::default(),
+            observed: Observed::default(),
             entries: BTreeMap::new(),
             layers: Vec::new(),
             xattrs: BTreeMap::new(),

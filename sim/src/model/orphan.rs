@@ -1,18 +1,19 @@
-//! What has lost its last name. It is there for as long as the system likes, which an answer may tell:
-//! whoever has it open is an oracle's business.
+//! Orphans: inodes without links. The model lets the system delete them at any time, and learns of it from
+//! replies. An oracle checks that open files survive.
 
-use super::{Maker, Model, ROOT};
+use super::{Model, NodeKey, ROOT};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Outcome, Refusal};
 
 impl Model {
-    pub(super) fn is_orphan(&self, node: Maker) -> bool {
+    pub(super) fn is_orphan(&self, node: NodeKey) -> bool {
         node != ROOT && !self.is_directory(node) && self.links(node) == 0
     }
 
-    /// Is this answered as if an inode without a name were gone, and as if nothing else were wrong? Then
-    /// it is gone. Of several such inodes nobody knows which.
-    pub(super) fn vanishes(
+    /// Returns true if the reply is `Stale` and only a deleted orphan explains it.
+    ///
+    /// Removes that orphan. If the request names several, the deleted one is unknown and all are kept.
+    pub(super) fn accept_deleted_orphan(
         &mut self,
         named: &[Option<InodeId>],
         reasons: &[Refusal],
@@ -23,7 +24,7 @@ impl Model {
             return false;
         }
         let named = named.iter().flatten().filter_map(|inode| self.find(*inode));
-        let mut orphans: Vec<Maker> = named.filter(|node| self.is_orphan(*node)).collect();
+        let mut orphans: Vec<NodeKey> = named.filter(|node| self.is_orphan(*node)).collect();
         orphans.dedup();
         if let [orphan] = orphans[..] {
             self.nodes.remove(&orphan);
@@ -31,16 +32,16 @@ impl Model {
         !orphans.is_empty()
     }
 
-    /// An inode without a name, whether its number is known or not.
-    pub(super) fn compare_orphan(&mut self, attr: &Attr) -> Option<Maker> {
-        let orphans: Vec<Maker> = self.nodes.keys().copied().filter(|node| self.is_orphan(*node)).collect();
+    /// Finds an orphan that matches `attr`, even if its id was not yet known.
+    pub(super) fn compare_orphan(&mut self, attr: &Attr) -> Option<NodeKey> {
+        let orphans: Vec<NodeKey> = self.nodes.keys().copied().filter(|node| self.is_orphan(*node)).collect();
         orphans.into_iter().find(|orphan| {
             let known = self.nodes[orphan].id;
             known.is_none_or(|id| id == attr.inode) && {
-                let mut shown = self.clone();
-                let fits = shown.show(*orphan, attr).is_ok();
+                let mut copy = self.clone();
+                let fits = copy.observe(*orphan, attr).is_ok();
                 if fits {
-                    *self = shown;
+                    *self = copy;
                 }
                 fits
             }

@@ -1,20 +1,20 @@
-//! The rules of POSIX, one function for what forbids an operation and one for what it changes.
+//! POSIX namespace rules: `refusals` validates an operation and `change` applies it.
 
-use super::{Entry, Maker, Model, Node};
+use super::{Entry, Model, Node, NodeKey};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, Name, NewTime, Op, Query, Refusal, RenameMode};
 
-/// An offset in a file is a signed number to applications.
+/// Applications use signed file offsets.
 const SIZE_MAX: u64 = i64::MAX as u64;
 
-/// One side of a rename, of which everything exists but perhaps the name.
+/// Source or target of a rename. The parent exists, but the entry may not.
 struct Side {
-    parent: Maker,
-    child: Option<Maker>,
+    parent: NodeKey,
+    child: Option<NodeKey>,
 }
 
 impl Model {
-    /// Every reason to refuse this operation; none if it has to be carried out.
+    /// Every reason to refuse this operation. Empty if it must succeed.
     pub(super) fn refusals(
         &self,
         session: Option<SessionId>,
@@ -26,21 +26,21 @@ impl Model {
             | Op::Create { parent, name, uid, gid, .. }
             | Op::Symlink { parent, name, uid, gid, .. }
             | Op::Mknod { parent, name, uid, gid, .. } => {
-                self.make_refusals(caller, operation, *parent, name, (*uid, *gid))
+                self.create_refusals(caller, operation, *parent, name, (*uid, *gid))
             }
-            Op::Unlink { parent, name } => self.at_taken(caller, *parent, name, |child| {
+            Op::Unlink { parent, name } => self.unlink_refusals(caller, *parent, name, |child| {
                 if self.is_directory(child) { vec![Refusal::IsDirectory] } else { vec![] }
             }),
             Op::Rmdir { parent, name } => {
-                self.at_taken(caller, *parent, name, |child| match &self.nodes[&child] {
+                self.unlink_refusals(caller, *parent, name, |child| match &self.nodes[&child] {
                     node if node.kind != FileKind::Directory => vec![Refusal::NotDirectory],
                     node if !node.entries.is_empty() => vec![Refusal::NotEmpty],
                     _ => vec![],
                 })
             }
             Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
-                let mut reasons = self.at_directory(*source_parent, |_| vec![]);
-                reasons.extend(self.at_directory(*target_parent, |_| vec![]));
+                let mut reasons = self.directory_refusals(*source_parent, |_| vec![]);
+                reasons.extend(self.directory_refusals(*target_parent, |_| vec![]));
                 if reasons.is_empty() {
                     let source = self.side(*source_parent, source_name);
                     let target = self.side(*target_parent, target_name);
@@ -83,15 +83,15 @@ impl Model {
 
     pub(super) fn refusals_of_query(&self, caller: &Caller, query: &Query) -> Vec<Refusal> {
         match query {
-            Query::Lookup { parent, name } => self.at_directory(*parent, |parent| {
-                let missing = self.at_child(parent, name, |_| vec![]);
+            Query::Lookup { parent, name } => self.directory_refusals(*parent, |parent| {
+                let missing = self.child_refusals(parent, name, |_| vec![]);
                 [self.search_refusals(caller, parent), missing].concat()
             }),
             Query::ReadDir { directory, .. } => {
-                self.at_directory(*directory, |directory| self.list_refusals(caller, directory))
+                self.directory_refusals(*directory, |directory| self.list_refusals(caller, directory))
             }
             Query::Parent { directory } => {
-                self.at_directory(*directory, |directory| self.search_refusals(caller, directory))
+                self.directory_refusals(*directory, |directory| self.search_refusals(caller, directory))
             }
             Query::GetAttr { inode } | Query::ReadLink { inode } | Query::Access { inode, .. } => {
                 let Some(node) = self.find(*inode) else { return vec![Refusal::Stale] };
@@ -101,10 +101,10 @@ impl Model {
                     _ => vec![],
                 }
             }
-            Query::Map { inode, .. } => self.at_file(*inode),
+            Query::Map { inode, .. } => self.file_refusals(*inode),
             Query::GetXattr { inode, name } => match self.find(*inode) {
                 None => vec![Refusal::Stale],
-                Some(node) => self.xattr_hidden(caller, node, name),
+                Some(node) => self.get_xattr_refusals(caller, node, name),
             },
             Query::ListXattr { inode } | Query::GetLock { inode, .. } => {
                 if self.find(*inode).is_none() {
@@ -116,8 +116,8 @@ impl Model {
         }
     }
 
-    /// Something is made, whatever it is.
-    fn make_refusals(
+    /// Reasons to refuse creating an inode of any kind.
+    fn create_refusals(
         &self,
         caller: &Caller,
         operation: &Op,
@@ -125,10 +125,10 @@ impl Model {
         name: &Name,
         (uid, gid): (u32, u32),
     ) -> Vec<Refusal> {
-        let made_otherwise = |kind: &FileKind| matches!(kind, FileKind::Directory | FileKind::Symlink);
-        let mut reasons = self.at_directory(parent, |parent| {
+        let has_own_op = |kind: &FileKind| matches!(kind, FileKind::Directory | FileKind::Symlink);
+        let mut reasons = self.directory_refusals(parent, |parent| {
             let mut reasons = self.add_refusals(caller, parent);
-            reasons.extend(Self::own_refusals(caller, uid, gid));
+            reasons.extend(Self::new_owner_refusals(caller, uid, gid));
             if self.child(parent, name).is_some() {
                 reasons.push(Refusal::Exists);
             }
@@ -141,23 +141,23 @@ impl Model {
             }
             reasons
         });
-        if matches!(operation, Op::Mknod { kind, .. } if made_otherwise(kind)) {
+        if matches!(operation, Op::Mknod { kind, .. } if has_own_op(kind)) {
             reasons.push(Refusal::Invalid);
         }
         reasons
     }
 
-    /// A name is taken out of a directory.
-    fn at_taken(
+    /// Reasons to refuse an unlink or rmdir.
+    fn unlink_refusals(
         &self,
         caller: &Caller,
         parent: InodeId,
         name: &Name,
-        reasons: impl FnOnce(Maker) -> Vec<Refusal>,
+        reasons: impl FnOnce(NodeKey) -> Vec<Refusal>,
     ) -> Vec<Refusal> {
-        self.at_directory(parent, |parent| match self.child(parent, name) {
+        self.directory_refusals(parent, |parent| match self.child(parent, name) {
             None => [vec![Refusal::NotFound], self.search_refusals(caller, parent)].concat(),
-            Some(child) => [self.take_refusals(caller, parent, child), reasons(child)].concat(),
+            Some(child) => [self.remove_refusals(caller, parent, child), reasons(child)].concat(),
         })
     }
 
@@ -171,23 +171,23 @@ impl Model {
         let mut reasons = self.search_refusals(caller, source.parent);
         reasons.extend(self.search_refusals(caller, target.parent));
         let Some(moved) = source.child.filter(|moved| target.child != Some(*moved)) else { return reasons };
-        reasons.extend(self.take_refusals(caller, source.parent, moved));
+        reasons.extend(self.remove_refusals(caller, source.parent, moved));
         match target.child {
-            Some(there) => reasons.extend(self.take_refusals(caller, target.parent, there)),
+            Some(existing) => reasons.extend(self.remove_refusals(caller, target.parent, existing)),
             None => reasons.extend(self.add_refusals(caller, target.parent)),
         }
         if source.parent != target.parent {
             reasons.extend(self.move_refusals(caller, moved));
-            if let (RenameMode::Exchange, Some(there)) = (mode, target.child) {
-                reasons.extend(self.move_refusals(caller, there));
+            if let (RenameMode::Exchange, Some(existing)) = (mode, target.child) {
+                reasons.extend(self.move_refusals(caller, existing));
             }
         }
         reasons
     }
 
-    /// Something is asked of this directory, which has to be there and to be one. What a number
-    /// that is gone once named can still be read from the number.
-    fn at_directory(&self, id: InodeId, reasons: impl FnOnce(Maker) -> Vec<Refusal>) -> Vec<Refusal> {
+    /// Requires `id` to be an existing directory, then calls `reasons`. The id of a deleted inode still
+    /// encodes its kind.
+    fn directory_refusals(&self, id: InodeId, reasons: impl FnOnce(NodeKey) -> Vec<Refusal>) -> Vec<Refusal> {
         match self.find(id) {
             None if id.kind() == IdKind::File => vec![Refusal::Stale, Refusal::NotDirectory],
             None => vec![Refusal::Stale],
@@ -196,11 +196,11 @@ impl Model {
         }
     }
 
-    fn at_child(
+    fn child_refusals(
         &self,
-        parent: Maker,
+        parent: NodeKey,
         name: &Name,
-        reasons: impl FnOnce(Maker) -> Vec<Refusal>,
+        reasons: impl FnOnce(NodeKey) -> Vec<Refusal>,
     ) -> Vec<Refusal> {
         self.child(parent, name).map_or(vec![Refusal::NotFound], reasons)
     }
@@ -216,18 +216,18 @@ impl Model {
         match (mode, target.child) {
             (RenameMode::Keep, Some(_)) => reasons.push(Refusal::Exists),
             (RenameMode::Exchange, None) => reasons.push(Refusal::NotFound),
-            // Both names are of one inode: rename(2) says that nothing happens.
-            (_, Some(there)) if there == moved => return vec![],
-            (RenameMode::Replace, Some(there)) => reasons.extend(self.replace_refusals(moved, there)),
+            // Both names link to the same inode, so rename(2) does nothing.
+            (_, Some(existing)) if existing == moved => return vec![],
+            (RenameMode::Replace, Some(existing)) => reasons.extend(self.replace_refusals(moved, existing)),
             (RenameMode::Keep | RenameMode::Replace, None) | (RenameMode::Exchange, Some(_)) => {}
         }
-        if self.lies_under(target.parent, moved) {
+        if self.is_in_subtree(target.parent, moved) {
             reasons.push(Refusal::Invalid);
         }
-        if let Some(there) = target.child
-            && self.lies_under(source.parent, there)
+        if let Some(existing) = target.child
+            && self.is_in_subtree(source.parent, existing)
         {
-            // What is replaced holds the source, so it is not empty, whatever the source is.
+            // The target is an ancestor of the source, so it is not empty.
             let exchange = mode == RenameMode::Exchange;
             reasons.push(if exchange { Refusal::Invalid } else { Refusal::NotEmpty });
         }
@@ -237,31 +237,31 @@ impl Model {
         reasons
     }
 
-    fn replace_refusals(&self, moved: Maker, there: Maker) -> Vec<Refusal> {
-        match (self.is_directory(moved), self.is_directory(there)) {
+    fn replace_refusals(&self, moved: NodeKey, existing: NodeKey) -> Vec<Refusal> {
+        match (self.is_directory(moved), self.is_directory(existing)) {
             (true, false) => vec![Refusal::NotDirectory],
             (false, true) => vec![Refusal::IsDirectory],
-            (true, true) if !self.nodes[&there].entries.is_empty() => vec![Refusal::NotEmpty],
+            (true, true) if !self.nodes[&existing].entries.is_empty() => vec![Refusal::NotEmpty],
             _ => vec![],
         }
     }
 
-    /// Would a parent have more links than it may, for the `..` of a directory that comes in?
+    /// Would the `..` of a moved directory exceed its new parent's link limit?
     fn moves_too_many_directories(&self, source: &Side, target: &Side, mode: RenameMode) -> bool {
         if source.parent == target.parent {
             return false;
         }
-        let directory = |child: Option<Maker>| child.is_some_and(|child| self.is_directory(child));
-        let grows = |parent: Maker, comes: bool, goes: bool| {
+        let directory = |child: Option<NodeKey>| child.is_some_and(|child| self.is_directory(child));
+        let grows = |parent: NodeKey, comes: bool, goes: bool| {
             comes && !goes && self.links(parent) >= self.limits.links_max
         };
-        let (moved, there) = (directory(source.child), directory(target.child));
-        grows(target.parent, moved, there)
-            || (mode == RenameMode::Exchange && grows(source.parent, there, moved))
+        let (moved, existing) = (directory(source.child), directory(target.child));
+        grows(target.parent, moved, existing)
+            || (mode == RenameMode::Exchange && grows(source.parent, existing, moved))
     }
 
     fn link_refusals(&self, caller: &Caller, inode: InodeId, parent: InodeId, name: &Name) -> Vec<Refusal> {
-        let mut reasons = self.at_directory(parent, |parent| {
+        let mut reasons = self.directory_refusals(parent, |parent| {
             let taken = self.child(parent, name).map(|_| Refusal::Exists);
             self.add_refusals(caller, parent).into_iter().chain(taken).collect()
         });
@@ -278,32 +278,32 @@ impl Model {
         reasons
     }
 
-    /// Carries out what nothing forbids. Gives the inode that the answer has to show.
-    pub(super) fn change(&mut self, maker: Maker, caller: &Caller, operation: &Op) -> Option<Maker> {
+    /// Applies a valid operation. Returns the inode whose attributes the reply must contain.
+    pub(super) fn change(&mut self, key: NodeKey, caller: &Caller, operation: &Op) -> Option<NodeKey> {
         match operation {
             Op::Mkdir { parent, name, mode, uid, gid } => {
                 let node = Node::new(FileKind::Directory, *mode, *uid, *gid);
-                Some(self.make(maker, caller, *parent, name, node))
+                Some(self.create(key, caller, *parent, name, node))
             }
             Op::Create { parent, name, mode, uid, gid } => {
                 let node = Node::new(FileKind::Regular, *mode, *uid, *gid);
-                Some(self.make(maker, caller, *parent, name, node))
+                Some(self.create(key, caller, *parent, name, node))
             }
             Op::Symlink { parent, name, target, uid, gid } => {
                 let size = target.as_bytes().len() as u64;
                 let link = Node::new(FileKind::Symlink, 0o777, *uid, *gid);
                 let link = Node { size, target: Some(target.clone()), ..link };
-                Some(self.make(maker, caller, *parent, name, link))
+                Some(self.create(key, caller, *parent, name, link))
             }
             Op::Mknod { parent, name, kind, mode, rdev, uid, gid } => {
                 let device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
                 let node = Node::new(*kind, *mode, *uid, *gid);
                 let node = Node { rdev: if device { *rdev } else { 0 }, ..node };
-                Some(self.make(maker, caller, *parent, name, node))
+                Some(self.create(key, caller, *parent, name, node))
             }
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
                 let parent = self.live(*parent);
-                let child = self.take(parent, name).child;
+                let child = self.remove_entry(parent, name).child;
                 self.drop_name(child);
                 None
             }
@@ -317,14 +317,14 @@ impl Model {
             }
             Op::Link { inode, parent, name } => {
                 let (node, parent) = (self.live(*inode), self.live(*parent));
-                self.put(parent, name, node, None);
-                self.node(node).shown.attributes_change();
+                self.insert_entry(parent, name, node, None);
+                self.node(node).observed.attributes_change();
                 Some(node)
             }
             Op::SetAttr { inode, change } => {
                 let node = self.live(*inode);
                 if let Some(size) = change.size {
-                    self.cut_off(node, size);
+                    self.truncate(node, size);
                 }
                 self.set_attributes(caller, node, change);
                 Some(node)
@@ -334,20 +334,27 @@ impl Model {
                 None
             }
             data => {
-                self.note_writer(caller, data);
+                self.clear_set_id_on_write(caller, data);
                 self.change_data(data)
             }
         }
     }
 
-    fn make(&mut self, maker: Maker, caller: &Caller, parent: InodeId, name: &Name, mut node: Node) -> Maker {
+    fn create(
+        &mut self,
+        key: NodeKey,
+        caller: &Caller,
+        parent: InodeId,
+        name: &Name,
+        mut node: Node,
+    ) -> NodeKey {
         *self.numbers.entry(parent.slot()).or_default() += 1;
         let parent = self.live(parent);
         node.class = self.nodes[&parent].class;
         self.inherit(caller, parent, &mut node);
-        self.nodes.insert(maker, node);
-        self.put(parent, name, maker, None);
-        maker
+        self.nodes.insert(key, node);
+        self.insert_entry(parent, name, key, None);
+        key
     }
 
     fn rename(
@@ -358,46 +365,51 @@ impl Model {
         target_name: &Name,
         mode: RenameMode,
     ) {
-        let from = self.take(source.parent, source_name);
-        let replaced = target.child.map(|_| self.take(target.parent, target_name));
+        let from = self.remove_entry(source.parent, source_name);
+        let replaced = target.child.map(|_| self.remove_entry(target.parent, target_name));
         let moved = from.child;
-        // A name that stands throughout keeps its place in listings, whatever it stands for.
-        self.put(target.parent, target_name, moved, replaced.as_ref().and_then(|entry| entry.cookie));
-        self.node(moved).shown.attributes_may_change();
+        // A replaced entry keeps its cookie, although its inode changes.
+        self.insert_entry(
+            target.parent,
+            target_name,
+            moved,
+            replaced.as_ref().and_then(|entry| entry.cookie),
+        );
+        self.node(moved).observed.attributes_may_change();
         match (mode, replaced) {
-            (RenameMode::Exchange, Some(Entry { child: there, .. })) => {
-                self.put(source.parent, source_name, there, from.cookie);
-                self.node(there).shown.attributes_may_change();
+            (RenameMode::Exchange, Some(Entry { child: existing, .. })) => {
+                self.insert_entry(source.parent, source_name, existing, from.cookie);
+                self.node(existing).observed.attributes_may_change();
             }
-            (_, Some(there)) => self.drop_name(there.child),
+            (_, Some(existing)) => self.drop_name(existing.child),
             (_, None) => {}
         }
     }
 
-    fn put(&mut self, parent: Maker, name: &Name, child: Maker, cookie: Option<u64>) {
+    fn insert_entry(&mut self, parent: NodeKey, name: &Name, child: NodeKey, cookie: Option<u64>) {
         let directory = self.node(parent);
-        directory.shown.content_changes();
+        directory.observed.content_changes();
         let before = directory.entries.insert(name.clone(), Entry { child, cookie });
-        assert!(before.is_none(), "a name that is taken was given again");
+        assert!(before.is_none(), "duplicate directory entry");
     }
 
-    fn take(&mut self, parent: Maker, name: &Name) -> Entry {
+    fn remove_entry(&mut self, parent: NodeKey, name: &Name) -> Entry {
         let directory = self.node(parent);
-        directory.shown.content_changes();
+        directory.observed.content_changes();
         directory.entries.remove(name).expect("a missing name is refused")
     }
 
-    /// An inode has lost a name. A directory is gone; anything else may be open.
-    fn drop_name(&mut self, node: Maker) {
+    /// Handles the loss of a link. Deletes a directory, but keeps other inodes because they may be open.
+    fn drop_name(&mut self, node: NodeKey) {
         if self.is_directory(node) {
-            let gone = self.nodes.remove(&node).expect("it was there");
-            assert!(gone.entries.is_empty(), "a directory went away with entries in it");
+            let gone = self.nodes.remove(&node).expect("the node exists");
+            assert!(gone.entries.is_empty(), "removed a non-empty directory");
         } else {
-            self.node(node).shown.attributes_change();
+            self.node(node).observed.attributes_change();
         }
     }
 
-    fn set_attributes(&mut self, caller: &Caller, node: Maker, change: &AttrChange) {
+    fn set_attributes(&mut self, caller: &Caller, node: NodeKey, change: &AttrChange) {
         let node = self.node(node);
         let before = (node.mode, node.uid, node.gid, node.size);
         node.mode = Self::mode_after(node, caller, change);
@@ -405,12 +417,12 @@ impl Model {
         node.gid = change.gid.unwrap_or(node.gid);
         node.size = change.size.unwrap_or(node.size);
         if before == (node.mode, node.uid, node.gid, node.size) {
-            node.shown.attributes_may_change();
+            node.observed.attributes_may_change();
         } else {
-            node.shown.attributes_change();
+            node.observed.attributes_change();
         }
         if change.size.is_some() {
-            node.shown.mtime = None;
+            node.observed.mtime = None;
         }
         // The server's clock is not known here.
         let set = |time: Option<NewTime>, known| match time {
@@ -418,13 +430,13 @@ impl Model {
             Some(NewTime::Now) => None,
             None => known,
         };
-        node.shown.mtime = set(change.mtime, node.shown.mtime);
+        node.observed.mtime = set(change.mtime, node.observed.mtime);
         if change.atime.is_some() {
-            node.shown.set_atime(set(change.atime, None));
+            node.observed.set_atime(set(change.atime, None));
         }
     }
 
-    pub(super) fn node(&mut self, node: Maker) -> &mut Node {
-        self.nodes.get_mut(&node).expect("only what exists is changed")
+    pub(super) fn node(&mut self, node: NodeKey) -> &mut Node {
+        self.nodes.get_mut(&node).expect("the node exists")
     }
 }

@@ -1,8 +1,9 @@
-//! The rules, case by case, by words: each line is an operation and what the model says to an
-//! answer.
+//! Tests of the model's rules: which replies it accepts for each operation.
 
 use super::*;
-use crate::oracle::testing::{attr, create_in, directory, entry, file, mkdir_in, name, root_tree, shows};
+use crate::oracle::testing::{
+    attr, attr_reply, create_in, directory, entry, file, mkdir_in, name, root_tree,
+};
 use mooseng_core::namespace::{AccessTime, Attr, AttrChange, DirEntry, NewTime, RenameMode};
 use mooseng_core::time::WallTime;
 
@@ -10,7 +11,7 @@ const ROOT_ID: InodeId = InodeId::ROOT;
 
 struct Case {
     model: Model,
-    next: Maker,
+    next: NodeKey,
 }
 
 impl Case {
@@ -20,7 +21,7 @@ impl Case {
 
     fn try_op(&mut self, operation: &Op, outcome: Option<&Outcome>) -> Result<(), Expected> {
         self.next += 1;
-        self.model.carry_out(self.next, operation, outcome)
+        self.model.apply(self.next, operation, outcome)
     }
 
     fn done(&mut self, operation: Op) {
@@ -33,19 +34,19 @@ impl Case {
 
     /// The model allows these refusals and nothing else.
     fn refused(&mut self, operation: Op, reasons: &[Refusal]) {
-        let said = self.model.clone().carry_out(99, &operation, Some(&Ok(Answer::Done)));
-        assert_eq!(said, Err(Expected::Refused(reasons.to_vec())), "{operation:?}");
+        let expected = self.model.clone().apply(99, &operation, Some(&Ok(Answer::Done)));
+        assert_eq!(expected, Err(Expected::Refused(reasons.to_vec())), "{operation:?}");
         for reason in reasons {
             self.shown(operation.clone(), Err(*reason));
         }
     }
 
     /// `/d` (d2) with `/d/e` (d3), and the file `/f` (f1).
-    fn with_some() -> Self {
+    fn populated() -> Self {
         let mut case = Self::new();
-        case.shown(mkdir_in(ROOT_ID, "d"), shows(directory(2), 2, 1));
-        case.shown(mkdir_in(directory(2), "e"), shows(directory(3), 2, 1));
-        case.shown(create_in(ROOT_ID, "f"), shows(file(1), 1, 1));
+        case.shown(mkdir_in(ROOT_ID, "d"), attr_reply(directory(2), 2, 1));
+        case.shown(mkdir_in(directory(2), "e"), attr_reply(directory(3), 2, 1));
+        case.shown(create_in(ROOT_ID, "f"), attr_reply(file(1), 1, 1));
         case
     }
 }
@@ -76,15 +77,15 @@ fn link(inode: InodeId, parent: InodeId, child: &str) -> Op {
     Op::Link { inode, parent, name: name(child) }
 }
 
-fn look(case: &mut Case, inode: InodeId, links: u32, version: u64) -> Result<(), Expected> {
-    case.model.answer(&Query::GetAttr { inode }, &shows(inode, links, version))
+fn get_attr(case: &mut Case, inode: InodeId, links: u32, version: u64) -> Result<(), Expected> {
+    case.model.check_query(&Query::GetAttr { inode }, &attr_reply(inode, links, version))
 }
 
 #[test]
-fn what_posix_refuses_is_refused() {
+fn invalid_operations_get_posix_errors() {
     use Refusal::*;
     let (d, e, f) = (directory(2), directory(3), file(1));
-    let case = &mut Case::with_some();
+    let case = &mut Case::populated();
     case.refused(mkdir_in(ROOT_ID, "f"), &[Exists]);
     case.refused(create_in(f, "x"), &[NotDirectory]);
     case.refused(create_in(directory(77), "x"), &[Stale]);
@@ -116,61 +117,61 @@ fn what_posix_refuses_is_refused() {
 
 #[test]
 fn links_are_bounded() {
-    let case = &mut Case::with_some();
+    let case = &mut Case::populated();
     for child in ["1", "2", "3"] {
         let id = directory(10 + child.parse::<u64>().unwrap());
-        case.shown(mkdir_in(ROOT_ID, child), shows(id, 2, 1));
+        case.shown(mkdir_in(ROOT_ID, child), attr_reply(id, 2, 1));
     }
     case.refused(mkdir_in(ROOT_ID, "4"), &[Refusal::TooManyLinks]);
     case.refused(replace((directory(2), "e"), (ROOT_ID, "4")), &[Refusal::TooManyLinks]);
-    // In place of another directory there is room, and a file needs none.
+    // Replacing a directory or adding a file does not raise the parent's link count.
     case.done(replace((directory(2), "e"), (ROOT_ID, "3")));
-    case.shown(create_in(ROOT_ID, "5"), shows(file(2), 1, 1));
+    case.shown(create_in(ROOT_ID, "5"), attr_reply(file(2), 1, 1));
     for (count, child) in ["a", "b", "c", "g", "h"].iter().enumerate() {
         let count = count as u32 + 2;
-        case.shown(link(file(1), directory(2), child), shows(file(1), count, u64::from(count)));
+        case.shown(link(file(1), directory(2), child), attr_reply(file(1), count, u64::from(count)));
     }
     case.refused(link(file(1), directory(2), "x"), &[Refusal::TooManyLinks]);
 }
 
 #[test]
-fn moves_are_seen_everywhere_and_counted() {
-    let case = &mut Case::with_some();
-    assert_eq!(look(case, ROOT_ID, 3, 4), Ok(()));
+fn renames_update_names_and_link_counts() {
+    let case = &mut Case::populated();
+    assert_eq!(get_attr(case, ROOT_ID, 3, 4), Ok(()));
     case.done(replace((directory(2), "e"), (ROOT_ID, "e")));
-    assert_eq!(look(case, ROOT_ID, 4, 5), Ok(()));
-    assert_eq!(look(case, directory(2), 2, 9), Ok(()));
+    assert_eq!(get_attr(case, ROOT_ID, 4, 5), Ok(()));
+    assert_eq!(get_attr(case, directory(2), 2, 9), Ok(()));
     case.done(rename((ROOT_ID, "e"), (ROOT_ID, "f"), RenameMode::Exchange));
     case.refused(unlink(ROOT_ID, "f"), &[Refusal::IsDirectory]);
     case.done(unlink(ROOT_ID, "e"));
-    // Somebody may have it open, so it may be there, without a name, until it is seen to be gone.
-    let look = Query::GetAttr { inode: file(1) };
-    let named = case.model.clone().answer(&look, &shows(file(1), 1, 1));
-    assert_eq!(named, Err(Expected::Shown("links 0, not 1".to_owned())));
-    assert_eq!(case.model.answer(&look, &shows(file(1), 0, 2)), Ok(()));
-    assert_eq!(case.model.answer(&look, &Err(Refusal::Stale)), Ok(()));
-    let back = case.model.answer(&look, &shows(file(1), 0, 2));
+    // The file may be open, so it may exist as an orphan until a reply shows that it is deleted.
+    let get_attr = Query::GetAttr { inode: file(1) };
+    let named = case.model.clone().check_query(&get_attr, &attr_reply(file(1), 1, 1));
+    assert_eq!(named, Err(Expected::Reply("links 0, not 1".to_owned())));
+    assert_eq!(case.model.check_query(&get_attr, &attr_reply(file(1), 0, 2)), Ok(()));
+    assert_eq!(case.model.check_query(&get_attr, &Err(Refusal::Stale)), Ok(()));
+    let back = case.model.check_query(&get_attr, &attr_reply(file(1), 0, 2));
     assert_eq!(back, Err(Expected::Refused(vec![Refusal::Stale])));
     case.done(rmdir(ROOT_ID, "f"));
     case.refused(create_in(directory(3), "x"), &[Refusal::Stale]);
 }
 
 #[test]
-fn two_names_of_one_inode_stay_as_they_are() {
-    let case = &mut Case::with_some();
-    case.shown(link(file(1), ROOT_ID, "g"), shows(file(1), 2, 2));
+fn rename_between_links_to_one_inode_is_a_no_op() {
+    let case = &mut Case::populated();
+    case.shown(link(file(1), ROOT_ID, "g"), attr_reply(file(1), 2, 2));
     case.done(replace((ROOT_ID, "f"), (ROOT_ID, "g")));
     case.done(rename((ROOT_ID, "g"), (ROOT_ID, "f"), RenameMode::Exchange));
     case.done(replace((ROOT_ID, "d"), (ROOT_ID, "d")));
-    assert_eq!(look(case, file(1), 2, 2), Ok(()));
+    assert_eq!(get_attr(case, file(1), 2, 2), Ok(()));
     case.refused(rename((ROOT_ID, "f"), (ROOT_ID, "g"), RenameMode::Keep), &[Refusal::Exists]);
 }
 
 #[test]
-fn answers_must_show_what_is_there() {
+fn replies_must_match_the_model() {
     let wrong = |outcome: Outcome, words: &str| {
-        let mut case = Case::with_some();
-        let why = case.model.answer(&Query::GetAttr { inode: file(1) }, &outcome).unwrap_err();
+        let mut case = Case::populated();
+        let why = case.model.check_query(&Query::GetAttr { inode: file(1) }, &outcome).unwrap_err();
         assert!(why.to_string().contains(words), "{why}");
     };
     let base = attr(file(1), 1, 1);
@@ -181,19 +182,19 @@ fn answers_must_show_what_is_there() {
     wrong(Ok(Answer::Attr(Attr { version: 2, ..base })), "version 1, not 2");
     wrong(Ok(Answer::Attr(Attr { mtime: WallTime(1), ..base })), "mtime 0, not 1");
     wrong(Ok(Answer::Attr(attr(file(2), 1, 1))), "inode f1, not f2");
-    wrong(Err(Refusal::Stale), "that it is carried out");
-    wrong(Ok(Answer::Done), "an answer of the kind");
+    wrong(Err(Refusal::Stale), "success");
+    wrong(Ok(Answer::Done), "a reply type");
 }
 
 #[test]
 fn versions_grow_with_every_change_and_times_stay_without_one() {
-    let case = &mut Case::with_some();
+    let case = &mut Case::populated();
     let inode = file(1);
     let change = AttrChange { mtime: Some(NewTime::At(WallTime(7))), ..AttrChange::default() };
     let shown = |mtime, version| Ok(Answer::Attr(Attr { mtime: WallTime(mtime), ..attr(inode, 1, version) }));
     case.shown(Op::SetAttr { inode, change }, shown(7, 2));
-    assert!(case.model.clone().answer(&Query::GetAttr { inode }, &shown(8, 2)).is_err());
-    assert_eq!(case.model.answer(&Query::GetAttr { inode }, &shown(7, 2)), Ok(()));
+    assert!(case.model.clone().check_query(&Query::GetAttr { inode }, &shown(8, 2)).is_err());
+    assert_eq!(case.model.check_query(&Query::GetAttr { inode }, &shown(7, 2)), Ok(()));
     let owner = AttrChange { uid: Some(0), gid: Some(0), mode: Some(0o755), ..AttrChange::default() };
     assert!(case.clone_try(&Op::SetAttr { inode, change: owner }, &shown(8, 3)).is_err());
     let sized = AttrChange { size: Some(0), ..AttrChange::default() };
@@ -205,8 +206,8 @@ fn versions_grow_with_every_change_and_times_stay_without_one() {
 }
 
 #[test]
-fn a_file_is_lengthened_and_never_cut() {
-    let case = &mut Case::with_some();
+fn lengthen_never_truncates() {
+    let case = &mut Case::populated();
     let (inode, lengthen) = (file(1), |size| Op::Lengthen { inode: file(1), size });
     let shown = |size, version| Ok(Answer::Attr(Attr { size, ..attr(inode, 1, version) }));
     case.shown(lengthen(70), shown(70, 2));
@@ -219,14 +220,14 @@ fn with_atime(atime: i64, version: u64) -> Outcome {
 }
 
 #[test]
-fn an_access_time_is_that_of_a_read_since_it_was_set() {
-    let (case, inode) = (&mut Case::with_some(), file(1));
+fn atime_is_the_set_time_or_a_later_read() {
+    let (case, inode) = (&mut Case::populated(), file(1));
     let read = |at, seen_version, seen_atime| {
         let (atime, seen_atime) = (WallTime(at), WallTime(seen_atime));
         Op::SetAccessTimes { times: vec![AccessTime { inode, atime, seen_version, seen_atime }] }
     };
     case.done(read(5, 1, 0));
-    assert!(case.may_show(5, 1) && case.may_show(0, 1), "a client may have kept the attributes");
+    assert!(case.may_show(5, 1) && case.may_show(0, 1), "a client may have cached the attributes");
     assert!(!case.may_show(4, 1) && !case.may_show(5, 2));
     let change = AttrChange { atime: Some(NewTime::At(WallTime(-7))), ..AttrChange::default() };
     case.shown(Op::SetAttr { inode, change }, with_atime(-7, 2));
@@ -239,14 +240,14 @@ fn an_access_time_is_that_of_a_read_since_it_was_set() {
 }
 
 impl Case {
-    /// May the file `/f` be shown with this access time?
+    /// Does the model accept this access time for `/f`?
     fn may_show(&self, atime: i64, version: u64) -> bool {
         let query = Query::GetAttr { inode: file(1) };
-        self.model.clone().answer(&query, &with_atime(atime, version)).is_ok()
+        self.model.clone().check_query(&query, &with_atime(atime, version)).is_ok()
     }
 
     fn clone_try(&self, operation: &Op, outcome: &Outcome) -> Result<(), Expected> {
-        self.model.clone().carry_out(99, operation, Some(outcome))
+        self.model.clone().apply(99, operation, Some(outcome))
     }
 }
 
@@ -261,15 +262,15 @@ fn page(entries: &[(u64, &str, InodeId)], end: bool) -> Outcome {
 }
 
 #[test]
-fn listings_show_everything_once_and_cookies_stay() {
-    let case = &mut Case::with_some();
+fn listings_are_complete_and_cookies_are_stable() {
+    let case = &mut Case::populated();
     let list = |case: &mut Case, cookie, limit, outcome: Outcome| {
-        case.model.answer(&Query::ReadDir { directory: ROOT_ID, cookie, limit }, &outcome)
+        case.model.check_query(&Query::ReadDir { directory: ROOT_ID, cookie, limit }, &outcome)
     };
     let (d, f) = ((5, "d", directory(2)), (9, "f", file(1)));
     let wrong = |case: &Case, cookie, limit, outcome: Outcome, words: &str| {
         let query = Query::ReadDir { directory: ROOT_ID, cookie, limit };
-        let why = case.model.clone().answer(&query, &outcome).unwrap_err().to_string();
+        let why = case.model.clone().check_query(&query, &outcome).unwrap_err().to_string();
         assert!(why.contains(words), "{why}");
     };
     wrong(case, 0, 9, page(&[d], true), "the entry \"f\"");
@@ -283,34 +284,34 @@ fn listings_show_everything_once_and_cookies_stay() {
     wrong(case, 5, 9, page(&[(8, "f", file(1))], true), "the cookie of \"f\" as it was");
     wrong(case, 0, 9, page(&[f], true), "the entry \"d\"");
     wrong(case, 5, 9, page(&[d], true), "cookies that ascend");
-    // A name that was taken over keeps its place.
-    case.shown(create_in(ROOT_ID, "g"), shows(file(2), 1, 1));
+    // A replaced entry keeps its cookie.
+    case.shown(create_in(ROOT_ID, "g"), attr_reply(file(2), 1, 1));
     case.done(replace((ROOT_ID, "g"), (ROOT_ID, "f")));
     assert_eq!(list(case, 5, 9, page(&[(9, "f", file(2))], true)), Ok(()));
 }
 
 #[test]
-fn what_was_never_answered_is_known_by_its_maker_until_it_is_seen() {
+fn inode_id_is_learned_later_if_the_create_reply_is_lost() {
     let case = &mut Case::new();
     assert_eq!(case.try_op(&mkdir_in(ROOT_ID, "d"), None), Ok(()));
     let seen = Query::Lookup { parent: ROOT_ID, name: name("d") };
-    assert_eq!(case.model.answer(&seen, &shows(directory(4), 2, 1)), Ok(()));
-    case.shown(create_in(directory(4), "x"), shows(file(1), 1, 1));
-    assert!(case.model.answer(&seen, &shows(directory(5), 2, 2)).is_err());
+    assert_eq!(case.model.check_query(&seen, &attr_reply(directory(4), 2, 1)), Ok(()));
+    case.shown(create_in(directory(4), "x"), attr_reply(file(1), 1, 1));
+    assert!(case.model.check_query(&seen, &attr_reply(directory(5), 2, 2)).is_err());
 }
 
 #[test]
 fn a_directory_has_one_parent_and_the_root_has_itself() {
-    let mut case = Case::with_some();
-    let told = |case: &mut Case, directory, parent| {
-        case.model.answer(&Query::Parent { directory }, &Ok(Answer::Parent(parent)))
+    let mut case = Case::populated();
+    let check_parent = |case: &mut Case, directory, parent| {
+        case.model.check_query(&Query::Parent { directory }, &Ok(Answer::Parent(parent)))
     };
-    assert_eq!(told(&mut case, ROOT_ID, ROOT_ID), Ok(()));
-    assert_eq!(told(&mut case, directory(3), directory(2)), Ok(()));
+    assert_eq!(check_parent(&mut case, ROOT_ID, ROOT_ID), Ok(()));
+    assert_eq!(check_parent(&mut case, directory(3), directory(2)), Ok(()));
     case.done(replace((directory(2), "e"), (ROOT_ID, "e")));
-    assert!(told(&mut case, directory(3), directory(2)).is_err());
-    assert_eq!(told(&mut case, directory(3), ROOT_ID), Ok(()));
-    assert!(told(&mut case, file(1), ROOT_ID).is_err());
+    assert!(check_parent(&mut case, directory(3), directory(2)).is_err());
+    assert_eq!(check_parent(&mut case, directory(3), ROOT_ID), Ok(()));
+    assert!(check_parent(&mut case, file(1), ROOT_ID).is_err());
 }
 
 #[test]
@@ -323,7 +324,7 @@ fn a_whole_tree_is_compared() {
         entry(ROOT_ID, "f", file(1)),
         entry(directory(2), "e", directory(3)),
     ];
-    let compare = |tree: &Tree| Case::with_some().model.compare(tree);
+    let compare = |tree: &Tree| Case::populated().model.compare(tree);
     assert_eq!(compare(&tree), Ok(()));
     let broken = |breaks: &dyn Fn(&mut Tree), words: &str| {
         let mut tree = tree.clone();
@@ -340,27 +341,27 @@ fn a_whole_tree_is_compared() {
 }
 
 #[test]
-fn numbers_run_out_after_the_last_and_not_before() {
+fn inode_numbers_run_out_exactly_at_the_limit() {
     let no_space = Err(Refusal::NoSpace);
     let mut model = Model::new(Limits { links_max: 6, numbers_max: 2 });
-    assert!(model.clone().carry_out(1, &create_in(ROOT_ID, "a"), Some(&no_space)).is_err());
-    assert_eq!(model.carry_out(1, &create_in(ROOT_ID, "a"), None), Ok(()));
-    assert_eq!(model.carry_out(2, &create_in(ROOT_ID, "b"), None), Ok(()));
-    assert_eq!(model.carry_out(3, &create_in(ROOT_ID, "c"), Some(&no_space)), Ok(()));
-    // Nobody heard the answer to the one that found none: it made nothing.
-    assert_eq!(model.carry_out(4, &create_in(ROOT_ID, "d"), None), Ok(()));
-    assert_eq!(model.carry_out(5, &unlink(ROOT_ID, "d"), Some(&Err(Refusal::NotFound))), Ok(()));
-    assert_eq!(model.carry_out(6, &unlink(ROOT_ID, "a"), None), Ok(()));
-    assert_eq!(model.carry_out(7, &create_in(ROOT_ID, "e"), Some(&no_space)), Ok(()), "none comes back");
+    assert!(model.clone().apply(1, &create_in(ROOT_ID, "a"), Some(&no_space)).is_err());
+    assert_eq!(model.apply(1, &create_in(ROOT_ID, "a"), None), Ok(()));
+    assert_eq!(model.apply(2, &create_in(ROOT_ID, "b"), None), Ok(()));
+    assert_eq!(model.apply(3, &create_in(ROOT_ID, "c"), Some(&no_space)), Ok(()));
+    // This create gets no reply, but must have failed because no number is left.
+    assert_eq!(model.apply(4, &create_in(ROOT_ID, "d"), None), Ok(()));
+    assert_eq!(model.apply(5, &unlink(ROOT_ID, "d"), Some(&Err(Refusal::NotFound))), Ok(()));
+    assert_eq!(model.apply(6, &unlink(ROOT_ID, "a"), None), Ok(()));
+    assert_eq!(model.apply(7, &create_in(ROOT_ID, "e"), Some(&no_space)), Ok(()), "no number reuse");
 }
 
 #[test]
-fn fingerprints_tell_states_apart_and_not_the_ways_there() {
+fn fingerprint_depends_on_state_not_on_operation_order() {
     let (one, other) = (create_in(ROOT_ID, "a"), create_in(ROOT_ID, "b"));
     let after = |first: (u64, &Op), second: (u64, &Op)| {
         let mut model = Model::new(6);
-        for (maker, operation) in [first, second] {
-            assert_eq!(model.carry_out(maker, operation, None), Ok(()));
+        for (key, operation) in [first, second] {
+            assert_eq!(model.apply(key, operation, None), Ok(()));
         }
         model.fingerprint()
     };

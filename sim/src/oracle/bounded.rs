@@ -1,6 +1,6 @@
-//! G10: memory, queues, logs and retries are bounded: nothing measured is ever above its limit.
+//! G10: memory, queues, logs and retries are bounded: no measured value ever exceeds its limit.
 
-use super::{Observation, Oracle, Promise, Sight, Violation};
+use super::{Fact, Observation, Oracle, Promise, Violation};
 
 pub struct Bounded;
 
@@ -14,9 +14,9 @@ impl Oracle for Bounded {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            Sight::Measured { node, what, value, limit } if value > limit => {
-                Err(self.violation(seen.at, format!("{node}: {what} is {value}, and the limit {limit}")))
+        match seen.fact {
+            Fact::Measured { node, what, value, limit } if value > limit => {
+                Err(self.violation(seen.at, format!("{node}: {what} is {value}, above the limit {limit}")))
             }
             _ => Ok(()),
         }
@@ -25,18 +25,18 @@ impl Oracle for Bounded {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Script, see};
+    use super::super::testing::{Script, feed};
     use super::*;
     use crate::plan::Member;
 
     #[test]
-    fn what_grows_beyond_its_limit_is_found() {
+    fn a_value_above_its_limit_is_found() {
         let script = Script::new();
         let measured =
-            |value| Sight::Measured { node: Member::Server(2), what: "queued bytes", value, limit: 100 };
-        assert_eq!(see(&mut Bounded, &script, measured(100)), Ok(()));
-        let violation = see(&mut Bounded, &script, measured(101)).unwrap_err();
+            |value| Fact::Measured { node: Member::Server(2), what: "queued bytes", value, limit: 100 };
+        assert_eq!(feed(&mut Bounded, &script, measured(100)), Ok(()));
+        let violation = feed(&mut Bounded, &script, measured(101)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("bounded", Promise(10)));
-        assert_eq!(violation.what, "meta-2: queued bytes is 101, and the limit 100");
+        assert_eq!(violation.what, "meta-2: queued bytes is 101, above the limit 100");
     }
 }

@@ -1,8 +1,8 @@
-//! G5: close-to-open. What was acknowledged by a close or an fsync before a file was opened anywhere
-//! is seen through that opening, and what it replaced is not.
+//! G5: close-to-open consistency. An open on any client sees all data that an earlier close or fsync
+//! acknowledged, and never the data that it overwrote.
 
-use super::{Observation, Oracle, Promise, Sight, Violation};
-use crate::model::contents::Verdict;
+use super::{Fact, Observation, Oracle, Promise, Violation};
+use crate::model::contents::ReadVerdict;
 
 pub struct CloseToOpen;
 
@@ -16,9 +16,9 @@ impl Oracle for CloseToOpen {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            // In the last look it is a matter of durability.
-            Sight::Read { client, file, verdict: Verdict::Stale(what), last: false } => {
+        match seen.fact {
+            // A stale read in the final check is a durability violation, which `fsynced` reports.
+            Fact::Read { client, file, verdict: ReadVerdict::Stale(what), last: false } => {
                 Err(self.violation(seen.at, format!("client-{} read {file:?}: {what}", client + 1)))
             }
             _ => Ok(()),
@@ -28,16 +28,16 @@ impl Oracle for CloseToOpen {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Kept, Script, see};
+    use super::super::testing::{Script, SyncedFile, feed};
     use super::*;
 
     #[test]
-    fn an_open_that_does_not_see_what_was_closed_is_found() {
-        let kept = Kept::new(100);
-        let right = kept.read(&kept.bytes());
-        assert_eq!(see(&mut CloseToOpen, &Script::new(), kept.sight(&right, false)), Ok(()));
-        for wrong in [kept.read(&kept.bytes()[..99]), kept.read(&[0; 100])] {
-            let violation = see(&mut CloseToOpen, &Script::new(), kept.sight(&wrong, false)).unwrap_err();
+    fn a_stale_read_after_close_and_open_is_found() {
+        let synced = SyncedFile::new(100);
+        let right = synced.read(&synced.bytes());
+        assert_eq!(feed(&mut CloseToOpen, &Script::new(), synced.fact(&right, false)), Ok(()));
+        for wrong in [synced.read(&synced.bytes()[..99]), synced.read(&[0; 100])] {
+            let violation = feed(&mut CloseToOpen, &Script::new(), synced.fact(&wrong, false)).unwrap_err();
             assert_eq!((violation.oracle, violation.promise), ("close-to-open", Promise(5)));
             assert!(violation.what.contains("acknowledged before"), "{}", violation.what);
         }

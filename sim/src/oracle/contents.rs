@@ -1,8 +1,8 @@
-//! G4: a read returns bytes that were written there, or an error. Never other bytes: not rotten ones,
-//! not another file's or another place's, and none that are torn.
+//! G4: a read returns bytes that were written at that offset, or an error. It never returns corrupt or torn
+//! data, or data from another file or offset.
 
-use super::{Observation, Oracle, Promise, Sight, Violation};
-use crate::model::contents::Verdict;
+use super::{Fact, Observation, Oracle, Promise, Violation};
+use crate::model::contents::ReadVerdict;
 
 pub struct Contents;
 
@@ -16,8 +16,8 @@ impl Oracle for Contents {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            Sight::Read { client, file, verdict: Verdict::Foreign(what), .. } => {
+        match seen.fact {
+            Fact::Read { client, file, verdict: ReadVerdict::Foreign(what), .. } => {
                 Err(self.violation(seen.at, format!("client-{} read {file:?}: {what}", client + 1)))
             }
             _ => Ok(()),
@@ -27,21 +27,25 @@ impl Oracle for Contents {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Kept, Script, see};
+    use super::super::testing::{Script, SyncedFile, feed};
     use super::*;
 
     #[test]
-    fn bytes_that_nobody_wrote_are_found() {
-        let kept = Kept::new(100);
-        let mut bytes = kept.bytes();
-        let right = kept.read(&bytes);
-        assert_eq!(see(&mut Contents, &Script::new(), kept.sight(&right, false)), Ok(()));
+    fn corrupt_bytes_are_found() {
+        let synced = SyncedFile::new(100);
+        let mut bytes = synced.bytes();
+        let right = synced.read(&bytes);
+        assert_eq!(feed(&mut Contents, &Script::new(), synced.fact(&right, false)), Ok(()));
         bytes[50] ^= 1;
-        let wrong = kept.read(&bytes);
-        let violation = see(&mut Contents, &Script::new(), kept.sight(&wrong, false)).unwrap_err();
+        let wrong = synced.read(&bytes);
+        let violation = feed(&mut Contents, &Script::new(), synced.fact(&wrong, false)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("contents", Promise(4)));
         assert!(violation.what.contains("at offset 50 is"), "{}", violation.what);
-        let stale = kept.read(&[]);
-        assert_eq!(see(&mut Contents, &Script::new(), kept.sight(&stale, true)), Ok(()), "not its business");
+        let stale = synced.read(&[]);
+        assert_eq!(
+            feed(&mut Contents, &Script::new(), synced.fact(&stale, true)),
+            Ok(()),
+            "stale, not corrupt"
+        );
     }
 }

@@ -1,9 +1,9 @@
-//! G2: what was acknowledged is there at the end: in the committed history, and in the state of
-//! every replica that serves and has come so far. One that is behind has lost nothing yet; that all
-//! of them are is a loss.
+//! G2: every acknowledged change survives to the end of the run, both in the committed log and in the state
+//! of every serving replica that has applied its index. One replica may lag. If all of them lag, the change
+//! is lost.
 
-use super::{End, FinalReplica, Oracle, Promise, Violation};
-use crate::history::{Asked, History};
+use super::{FinalReplica, FinalState, Oracle, Promise, Violation};
+use crate::history::{CallInput, History};
 use crate::model::{Limits, Model};
 use mooseng_core::namespace::{Caller, Outcome, Query};
 
@@ -16,8 +16,8 @@ impl Durable {
         Self { limits: limits.into() }
     }
 
-    /// Every acknowledged change has its place in the committed log.
-    fn committed(&self, end: &End<'_>) -> Result<(), Violation> {
+    /// Checks that every acknowledged change is in the committed log at its index.
+    fn check_committed(&self, end: &FinalState<'_>) -> Result<(), Violation> {
         for (operation, _, index) in end.history.acknowledged() {
             let entry = end.log.get(index);
             if operation.request.is_none() || entry.is_none_or(|entry| entry.request != operation.request) {
@@ -32,10 +32,11 @@ impl Durable {
         Ok(())
     }
 
-    /// Somebody serves a state that every acknowledged change is in.
-    fn reached(&self, end: &End<'_>) -> Result<(), Violation> {
+    /// Checks that some serving replica has applied every acknowledged change.
+    fn check_applied(&self, end: &FinalState<'_>) -> Result<(), Violation> {
         let serving = end.replicas.iter().filter(|replica| replica.serving);
-        // Fewer serve nobody: they may hold more than they know to be committed.
+        // Without a quorum, replicas serve no client and may hold entries that they do not know are
+        // committed.
         if serving.clone().count() < end.quorum {
             return Ok(());
         }
@@ -45,7 +46,7 @@ impl Durable {
             Some((operation, _, index)) => {
                 let (node, applied) = (furthest.node, furthest.applied);
                 let what = format!(
-                    "nobody serves more than the state of index {applied} on {node}, without {operation} of \
+                    "the newest served state is at index {applied} on {node}, and lacks {operation} of \
                      index {index}"
                 );
                 Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) })
@@ -53,14 +54,14 @@ impl Durable {
         }
     }
 
-    /// The replica holds what the committed log makes, as far as it has come. Answers to questions
-    /// are replayed too: where nobody heard what a creation answered, they tell what it made.
-    fn held_by(&self, replica: &FinalReplica, end: &End<'_>) -> Result<(), Violation> {
+    /// Checks the replica's state against a replay of the log up to its applied index. Queries are replayed
+    /// too: if the reply to a create was lost, they reveal which inode it created.
+    fn check_state(&self, replica: &FinalReplica, end: &FinalState<'_>) -> Result<(), Violation> {
         let mut model = Model::new(self.limits);
-        let mut questions = questions(end.history).into_iter().peekable();
+        let mut queries = queries(end.history).into_iter().peekable();
         for (index, entry) in end.log.iter().take_while(|(index, _)| *index <= replica.applied) {
-            while let Some((_, caller, query, outcome)) = questions.next_if(|(seen, ..)| *seen < index) {
-                if model.answer_as(caller, query, outcome).is_err() {
+            while let Some((_, caller, query, outcome)) = queries.next_if(|(seen, ..)| *seen < index) {
+                if model.check_query_as(caller, query, outcome).is_err() {
                     return Ok(()); // As below.
                 }
             }
@@ -68,30 +69,30 @@ impl Durable {
             let Some((operation, change)) = operation.and_then(|one| Some((one, one.change()?))) else {
                 continue;
             };
-            let heard = operation.answered().map(|(_, outcome, _)| outcome).or(entry.outcome.as_ref());
+            let reply = operation.answered().map(|(_, outcome, _)| outcome).or(entry.outcome.as_ref());
             let session = operation.request.map(|request| request.session);
             let caller = &operation.caller;
-            if model.carry_out_of(session, caller, operation.maker(), change, heard).is_err() {
-                return Ok(()); // The answer was wrong: that is another promise.
+            if model.apply_as(session, caller, operation.model_key(), change, reply).is_err() {
+                return Ok(()); // `linearizable` reports wrong replies.
             }
         }
         model.compare(&replica.tree).map_err(|expected| Violation {
             expected: Some(expected),
-            ..self.violation(end.at, format!("{} holds something else than was committed", replica.node))
+            ..self.violation(end.at, format!("the state of {} differs from the committed log", replica.node))
         })
     }
 }
 
-/// The questions that were answered, in the order of what they saw.
-fn questions(history: &History) -> Vec<(u64, &Caller, &Query, &Outcome)> {
+/// The queries that got a reply, ordered by the index that they saw.
+fn queries(history: &History) -> Vec<(u64, &Caller, &Query, &Outcome)> {
     let answered = history.operations().iter().filter_map(|operation| {
-        let Asked::Question(query) = &operation.asked else { return None };
+        let CallInput::Query(query) = &operation.input else { return None };
         let (_, outcome, index) = operation.answered()?;
         Some((index, &operation.caller, query, outcome))
     });
-    let mut questions: Vec<_> = answered.collect();
-    questions.sort_by_key(|(index, ..)| *index);
-    questions
+    let mut queries: Vec<_> = answered.collect();
+    queries.sort_by_key(|(index, ..)| *index);
+    queries
 }
 
 impl Oracle for Durable {
@@ -103,10 +104,10 @@ impl Oracle for Durable {
         Promise(2)
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
-        self.committed(end)?;
-        self.reached(end)?;
-        end.replicas.iter().filter(|one| one.serving).try_for_each(|replica| self.held_by(replica, end))
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
+        self.check_committed(end)?;
+        self.check_applied(end)?;
+        end.replicas.iter().filter(|one| one.serving).try_for_each(|replica| self.check_state(replica, end))
     }
 }
 
@@ -120,18 +121,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_not_reported() {
+    fn a_durable_change_passes() {
         let mut script = Script::new();
-        let made = script.mkdir(0, "a");
-        let replica = script.replica(1, made.tree());
+        let created = script.mkdir(0, "a");
+        let replica = script.replica(1, created.tree());
         assert_eq!(verdict(oracle(), &script, &[replica]), None);
     }
 
     #[test]
     fn an_acknowledged_change_that_was_never_committed_is_found() {
         let mut script = Script::new();
-        let made = script.mkdir(0, "a");
-        script.forget(made.number);
+        let created = script.mkdir(0, "a");
+        script.forget(created.number);
         let violation = verdict(oracle(), &script, &[]).unwrap();
         assert_eq!(
             (violation.oracle, violation.promise, violation.operation),
@@ -140,14 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn an_old_state_on_all_who_serve_is_found() {
+    fn stale_state_on_all_serving_replicas_is_found() {
         let mut script = Script::new();
-        let made = script.mkdir(0, "a");
+        let created = script.mkdir(0, "a");
         let mut replica = script.replica(2, root_tree());
         replica.applied = 0;
         let violation = verdict(oracle(), &script, std::slice::from_ref(&replica)).unwrap();
-        assert!(violation.what.contains("the state of index 0 on meta-2"), "{violation}");
-        let ahead = script.replica(1, made.tree());
+        assert!(violation.what.contains("at index 0 on meta-2"), "{violation}");
+        let ahead = script.replica(1, created.tree());
         assert_eq!(verdict(oracle(), &script, &[replica.clone(), ahead]), None);
         replica.serving = false;
         assert_eq!(verdict(oracle(), &script, &[replica]), None);

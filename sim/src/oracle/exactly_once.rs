@@ -1,15 +1,15 @@
 //! G7: a request takes effect once, however often it is sent.
 
-use super::{End, Oracle, Promise, Violation};
+use super::{FinalState, Oracle, Promise, Violation};
 use crate::history::{Ending, Request};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
 pub struct ExactlyOnce;
 
-/// Two calls go by one name: whichever comes second would be given the other's answer.
-pub(super) fn named_twice(at: Instant, request: Request, number: usize, other: usize) -> Violation {
-    let what = format!("operations {other} and {number} are both named {request}");
+/// The violation for two calls with the same request ID: the second would get the cached reply of the first.
+pub(super) fn duplicate_request(at: Instant, request: Request, number: usize, other: usize) -> Violation {
+    let what = format!("operations {other} and {number} share the request ID {request}");
     Violation { operation: Some(number), ..ExactlyOnce.violation(at, what) }
 }
 
@@ -22,7 +22,7 @@ impl Oracle for ExactlyOnce {
         Promise(7)
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         let mut first: BTreeMap<Request, u64> = BTreeMap::new();
         for (index, entry) in end.log.iter() {
             let Some(request) = entry.request else { continue };
@@ -32,8 +32,8 @@ impl Oracle for ExactlyOnce {
             let about = operation.map_or_else(|| format!("request {request}"), |one| one.to_string());
             let what = match (before, operation.map(|operation| &operation.ending)) {
                 (Some(before), _) => format!("{about} took effect at index {before} and again at {index}"),
-                (None, Some(Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. })) => {
-                    format!("{about} took effect at index {index}, against what its client was told")
+                (None, Some(Ending::NotExecuted { .. } | Ending::StoreFirst { .. })) => {
+                    format!("{about} took effect at index {index}, but was reported as not executed")
                 }
                 (None, _) => continue,
             };
@@ -53,39 +53,39 @@ mod tests {
     #[test]
     fn a_retry_that_takes_effect_again_is_found() {
         let mut script = Script::new();
-        let made = script.mkdir(0, "a");
+        let created = script.mkdir(0, "a");
         assert_eq!(verdict(ExactlyOnce, &script, &[]), None);
-        script.commit(made.number);
+        script.commit(created.number);
         let violation = verdict(ExactlyOnce, &script, &[]).unwrap();
         assert_eq!((violation.oracle, violation.promise), ("exactly-once", Promise(7)));
         assert!(violation.what.contains("at index 1 and again at 2"), "{violation}");
     }
 
     #[test]
-    fn what_was_called_off_and_happened_is_found() {
+    fn an_applied_change_reported_as_not_executed_is_found() {
         let mut script = Script::new();
         let number = script.call_mkdir(0, "a");
         script.commit(number);
-        script.history.end(number, Ending::NotCarriedOut { at: Instant::from_nanos(9_000) });
+        script.history.end(number, Ending::NotExecuted { at: Instant::from_nanos(9_000) });
         let violation = verdict(ExactlyOnce, &script, &[]).unwrap();
         assert_eq!(violation.operation, Some(number));
     }
 
     #[test]
-    fn two_calls_of_one_name_are_found() {
+    fn a_duplicate_request_id_is_found() {
         let mut script = Script::new();
         let first = script.call_mkdir(0, "a");
         let second = script.call_mkdir(1, "a");
         let request = script.history.operations()[first].request.unwrap();
         let mut history = crate::history::History::default();
         for number in [first, second] {
-            let asked = script.history.operations()[number].asked.clone();
-            assert_eq!(history.call(number, Caller::ROOT, asked, script.now), number);
+            let input = script.history.operations()[number].input.clone();
+            assert_eq!(history.call(number, Caller::ROOT, input, script.now), number);
         }
-        assert_eq!(history.name(first, request), None);
-        assert_eq!(history.name(first, request), None);
-        let holder = history.name(second, request).unwrap();
-        let violation = named_twice(script.now, request, second, holder);
+        assert_eq!(history.set_request(first, request), None);
+        assert_eq!(history.set_request(first, request), None);
+        let holder = history.set_request(second, request).unwrap();
+        let violation = duplicate_request(script.now, request, second, holder);
         assert_eq!((violation.oracle, violation.operation), ("exactly-once", Some(second)));
     }
 }

@@ -1,10 +1,9 @@
-//! G6: a leader that dies, hangs or is cut off is replaced and serving again in under a second.
+//! G6: if the leader crashes, hangs or is partitioned, a new leader serves in under a second.
 //!
-//! Judged in true time from the moment it goes down (or from the first write that anybody wants
-//! after it) to the next acknowledged write. Only where nothing else disturbs: the promise is for
-//! one failure at a time, so an episode with a second one is dropped, not judged.
+//! Measures true time from the failure (or from the first write issued after it) to the next acknowledged
+//! write. The guarantee covers one failure at a time, so an outage that overlaps another fault is ignored.
 
-use super::{Down, Observation, Oracle, Promise, Sight, Violation, seconds};
+use super::{Down, Fact, Observation, Oracle, Promise, Violation, seconds};
 use crate::plan::Member;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
@@ -12,21 +11,21 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// The group has to have been left in peace for this long before a failure counts as its only one.
-const CALM: Duration = Duration::from_secs(2);
+/// How long the group must have been free of faults for a failure to count as the only one.
+const FAULT_FREE_MIN: Duration = Duration::from_secs(2);
 
-/// A client that went away this long before is no excuse: what it was lent has run out, and the log says so.
-/// A leader that has led for less may have had to wait for that itself.
-const MOURNED: Duration = Duration::from_secs(7);
+/// How long a client failure excuses a slow failover. After that, its leases have expired and the log records
+/// it. Each election restarts the period, because the new leader may have to wait for the expiry itself.
+const CLIENT_GRACE: Duration = Duration::from_secs(7);
 
-/// A change of leader is measured if somebody wanted to write this soon after the loss.
-const ASKED_WITHIN: Duration = Duration::from_millis(100);
+/// A failover is measured only if a client issues a write this soon after the leader fails.
+const WRITE_WITHIN: Duration = Duration::from_millis(100);
 
-/// The times that were measured, shared with whoever publishes them.
+/// The measured failover times, shared with the judge, which publishes them.
 #[derive(Clone, Default)]
-pub struct Measured(Arc<Mutex<Vec<Duration>>>);
+pub struct FailoverTimes(Arc<Mutex<Vec<Duration>>>);
 
-impl Measured {
+impl FailoverTimes {
     pub(super) fn all(&self) -> Vec<Duration> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -36,8 +35,8 @@ impl Measured {
     }
 }
 
-/// The leader is down and a write has not been acknowledged since.
-struct Episode {
+/// The period from a leader failure to the next acknowledged write.
+struct Outage {
     since: Instant,
     how: Down,
     leader: Member,
@@ -45,77 +44,78 @@ struct Episode {
 }
 
 pub struct Failover {
-    /// `None`: the settings of this run promise nothing, only measure.
+    /// `None` if the run's settings guarantee no limit. Failovers are still measured.
     limit: Option<Duration>,
-    measured: Measured,
+    measured: FailoverTimes,
     leader: Option<Member>,
     down: BTreeMap<Member, Down>,
-    /// Since when nothing else is wrong; `None` while something is.
-    calm_since: Option<Instant>,
-    /// Until when a client's end is an excuse, and whether there was one.
-    mourned: Instant,
-    mourns: bool,
-    episode: Option<Episode>,
-    /// Changes that were called and have not ended.
+    /// When the last fault ended. `None` while a fault is active.
+    healthy_since: Option<Instant>,
+    /// Until when a client failure excuses a slow failover.
+    grace_until: Instant,
+    client_failed: bool,
+    outage: Option<Outage>,
+    /// The start times of the changes in flight.
     writes: BTreeMap<usize, Instant>,
 }
 
 impl Failover {
-    pub fn new(limit: Option<Duration>, measured: Measured) -> Self {
+    pub fn new(limit: Option<Duration>, measured: FailoverTimes) -> Self {
         Self {
             limit,
             measured,
             leader: None,
             down: BTreeMap::new(),
-            calm_since: Some(Instant::ZERO),
-            mourned: Instant::ZERO,
-            mourns: false,
-            episode: None,
+            healthy_since: Some(Instant::ZERO),
+            grace_until: Instant::ZERO,
+            client_failed: false,
+            outage: None,
             writes: BTreeMap::new(),
         }
     }
 
     fn went_down(&mut self, at: Instant, node: Member, how: Down) {
-        let calm = at >= self.mourned && self.calm_since.is_some_and(|since| at.since(since) >= CALM);
+        let healthy = at >= self.grace_until
+            && self.healthy_since.is_some_and(|since| at.since(since) >= FAULT_FREE_MIN);
         if let Member::Client(_) = node {
-            self.episode = None;
-            self.mourned = at + MOURNED;
-            self.mourns = true;
+            self.outage = None;
+            self.grace_until = at + CLIENT_GRACE;
+            self.client_failed = true;
             return;
         }
-        let alone = self.episode.is_none() && self.down.is_empty();
-        self.episode = (self.leader == Some(node) && calm && alone).then_some(Episode {
+        let only_failure = self.outage.is_none() && self.down.is_empty();
+        self.outage = (self.leader == Some(node) && healthy && only_failure).then_some(Outage {
             since: at,
             how,
             leader: node,
             replaced: false,
         });
         self.down.insert(node, how);
-        self.calm_since = None;
+        self.healthy_since = None;
     }
 
     fn came_up(&mut self, at: Instant, node: Member) {
         if self.down.remove(&node).is_some() && self.down.is_empty() {
-            self.calm_since = Some(at);
+            self.healthy_since = Some(at);
         }
     }
 
-    /// From when on the first of the writes that wait has been waiting.
-    fn waiting_since(&self, episode: &Episode) -> Option<Instant> {
-        self.writes.values().min().map(|called| (*called).max(episode.since))
+    /// Since when the oldest write in flight has been waiting during this outage.
+    fn waiting_since(&self, outage: &Outage) -> Option<Instant> {
+        self.writes.values().min().map(|called| (*called).max(outage.since))
     }
 
-    fn judge(&self, at: Instant) -> Result<(), Violation> {
-        let (Some(limit), Some(episode)) = (self.limit, &self.episode) else { return Ok(()) };
-        let Some(since) = self.waiting_since(episode) else { return Ok(()) };
+    fn check_deadline(&self, at: Instant) -> Result<(), Violation> {
+        let (Some(limit), Some(outage)) = (self.limit, &self.outage) else { return Ok(()) };
+        let Some(since) = self.waiting_since(outage) else { return Ok(()) };
         if at.since(since) <= limit {
             return Ok(());
         }
         let what = format!(
-            "{}, which led, was {:?} at {}, and no write was acknowledged for {}",
-            episode.leader,
-            episode.how,
-            episode.since,
+            "leader {} was {:?} at {}, and no write was acknowledged for {}",
+            outage.leader,
+            outage.how,
+            outage.since,
             seconds(at.since(since))
         );
         Err(self.violation(at, what))
@@ -123,19 +123,19 @@ impl Failover {
 
     fn ended(&mut self, at: Instant, number: usize, answered: bool) {
         let called = self.writes.get(&number).copied().filter(|_| answered);
-        // An answer that was under way when the leader was lost says nothing of its place, nor does one to
-        // what was carried out before, and is asked again.
-        if let Some(episode) = &self.episode
-            && called.is_some_and(|called| called >= episode.since)
-            && (episode.replaced || !self.down.contains_key(&episode.leader))
+        // Only a write issued after the failure shows that the group serves again. The reply to an earlier
+        // write may have been in flight already, or may be a cached reply to a retry.
+        if let Some(outage) = &self.outage
+            && called.is_some_and(|called| called >= outage.since)
+            && (outage.replaced || !self.down.contains_key(&outage.leader))
         {
-            // Where nobody asked for long, or nobody was replaced, nothing was measured.
-            let asked =
-                self.waiting_since(episode).is_some_and(|since| since.since(episode.since) <= ASKED_WITHIN);
-            if asked && episode.replaced {
-                self.measured.push(at.since(episode.since));
+            // Record a time only if a write came promptly and the leader changed.
+            let prompt =
+                self.waiting_since(outage).is_some_and(|since| since.since(outage.since) <= WRITE_WITHIN);
+            if prompt && outage.replaced {
+                self.measured.push(at.since(outage.since));
             }
-            self.episode = None;
+            self.outage = None;
         }
         self.writes.remove(&number);
     }
@@ -151,40 +151,40 @@ impl Oracle for Failover {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        self.judge(seen.at)?;
-        match seen.sight {
-            Sight::Event { node, event: Event::Elected { .. } } => {
+        self.check_deadline(seen.at)?;
+        match seen.fact {
+            Fact::Event { node, event: Event::Elected { .. } } => {
                 self.leader = Some(node);
-                if self.mourns {
-                    self.mourned = self.mourned.max(seen.at + MOURNED);
+                if self.client_failed {
+                    self.grace_until = self.grace_until.max(seen.at + CLIENT_GRACE);
                 }
-                if let Some(episode) = &mut self.episode {
-                    episode.replaced |= episode.leader != node;
+                if let Some(outage) = &mut self.outage {
+                    outage.replaced |= outage.leader != node;
                 }
             }
-            Sight::Event { node, event: Event::SteppedDown { .. } } => {
+            Fact::Event { node, event: Event::SteppedDown { .. } } => {
                 self.leader.take_if(|leader| *leader == node);
             }
-            Sight::WentDown { node, how } => self.went_down(seen.at, node, how),
-            Sight::CameUp { node } => self.came_up(seen.at, node),
-            Sight::FaultBegan { .. } => {
-                self.episode = None;
-                self.calm_since = None;
+            Fact::WentDown { node, how } => self.went_down(seen.at, node, how),
+            Fact::CameUp { node } => self.came_up(seen.at, node),
+            Fact::FaultBegan { .. } => {
+                self.outage = None;
+                self.healthy_since = None;
             }
-            Sight::Healed => {
-                // Nobody is cut off any more; who crashed is told of when it boots.
+            Fact::Healed => {
+                // Healing ends all partitions. Crashed nodes are reported separately when they boot.
                 let back = self.down.iter().filter(|(_, how)| **how == Down::CutOff);
                 let back: Vec<Member> = back.map(|(node, _)| *node).collect();
                 back.into_iter().for_each(|node| self.came_up(seen.at, node));
                 if self.down.is_empty() {
-                    self.calm_since = Some(seen.at);
+                    self.healthy_since = Some(seen.at);
                 }
             }
-            Sight::FaultsOver if self.down.is_empty() => self.calm_since = Some(seen.at),
-            Sight::Called { number } if seen.history.operations()[number].change().is_some() => {
+            Fact::FaultsOver if self.down.is_empty() => self.healthy_since = Some(seen.at),
+            Fact::Called { number } if seen.history.operations()[number].change().is_some() => {
                 self.writes.insert(number, seen.at);
             }
-            Sight::Ended { number } => {
+            Fact::Ended { number } => {
                 let answered = seen.history.operations()[number].answered().is_some();
                 self.ended(seen.at, number, answered);
             }
@@ -196,15 +196,15 @@ impl Oracle for Failover {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{GROUP, Script, see, see_at};
+    use super::super::testing::{GROUP, Script, feed, feed_at};
     use super::*;
     use mooseng_core::id::ReplicaId;
 
     const ONE: Member = Member::Server(1);
     const TWO: Member = Member::Server(2);
 
-    fn oracle() -> (Failover, Measured) {
-        let measured = Measured::default();
+    fn oracle() -> (Failover, FailoverTimes) {
+        let measured = FailoverTimes::default();
         (Failover::new(Some(Duration::from_secs(1)), measured.clone()), measured)
     }
 
@@ -212,62 +212,62 @@ mod tests {
         Event::Elected { group: GROUP, replica: ReplicaId(term), term }
     }
 
-    /// Server 1 leads in peace, then crashes while a client wants to write.
+    /// Server 1 leads without faults, then crashes, and a client issues a write.
     fn leader_crashes(oracle: &mut Failover, script: &mut Script) -> usize {
-        assert_eq!(see(oracle, script, Sight::Event { node: ONE, event: &elected(1) }), Ok(()));
+        assert_eq!(feed(oracle, script, Fact::Event { node: ONE, event: &elected(1) }), Ok(()));
         script.wait(Duration::from_secs(3));
-        let down = Sight::WentDown { node: ONE, how: Down::Crashed };
-        assert_eq!(see(oracle, script, down), Ok(()));
+        let down = Fact::WentDown { node: ONE, how: Down::Crashed };
+        assert_eq!(feed(oracle, script, down), Ok(()));
         let number = script.call_mkdir(0, "a");
-        assert_eq!(see(oracle, script, Sight::Called { number }), Ok(()));
+        assert_eq!(feed(oracle, script, Fact::Called { number }), Ok(()));
         number
     }
 
     #[test]
-    fn a_prompt_successor_is_measured() {
+    fn a_fast_failover_is_measured() {
         let (mut oracle, measured) = oracle();
         let mut script = Script::new();
         let number = leader_crashes(&mut oracle, &mut script);
         script.wait(Duration::from_millis(500));
-        assert_eq!(see(&mut oracle, &script, Sight::Event { node: TWO, event: &elected(2) }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: TWO, event: &elected(2) }), Ok(()));
         script.wait(Duration::from_millis(200));
         script.answer_mkdir(number);
-        assert_eq!(see(&mut oracle, &script, Sight::Ended { number }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Ended { number }), Ok(()));
         assert_eq!(measured.all().iter().map(Duration::as_millis).collect::<Vec<_>>(), [700]);
     }
 
     #[test]
-    fn a_late_successor_is_found() {
+    fn a_slow_failover_is_found() {
         let (mut oracle, _) = oracle();
         let mut script = Script::new();
         leader_crashes(&mut oracle, &mut script);
         script.wait(Duration::from_millis(1_200));
-        let late = Sight::Event { node: TWO, event: &elected(2) };
-        let violation = see(&mut oracle, &script, late).unwrap_err();
+        let late = Fact::Event { node: TWO, event: &elected(2) };
+        let violation = feed(&mut oracle, &script, late).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("failover", Promise(6)));
         assert!(violation.what.contains("no write was acknowledged for 1.200 s"), "{violation}");
     }
 
     #[test]
-    fn two_failures_at_once_are_not_judged() {
+    fn overlapping_failures_are_ignored() {
         let (mut oracle, measured) = oracle();
         let mut script = Script::new();
         leader_crashes(&mut oracle, &mut script);
-        assert_eq!(see(&mut oracle, &script, Sight::FaultBegan { excuses: true }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::FaultBegan { excuses: true }), Ok(()));
         let late = script.now + Duration::from_secs(9);
-        assert_eq!(see_at(&mut oracle, &script, late, Sight::Healed), Ok(()));
+        assert_eq!(feed_at(&mut oracle, &script, late, Fact::Healed), Ok(()));
         assert_eq!(measured.all(), []);
     }
 
     #[test]
-    fn nobody_writing_is_no_failure() {
+    fn an_outage_without_writes_passes() {
         let (mut oracle, _) = oracle();
         let mut script = Script::new();
-        assert_eq!(see(&mut oracle, &script, Sight::Event { node: ONE, event: &elected(1) }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: ONE, event: &elected(1) }), Ok(()));
         script.wait(Duration::from_secs(3));
-        let down = Sight::WentDown { node: ONE, how: Down::Paused };
-        assert_eq!(see(&mut oracle, &script, down), Ok(()));
+        let down = Fact::WentDown { node: ONE, how: Down::Paused };
+        assert_eq!(feed(&mut oracle, &script, down), Ok(()));
         script.wait(Duration::from_secs(9));
-        assert_eq!(see(&mut oracle, &script, Sight::Healed), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Healed), Ok(()));
     }
 }

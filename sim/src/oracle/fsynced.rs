@@ -1,10 +1,10 @@
-//! G3: after fsync or close returned, the data survives the loss of as many servers as its class is
-//! made for. In the last look, when everything is healed and as many servers as may be lost are gone
-//! again, all of it is there; and nobody is ever told that it is lost where no more was lost than its
-//! class is made for, whatever became of other files.
+//! G3: once fsync or close has returned, the data survives as many server losses as its storage class
+//! tolerates. The final check heals the cluster, takes that many servers down again, and expects to read all
+//! the data. A client must never see a file reported as lost within the tolerance of its class, even if other
+//! files are lost.
 
-use super::{Observation, Oracle, Promise, Sight, Violation};
-use crate::model::contents::Verdict;
+use super::{Fact, Observation, Oracle, Promise, Violation};
+use crate::model::contents::ReadVerdict;
 
 pub struct Fsynced;
 
@@ -18,11 +18,11 @@ impl Oracle for Fsynced {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            Sight::Read { client, file, verdict: Verdict::Stale(what), last: true } => {
+        match seen.fact {
+            Fact::Read { client, file, verdict: ReadVerdict::Stale(what), last: true } => {
                 Err(self.violation(seen.at, format!("client-{} read {file:?}: {what}", client + 1)))
             }
-            Sight::Unreadable { client, file, what, promised: true, lost, last } if lost || last => {
+            Fact::Unreadable { client, file, what, promised: true, lost, last } if lost || last => {
                 let what = format!("client-{} cannot read {file:?}: {what}", client + 1);
                 Err(self.violation(seen.at, what))
             }
@@ -33,34 +33,34 @@ impl Oracle for Fsynced {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Kept, Script, see};
+    use super::super::testing::{Script, SyncedFile, feed};
     use super::*;
 
     #[test]
-    fn acknowledged_bytes_that_are_gone_in_the_end_are_found() {
-        let kept = Kept::new(100);
+    fn lost_acknowledged_bytes_are_found() {
+        let synced = SyncedFile::new(100);
         let mut oracle = Fsynced;
-        let right = kept.read(&kept.bytes());
-        assert_eq!(see(&mut oracle, &Script::new(), kept.sight(&right, true)), Ok(()));
-        let gone = kept.read(&[]);
-        let violation = see(&mut oracle, &Script::new(), kept.sight(&gone, true)).unwrap_err();
+        let right = synced.read(&synced.bytes());
+        assert_eq!(feed(&mut oracle, &Script::new(), synced.fact(&right, true)), Ok(()));
+        let gone = synced.read(&[]);
+        let violation = feed(&mut oracle, &Script::new(), synced.fact(&gone, true)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("fsynced", Promise(3)));
     }
 
     #[test]
-    fn what_cannot_be_read_any_more_is_found_unless_it_had_to_be_expected() {
-        let unreadable = |promised, lost, last| Sight::Unreadable {
+    fn an_unreadable_file_is_found_unless_excused() {
+        let unreadable = |promised, lost, last| Fact::Unreadable {
             client: 0,
-            file: Kept::new(1).file,
+            file: SyncedFile::new(1).file,
             what: "too few parts",
             promised,
             lost,
             last,
         };
-        let says = |sight| see(&mut Fsynced, &Script::new(), sight);
-        assert!(says(unreadable(true, true, false)).is_err());
-        assert!(says(unreadable(true, false, true)).is_err());
-        assert_eq!(says(unreadable(true, false, false)), Ok(()), "servers are down");
-        assert_eq!(says(unreadable(false, true, true)), Ok(()), "nothing was promised of it");
+        let check = |fact| feed(&mut Fsynced, &Script::new(), fact);
+        assert!(check(unreadable(true, true, false)).is_err());
+        assert!(check(unreadable(true, false, true)).is_err());
+        assert_eq!(check(unreadable(true, false, false)), Ok(()), "servers are down");
+        assert_eq!(check(unreadable(false, true, true)), Ok(()), "no durability guarantee");
     }
 }

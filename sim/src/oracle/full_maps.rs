@@ -1,8 +1,8 @@
-//! Tracks which changes met the limit of map memory, for `room` and `progress`. Judges nothing itself.
+//! Tracks which changes hit the map memory limit. A helper for the `space` and `progress` oracles.
 //!
 //! Only the leader knows how well its extents pack, so it reports the memory in use. The limit is checked here.
 
-use super::{Observation, Sight};
+use super::{Fact, Observation};
 use crate::history::{History, Operation, Request};
 use mooseng_core::event::Event;
 use mooseng_core::namespace::Op;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub(super) struct FullMaps {
     /// How many extents the files of a group may have.
     extents_max: u64,
-    /// For each operation that met the limit, when it did so last.
+    /// For each operation that hit the limit, when it last did.
     denied: BTreeMap<usize, Instant>,
 }
 
@@ -22,18 +22,18 @@ impl FullMaps {
     }
 
     pub(super) fn observe(&mut self, seen: &Observation<'_>) {
-        let Sight::Event { event: &Event::MapsFull { session, sequence, extents }, .. } = seen.sight else {
+        let Fact::Event { event: &Event::MapsFull { session, sequence, extents }, .. } = seen.fact else {
             return;
         };
         let Some(operation) = seen.history.of_request(Request { session, sequence }) else { return };
         let added = extents_added(operation);
-        // Up to an eighth is kept for small changes.
+        // Up to an eighth is reserved for small changes.
         if added > 0 && extents + added > self.extents_max - self.extents_max / 8 {
             self.denied.insert(operation.number, seen.at);
         }
     }
 
-    /// When the operation last met the limit.
+    /// When the operation last hit the limit.
     pub(super) fn denied_last(&self, operation: &Operation) -> Option<Instant> {
         self.denied.get(&operation.number).copied()
     }
@@ -73,7 +73,7 @@ pub(super) fn extents_added(operation: &Operation) -> u64 {
     match operation.change() {
         Some(Op::Commit { extents, .. } | Op::Compact { extents, .. }) => 2 * extents.len() as u64,
         Some(Op::Punch { .. }) => 1,
-        // So many are copied at most.
+        // The most that one call copies.
         Some(Op::CopyRange { .. }) => 1_025,
         _ => 0,
     }

@@ -1,9 +1,9 @@
-//! G4, for metadata: nothing is answered and nothing is held that nobody ever asked for, whatever
-//! was lost. Where a disk forgets what it had promised, older truth may come back; never something
-//! that was not true at any time: a name that nobody gave, or an attribute that nobody set.
+//! G4 for metadata: replies and final states contain only values that a client requested, even after data
+//! loss. If a disk drops synced writes, an older state may reappear, but never a name or attribute that no
+//! client set.
 
-use super::{End, Oracle, Promise, Violation};
-use crate::history::{Asked, History};
+use super::{FinalState, Oracle, Promise, Violation};
+use crate::history::{CallInput, History};
 use crate::model::TreeEntry;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, FileExtent, Name, Op, Query};
@@ -11,35 +11,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub struct Invented;
 
-/// Everything that the clients have asked for.
+/// All names and attribute values that clients requested.
 #[derive(Default)]
-struct Wishes<'a> {
+struct RequestedValues<'a> {
     names: BTreeMap<InodeId, BTreeSet<&'a Name>>,
     modes: BTreeSet<u16>,
     owners: BTreeSet<u32>,
     sizes: BTreeSet<u64>,
-    /// Files that something was appended to: how long they became depends on when that was.
+    /// Files that were appended to. Their size depends on the order of operations.
     appended: BTreeSet<InodeId>,
 }
 
-/// Without the bits that POSIX lets a system take away, or pass on to what is made in a directory.
+/// Masks out the set-ID bits, which POSIX allows a system to clear or to inherit from the parent directory.
 fn permissions(mode: u16) -> u16 {
     mode & 0o1777
 }
 
-impl<'a> Wishes<'a> {
+impl<'a> RequestedValues<'a> {
     fn of(history: &'a History) -> Self {
-        let mut wishes = Self::default();
-        // What a file system begins with.
-        wishes.modes.insert(0o755);
-        wishes.owners.insert(0);
-        wishes.sizes.insert(0);
+        let mut requested = Self::default();
+        // The attributes of the initial root directory.
+        requested.modes.insert(0o755);
+        requested.owners.insert(0);
+        requested.sizes.insert(0);
         for operation in history.operations() {
-            if let Asked::Change(change) = &operation.asked {
-                wishes.add(change);
+            if let CallInput::Change(change) = &operation.input {
+                requested.add(change);
             }
         }
-        wishes
+        requested
     }
 
     fn add(&mut self, change: &'a Op) {
@@ -58,7 +58,7 @@ impl<'a> Wishes<'a> {
                 self.sizes.insert(target.as_bytes().len() as u64);
             }
             Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
-                // An exchange gives both names anew.
+                // An exchange recreates both names.
                 self.names.entry(*source_parent).or_default().insert(source_name);
                 self.names.entry(*target_parent).or_default().insert(target_name);
             }
@@ -79,7 +79,7 @@ impl<'a> Wishes<'a> {
             Op::Commit { inode, terms, .. } if terms.append => {
                 self.appended.insert(*inode);
             }
-            // A file ends where its size was set, or where something was written last.
+            // A write can extend the file to the end of any of its extents.
             Op::Commit { extents, .. } => {
                 self.sizes.extend(extents.iter().map(FileExtent::end));
             }
@@ -92,20 +92,20 @@ impl<'a> Wishes<'a> {
             && self.owners.contains(&attr.uid)
             && self.owners.contains(&attr.gid)
             && (self.sizes.contains(&attr.size) || self.appended.contains(&attr.inode));
-        if known { Ok(()) } else { Err(format!("{attr:?}, as nobody ever set it")) }
+        if known { Ok(()) } else { Err(format!("{attr:?}, which no client set")) }
     }
 
     fn check_name(&self, parent: InodeId, name: &Name) -> Result<(), String> {
         if self.names.get(&parent).is_some_and(|names| names.contains(name)) {
             return Ok(());
         }
-        Err(format!("the name {name:?} in {parent:?}, which nobody ever gave"))
+        Err(format!("the name {name:?} in {parent:?}, which no client created"))
     }
 
-    fn check_answer(&self, asked: &Asked, answer: &Answer) -> Result<(), String> {
-        match (asked, answer) {
+    fn check_answer(&self, input: &CallInput, answer: &Answer) -> Result<(), String> {
+        match (input, answer) {
             (_, Answer::Attr(attr)) => self.check_attr(attr),
-            (Asked::Question(Query::ReadDir { directory, .. }), Answer::Entries { entries, .. }) => {
+            (CallInput::Query(Query::ReadDir { directory, .. }), Answer::Entries { entries, .. }) => {
                 entries.iter().try_for_each(|entry| self.check_name(*directory, &entry.name))
             }
             _ => Ok(()),
@@ -122,19 +122,19 @@ impl Oracle for Invented {
         Promise(4)
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
-        let wishes = Wishes::of(end.history);
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
+        let requested = RequestedValues::of(end.history);
         for operation in end.history.operations() {
             let Some((_, Ok(answer), _)) = operation.answered() else { continue };
-            if let Err(what) = wishes.check_answer(&operation.asked, answer) {
-                let what = format!("{operation} was answered by {what}");
+            if let Err(what) = requested.check_answer(&operation.input, answer) {
+                let what = format!("{operation} returned {what}");
                 return Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) });
             }
         }
         for replica in end.replicas {
             let held = |what| self.violation(end.at, format!("{} holds {what}", replica.node));
-            replica.tree.inodes.iter().try_for_each(|attr| wishes.check_attr(attr)).map_err(held)?;
-            let name = |entry: &TreeEntry| wishes.check_name(entry.parent, &entry.name);
+            replica.tree.inodes.iter().try_for_each(|attr| requested.check_attr(attr)).map_err(held)?;
+            let name = |entry: &TreeEntry| requested.check_name(entry.parent, &entry.name);
             replica.tree.entries.iter().try_for_each(name).map_err(held)?;
         }
         Ok(())
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_asked_for_is_not_reported_though_half_of_it_is_lost() {
+    fn partly_lost_state_passes() {
         let mut script = Script::new();
         script.mkdir(0, "a");
         let kept = script.mkdir(0, "b");
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_nobody_gave_is_found() {
+    fn a_name_that_no_client_created_is_found() {
         let mut script = Script::new();
         let mut tree = script.mkdir(0, "a").tree();
         tree.entries[0].name = entry(InodeId::ROOT, "A", InodeId::ROOT).name;
@@ -169,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_with_a_size_that_nobody_set_is_found() {
+    fn a_size_that_no_client_set_is_found() {
         let mut script = Script::new();
-        let asked = Asked::Question(Query::GetAttr { inode: InodeId::ROOT });
-        let number = script.call(0, asked);
+        let input = CallInput::Query(Query::GetAttr { inode: InodeId::ROOT });
+        let number = script.call(0, input);
         let wrong = Answer::Attr(Attr { size: 4_096, ..attr(InodeId::ROOT, 2, 1) });
         script.answer(number, Ok(wrong), 1);
         let violation = verdict(Invented, &script, &[]).unwrap();
         assert_eq!(violation.operation, Some(number));
-        assert!(violation.what.contains("as nobody ever set it"), "{violation}");
+        assert!(violation.what.contains("which no client set"), "{violation}");
     }
 }

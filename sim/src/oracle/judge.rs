@@ -1,14 +1,14 @@
-//! All oracles of a run behind one door, with the record they share.
+//! Runs all oracles behind one interface, and owns the history and the log that they share.
 
 use super::{
-    Down, End, FinalChunkServer, FinalReplica, Observation, Oracle, Sight, Violation, bounded, close_to_open,
-    contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
-    live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, room, sessions,
-    spin, steady, tree,
+    Down, Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded,
+    close_to_open, contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders,
+    linearizable, live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported,
+    sessions, space, spin, steady, tree,
 };
-use crate::history::{Asked, CommitLog, Committed, Ending, History, Request};
+use crate::history::{CallInput, CommitLog, Committed, Ending, History, Request};
 use crate::model::Limits;
-use crate::model::contents::{Ledger, Read};
+use crate::model::contents::{ContentModel, Read};
 use crate::plan::{Member, Plan};
 use mooseng_core::event::Event;
 use mooseng_core::namespace::{Caller, LINKS_MAX};
@@ -17,28 +17,28 @@ use mooseng_meta::map_memory::EXTENT_BYTES;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The promise of G6.
+/// The limit that G6 guarantees.
 const FAILOVER_MAX: Duration = Duration::from_secs(1);
 
-/// What may have struck, and so what is promised.
+/// How severe the faults of a run may be. Determines which guarantees apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Hardship {
-    /// Within the budget: everything is promised.
+pub enum FaultLevel {
+    /// Within the fault budget: all guarantees apply.
     #[default]
-    Bearable,
-    /// Beyond it, though every loss can be seen by whoever suffered it: nothing acknowledged is lost
-    /// and nothing is answered wrongly. It may be that nobody serves; then somebody has said why. Once a
-    /// replica says that a majority is in doubt and nobody can tell, the next holds.
-    Visible,
-    /// Disks may have forgotten, or clocks lied, and nobody can know. Older truth may come back.
-    /// What is there was once asked for and is a tree, and no call hangs.
-    Invisible,
+    Tolerated,
+    /// Beyond the budget, but each server can detect its own losses. No acknowledged change is lost and no
+    /// reply is wrong. The group may stop serving, but must report why. Becomes `Undetectable` once a replica
+    /// reports that a majority has uncertain logs and a loss cannot be ruled out.
+    Detectable,
+    /// Disks may silently lose data and clocks may be wrong, so an older state may reappear. The state must
+    /// still be a tree and contain only values that clients requested, and no call may hang.
+    Undetectable,
 }
 
-/// What the oracles have to know of a run beforehand.
+/// The parameters of a run that the oracles depend on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// What this run's file system runs out of.
+    /// The limits on link counts and inode numbers.
     pub limits: Limits,
     /// How many extents the files of a group may have.
     pub extents_max: u64,
@@ -46,33 +46,32 @@ pub struct Settings {
     pub window: u64,
     pub servers: u32,
     pub clients: usize,
-    /// How soon a new leader must serve; `None` where the run's settings promise nothing.
+    /// How soon a new leader must serve. `None` if the run's settings guarantee no limit.
     pub failover_max: Option<Duration>,
-    /// Does a leader stay in office as long as nothing happens that excuses an election?
+    /// Whether the leader must stay the same until a fault justifies an election.
     pub steady: bool,
-    /// What may have struck.
-    pub hardship: Hardship,
-    /// How long a call may take that nobody can answer.
+    pub fault_level: FaultLevel,
+    /// How long a call may take if no server replies.
     pub call_max: Duration,
-    /// How soon after the healing every call has to be answered.
+    /// How soon after healing every call must get a reply.
     pub progress_max: Duration,
-    /// How many turns beyond its steady share a node may take, over all the work there is.
-    pub turns_saved_max: u64,
-    /// Histories up to this many operations are searched for any order that explains them, beside
-    /// the check of the commit order.
+    /// How many task polls a node may use above its sustained rate.
+    pub poll_burst_max: u64,
+    /// Histories of up to this many operations also get a linearizability search, in addition to the check of
+    /// the commit order.
     pub search_max: usize,
-    /// Clients are mounts: the history says nothing of what they do.
+    /// Whether the clients are mounts, whose calls the history does not record.
     pub mounts: bool,
-    pub clocks_keep_their_bound: bool,
+    pub clocks_within_bound: bool,
 }
 
 impl Settings {
-    /// What is promised of a run of this plan. A change of leader is promised to be short at
-    /// default settings on a good day, and where there is somebody to change to.
+    /// Derives the settings from a plan. Fast failover is guaranteed only with default settings, under normal
+    /// conditions, and with enough servers to elect another leader.
     pub fn of(plan: &Plan) -> Self {
-        // Who is added and taken away may well be the leader.
-        let still = plan.topology.spares == 0;
-        let promised = plan.is_ordinary() && plan.topology.servers >= 3 && still;
+        // A membership change may remove the leader.
+        let fixed_members = plan.topology.spares == 0;
+        let promised = plan.is_ordinary() && plan.topology.servers >= 3 && fixed_members;
         Self {
             limits: Limits {
                 links_max: plan.knobs.links_max,
@@ -82,12 +81,12 @@ impl Settings {
             window: u64::from(plan.knobs.client_window.min(plan.knobs.answers_max)),
             servers: plan.topology.servers,
             clients: plan.clients.len(),
-            turns_saved_max: spin::saved_max(plan.operations()),
+            poll_burst_max: spin::burst_max(plan.operations()),
             failover_max: promised.then_some(FAILOVER_MAX),
             mounts: plan.topology.mounts,
-            clocks_keep_their_bound: plan.clocks_keep_their_bound(),
-            steady: plan.is_ordinary() && still,
-            hardship: plan.hardship(),
+            clocks_within_bound: plan.clocks_within_bound(),
+            steady: plan.is_ordinary() && fixed_members,
+            fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
             ..Self::default()
         }
@@ -104,37 +103,36 @@ impl Default for Settings {
             clients: 1,
             failover_max: None,
             steady: false,
-            hardship: Hardship::default(),
+            fault_level: FaultLevel::default(),
             call_max: Duration::from_secs(10),
             progress_max: Duration::from_secs(5),
-            turns_saved_max: spin::saved_max(0),
+            poll_burst_max: spin::burst_max(0),
             search_max: 12,
             mounts: false,
-            clocks_keep_their_bound: true,
+            clocks_within_bound: true,
         }
     }
 }
 
-/// Told of everything that happens, says when a promise is broken. After the first violation it
-/// may be told more, but what it says then may follow from the first.
+/// Passes every observation to the oracles and returns their violations. It remains usable after a violation,
+/// but later violations may be consequences of the first.
 pub struct Judge {
     history: History,
     log: CommitLog,
-    ledger: Ledger,
+    contents: ContentModel,
     oracles: Vec<Box<dyn Oracle>>,
     settings: Settings,
-    /// The longest any new leader took, where one was needed.
-    failovers: failover::Measured,
+    failovers: failover::FailoverTimes,
 }
 
 impl Judge {
     pub fn new(settings: &Settings) -> Self {
-        let failovers = failover::Measured::default();
+        let failovers = failover::FailoverTimes::default();
         let oracles = oracles(settings, &failovers);
         Self {
             history: History::default(),
             log: CommitLog::default(),
-            ledger: Ledger::default(),
+            contents: ContentModel::default(),
             oracles,
             settings: settings.clone(),
             failovers,
@@ -149,29 +147,29 @@ impl Judge {
         &self.log
     }
 
-    /// How long each change of leader took that could be measured.
+    /// The duration of each failover that could be measured.
     pub fn failovers(&self) -> Vec<Duration> {
         self.failovers.all()
     }
 
-    /// A client calls; gives the number of the operation.
+    /// Records the start of a call and returns its operation number.
     pub fn call(
         &mut self,
         at: Instant,
         client: usize,
         caller: Caller,
-        asked: Asked,
+        input: CallInput,
     ) -> (usize, Result<(), Violation>) {
-        let number = self.history.call(client, caller, asked, at);
-        (number, self.tell(at, Sight::Called { number }))
+        let number = self.history.call(client, caller, input, at);
+        (number, self.observe(at, Fact::Called { number }))
     }
 
-    /// The call has this name through all its retries.
-    pub fn name(&mut self, at: Instant, number: usize, request: Request) -> Result<(), Violation> {
-        match self.history.name(number, request) {
-            // A session's number that was lost with what gave it may be given again.
-            Some(other) if self.settings.hardship != Hardship::Invisible => {
-                Err(exactly_once::named_twice(at, request, number, other))
+    /// Records the request ID that the call uses for all its retries.
+    pub fn set_request(&mut self, at: Instant, number: usize, request: Request) -> Result<(), Violation> {
+        match self.history.set_request(number, request) {
+            // If the entry that assigned a session ID was silently lost, the ID may be assigned again.
+            Some(other) if self.settings.fault_level != FaultLevel::Undetectable => {
+                Err(exactly_once::duplicate_request(at, request, number, other))
             }
             _ => Ok(()),
         }
@@ -179,26 +177,26 @@ impl Judge {
 
     pub fn end(&mut self, at: Instant, number: usize, ending: Ending) -> Result<(), Violation> {
         self.history.end(number, ending);
-        self.tell(at, Sight::Ended { number })
+        self.observe(at, Fact::Ended { number })
     }
 
-    /// A node told of a change of its state. `request` and `outcome` go with an applied entry.
+    /// Records a state change that a node reported.
     pub fn event(&mut self, at: Instant, node: Member, event: &Event) -> Result<(), Violation> {
         if matches!(event, Event::Cleared { vouched: false, .. })
-            && self.settings.hardship == Hardship::Visible
+            && self.settings.fault_level == FaultLevel::Detectable
         {
-            self.settings.hardship = Hardship::Invisible;
-            let left = oracles(&self.settings, &self.failovers);
-            let left: BTreeSet<&str> = left.iter().map(|oracle| oracle.name()).collect();
-            self.oracles.retain(|oracle| left.contains(oracle.name()));
+            self.settings.fault_level = FaultLevel::Undetectable;
+            let remaining = oracles(&self.settings, &self.failovers);
+            let remaining: BTreeSet<&str> = remaining.iter().map(|oracle| oracle.name()).collect();
+            self.oracles.retain(|oracle| remaining.contains(oracle.name()));
         }
-        self.tell(at, Sight::Event { node, event })
+        self.observe(at, Fact::Event { node, event })
     }
 
-    /// A replica applied an entry: what it was, beside the event.
+    /// Records the contents of an entry that a replica applied. Complements `Event::Applied`.
     pub fn committed(&mut self, at: Instant, index: u64, entry: &Committed) -> Result<(), Violation> {
         match self.log.record(index, entry) {
-            Err(known) if self.settings.hardship != Hardship::Invisible => {
+            Err(known) if self.settings.fault_level != FaultLevel::Undetectable => {
                 Err(replicas::disagreement(at, index, &known, entry))
             }
             _ => Ok(()),
@@ -206,26 +204,26 @@ impl Judge {
     }
 
     pub fn went_down(&mut self, at: Instant, node: Member, how: Down) -> Result<(), Violation> {
-        self.tell(at, Sight::WentDown { node, how })
+        self.observe(at, Fact::WentDown { node, how })
     }
 
-    pub fn tell(&mut self, at: Instant, sight: Sight<'_>) -> Result<(), Violation> {
-        let seen = Observation { at, sight, history: &self.history };
+    pub fn observe(&mut self, at: Instant, fact: Fact<'_>) -> Result<(), Violation> {
+        let seen = Observation { at, fact, history: &self.history };
         self.oracles.iter_mut().try_for_each(|oracle| oracle.observe(&seen))
     }
 
-    /// What clients wrote to files.
-    pub fn ledger(&mut self) -> &mut Ledger {
-        &mut self.ledger
+    /// The model of the expected file contents.
+    pub fn contents(&mut self) -> &mut ContentModel {
+        &mut self.contents
     }
 
-    /// A client read bytes of a file.
+    /// Checks a client's read against the expected contents.
     pub fn read(&mut self, at: Instant, client: usize, read: &Read<'_>, last: bool) -> Result<(), Violation> {
-        let verdict = self.ledger.judge(read);
-        self.tell(at, Sight::Read { client, file: read.file, verdict: &verdict, last })
+        let verdict = self.contents.check_read(read);
+        self.observe(at, Fact::Read { client, file: read.file, verdict: &verdict, last })
     }
 
-    /// The run is over. Every broken promise, the root of the trouble first where that can be told.
+    /// Runs the final checks. Returns all violations, the likely root cause first.
     pub fn finish(
         &mut self,
         at: Instant,
@@ -233,7 +231,7 @@ impl Judge {
         chunk_servers: &[FinalChunkServer],
         serving: usize,
     ) -> Vec<Violation> {
-        let end = End {
+        let end = FinalState {
             at,
             history: &self.history,
             log: &self.log,
@@ -251,39 +249,39 @@ impl Judge {
     }
 }
 
-/// Who judges what is promised under these settings.
-fn oracles(settings: &Settings, failovers: &failover::Measured) -> Vec<Box<dyn Oracle>> {
-    // What is no tree also differs from what was committed, and an acknowledged change that is
-    // lost also breaks the order: the closest name for the trouble comes first.
+/// Creates the oracles that apply under these settings.
+fn oracles(settings: &Settings, failovers: &failover::FailoverTimes) -> Vec<Box<dyn Oracle>> {
+    // The most specific oracle comes first, because one bug often trips several. A malformed tree also
+    // differs from the committed log, and a lost change also breaks linearizability.
     let mut oracles: Vec<Box<dyn Oracle>> =
-        vec![Box::new(bounded::Bounded), Box::new(spin::Spin::new(settings.turns_saved_max))];
-    if settings.hardship != Hardship::Invisible {
+        vec![Box::new(bounded::Bounded), Box::new(spin::Spin::new(settings.poll_burst_max))];
+    if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(leaders::Leaders::default()));
         oracles.push(Box::new(promises::Promises::default()));
         oracles.push(Box::new(replicas::Replicas::default()));
         oracles.push(Box::new(failover::Failover::new(settings.failover_max, failovers.clone())));
-        oracles.push(Box::new(sessions::Sessions::new(settings.clocks_keep_their_bound)));
+        oracles.push(Box::new(sessions::Sessions::new(settings.clocks_within_bound)));
         oracles.push(Box::new(steady::Steady::new(settings.steady)));
         oracles.push(Box::new(exactly_once::ExactlyOnce));
-        oracles.push(Box::new(room::Room::new(settings.extents_max)));
-        oracles.push(Box::new(open_files::OpenFiles::new(settings.clocks_keep_their_bound)));
+        oracles.push(Box::new(space::FreeSpace::new(settings.extents_max)));
+        oracles.push(Box::new(open_files::OpenFiles::new(settings.clocks_within_bound)));
     }
     oracles.push(Box::new(contents::Contents));
-    if settings.hardship != Hardship::Invisible {
+    if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(fsynced::Fsynced));
         oracles.push(Box::new(close_to_open::CloseToOpen));
     }
     oracles.push(Box::new(live_bytes::LiveBytes));
-    if settings.hardship == Hardship::Bearable {
+    if settings.fault_level == FaultLevel::Tolerated {
         oracles.push(Box::new(parts::Parts));
-        oracles.push(Box::new(kept::Kept { timeout: settings.call_max }));
+        oracles.push(Box::new(kept::WritesKept { timeout: settings.call_max }));
     }
     oracles.push(Box::new(tree::WellFormed));
     oracles.push(Box::new(mounts::Mounts));
     if !settings.mounts {
         oracles.push(Box::new(invented::Invented));
     }
-    if settings.hardship != Hardship::Invisible && !settings.mounts {
+    if settings.fault_level != FaultLevel::Undetectable && !settings.mounts {
         oracles.push(Box::new(data::Data));
         oracles.push(Box::new(locks::FileLocks::new(settings.progress_max)));
         oracles.push(Box::new(durable::Durable::new(settings.limits)));
@@ -293,10 +291,10 @@ fn oracles(settings: &Settings, failovers: &failover::Measured) -> Vec<Box<dyn O
     let progress = progress::Progress::new(clients, settings.progress_max)
         .with_map_limit(settings.extents_max, settings.window);
     let reported = |progress| reported::Reported::new(settings.servers, settings.call_max, progress);
-    oracles.push(match settings.hardship {
-        Hardship::Bearable => Box::new(progress),
-        Hardship::Visible => Box::new(reported(Some(progress))),
-        Hardship::Invisible => Box::new(reported(None)),
+    oracles.push(match settings.fault_level {
+        FaultLevel::Tolerated => Box::new(progress),
+        FaultLevel::Detectable => Box::new(reported(Some(progress))),
+        FaultLevel::Undetectable => Box::new(reported(None)),
     });
     oracles
 }
@@ -307,16 +305,17 @@ mod tests {
     use mooseng_core::id::{GroupId, ReplicaId};
 
     #[test]
-    fn that_nobody_can_know_is_believed_beyond_the_budget_only() {
-        for (hardship, remembers) in [(Hardship::Bearable, true), (Hardship::Visible, false)] {
-            let mut judge = Judge::new(&Settings { hardship, ..Settings::default() });
+    fn an_unverified_recovery_relaxes_checks_only_beyond_the_budget() {
+        for (fault_level, expected) in [(FaultLevel::Tolerated, true), (FaultLevel::Detectable, false)] {
+            let mut judge = Judge::new(&Settings { fault_level, ..Settings::default() });
             let cleared =
                 |vouched| Event::Cleared { group: GroupId(1), replica: ReplicaId(1), end: 7, vouched };
-            let remembers_now = |judge: &Judge| judge.oracles().iter().any(|(name, _)| *name == "durable");
+            let checks_durability =
+                |judge: &Judge| judge.oracles().iter().any(|(name, _)| *name == "durable");
             assert_eq!(judge.event(Instant::ZERO, Member::Server(1), &cleared(true)), Ok(()));
-            assert!(remembers_now(&judge));
+            assert!(checks_durability(&judge));
             assert_eq!(judge.event(Instant::ZERO, Member::Server(1), &cleared(false)), Ok(()));
-            assert_eq!(remembers_now(&judge), remembers);
+            assert_eq!(checks_durability(&judge), expected);
             assert!(judge.oracles().iter().any(|(name, _)| *name == "tree"));
         }
     }

@@ -2,16 +2,16 @@
 //!
 //! The oracle trusts the cause that the client reports. It does not check whether a fence was necessary.
 
-use super::{Observation, Oracle, Promise, Sight, Violation, seconds};
+use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_core::event::{Event, LossCause};
 use std::time::Duration;
 
-pub struct Kept {
+pub struct WritesKept {
     /// How long a client must retry, by its own clock.
     pub timeout: Duration,
 }
 
-impl Oracle for Kept {
+impl Oracle for WritesKept {
     fn name(&self) -> &'static str {
         "kept"
     }
@@ -21,8 +21,7 @@ impl Oracle for Kept {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        let Sight::Event { node, event: Event::WriteBackFailed { file, loss: Some(cause), why } } =
-            seen.sight
+        let Fact::Event { node, event: Event::WriteBackFailed { file, loss: Some(cause), why } } = seen.fact
         else {
             return Ok(());
         };
@@ -37,7 +36,7 @@ impl Oracle for Kept {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Script, see};
+    use super::super::testing::{Script, feed};
     use super::*;
     use crate::plan::Member;
     use mooseng_core::id::InodeId;
@@ -46,8 +45,12 @@ mod tests {
 
     fn is_accepted(cause: LossCause) -> bool {
         let event = &Event::WriteBackFailed { file: InodeId::ROOT, loss: Some(cause), why: String::new() };
-        see(&mut Kept { timeout: TIMEOUT }, &Script::new(), Sight::Event { node: Member::Client(1), event })
-            .is_ok()
+        feed(
+            &mut WritesKept { timeout: TIMEOUT },
+            &Script::new(),
+            Fact::Event { node: Member::Client(1), event },
+        )
+        .is_ok()
     }
 
     #[test]

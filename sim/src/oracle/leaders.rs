@@ -1,34 +1,32 @@
-//! G1: a term has one leader, and nobody serves reads by a lease while a later leader is there.
+//! G1: each term has at most one leader, and no replica serves lease reads once a later leader exists.
 //!
-//! What would make a second leader of a term, or undo what a leader committed, is seen where it
-//! begins: a replica that votes for two in one term, one that takes entries of a term from somebody
-//! who does not lead it, and a leader that counts a majority for an entry of an earlier term, which
-//! a later leader may still lack.
+//! Also catches the causes of a second leader or a lost commit: a replica votes for two candidates in one
+//! term, a replica accepts entries from a node that does not lead the term, or a leader counts a majority for
+//! an entry of an earlier term, which a later leader may still lack.
 //!
-//! A lease is a matter of true time, which only the simulation knows: a replica that serves by its
-//! lease is wrong as soon as another one was elected for a later term, and as soon as it has not
-//! applied what was acknowledged before.
+//! Leases are checked in true time, which only the simulation knows. A lease read is wrong if another replica
+//! has been elected for a later term, or if the serving replica has not applied an acknowledged index.
 
-use super::{Observation, Oracle, Promise, Sight, Violation};
+use super::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct Leaders {
-    of_term: BTreeMap<(GroupId, u64), ReplicaId>,
+    by_term: BTreeMap<(GroupId, u64), ReplicaId>,
     votes: BTreeMap<(GroupId, u64, ReplicaId), ReplicaId>,
     latest: BTreeMap<GroupId, (u64, ReplicaId)>,
-    /// The highest index that a client had an answer from.
+    /// The highest index in any reply that a client received.
     acknowledged: u64,
 }
 
 impl Leaders {
-    /// What a replica did for or as the leader of a term.
-    fn term(&mut self, event: &Event) -> Result<(), String> {
+    /// Checks an election, vote, acknowledgement or commit against the other events of its term.
+    fn check_term(&mut self, event: &Event) -> Result<(), String> {
         match event {
             Event::Elected { group, replica, term } => {
-                let first = *self.of_term.entry((*group, *term)).or_insert(*replica);
+                let first = *self.by_term.entry((*group, *term)).or_insert(*replica);
                 let latest = self.latest.entry(*group).or_insert((*term, *replica));
                 *latest = (*latest).max((*term, *replica));
                 if first != *replica {
@@ -42,10 +40,10 @@ impl Leaders {
                 }
             }
             Event::Acknowledged { group, replica, term, leader, .. } => {
-                let first = *self.of_term.entry((*group, *term)).or_insert(*leader);
+                let first = *self.by_term.entry((*group, *term)).or_insert(*leader);
                 if first != *leader {
                     return Err(format!(
-                        "{replica} follows {leader} in term {term} of {group}, which is {first}'s"
+                        "{replica} follows {leader} in term {term} of {group}, whose leader is {first}"
                     ));
                 }
             }
@@ -70,8 +68,8 @@ impl Oracle for Leaders {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            Sight::Event { event: Event::LeaseRead { group, replica, term, applied }, .. } => {
+        match seen.fact {
+            Fact::Event { event: Event::LeaseRead { group, replica, term, applied }, .. } => {
                 if let Some((later, leader)) = self.latest.get(group)
                     && later > term
                 {
@@ -82,15 +80,15 @@ impl Oracle for Leaders {
                 }
                 if *applied < self.acknowledged {
                     let what = format!(
-                        "{replica} serves {group} by a lease from index {applied}, and index {} was acknowledged",
+                        "{replica} serves {group} by a lease from index {applied}, but index {} was acknowledged",
                         self.acknowledged
                     );
                     return Err(self.violation(seen.at, what));
                 }
                 Ok(())
             }
-            Sight::Event { event, .. } => self.term(event).map_err(|what| self.violation(seen.at, what)),
-            Sight::Ended { number } => {
+            Fact::Event { event, .. } => self.check_term(event).map_err(|what| self.violation(seen.at, what)),
+            Fact::Ended { number } => {
                 if let Some((_, _, index)) = seen.history.operations()[number].answered() {
                     self.acknowledged = self.acknowledged.max(index);
                 }
@@ -145,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_taken_from_somebody_who_does_not_lead_are_found() {
+    fn entries_accepted_from_a_non_leader_are_found() {
         for after in [false, true] {
             let (mut oracle, script) = (Leaders::default(), Script::new());
             assert_eq!(observe(&mut oracle, &script, &acknowledged(1, 3)), Ok(()));
@@ -182,9 +180,9 @@ mod tests {
     fn a_lease_that_misses_an_acknowledged_change_is_found() {
         let mut oracle = Leaders::default();
         let mut script = Script::new();
-        let made = script.mkdir(0, "a");
-        let ended = Sight::Ended { number: made.number };
-        let seen = Observation { at: script.now, sight: ended, history: &script.history };
+        let created = script.mkdir(0, "a");
+        let ended = Fact::Ended { number: created.number };
+        let seen = Observation { at: script.now, fact: ended, history: &script.history };
         assert_eq!(oracle.observe(&seen), Ok(()));
         assert_eq!(observe(&mut oracle, &script, &lease_read(1, 4, 1)), Ok(()));
         assert!(observe(&mut oracle, &script, &lease_read(1, 4, 0)).is_err());

@@ -1,7 +1,7 @@
-//! G8: no data kept for ever that nothing refers to. Compaction finds dead data by the live bytes that a
-//! replica counts for each slice: they have to be those of its extents.
+//! G8: no unreferenced data leaks. Compaction finds dead data through each slice's live byte count, so the
+//! count must equal the total length of the extents that refer to the slice.
 
-use super::{End, FinalReplica, Oracle, Promise, Violation};
+use super::{FinalReplica, FinalState, Oracle, Promise, Violation};
 use mooseng_core::id::SliceId;
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ impl Oracle for LiveBytes {
         Promise(8)
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         match end.replicas.iter().find_map(miscounted) {
             None => Ok(()),
             Some(what) => Err(self.violation(end.at, what)),
@@ -26,17 +26,17 @@ impl Oracle for LiveBytes {
 
 fn miscounted(replica: &FinalReplica) -> Option<String> {
     let mut referred: BTreeMap<SliceId, u64> = BTreeMap::new();
-    let shown = replica.tree.extents.iter().map(|(_, extent)| (extent.slice, extent.length));
+    let visible = replica.tree.extents.iter().map(|(_, extent)| (extent.slice, extent.length));
     // Hidden extents count until they are deleted.
-    for (slice, length) in shown.chain(replica.tree.hidden.iter().copied()) {
+    for (slice, length) in visible.chain(replica.tree.hidden.iter().copied()) {
         *referred.entry(slice).or_default() += u64::from(length);
     }
     replica.referred.iter().find_map(|(slice, counted)| {
-        let there = referred.get(slice).copied().unwrap_or(0);
+        let actual = referred.get(slice).copied().unwrap_or(0);
         let node = replica.node;
-        // At its maximum a count is no number.
-        let wrong = *counted != u32::MAX && u64::from(*counted) != there;
-        wrong.then(|| format!("{node} counts {counted} live bytes of {slice:?}, and there are {there}"))
+        // A saturated counter is not exact.
+        let wrong = *counted != u32::MAX && u64::from(*counted) != actual;
+        wrong.then(|| format!("{node} counts {counted} live bytes of {slice:?}, but there are {actual}"))
     })
 }
 
@@ -60,8 +60,8 @@ mod tests {
             verdict(LiveBytes, &script, &[replica]).map(|violation| violation.what)
         };
         assert_eq!((found(&tree, 20), found(&tree, u32::MAX)), (None, None));
-        assert!(found(&tree, 30).unwrap().ends_with("and there are 20"));
+        assert!(found(&tree, 30).unwrap().ends_with("but there are 20"));
         tree.hidden = vec![(slice, 5)];
-        assert_eq!(found(&tree, 25), None, "what is hidden is there until it is deleted");
+        assert_eq!(found(&tree, 25), None, "hidden extents count until they are deleted");
     }
 }

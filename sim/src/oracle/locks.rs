@@ -1,10 +1,9 @@
-//! G13: two owners never hold file locks that conflict, locks go with their session, and a lock that is free
-//! is granted to whoever waits for it.
+//! G13: two owners never hold conflicting file locks, locks are released when their session ends, and a free
+//! lock is granted to a waiter.
 //!
-//! The committed log says in which order locks were taken and released, and which sessions ended. Beside it a
-//! model says who may hold what (`sim/src/model/locks.rs`).
+//! Replays the locks, unlocks and session ends of the committed log on the model in `sim/src/model/locks.rs`.
 
-use super::{End, Observation, Oracle, Promise, Sight, Violation, seconds};
+use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use crate::model::locks::Locks;
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
@@ -13,7 +12,7 @@ use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Somebody waits for a lock.
+/// A session's wait for a lock.
 #[derive(Clone, Debug)]
 struct Wait {
     session: SessionId,
@@ -21,13 +20,13 @@ struct Wait {
     lock: FileLock,
     from: Instant,
     to: Option<Instant>,
-    /// Since when nobody holds a conflicting lock.
+    /// Since when no owner has held a conflicting lock.
     free_since: Option<Instant>,
 }
 
 #[derive(Default)]
 pub struct FileLocks {
-    /// How long a lock may be free that somebody waits for, when everything is healed.
+    /// How long a session may wait for a free lock after healing.
     free_max: Duration,
     healed: Option<Instant>,
     /// When each index of the log was first applied.
@@ -41,7 +40,7 @@ impl FileLocks {
         Self { free_max, ..Self::default() }
     }
 
-    /// Somebody has waited for too long while the lock was free, up to this time.
+    /// Returns a message if, by `until`, the session has waited too long for a free lock.
     fn overdue(&self, wait: &Wait, until: Instant) -> Option<String> {
         let (since, healed) = (wait.free_since?, self.healed?);
         let (from, until) = (since.max(healed).max(wait.from), until.min(wait.to.unwrap_or(until)));
@@ -50,10 +49,10 @@ impl FileLocks {
         too_long.then(|| format!("{session} waited {} for a free lock of {inode:?}", seconds(waited)))
     }
 
-    /// What changed may have made locks free, or taken them.
-    fn look(&self, waits: &mut [Wait], locks: &Locks, now: Instant) -> Option<String> {
+    /// Updates `free_since` of each wait after the locks changed. Returns a message if a wait was overdue.
+    fn update_waits(&self, waits: &mut [Wait], locks: &Locks, now: Instant) -> Option<String> {
         for wait in waits {
-            let is_free = locks.in_the_way(wait.inode, wait.session, &wait.lock).is_none();
+            let is_free = locks.conflicting_holder(wait.inode, wait.session, &wait.lock).is_none();
             match (is_free, wait.free_since) {
                 (true, None) => wait.free_since = Some(now),
                 (false, Some(_)) => {
@@ -69,17 +68,17 @@ impl FileLocks {
     }
 }
 
-/// A change takes effect; an error is what was granted or refused wrongly.
-fn take(locks: &mut Locks, session: SessionId, op: &Op, outcome: Option<&Outcome>) -> Result<(), String> {
+/// Applies a change to the model. Fails if a lock was wrongly granted or refused.
+fn apply(locks: &mut Locks, session: SessionId, op: &Op, outcome: Option<&Outcome>) -> Result<(), String> {
     match op {
         Op::Lock { inode, lock } => {
-            let holder = locks.in_the_way(*inode, session, lock);
+            let holder = locks.conflicting_holder(*inode, session, lock);
             match (outcome, holder) {
                 (Some(Ok(_)), Some(holder)) => return Err(format!("{holder} holds a conflicting lock")),
                 (Some(Err(Refusal::Locked)), None) => {
-                    return Err("nobody holds a conflicting lock".to_owned());
+                    return Err("no owner holds a conflicting lock".to_owned());
                 }
-                // Where nobody heard the answer it is the one that it has to be.
+                // If the outcome is unknown, assume the correct one.
                 (Some(Ok(_)) | None, None) => locks.lock(*inode, session, lock),
                 (Some(Err(_)), _) | (None, Some(_)) => {}
             }
@@ -102,19 +101,19 @@ impl Oracle for FileLocks {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            Sight::Healed => self.healed = Some(seen.at),
-            Sight::Event { event: Event::Applied { index, .. }, .. } => {
+        match seen.fact {
+            Fact::Healed => self.healed = Some(seen.at),
+            Fact::Event { event: Event::Applied { index, .. }, .. } => {
                 self.applied.entry(*index).or_insert(seen.at);
             }
-            Sight::Event { event: Event::SessionEnded { index, session, .. }, .. } => {
+            Fact::Event { event: Event::SessionEnded { index, session, .. }, .. } => {
                 self.ended.entry(*index).or_default().insert(*session);
             }
-            Sight::WaitsForLock { number, session, inode, lock } => {
+            Fact::LockWaitBegan { number, session, inode, lock } => {
                 let wait = Wait { session, inode, lock, from: seen.at, to: None, free_since: None };
                 self.waits.insert(number, wait);
             }
-            Sight::WaitedForLock { number } => {
+            Fact::LockWaitEnded { number } => {
                 if let Some(wait) = self.waits.get_mut(&number) {
                     wait.to = Some(seen.at);
                 }
@@ -124,15 +123,15 @@ impl Oracle for FileLocks {
         Ok(())
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         if end.log.hole().is_some() {
-            return Ok(()); // The order is not known: that is another promise.
+            return Ok(()); // The order is unknown, which `linearizable` reports.
         }
         let mut locks = Locks::default();
         let mut waits: Vec<Wait> = self.waits.values().cloned().collect();
         let mut now = Instant::ZERO;
         let overdue = |oracle: &Self, what| Err(oracle.violation(end.at, what));
-        if let Some(what) = self.look(&mut waits, &locks, now) {
+        if let Some(what) = self.update_waits(&mut waits, &locks, now) {
             return overdue(self, what);
         }
         for (index, entry) in end.log.iter() {
@@ -143,16 +142,16 @@ impl Oracle for FileLocks {
             let change = operation.and_then(|one| Some((one, one.change()?, one.request?.session)));
             let change = change.filter(|(_, op, _)| matches!(op, Op::Lock { .. } | Op::Unlock { .. }));
             if let Some((operation, op, session)) = change {
-                let heard = operation.answered().map(|(_, outcome, _)| outcome).or(entry.outcome.as_ref());
-                if let Err(why) = take(&mut locks, session, op, heard) {
-                    let answer = heard.map_or("nothing".to_owned(), |heard| format!("{heard:?}"));
+                let reply = operation.answered().map(|(_, outcome, _)| outcome).or(entry.outcome.as_ref());
+                if let Err(why) = apply(&mut locks, session, op, reply) {
+                    let answer = reply.map_or("nothing".to_owned(), |reply| format!("{reply:?}"));
                     let what = format!("{operation} got {answer}, but {why}");
                     let operation = Some(operation.number);
                     return Err(Violation { operation, ..self.violation(end.at, what) });
                 }
             }
             if (ended || change.is_some())
-                && let Some(what) = self.look(&mut waits, &locks, now)
+                && let Some(what) = self.update_waits(&mut waits, &locks, now)
             {
                 return overdue(self, what);
             }
@@ -166,9 +165,9 @@ impl Oracle for FileLocks {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{GROUP, Script, file, see, shows, verdict};
+    use super::super::testing::{GROUP, Script, attr_reply, feed, file, verdict};
     use super::*;
-    use crate::history::Asked;
+    use crate::history::CallInput;
     use crate::plan::Member;
     use mooseng_core::id::ReplicaId;
     use mooseng_core::namespace::{Answer, HeldRange, LockKind, LockOwner, LockRange};
@@ -180,22 +179,22 @@ mod tests {
         FileLock { owner: LockOwner { kind: LockKind::Flock, number: 1 }, held }
     }
 
-    /// A client asks for the lock, and is answered.
-    fn ask(script: &mut Script, client: usize, outcome: Outcome) -> u64 {
+    /// Records a lock request with this outcome and returns its log index.
+    fn request_lock(script: &mut Script, client: usize, outcome: Outcome) -> u64 {
         let op = Op::Lock { inode: file(2), lock: lock() };
-        let number = script.call(client, Asked::Change(op));
+        let number = script.call(client, CallInput::Change(op));
         let index = script.commit(number);
         script.answer(number, outcome, index);
         index
     }
 
     #[test]
-    fn a_lock_that_two_hold_is_found() {
+    fn conflicting_lock_holders_are_found() {
         let mut script = Script::new();
-        ask(&mut script, 0, shows(file(2), 1, 1));
-        ask(&mut script, 1, Err(Refusal::Locked));
+        request_lock(&mut script, 0, attr_reply(file(2), 1, 1));
+        request_lock(&mut script, 1, Err(Refusal::Locked));
         assert_eq!(verdict(FileLocks::new(MAX), &script, &[]), None);
-        ask(&mut script, 1, shows(file(2), 1, 1));
+        request_lock(&mut script, 1, attr_reply(file(2), 1, 1));
         let violation = verdict(FileLocks::new(MAX), &script, &[]).unwrap();
         assert_eq!((violation.oracle, violation.promise), ("locks", Promise(13)));
         assert!(violation.what.contains("holds a conflicting lock"), "{violation}");
@@ -204,24 +203,24 @@ mod tests {
     #[test]
     fn a_lock_that_outlives_its_session_is_found() {
         let mut script = Script::new();
-        let index = ask(&mut script, 0, shows(file(2), 1, 1));
-        ask(&mut script, 1, Err(Refusal::Locked));
+        let index = request_lock(&mut script, 0, attr_reply(file(2), 1, 1));
+        request_lock(&mut script, 1, Err(Refusal::Locked));
         let mut oracle = FileLocks::new(MAX);
         let (session, replica) = (SessionId(1), ReplicaId(1));
         let event = Event::SessionEnded { group: GROUP, replica, index: index + 1, session };
-        let sight = Sight::Event { node: Member::Server(1), event: &event };
-        assert_eq!(see(&mut oracle, &script, sight), Ok(()));
+        let fact = Fact::Event { node: Member::Server(1), event: &event };
+        assert_eq!(feed(&mut oracle, &script, fact), Ok(()));
         let violation = verdict(oracle, &script, &[]).unwrap();
-        assert!(violation.what.contains("nobody holds"), "{violation}");
+        assert!(violation.what.contains("no owner holds"), "{violation}");
     }
 
     #[test]
-    fn a_free_lock_that_nobody_gets_is_found() {
+    fn a_long_wait_for_a_free_lock_is_found() {
         let mut script = Script::new();
         let mut oracle = FileLocks::new(MAX);
-        assert_eq!(see(&mut oracle, &script, Sight::Healed), Ok(()));
-        let wait = Sight::WaitsForLock { number: 1, session: SessionId(1), inode: file(2), lock: lock() };
-        assert_eq!(see(&mut oracle, &script, wait), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Healed), Ok(()));
+        let wait = Fact::LockWaitBegan { number: 1, session: SessionId(1), inode: file(2), lock: lock() };
+        assert_eq!(feed(&mut oracle, &script, wait), Ok(()));
         script.wait(MAX * 2);
         let number = script.call_mkdir(0, "a");
         let index = script.commit(number);

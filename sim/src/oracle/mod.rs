@@ -1,8 +1,8 @@
-//! The oracles: one file each, named after the property it watches, each with a test that breaks
-//! the property on purpose. All of them are on in every run, so all of them are cheap.
+//! The oracles. Each has its own file, checks one property, and has a test that violates the property on
+//! purpose. They run in every simulation, so they must be cheap.
 //!
-//! They know what the clients saw and what the replicas said, never how the system works. The
-//! cluster tells a [`Judge`] everything as it happens and shows it the final state at the end.
+//! Oracles use only what clients observe and replicas report, never the internals of the system. The cluster
+//! passes each observation to a [`Judge`] as it happens, and the final state at the end.
 
 pub mod bounded;
 pub mod close_to_open;
@@ -25,8 +25,8 @@ pub mod progress;
 pub mod promises;
 pub mod replicas;
 pub mod reported;
-pub mod room;
 pub mod sessions;
+pub mod space;
 pub mod spin;
 pub mod steady;
 pub mod tree;
@@ -36,11 +36,11 @@ mod judge;
 #[cfg(test)]
 pub(crate) mod testing;
 
-pub use judge::{Hardship, Judge, Settings};
+pub use judge::{FaultLevel, Judge, Settings};
 
 use crate::history::{CommitLog, History};
 use crate::model::Tree;
-use crate::model::contents::Verdict;
+use crate::model::contents::ReadVerdict;
 use crate::plan::Member;
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
@@ -50,7 +50,7 @@ use mooseng_core::time::Instant;
 use std::fmt;
 use std::time::Duration;
 
-/// The number of a promise in `docs/guarantees.md`.
+/// The number of a guarantee in `docs/guarantees.md`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Promise(pub u8);
 
@@ -60,17 +60,17 @@ impl fmt::Display for Promise {
     }
 }
 
-/// A promise was broken.
+/// A violation of a guarantee.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     pub oracle: &'static str,
     pub promise: Promise,
     pub at: Instant,
-    /// One line: what happened.
+    /// A one-line description.
     pub what: String,
-    /// The operation of the history that went wrong, where it is one.
+    /// The number of the offending operation in the history, if any.
     pub operation: Option<usize>,
-    /// What the model expected of it.
+    /// The result that the model expected.
     pub expected: Option<String>,
 }
 
@@ -84,61 +84,61 @@ impl fmt::Display for Violation {
     }
 }
 
-/// How a server stopped serving, as the machine did it.
+/// Why a server stopped serving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Down {
     Crashed,
     Paused,
-    /// Cut off from every other server.
+    /// Partitioned from all other servers.
     CutOff,
     /// It stopped itself.
     Halted,
 }
 
-/// Something that happened.
+/// An occurrence in the cluster that is reported to the oracles.
 #[derive(Clone, Debug)]
-pub enum Sight<'a> {
-    /// A node told of a change of its state.
+pub enum Fact<'a> {
+    /// A node reported a state change.
     Event {
         node: Member,
         event: &'a Event,
     },
-    /// A call began; it is the last of the history.
+    /// A call began. It is the last operation in the history.
     Called {
         number: usize,
     },
-    /// A call ended: the history says how.
+    /// A call ended. Its result is in the history.
     Ended {
         number: usize,
     },
-    /// A change is about to end as one that was not carried out for want of room.
-    NoRoom {
+    /// A change is about to fail, unexecuted, for lack of space.
+    NoSpace {
         number: usize,
     },
-    /// A client has this session from now on, and nothing open in it.
+    /// A client started a new session, which has no open files yet.
     Session {
         client: usize,
         session: SessionId,
     },
-    /// A session has an inode open once more from now on, or once less.
-    Holds {
+    /// A session opened an inode, or closed it if `open` is false. Opens are counted.
+    OpenChanged {
         session: SessionId,
         inode: InodeId,
         open: bool,
     },
-    /// A client found nothing where it has something open, under a session that lives.
-    OpenIsGone {
+    /// A client with a live session found that one of its open files no longer exists.
+    OpenFileMissing {
         client: usize,
         inode: InodeId,
     },
-    /// A session waits for a lock from now on, and does not any more.
-    WaitsForLock {
+    /// A session started waiting for a lock. `LockWaitEnded` with the same `number` ends the wait.
+    LockWaitBegan {
         number: u64,
         session: SessionId,
         inode: InodeId,
         lock: FileLock,
     },
-    WaitedForLock {
+    LockWaitEnded {
         number: u64,
     },
     /// A server is out of service from now on.
@@ -150,42 +150,42 @@ pub enum Sight<'a> {
     CameUp {
         node: Member,
     },
-    /// A fault may cost this server what it had synced, from now on; `silent`: so that nothing on
-    /// the server can tell.
-    Harmed {
+    /// From now on, a fault may destroy data that this server has synced. If `silent` is set, the server
+    /// cannot detect the loss.
+    DiskFault {
         node: Member,
         silent: bool,
     },
-    /// A fault begins that is not the end of one server and may slow anything. If it `excuses`
-    /// that, a leader may lose its office by it.
+    /// A fault other than a single server failure began, and may slow anything down. If `excuses` is set, it
+    /// justifies a leader change.
     FaultBegan {
         excuses: bool,
     },
     /// All such faults are over.
     FaultsOver,
-    /// The safety phase is over: nothing is broken any more, and nothing will be.
+    /// The safety phase is over: all faults are healed and no more will be injected.
     Healed,
-    /// How often the node's tasks have taken a turn, since the beginning.
-    Worked {
+    /// The total number of task polls on the node so far.
+    Polled {
         node: Member,
-        turns: u64,
+        polls: u64,
     },
-    /// A client was told that its session is gone. By its own clock it was `told` then, and what the
-    /// session was granted was good until `granted_until`.
+    /// A client learned at `notified` that its session has ended. The session's lease was valid until
+    /// `granted_until`. Both times are on the client's clock.
     SessionLost {
         client: usize,
-        told: Instant,
+        notified: Instant,
         granted_until: Instant,
     },
-    /// A client read bytes of a file. In the last look everything is healed and quiet.
+    /// A client read from a file. `last` marks the final check, when the cluster is healed and idle.
     Read {
         client: usize,
         file: InodeId,
-        verdict: &'a Verdict,
+        verdict: &'a ReadVerdict,
         last: bool,
     },
-    /// A client could not read a file, of which something was acknowledged if it is `promised`. `lost`:
-    /// not for want of an answer.
+    /// A client could not read a file. `promised`: the file has acknowledged data that must survive. `lost`:
+    /// the read failed for another reason than a missing reply.
     Unreadable {
         client: usize,
         file: InodeId,
@@ -194,13 +194,13 @@ pub enum Sight<'a> {
         lost: bool,
         last: bool,
     },
-    /// A mount answered `what`; `expected`: the model has something else for the only answer.
-    Mounted {
+    /// A mount returned `what`. `expected` is set if the model requires a different result.
+    MountReply {
         client: usize,
         what: &'a str,
         expected: Option<&'a str>,
     },
-    /// Something that must stay bounded, as it is now.
+    /// The current value of a quantity that must stay bounded.
     Measured {
         node: Member,
         what: &'static str,
@@ -209,15 +209,15 @@ pub enum Sight<'a> {
     },
 }
 
-/// One thing that happened, and when by the clock of the simulation.
+/// A [`Fact`] with its simulated time and the history so far.
 #[derive(Clone, Debug)]
 pub struct Observation<'a> {
     pub at: Instant,
-    pub sight: Sight<'a>,
+    pub fact: Fact<'a>,
     pub history: &'a History,
 }
 
-/// A replica as it is at the end.
+/// The state of a replica at the end of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FinalReplica {
     pub node: Member,
@@ -225,27 +225,27 @@ pub struct FinalReplica {
     pub replica: ReplicaId,
     pub applied: u64,
     pub hash: u128,
-    /// Takes part and is no learner that is still behind.
+    /// Whether the replica is an active member. False for a learner that is still catching up.
     pub serving: bool,
     pub tree: Tree,
-    /// Where the parts of live slices are, as this replica has it.
+    /// The locations of the parts of live slices, according to this replica.
     pub slices: Vec<SliceInfo>,
-    /// How many bytes of live slices are referred to, as this replica counts them.
+    /// The referenced bytes of each live slice, according to this replica's counters.
     pub referred: Vec<(SliceId, u32)>,
 }
 
-/// What a chunk server keeps at the end, as whoever reads all of it finds it.
+/// The contents of a chunk server at the end of a run, from a full scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FinalChunkServer {
     pub node: Member,
     pub server: ServerId,
-    /// Each part, and whether its bytes are what its sums say.
+    /// Each part, and whether its data matches its checksums.
     pub parts: Vec<(PartId, bool)>,
 }
 
-/// What is left when a run is over.
+/// The input of the checks at the end of a run.
 #[derive(Clone, Debug)]
-pub struct End<'a> {
+pub struct FinalState<'a> {
     pub at: Instant,
     pub history: &'a History,
     pub log: &'a CommitLog,
@@ -253,23 +253,23 @@ pub struct End<'a> {
     pub chunk_servers: &'a [FinalChunkServer],
     /// How many replicas have to serve, now that everything is healed.
     pub serving: usize,
-    /// How many are enough to serve anybody.
+    /// How many replicas the group needs to serve clients.
     pub quorum: usize,
 }
 
-/// Watches over one property.
+/// Checks one property.
 pub trait Oracle: Send {
     fn name(&self) -> &'static str;
 
     fn promise(&self) -> Promise;
 
-    /// Something happened.
+    /// Checks an observation during the run.
     fn observe(&mut self, _seen: &Observation<'_>) -> Result<(), Violation> {
         Ok(())
     }
 
-    /// The run is over.
-    fn finish(&mut self, _end: &End<'_>) -> Result<(), Violation> {
+    /// Checks the final state after the run.
+    fn finish(&mut self, _end: &FinalState<'_>) -> Result<(), Violation> {
         Ok(())
     }
 

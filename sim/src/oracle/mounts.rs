@@ -1,8 +1,8 @@
-//! G5, through mounts: what one mount has done is seen by the next call of any other. While one of them
-//! does something at a time, a model in sequence knows every answer: names, attributes, lengths, times,
-//! listings, and the bytes that nobody else is writing.
+//! G5 for mounts: a change through one mount is visible to the next call on any other. While only one mount
+//! is active at a time, a sequential model predicts every result: names, attributes, lengths, times,
+//! listings, and the bytes that no other mount is writing.
 
-use super::{Observation, Oracle, Promise, Sight, Violation};
+use super::{Fact, Observation, Oracle, Promise, Violation};
 
 pub struct Mounts;
 
@@ -16,10 +16,10 @@ impl Oracle for Mounts {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            Sight::Mounted { client, what, expected: Some(expected) } => {
+        match seen.fact {
+            Fact::MountReply { client, what, expected: Some(expected) } => {
                 let violation =
-                    self.violation(seen.at, format!("the mount of client-{} answers {what}", client + 1));
+                    self.violation(seen.at, format!("the mount of client-{} returned {what}", client + 1));
                 Err(Violation { expected: Some(expected.to_owned()), ..violation })
             }
             _ => Ok(()),
@@ -29,16 +29,16 @@ impl Oracle for Mounts {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Script, see};
+    use super::super::testing::{Script, feed};
     use super::*;
 
     #[test]
-    fn an_answer_that_cannot_be_is_found() {
-        let answered = |expected| Sight::Mounted { client: 1, what: "a length of 9", expected };
-        assert_eq!(see(&mut Mounts, &Script::new(), answered(None)), Ok(()));
-        let violation = see(&mut Mounts, &Script::new(), answered(Some("a length of 8"))).unwrap_err();
+    fn a_result_that_contradicts_the_model_is_found() {
+        let answered = |expected| Fact::MountReply { client: 1, what: "a length of 9", expected };
+        assert_eq!(feed(&mut Mounts, &Script::new(), answered(None)), Ok(()));
+        let violation = feed(&mut Mounts, &Script::new(), answered(Some("a length of 8"))).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("mounts", Promise(5)));
-        assert_eq!(violation.what, "the mount of client-2 answers a length of 9");
+        assert_eq!(violation.what, "the mount of client-2 returned a length of 9");
         assert_eq!(violation.expected.as_deref(), Some("a length of 8"));
     }
 }

@@ -1,43 +1,41 @@
-//! G8: a file that somebody has open is there, with a name or without, and one without a name that
-//! nobody has open goes away.
+//! G8: an open file exists even after it is unlinked, and an orphan that no client has open is deleted.
 //!
-//! Who has what open the clients tell, from before they ask until after they have said that it is over.
-//! That a file is kept for ever is judged only of runs that were quiet for long enough at their end,
-//! with every session that the servers know in the hands of a client that has spoken to the last leader,
-//! and with enough servers left to agree that it goes.
+//! Clients report a file as open from before they request the open until after they have sent the close.
+//! Leaked orphans are checked only if the run ended with a long enough idle period, every session on the
+//! servers belongs to a client that has reached the last leader, and a quorum remains to commit the deletion.
 
-use super::{End, Observation, Oracle, Promise, Sight, Violation};
+use super::{Fact, FinalState, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// So soon after the last of what could keep a file without a name it has to be gone.
-const COLLECTING_MAX: Duration = Duration::from_secs(3);
+/// How soon an orphan must be deleted after the last activity that could keep it alive.
+const DELETE_WITHIN: Duration = Duration::from_secs(3);
 
 pub struct OpenFiles {
-    /// Beyond their bound two leaders may serve at once.
-    clocks_keep_their_bound: bool,
+    /// If clocks exceed their drift bound, two leaders may serve at once.
+    clocks_within_bound: bool,
     /// The session of each client.
     sessions: BTreeMap<usize, SessionId>,
-    /// When a client last had an answer to a question.
+    /// When each client last received a reply to a query.
     answered: BTreeMap<usize, Instant>,
     open: BTreeMap<(SessionId, InodeId), u32>,
     elected: Instant,
-    /// When somebody last changed something, or what is open.
-    stirred: Instant,
+    /// The time of the last change, open, close or new session.
+    last_activity: Instant,
 }
 
 impl OpenFiles {
-    pub fn new(clocks_keep_their_bound: bool) -> Self {
+    pub fn new(clocks_within_bound: bool) -> Self {
         Self {
-            clocks_keep_their_bound,
+            clocks_within_bound,
             sessions: BTreeMap::new(),
             answered: BTreeMap::new(),
             open: BTreeMap::new(),
             elected: Instant::ZERO,
-            stirred: Instant::ZERO,
+            last_activity: Instant::ZERO,
         }
     }
 
@@ -49,15 +47,15 @@ impl OpenFiles {
         }
     }
 
-    /// Is all that could keep a file known, and long ago?
-    fn is_quiet(&self, end: &End<'_>, sessions: &[SessionId]) -> bool {
-        let latest = self.stirred.max(self.elected);
+    /// Whether every session is accounted for and the run has been idle long enough to delete all orphans.
+    fn is_quiet(&self, end: &FinalState<'_>, sessions: &[SessionId]) -> bool {
+        let latest = self.last_activity.max(self.elected);
         let known = |session: &SessionId| {
             let client = self.sessions.iter().find(|(_, held)| *held == session).map(|(client, _)| client);
             let answered = client.and_then(|client| self.answered.get(client)).copied();
-            answered.is_some_and(|at| at > self.elected && at + COLLECTING_MAX <= end.at)
+            answered.is_some_and(|at| at > self.elected && at + DELETE_WITHIN <= end.at)
         };
-        latest + COLLECTING_MAX <= end.at && sessions.iter().all(known)
+        latest + DELETE_WITHIN <= end.at && sessions.iter().all(known)
     }
 }
 
@@ -71,24 +69,24 @@ impl Oracle for OpenFiles {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        match seen.sight {
-            Sight::Session { client, session } => {
-                self.stirred = seen.at;
+        match seen.fact {
+            Fact::Session { client, session } => {
+                self.last_activity = seen.at;
                 self.sessions.insert(client, session);
             }
-            Sight::Holds { session, inode, open } => {
-                self.stirred = seen.at;
+            Fact::OpenChanged { session, inode, open } => {
+                self.last_activity = seen.at;
                 self.count(session, inode, open);
             }
-            Sight::OpenIsGone { client, inode } if self.clocks_keep_their_bound => {
-                let what = format!("client-{} has {inode:?} open, and it is gone", client + 1);
+            Fact::OpenFileMissing { client, inode } if self.clocks_within_bound => {
+                let what = format!("client-{} has {inode:?} open, but it was deleted", client + 1);
                 return Err(self.violation(seen.at, what));
             }
-            Sight::Event { event: Event::Elected { .. }, .. } => self.elected = seen.at,
-            Sight::Called { number } if seen.history.operations()[number].change().is_some() => {
-                self.stirred = seen.at;
+            Fact::Event { event: Event::Elected { .. }, .. } => self.elected = seen.at,
+            Fact::Called { number } if seen.history.operations()[number].change().is_some() => {
+                self.last_activity = seen.at;
             }
-            Sight::Ended { number } => {
+            Fact::Ended { number } => {
                 let operation = &seen.history.operations()[number];
                 if operation.change().is_none() && operation.answered().is_some() {
                     self.answered.insert(operation.client, seen.at);
@@ -99,7 +97,7 @@ impl Oracle for OpenFiles {
         Ok(())
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         let serving = end.replicas.iter().filter(|replica| replica.serving);
         if serving.clone().count() < end.quorum {
             return Ok(());
@@ -113,7 +111,7 @@ impl Oracle for OpenFiles {
             None => Ok(()),
             Some(inode) => {
                 let node = replica.node;
-                let what = format!("{node} keeps {inode:?}, which has no name and which nobody has open");
+                let what = format!("{node} keeps {inode:?}, an orphan that no client has open");
                 Err(self.violation(end.at, what))
             }
         }
@@ -122,51 +120,51 @@ impl Oracle for OpenFiles {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Script, attr, file, root_tree, see};
+    use super::super::testing::{Script, attr, feed, file, root_tree};
     use super::*;
-    use crate::history::{Asked, Ending};
+    use crate::history::{CallInput, Ending};
     use mooseng_core::namespace::{Answer, Query};
 
     #[test]
     fn an_open_file_that_is_gone_is_reported() {
-        let gone = || Sight::OpenIsGone { client: 0, inode: file(7) };
-        let violation = see(&mut OpenFiles::new(true), &Script::new(), gone()).unwrap_err();
-        assert_eq!(violation.what, "client-1 has f7 open, and it is gone");
-        assert_eq!(see(&mut OpenFiles::new(false), &Script::new(), gone()), Ok(()));
+        let gone = || Fact::OpenFileMissing { client: 0, inode: file(7) };
+        let violation = feed(&mut OpenFiles::new(true), &Script::new(), gone()).unwrap_err();
+        assert_eq!(violation.what, "client-1 has f7 open, but it was deleted");
+        assert_eq!(feed(&mut OpenFiles::new(false), &Script::new(), gone()), Ok(()));
     }
 
-    fn look(script: &mut Script, oracle: &mut OpenFiles) {
+    fn get_attr(script: &mut Script, oracle: &mut OpenFiles) {
         let inode = file(7);
-        let number = script.call(0, Asked::Question(Query::GetAttr { inode }));
+        let number = script.call(0, CallInput::Query(Query::GetAttr { inode }));
         let outcome = Ok(Answer::Attr(attr(inode, 0, 1)));
         script.history.end(number, Ending::Answered { at: script.now, outcome, index: 1, cached: false });
-        see(oracle, script, Sight::Ended { number }).unwrap();
+        feed(oracle, script, Fact::Ended { number }).unwrap();
     }
 
     #[test]
-    fn a_file_kept_for_nobody_is_reported_when_all_was_quiet() {
-        let keeps = |wait: u64, known: bool, open: bool, quorum: bool| {
+    fn a_leaked_orphan_is_reported_after_an_idle_period() {
+        let check = |wait: u64, known: bool, open: bool, quorum: bool| {
             let (mut script, mut oracle) = (Script::new(), OpenFiles::new(true));
             let session = SessionId(4);
-            see(&mut oracle, &script, Sight::Session { client: 0, session }).unwrap();
+            feed(&mut oracle, &script, Fact::Session { client: 0, session }).unwrap();
             for open in [true, open] {
-                see(&mut oracle, &script, Sight::Holds { session, inode: file(7), open }).unwrap();
+                feed(&mut oracle, &script, Fact::OpenChanged { session, inode: file(7), open }).unwrap();
             }
             script.wait(Duration::from_millis(1));
-            look(&mut script, &mut oracle);
+            get_attr(&mut script, &mut oracle);
             script.wait(Duration::from_secs(wait));
             let mut tree = root_tree();
             tree.inodes.push(attr(file(7), 0, 1));
             tree.sessions = vec![SessionId(if known { 4 } else { 5 })];
             let replicas = [script.replica(1, tree)];
             let quorum = if quorum { 1 } else { 2 };
-            oracle.finish(&End { quorum, ..script.end(&replicas, &[]) }).err()
+            oracle.finish(&FinalState { quorum, ..script.end(&replicas, &[]) }).err()
         };
-        let violation = keeps(9, true, false, true).unwrap();
+        let violation = check(9, true, false, true).unwrap();
         assert!(violation.what.contains("keeps f7"), "{violation}");
-        assert_eq!(keeps(9, true, true, true), None);
-        assert_eq!(keeps(9, false, false, true), None);
-        assert_eq!(keeps(1, true, false, true), None);
-        assert_eq!(keeps(9, true, false, false), None, "one of three cannot agree with anybody");
+        assert_eq!(check(9, true, true, true), None);
+        assert_eq!(check(9, false, false, true), None);
+        assert_eq!(check(1, true, false, true), None);
+        assert_eq!(check(9, true, false, false), None, "deletion needs a quorum");
     }
 }

@@ -1,9 +1,8 @@
-//! G8: no live file without its data, and no data kept for ever. When everything is healed and has
-//! settled, every part of every live slice lies whole on the server where its map has it, no two of a
-//! slice on one server, and no server keeps a part of a slice that is gone, or one that its slice has
-//! elsewhere.
+//! G8: no live file loses its data, and no data leaks. Once the cluster is healed and has converged, every
+//! part of every live slice is intact on the server that the metadata names. No server holds two parts of one
+//! slice, a part of a deleted slice, or a part that is assigned to another server.
 
-use super::{End, Oracle, Promise, Violation};
+use super::{FinalState, Oracle, Promise, Violation};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,49 +20,49 @@ impl Oracle for Parts {
         Promise(8)
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         if end.chunk_servers.is_empty() {
             return Ok(());
         }
         let mut serving = end.replicas.iter().filter(|replica| replica.serving);
-        match serving.find_map(|replica| unsettled(replica, end.chunk_servers)) {
+        match serving.find_map(|replica| find_mismatch(replica, end.chunk_servers)) {
             None => Ok(()),
             Some(what) => Err(self.violation(end.at, what)),
         }
     }
 }
 
-/// The first thing that is not as a replica has it, if anything is not.
-pub fn unsettled(replica: &FinalReplica, chunk_servers: &[FinalChunkServer]) -> Option<String> {
-    let kept: BTreeMap<(ServerId, PartId), bool> = chunk_servers
+/// Describes the first difference between a replica's part locations and the contents of the chunk servers.
+pub fn find_mismatch(replica: &FinalReplica, chunk_servers: &[FinalChunkServer]) -> Option<String> {
+    let stored: BTreeMap<(ServerId, PartId), bool> = chunk_servers
         .iter()
-        .flat_map(|server| server.parts.iter().map(|(part, whole)| ((server.server, *part), *whole)))
+        .flat_map(|server| server.parts.iter().map(|(part, intact)| ((server.server, *part), *intact)))
         .collect();
     let known: BTreeMap<SliceId, &SliceInfo> = replica.slices.iter().map(|info| (info.slice, info)).collect();
-    if let Some(why) = replica.slices.iter().find_map(|info| missing(info, &kept)) {
+    if let Some(why) = replica.slices.iter().find_map(|info| missing(info, &stored)) {
         return Some(why);
     }
     let pending: BTreeSet<SliceId> = replica.tree.pending.iter().map(|(slice, _)| *slice).collect();
-    kept.keys().find_map(|(server, part)| match known.get(&part.slice) {
+    stored.keys().find_map(|(server, part)| match known.get(&part.slice) {
         None if pending.contains(&part.slice) => None,
-        None => Some(format!("{server} keeps {part:?}, and the slice is gone")),
+        None => Some(format!("{server} stores {part:?}, but the slice is gone")),
         Some(info) if info.parts.get(usize::from(part.index)) == Some(&Some(*server)) => None,
-        Some(_) => Some(format!("{server} keeps {part:?}, and the slice has it elsewhere")),
+        Some(_) => Some(format!("{server} stores {part:?}, but it belongs elsewhere")),
     })
 }
 
-fn missing(info: &SliceInfo, kept: &BTreeMap<(ServerId, PartId), bool>) -> Option<String> {
+fn missing(info: &SliceInfo, stored: &BTreeMap<(ServerId, PartId), bool>) -> Option<String> {
     let mut servers = BTreeSet::new();
     for (index, server) in (0..).zip(&info.parts) {
         let part = PartId { slice: info.slice, index };
-        let Some(server) = server else { return Some(format!("{part:?} is nowhere")) };
+        let Some(server) = server else { return Some(format!("{part:?} has no server")) };
         if !servers.insert(*server) {
-            return Some(format!("{server} is to keep {part:?} beside another part of the slice"));
+            return Some(format!("{server} is assigned {part:?} and another part of the slice"));
         }
-        match kept.get(&(*server, part)) {
+        match stored.get(&(*server, part)) {
             Some(true) => {}
             Some(false) => return Some(format!("{part:?} on {server} is damaged")),
-            None => return Some(format!("{server} is to keep {part:?}, and does not")),
+            None => return Some(format!("{server} should store {part:?}, but does not")),
         }
     }
     None
@@ -97,17 +96,17 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_are_not_where_the_map_has_them_are_found() {
-        let whole = [server(1, &[(part(1, 0), true)]), server(2, &[(part(1, 1), true), (part(2, 0), true)])];
-        assert_eq!(found([Some(1), Some(2)], &whole), None);
-        assert!(found([Some(1), None], &whole).unwrap().ends_with("is nowhere"));
-        assert!(found([Some(1), Some(1)], &whole).unwrap().contains("beside another"));
-        assert!(found([Some(2), Some(1)], &whole).unwrap().ends_with("does not"));
-        let rotten = [server(1, &[(part(1, 0), false)]), server(2, &[(part(1, 1), true)])];
-        assert!(found([Some(1), Some(2)], &rotten).unwrap().ends_with("is damaged"));
-        let twice = [server(1, &[(part(1, 0), true), (part(1, 1), true)]), whole[1].clone()];
-        assert!(found([Some(1), Some(2)], &twice).unwrap().ends_with("has it elsewhere"));
-        let garbage = [whole[0].clone(), server(2, &[(part(1, 1), true), (part(3, 0), true)])];
+    fn missing_damaged_and_stray_parts_are_found() {
+        let intact = [server(1, &[(part(1, 0), true)]), server(2, &[(part(1, 1), true), (part(2, 0), true)])];
+        assert_eq!(found([Some(1), Some(2)], &intact), None);
+        assert!(found([Some(1), None], &intact).unwrap().ends_with("has no server"));
+        assert!(found([Some(1), Some(1)], &intact).unwrap().contains("and another part"));
+        assert!(found([Some(2), Some(1)], &intact).unwrap().ends_with("does not"));
+        let corrupt = [server(1, &[(part(1, 0), false)]), server(2, &[(part(1, 1), true)])];
+        assert!(found([Some(1), Some(2)], &corrupt).unwrap().ends_with("is damaged"));
+        let twice = [server(1, &[(part(1, 0), true), (part(1, 1), true)]), intact[1].clone()];
+        assert!(found([Some(1), Some(2)], &twice).unwrap().ends_with("belongs elsewhere"));
+        let garbage = [intact[0].clone(), server(2, &[(part(1, 1), true), (part(3, 0), true)])];
         assert!(found([Some(1), Some(2)], &garbage).unwrap().ends_with("the slice is gone"));
     }
 }

@@ -1,9 +1,9 @@
-//! G9: after the last fault is healed everything heals by itself: every call is answered again,
-//! every replica serves, and all of them have arrived at the same place. A change may wait or fail
-//! while the memory for file maps is full.
+//! G9: the cluster recovers by itself after the last fault is healed. Every call gets a reply, every replica
+//! serves, and all replicas reach the same index. A change may wait or fail while the memory for file maps is
+//! full.
 
 use super::full_maps::FullMaps;
-use super::{End, Observation, Oracle, Promise, Sight, Violation, seconds};
+use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use crate::history::{Ending, Operation};
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 pub struct Progress {
     clients: usize,
-    /// How soon after the healing everything has to be as if nothing had happened.
+    /// How soon after healing the cluster must have fully recovered.
     limit: Duration,
     healed: Option<Instant>,
     maps: FullMaps,
@@ -24,40 +24,39 @@ impl Progress {
         Self { clients, limit, healed: None, maps: FullMaps::new(u64::MAX), window: 1 }
     }
 
-    /// The files of a group may have only so many extents.
+    /// Sets the max extents per group and the max changes in flight per session.
     pub fn with_map_limit(self, extents_max: u64, window: u64) -> Self {
         Self { maps: FullMaps::new(extents_max), window, ..self }
     }
 
-    fn stuck(&self, operation: &Operation, healed: Instant, end: &End<'_>) -> Option<String> {
+    fn stuck(&self, operation: &Operation, healed: Instant, end: &FinalState<'_>) -> Option<String> {
         let delayed = self.maps.delayed_last(operation, end.history, self.window);
         let waits_from = operation.called.max(healed).max(delayed.unwrap_or(healed));
         match operation.ending {
             Ending::Answered { at, .. } if at.since(waits_from) > self.limit => {
-                Some(format!("was answered only after {}", seconds(at.since(waits_from))))
+                Some(format!("got a reply only after {}", seconds(at.since(waits_from))))
             }
             Ending::Answered { .. } | Ending::StoreFirst { .. } => None,
             Ending::Never if end.at.since(waits_from) > self.limit => {
-                Some(format!("has no answer after {}", seconds(end.at.since(waits_from))))
+                Some(format!("has no reply after {}", seconds(end.at.since(waits_from))))
             }
             Ending::Never => None,
-            Ending::NotCarriedOut { at } | Ending::Unknown { at }
+            Ending::NotExecuted { at } | Ending::Unknown { at }
                 if delayed.is_some_and(|delayed| at.since(delayed) <= self.limit) =>
             {
                 None
             }
-            // What was called while things still healed may have failed.
-            Ending::NotCarriedOut { at } | Ending::Unknown { at } => (operation.called
-                >= healed + self.limit)
-                .then(|| format!("failed at {at}, {} after the healing", seconds(at.since(healed)))),
+            // A call that began during recovery may fail.
+            Ending::NotExecuted { at } | Ending::Unknown { at } => (operation.called >= healed + self.limit)
+                .then(|| format!("failed at {at}, {} after healing", seconds(at.since(healed)))),
         }
     }
 
-    fn replicas_arrived(&self, end: &End<'_>) -> Result<(), Violation> {
+    fn check_caught_up(&self, end: &FinalState<'_>) -> Result<(), Violation> {
         let serving = end.replicas.iter().filter(|replica| replica.serving);
         let serving: Vec<_> = serving.collect();
         if serving.len() < end.serving {
-            let what = format!("{} replicas serve, and {} have to", serving.len(), end.serving);
+            let what = format!("{} replicas serve, but {} have to", serving.len(), end.serving);
             return Err(self.violation(end.at, what));
         }
         match serving.iter().find(|replica| replica.applied < end.log.last()) {
@@ -81,40 +80,40 @@ impl Oracle for Progress {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.maps.observe(seen);
-        if matches!(seen.sight, Sight::Healed) {
+        if matches!(seen.fact, Fact::Healed) {
             self.healed = Some(seen.at);
         }
         Ok(())
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         let Some(healed) = self.healed else { return Ok(()) };
         if end.at.since(healed) <= self.limit {
-            return Ok(()); // The run was cut short: it is too early to judge.
+            return Ok(()); // The run ended before the recovery deadline.
         }
-        let mut went_on = BTreeSet::new();
+        let mut progressed = BTreeSet::new();
         for operation in end.history.operations() {
             if let Some(how) = self.stuck(operation, healed, end) {
                 let what = format!("{operation} {how}");
                 return Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) });
             }
             if operation.answered().is_some_and(|(at, _, _)| at >= healed) {
-                went_on.insert(operation.client);
+                progressed.insert(operation.client);
             }
         }
-        if let Some(client) = (0..self.clients).find(|client| !went_on.contains(client)) {
-            let what = format!("client-{} had no answer since the healing at {healed}", client + 1);
+        if let Some(client) = (0..self.clients).find(|client| !progressed.contains(client)) {
+            let what = format!("client-{} had no reply since healing at {healed}", client + 1);
             return Err(self.violation(end.at, what));
         }
-        self.replicas_arrived(end)
+        self.check_caught_up(end)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Script, see, verdict};
+    use super::super::testing::{Script, feed, verdict};
     use super::*;
-    use crate::history::{Asked, Request};
+    use crate::history::{CallInput, Request};
     use crate::plan::Member;
     use mooseng_core::event::Event;
     use mooseng_core::id::InodeId;
@@ -124,17 +123,17 @@ mod tests {
 
     fn healed(script: &Script) -> Progress {
         let mut oracle = Progress::new(1, LIMIT);
-        assert_eq!(see(&mut oracle, script, Sight::Healed), Ok(()));
+        assert_eq!(feed(&mut oracle, script, Fact::Healed), Ok(()));
         oracle
     }
 
     #[test]
-    fn going_on_is_not_reported() {
+    fn progress_after_healing_passes() {
         let mut script = Script::new();
         let oracle = healed(&script);
-        let made = script.mkdir(0, "a");
+        let created = script.mkdir(0, "a");
         script.wait(LIMIT * 2);
-        let replica = script.replica(1, made.tree());
+        let replica = script.replica(1, created.tree());
         assert_eq!(verdict(oracle, &script, &[replica]), None);
     }
 
@@ -147,7 +146,7 @@ mod tests {
         let violation = verdict(oracle, &script, &[]).unwrap();
         assert_eq!((violation.oracle, violation.promise), ("progress", Promise(9)));
         assert_eq!(violation.operation, Some(number));
-        assert!(violation.what.contains("has no answer after 10.000 s"), "{violation}");
+        assert!(violation.what.contains("has no reply after 10.000 s"), "{violation}");
     }
 
     #[test]
@@ -162,20 +161,21 @@ mod tests {
         assert_eq!(verdict(oracle, &script, &[]).unwrap().operation, Some(number));
     }
 
-    /// A punch is denied with so many of 64 extents in use. After `wait`, it and the next change fail. Returns the
+    /// A punch is denied with `extents` of 64 extents in use. After `wait`, it and the next change fail. Returns the
     /// operation that is reported.
     fn reported_at_map_limit(extents: u64, window: u64, wait: Duration) -> Option<usize> {
         let mut script = Script::new();
         let mut oracle = healed(&script).with_map_limit(64, window);
         script.wait(LIMIT * 2);
-        let punch = script.call(0, Asked::Change(Op::Punch { inode: InodeId::ROOT, offset: 1, length: 1 }));
+        let punch =
+            script.call(0, CallInput::Change(Op::Punch { inode: InodeId::ROOT, offset: 1, length: 1 }));
         let next = script.call_mkdir(0, "a");
         let Request { session, sequence } = script.history.operations()[punch].request.unwrap();
         let event = &Event::MapsFull { session, sequence, extents };
-        assert_eq!(see(&mut oracle, &script, Sight::Event { node: Member::Server(1), event }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: Member::Server(1), event }), Ok(()));
         script.wait(wait);
         for number in [punch, next] {
-            script.history.end(number, Ending::NotCarriedOut { at: script.now });
+            script.history.end(number, Ending::NotExecuted { at: script.now });
         }
         verdict(oracle, &script, &[])?.operation
     }
@@ -189,21 +189,21 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_does_nothing_any_more_is_found() {
+    fn a_stalled_client_is_found() {
         let mut script = Script::new();
         script.mkdir(0, "a");
         script.wait(Duration::from_secs(1));
         let oracle = healed(&script);
         script.wait(LIMIT * 2);
         let violation = verdict(oracle, &script, &[]).unwrap();
-        assert!(violation.what.contains("client-1 had no answer since"), "{violation}");
+        assert!(violation.what.contains("client-1 had no reply since"), "{violation}");
     }
 
     #[test]
-    fn a_replica_that_stays_behind_or_away_is_found() {
+    fn a_lagging_or_absent_replica_is_found() {
         let mut script = Script::new();
-        let made = script.mkdir(0, "a");
-        let mut replica = script.replica(1, made.tree());
+        let created = script.mkdir(0, "a");
+        let mut replica = script.replica(1, created.tree());
         script.mkdir(0, "b");
         let oracle = healed(&script);
         script.mkdir(0, "c");
@@ -214,6 +214,6 @@ mod tests {
         let mut oracle = Progress::new(1, LIMIT);
         oracle.healed = Some(Instant::ZERO);
         let violation = verdict(oracle, &script, &[replica]).unwrap();
-        assert_eq!(violation.what, "0 replicas serve, and 1 have to");
+        assert_eq!(violation.what, "0 replicas serve, but 1 have to");
     }
 }

@@ -1,7 +1,7 @@
-//! G2: replicas are equal: whoever has applied the same index has the same entry there and the
-//! same state after it, and nobody leaves an entry out.
+//! G2: replicas agree. At each index they apply the same entry and reach the same state, and no replica skips
+//! an entry.
 
-use super::{End, Observation, Oracle, Promise, Sight, Violation};
+use super::{Fact, FinalState, Observation, Oracle, Promise, Violation};
 use crate::history::Committed;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
@@ -11,28 +11,32 @@ use std::collections::BTreeMap;
 const NAME: &str = "replicas";
 const PROMISE: Promise = Promise(2);
 
-/// What the first replica that got there had at an index.
-struct First {
+/// The state of the first replica that reached an index.
+struct FirstReport {
     replica: ReplicaId,
     hash: u128,
-    /// Unknown if it got there by a snapshot.
+    /// `None` if the state comes from a snapshot.
     term: Option<u64>,
 }
 
 #[derive(Default)]
 pub struct Replicas {
-    states: BTreeMap<(GroupId, u64), First>,
+    states: BTreeMap<(GroupId, u64), FirstReport>,
     applied: BTreeMap<(GroupId, ReplicaId), u64>,
 }
 
-/// Two replicas said different things of one entry of the committed log.
+/// The violation for two replicas that reported different entries at one index.
 pub(super) fn disagreement(at: Instant, index: u64, known: &Committed, entry: &Committed) -> Violation {
-    let told = |entry: &Committed| {
+    let describe = |entry: &Committed| {
         let request = entry.request.map_or("no change".to_owned(), |request| format!("request {request}"));
         let outcome = entry.outcome.as_ref().map_or(String::new(), |outcome| format!(" ({outcome:?})"));
         format!("{request} of term {}{outcome}", entry.term)
     };
-    let what = format!("index {index} holds {} for one replica and {} for another", told(known), told(entry));
+    let what = format!(
+        "index {index} holds {} for one replica and {} for another",
+        describe(known),
+        describe(entry)
+    );
     Violation { oracle: NAME, promise: PROMISE, at, what, operation: None, expected: None }
 }
 
@@ -40,22 +44,22 @@ impl Replicas {
     fn compare(
         &mut self,
         at: Instant,
-        place: (GroupId, u64),
+        key: (GroupId, u64),
         replica: ReplicaId,
         term: Option<u64>,
         hash: u128,
     ) -> Result<(), Violation> {
-        let first = self.states.entry(place).or_insert(First { replica, hash, term });
+        let first = self.states.entry(key).or_insert(FirstReport { replica, hash, term });
         let other_term = matches!((first.term, term), (Some(first), Some(term)) if first != term);
         if first.hash == hash && !other_term {
             first.term = first.term.or(term);
             return Ok(());
         }
-        let (with, index) = (first.replica, place.1);
+        let (other, index) = (first.replica, key.1);
         let what = if other_term {
-            format!("{replica} and {with} applied entries of different terms at index {index}")
+            format!("{replica} and {other} applied entries of different terms at index {index}")
         } else {
-            format!("{replica} and {with} differ in their state after index {index}")
+            format!("{replica} and {other} differ in their state after index {index}")
         };
         Err(self.violation(at, what))
     }
@@ -71,7 +75,7 @@ impl Oracle for Replicas {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        let Sight::Event { event, .. } = seen.sight else { return Ok(()) };
+        let Fact::Event { event, .. } = seen.fact else { return Ok(()) };
         match event {
             Event::Recovered { group, replica, applied, .. } => {
                 self.applied.insert((*group, *replica), *applied);
@@ -98,7 +102,7 @@ impl Oracle for Replicas {
         }
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         for one in end.replicas {
             self.compare(end.at, (one.group, one.applied), one.replica, None, one.hash)?;
         }
@@ -131,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_left_out_is_found_and_a_restart_is_not() {
+    fn a_skipped_entry_is_found_but_replay_after_restart_passes() {
         let mut oracle = Replicas::default();
         let script = Script::new();
         assert_eq!(observe(&mut oracle, &script, &applied(1, 1, 1, 10)), Ok(()));

@@ -1,9 +1,8 @@
-//! Doctored histories for the oracles' tests: a system that answers right, one step at a time, and
-//! ways to make it wrong.
+//! Helpers for the oracles' tests: build a correct history step by step, and inject errors into it.
 
-use super::{End, FinalChunkServer, FinalReplica, Observation, Oracle, Sight, Violation};
-use crate::history::{Asked, CommitLog, Committed, Ending, History, Request};
-use crate::model::contents::{Change, Ledger, Moment, Read, Stamp, Verdict, bytes_of};
+use super::{Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation};
+use crate::history::{CallInput, CommitLog, Committed, Ending, History, Request};
+use crate::model::contents::{Change, ChangeId, ContentModel, Read, ReadVerdict, Tick, bytes_of};
 use crate::model::{Tree, TreeEntry};
 use crate::plan::Member;
 use mooseng_core::class::StorageClass;
@@ -67,11 +66,11 @@ pub(crate) fn create_in(parent: InodeId, child: &str) -> Op {
     Op::Create { parent, name: name(child), mode: 0o755, uid: 0, gid: 0 }
 }
 
-pub(crate) fn shows(inode: InodeId, links: u32, version: u64) -> Outcome {
+pub(crate) fn attr_reply(inode: InodeId, links: u32, version: u64) -> Outcome {
     Ok(Answer::Attr(attr(inode, links, version)))
 }
 
-/// A history in the making, its clock and its log.
+/// A history under construction, with its clock and commit log.
 pub(crate) struct Script {
     pub(crate) history: History,
     pub(crate) log: CommitLog,
@@ -79,15 +78,15 @@ pub(crate) struct Script {
     sequence: u64,
 }
 
-/// A directory that was made in the root.
-pub(crate) struct Made {
+/// A directory created in the root.
+pub(crate) struct CreatedDir {
     pub(crate) number: usize,
     id: InodeId,
     name: Name,
 }
 
-impl Made {
-    /// The tree that holds it alone.
+impl CreatedDir {
+    /// A tree with only the root and this directory.
     pub(crate) fn tree(&self) -> Tree {
         let mut tree = root_tree();
         tree.inodes[0].links = 3;
@@ -106,19 +105,19 @@ impl Script {
         self.now = self.now + span;
     }
 
-    /// A client calls, and time goes on.
-    pub(crate) fn call(&mut self, client: usize, asked: Asked) -> usize {
-        let number = self.history.call(client, Caller::ROOT, asked, self.now);
+    /// Starts a call and advances the clock.
+    pub(crate) fn call(&mut self, client: usize, input: CallInput) -> usize {
+        let number = self.history.call(client, Caller::ROOT, input, self.now);
         if self.history.operations()[number].change().is_some() {
             self.sequence += 1;
             let request = Request { session: SessionId(client as u64 + 1), sequence: self.sequence };
-            assert_eq!(self.history.name(number, request), None);
+            assert_eq!(self.history.set_request(number, request), None);
         }
         self.wait(STEP);
         number
     }
 
-    /// The change takes effect; gives the index.
+    /// Commits the change and returns its log index.
     pub(crate) fn commit(&mut self, number: usize) -> u64 {
         let request = self.history.operations()[number].request;
         let index = self.log.last() + 1;
@@ -131,7 +130,7 @@ impl Script {
         self.wait(STEP);
     }
 
-    /// Of what the client knew, true at `index` and since.
+    /// Ends the call with a cached result, claimed to be valid since `index`.
     pub(crate) fn answer_from_cache(&mut self, number: usize, outcome: Outcome, index: u64) {
         self.history.end(number, Ending::Answered { at: self.now, outcome, index, cached: true });
         self.wait(STEP);
@@ -142,33 +141,33 @@ impl Script {
         self.wait(STEP);
     }
 
-    /// Call, effect and answer of a change, all in one.
+    /// Starts, commits and completes a change.
     pub(crate) fn change(&mut self, client: usize, operation: Op, outcome: Outcome) -> usize {
-        let number = self.call(client, Asked::Change(operation));
+        let number = self.call(client, CallInput::Change(operation));
         let index = self.commit(number);
         self.answer(number, outcome, index);
         number
     }
 
     pub(crate) fn call_mkdir(&mut self, client: usize, child: &str) -> usize {
-        self.call(client, Asked::Change(mkdir_in(InodeId::ROOT, child)))
+        self.call(client, CallInput::Change(mkdir_in(InodeId::ROOT, child)))
     }
 
     pub(crate) fn answer_mkdir(&mut self, number: usize) -> InodeId {
         let id = directory(number as u64 + 2);
         let index = self.commit(number);
-        self.answer(number, shows(id, 2, 1), index);
+        self.answer(number, attr_reply(id, 2, 1), index);
         id
     }
 
-    /// A directory is made in the root.
-    pub(crate) fn mkdir(&mut self, client: usize, child: &str) -> Made {
+    /// Creates a directory in the root.
+    pub(crate) fn mkdir(&mut self, client: usize, child: &str) -> CreatedDir {
         let number = self.call_mkdir(client, child);
         let id = self.answer_mkdir(number);
-        Made { number, id, name: name(child) }
+        CreatedDir { number, id, name: name(child) }
     }
 
-    /// The system loses what it committed for this operation.
+    /// Drops the operation from the commit log, to simulate a lost commit.
     pub(crate) fn forget(&mut self, number: usize) {
         let gone = self.history.operations()[number].request;
         let mut log = CommitLog::default();
@@ -179,17 +178,17 @@ impl Script {
         self.log = log;
     }
 
-    /// What is left now, where one replica has to serve.
+    /// The final state as of now, with one replica required to serve.
     pub(crate) fn end<'a>(
         &'a self,
         replicas: &'a [FinalReplica],
         chunk_servers: &'a [FinalChunkServer],
-    ) -> End<'a> {
+    ) -> FinalState<'a> {
         let (history, log) = (&self.history, &self.log);
-        End { at: self.now, history, log, replicas, chunk_servers, serving: 1, quorum: 1 }
+        FinalState { at: self.now, history, log, replicas, chunk_servers, serving: 1, quorum: 1 }
     }
 
-    /// A server that serves this tree as the state of the end of the log.
+    /// A serving replica that has applied the whole log and holds this tree.
     pub(crate) fn replica(&self, server: u32, tree: Tree) -> FinalReplica {
         FinalReplica {
             node: Member::Server(server),
@@ -205,29 +204,29 @@ impl Script {
     }
 }
 
-pub(crate) fn see_at(
+pub(crate) fn feed_at(
     oracle: &mut impl Oracle,
     script: &Script,
     at: Instant,
-    sight: Sight<'_>,
+    fact: Fact<'_>,
 ) -> Result<(), Violation> {
-    oracle.observe(&Observation { at, sight, history: &script.history })
+    oracle.observe(&Observation { at, fact, history: &script.history })
 }
 
-pub(crate) fn see(oracle: &mut impl Oracle, script: &Script, sight: Sight<'_>) -> Result<(), Violation> {
-    see_at(oracle, script, script.now, sight)
+pub(crate) fn feed(oracle: &mut impl Oracle, script: &Script, fact: Fact<'_>) -> Result<(), Violation> {
+    feed_at(oracle, script, script.now, fact)
 }
 
 pub(crate) fn observe(oracle: &mut impl Oracle, script: &Script, event: &Event) -> Result<(), Violation> {
-    see(oracle, script, Sight::Event { node: Member::Server(1), event })
+    feed(oracle, script, Fact::Event { node: Member::Server(1), event })
 }
 
-/// What the oracle says at the end, where one replica has to serve.
+/// Runs the oracle's final check, with one replica required to serve.
 pub(crate) fn verdict(oracle: impl Oracle, script: &Script, replicas: &[FinalReplica]) -> Option<Violation> {
     verdict_on(oracle, script, replicas, &[])
 }
 
-/// The same, where there are chunk servers too.
+/// Like `verdict`, with chunk servers.
 pub(crate) fn verdict_on(
     mut oracle: impl Oracle,
     script: &Script,
@@ -237,41 +236,50 @@ pub(crate) fn verdict_on(
     oracle.finish(&script.end(replicas, chunk_servers)).err()
 }
 
-/// A file whose client wrote it and closed it, and the sight of whoever reads it after that.
-pub(crate) struct Kept {
+/// A file that one client wrote and closed, and that another client then reads.
+pub(crate) struct SyncedFile {
     pub(crate) file: InodeId,
-    ledger: Ledger,
-    stamp: Stamp,
+    contents: ContentModel,
+    change_id: ChangeId,
     length: u64,
-    /// When it is opened after that, and when it has been read.
-    looked: [Moment; 2],
+    /// When the reader opens the file, and when its read ends.
+    read_times: [Tick; 2],
 }
 
-impl Kept {
+impl SyncedFile {
     pub(crate) fn new(length: u64) -> Self {
-        let (file, mut ledger) = (file(1), Ledger::default());
+        let (file, mut contents) = (file(1), ContentModel::default());
         let change = Change::Write { offset: 0, length };
-        let begun = ledger.moment();
-        let stamp = ledger.begin(file, 0, 1, change, begun);
-        ledger.taken(file, stamp, begun);
-        let kept = ledger.moment();
-        ledger.kept(file, 1, kept, kept);
-        let looked = [ledger.moment(), ledger.moment()];
-        Self { file, ledger, stamp, length, looked }
+        let begun = contents.tick();
+        let change_id = contents.begin(file, 0, 1, change, begun);
+        contents.returned(file, change_id, begun);
+        let synced = contents.tick();
+        contents.synced(file, 1, synced, synced);
+        let read_times = [contents.tick(), contents.tick()];
+        Self { file, contents, change_id, length, read_times }
     }
 
     pub(crate) fn bytes(&self) -> Vec<u8> {
-        bytes_of(self.stamp, 0, self.length as usize)
+        bytes_of(self.change_id, 0, self.length as usize)
     }
 
-    /// What is to be said of a read of all of it that brought these bytes.
-    pub(crate) fn read(&self, bytes: &[u8]) -> Verdict {
-        let [opened, ended] = self.looked;
+    /// Checks a read of the whole file that returned these bytes.
+    pub(crate) fn read(&self, bytes: &[u8]) -> ReadVerdict {
+        let [opened, ended] = self.read_times;
         let (file, wanted) = (self.file, self.length);
-        self.ledger.judge(&Read { file, client: 1, opened, began: opened, ended, offset: 0, wanted, bytes })
+        self.contents.check_read(&Read {
+            file,
+            client: 1,
+            opened,
+            began: opened,
+            ended,
+            offset: 0,
+            wanted,
+            bytes,
+        })
     }
 
-    pub(crate) fn sight<'a>(&self, verdict: &'a Verdict, last: bool) -> Sight<'a> {
-        Sight::Read { client: 0, file: self.file, verdict, last }
+    pub(crate) fn fact<'a>(&self, verdict: &'a ReadVerdict, last: bool) -> Fact<'a> {
+        Fact::Read { client: 0, file: self.file, verdict, last }
     }
 }

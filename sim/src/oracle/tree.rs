@@ -1,8 +1,8 @@
-//! G8: the tree stays a tree: no cycles, no orphans, no dangling names, right link counts.
+//! G8: the namespace stays a tree: no cycles, no unreachable inodes, no dangling names, correct link counts.
 //!
-//! Judges every replica's final state by itself, whatever operations led there.
+//! Checks each replica's final state, independent of the history.
 
-use super::{End, Oracle, Promise, Violation};
+use super::{FinalState, Oracle, Promise, Violation};
 use crate::model::{Tree, TreeEntry};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, FileKind};
@@ -19,7 +19,7 @@ impl Oracle for WellFormed {
         Promise(8)
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         for replica in end.replicas {
             well_formed(&replica.tree)
                 .map_err(|what| self.violation(end.at, format!("on {}: {what}", replica.node)))?;
@@ -28,7 +28,7 @@ impl Oracle for WellFormed {
     }
 }
 
-/// Is this a tree? The error names what is not.
+/// Checks that the namespace is a tree. Returns the first defect.
 pub fn well_formed(tree: &Tree) -> Result<(), String> {
     let mut inodes: BTreeMap<InodeId, &Attr> = BTreeMap::new();
     for attr in &tree.inodes {
@@ -49,7 +49,7 @@ pub fn well_formed(tree: &Tree) -> Result<(), String> {
     for entry in &tree.entries {
         let TreeEntry { parent, name, inode } = entry;
         if !is_directory(parent) {
-            return Err(format!("the name {name:?} is in {parent:?}, which is no directory"));
+            return Err(format!("the name {name:?} is in {parent:?}, which is not a directory"));
         }
         if !inodes.contains_key(inode) {
             return Err(format!("the name {name:?} in {parent:?} dangles: there is no inode {inode:?}"));
@@ -62,11 +62,11 @@ pub fn well_formed(tree: &Tree) -> Result<(), String> {
             *count.entry(*parent).or_default() += 1; // Its `..`.
         }
     }
-    links_are_right(&inodes, &tree.entries, &count)?;
-    everything_hangs_from_the_root(&inodes, &tree.entries)
+    check_link_counts(&inodes, &tree.entries, &count)?;
+    check_reachable(&inodes, &tree.entries)
 }
 
-fn links_are_right(
+fn check_link_counts(
     inodes: &BTreeMap<InodeId, &Attr>,
     entries: &[TreeEntry],
     count: &BTreeMap<InodeId, u32>,
@@ -85,16 +85,13 @@ fn links_are_right(
         let own = if attr.kind == FileKind::Directory { 1 + u32::from(*id == InodeId::ROOT) } else { 0 };
         let links = count.get(id).copied().unwrap_or(0) + own;
         if attr.links != links {
-            return Err(format!("inode {id:?} says {} links and has {links}", attr.links));
+            return Err(format!("inode {id:?} has link count {}, expected {links}", attr.links));
         }
     }
     Ok(())
 }
 
-fn everything_hangs_from_the_root(
-    inodes: &BTreeMap<InodeId, &Attr>,
-    entries: &[TreeEntry],
-) -> Result<(), String> {
+fn check_reachable(inodes: &BTreeMap<InodeId, &Attr>, entries: &[TreeEntry]) -> Result<(), String> {
     let mut children: BTreeMap<InodeId, Vec<InodeId>> = BTreeMap::new();
     for entry in entries {
         children.entry(entry.parent).or_default().push(entry.inode);
@@ -106,7 +103,7 @@ fn everything_hangs_from_the_root(
             left.extend(children.get(&id).into_iter().flatten());
         }
     }
-    // Somebody may have a file without a name open.
+    // An unlinked file may still be open.
     let open = |attr: &Attr| attr.links == 0 && attr.kind != FileKind::Directory;
     match inodes.iter().find(|(id, attr)| !reached.contains(*id) && !open(attr)).map(|(id, _)| id) {
         None => Ok(()),
@@ -134,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_of_not_being_a_tree_is_found() {
+    fn each_kind_of_tree_defect_is_found() {
         assert_eq!(well_formed(&tree()), Ok(()));
         let broken = |breaks: &dyn Fn(&mut Tree), words: &str| {
             let mut tree = tree();
@@ -142,13 +139,13 @@ mod tests {
             let what = well_formed(&tree).unwrap_err();
             assert!(what.contains(words), "{what}");
         };
-        broken(&|tree| tree.inodes[2].links = 1, "says 1 links and has 2");
-        broken(&|tree| tree.inodes[0].links = 2, "says 2 links and has 3");
+        broken(&|tree| tree.inodes[2].links = 1, "link count 1, expected 2");
+        broken(&|tree| tree.inodes[0].links = 2, "link count 2, expected 3");
         broken(&|tree| tree.inodes.push(attr(directory(9), 1, 1)), "cannot be reached");
         broken(&|tree| tree.entries.push(entry(InodeId::ROOT, "x", file(8))), "dangles");
         broken(&|tree| tree.entries.push(entry(InodeId::ROOT, "x", directory(2))), "has two names");
         broken(&|tree| tree.entries.push(entry(directory(2), "x", InodeId::ROOT)), "the root has a name");
-        broken(&|tree| tree.entries.push(entry(file(1), "x", file(1))), "is no directory");
+        broken(&|tree| tree.entries.push(entry(file(1), "x", file(1))), "is not a directory");
         broken(&|tree| tree.entries.push(entry(InodeId::ROOT, "f", file(1))), "twice");
         broken(&|tree| tree.inodes.push(attr(file(1), 2, 1)), "there twice");
         broken(&|tree| tree.inodes[1].kind = FileKind::Regular, "is a Regular");
@@ -156,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_apart_from_the_root_is_found() {
+    fn a_detached_cycle_is_found() {
         let mut tree = root_tree();
         tree.inodes.push(attr(directory(2), 3, 1));
         tree.inodes.push(attr(directory(3), 3, 1));

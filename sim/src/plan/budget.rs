@@ -1,12 +1,12 @@
-//! Which faults a run may meet together and still be expected to lose nothing.
+//! The fault budget: which combinations of faults a run must survive without loss.
 //!
-//! Within the budget a minority of a group's voters may lose or damage synced state, in total over
-//! the run; everything else may happen to all of them. What no replica can detect runs only beyond
-//! it, where loss has to be reported and nothing wrong may be answered.
+//! Within the budget, only a minority of a group's voters may lose or damage synced state, counted over the
+//! whole run. Other faults may hit all voters. Faults that no replica can detect are allowed only beyond the
+//! budget, where the cluster must report loss and never return wrong results.
 
-use super::{Action, Member, Place, Plan, PlannedFault};
+use super::{Action, Member, Plan, PlannedFault, StepPath};
 use crate::machine::Fault;
-use crate::oracle::Hardship;
+use crate::oracle::FaultLevel;
 use mooseng_core::class::StorageClass;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -15,14 +15,14 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Budget {
-    /// Everything has to survive.
+    /// All data must survive.
     #[default]
     Within,
-    /// Loss is expected, silence about it is not.
+    /// Loss is allowed, but must be reported.
     Beyond,
 }
 
-/// A combination of faults that no run within the budget meets, and why.
+/// A combination of faults that never occurs within the budget, with the reason.
 #[derive(Clone, Copy, Debug)]
 pub struct Exclusion {
     pub what: &'static str,
@@ -35,44 +35,44 @@ impl fmt::Display for Exclusion {
     }
 }
 
-/// Printed with every report, so that nobody takes silence here for a proof.
+/// Printed with every report, so that a passing run is not taken to cover these cases.
 pub const EXCLUDED: &[Exclusion] = &[
     Exclusion {
         what: "synced state lost or damaged on more than a minority of a group's voters",
-        why: "no quorum is left that remembers; a voter counts until it is replaced",
+        why: "no quorum has the state any more; a voter counts as damaged until it is replaced",
     },
     Exclusion {
-        what: "parts lost or damaged on more chunk servers than the least class in use is made for",
-        why: "nothing says when repair has caught up; beyond the budget only",
+        what: "parts lost or damaged on more chunk servers than the weakest class in use tolerates",
+        why: "a plan cannot know when repair has caught up; beyond the budget only",
     },
     Exclusion {
-        what: "disks swapped for good where a minority of the voters is less than two, or between chunk servers",
-        why: "both have lost what they had; within the budget each has its own again after a while",
+        what: "disks swapped permanently between chunk servers, or in a group of fewer than five voters",
+        why: "both nodes lose their state; within the budget the disks are swapped back later",
     },
     Exclusion {
         what: "sync-lies, rollback",
-        why: "no replica can detect that its own disk forgot what it promised; beyond the budget only",
+        why: "no replica can detect that its own disk dropped synced writes; beyond the budget only",
     },
     Exclusion {
         what: "drift above the documented bound, clock-jump",
-        why: "leases are promised under the bound; beyond the budget only",
+        why: "leases are safe only within the bound; beyond the budget only",
     },
     Exclusion {
         what: "a disk that stays full, a node that stays down, after the safety phase",
-        why: "the liveness phase asks for progress of a healed core",
+        why: "the liveness phase requires progress only after faults are healed",
     },
 ];
 
-/// Every class in use survives the loss of one server; while files are written, no more than that is
-/// sure, for a slice may be committed with less than its class asks for.
+/// Every class in use survives the loss of one server. No more is guaranteed while files are being written,
+/// because a slice may be committed with fewer parts than its class specifies.
 pub(super) const CHUNK_SERVERS_DAMAGED_MAX: usize = 1;
 
-/// The documented bound on how fast a clock may be off, in parts per million.
+/// The documented bound on clock drift, in parts per million.
 const DRIFT_PPM_MAX: u32 = 10_000;
 
 impl Plan {
-    /// Do all clocks run as they are documented to?
-    pub fn clocks_keep_their_bound(&self) -> bool {
+    /// Do all clocks stay within the documented drift bound, without jumps?
+    pub fn clocks_within_bound(&self) -> bool {
         self.faults.iter().all(|planned| match planned.fault {
             Fault::ClockJump { .. } => false,
             Fault::Drift { ppm, .. } => ppm.unsigned_abs() <= DRIFT_PPM_MAX,
@@ -85,9 +85,9 @@ impl Plan {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Harm {
     None,
-    /// It may be lost or damaged, and a check can tell.
+    /// State may be lost or damaged, and a check can detect it.
     Damaged,
-    /// It is gone and nothing on the node can tell, or time itself lies.
+    /// State is lost in a way the node cannot detect, or a clock breaks its bound.
     Undetectable,
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn harm(fault: &Fault) -> Harm {
         | Fault::MisdirectedWrite { .. }
         | Fault::MisdirectedRead { .. }
         | Fault::Empty { .. } => Harm::Damaged,
-        // Where the disks come back to whom they belong, nobody has lost what it had.
+        // A temporary swap loses no state, so only a permanent one counts.
         Fault::SwapDisks { for_ms: None, .. } => Harm::Damaged,
         Fault::SyncLies { .. } | Fault::Rollback { .. } | Fault::ClockJump { .. } => Harm::Undetectable,
         Fault::Drift { ppm, .. } if ppm.unsigned_abs() > DRIFT_PPM_MAX => Harm::Undetectable,
@@ -106,39 +106,40 @@ pub(crate) fn harm(fault: &Fault) -> Harm {
     }
 }
 
-/// How many voters the faults may damage in the worst case. A part (`leader`) may be somebody else
-/// each time, so each such fault counts alone.
+/// The number of voters that the faults damage in the worst case. A role (`leader`) may resolve to a
+/// different server each time, so each fault that names a role counts separately.
 pub(super) fn damaged_voters(faults: &[PlannedFault]) -> usize {
     let damaging = faults.iter().filter(|planned| harm(&planned.fault) == Harm::Damaged);
-    let by_part = damaging.flat_map(|planned| planned.fault.nodes()).filter(|node| member(node).is_none());
+    let by_role = damaging.flat_map(|planned| planned.fault.nodes()).filter(|node| member(node).is_none());
     let named = damaged_members(faults);
     let servers = named.iter().filter(|member| matches!(member, Member::Server(_))).count();
-    // Whoever plays a part may have another's disk just then.
-    let lent = lendings(faults).flatten().any(|member| matches!(member, Some(Member::Server(_)) | None));
-    servers + by_part.count() * if lent { 2 } else { 1 }
+    // The server in that role may be running on another node's disk at the time.
+    let swapped =
+        temporary_swaps(faults).flatten().any(|member| matches!(member, Some(Member::Server(_)) | None));
+    servers + by_role.count() * if swapped { 2 } else { 1 }
 }
 
 fn member(node: &str) -> Option<Member> {
     node.parse().ok()
 }
 
-/// Whose disks are in each other's place for a while.
-fn lendings(faults: &[PlannedFault]) -> impl Iterator<Item = [Option<Member>; 2]> {
+/// The pairs of nodes whose disks are swapped temporarily.
+fn temporary_swaps(faults: &[PlannedFault]) -> impl Iterator<Item = [Option<Member>; 2]> {
     faults.iter().filter_map(|planned| match &planned.fault {
         Fault::SwapDisks { left, right, for_ms: Some(_), .. } => Some([member(left), member(right)]),
         _ => None,
     })
 }
 
-/// Every node that is named and whose disk may be damaged: what strikes one that has another's disk
-/// for a while damages that, or, by what it does with an empty one, its own.
+/// All explicitly named nodes whose disk may be damaged. During a temporary swap, a fault on one node damages
+/// the other's disk. It may also damage the node's own state, through what the node does with an empty disk.
 fn damaged_members(faults: &[PlannedFault]) -> BTreeSet<Member> {
     let damaging = faults.iter().filter(|planned| harm(&planned.fault) == Harm::Damaged);
     let mut named: BTreeSet<Member> =
         damaging.flat_map(|planned| planned.fault.nodes()).filter_map(member).collect();
     loop {
         let before = named.len();
-        for pair in lendings(faults) {
+        for pair in temporary_swaps(faults) {
             if pair.iter().flatten().any(|member| named.contains(member)) {
                 named.extend(pair.into_iter().flatten());
             }
@@ -149,49 +150,50 @@ fn damaged_members(faults: &[PlannedFault]) -> BTreeSet<Member> {
     }
 }
 
-/// How many chunk servers may lose parts that they had synced.
+/// The number of chunk servers that may lose synced parts.
 pub(super) fn damaged_chunk_servers(faults: &[PlannedFault]) -> usize {
     damaged_members(faults).iter().filter(|member| matches!(member, Member::Chunk(_))).count()
 }
 
 impl Plan {
-    /// How many chunk servers may lose parts that they had synced.
+    /// The number of chunk servers that may lose synced parts.
     pub fn chunk_servers_damaged(&self) -> usize {
         damaged_chunk_servers(&self.faults)
     }
 
-    /// Does any disk change places for a while?
-    pub(crate) fn lends_disks(&self) -> bool {
-        lendings(&self.faults).next().is_some()
+    pub(crate) fn has_temporary_disk_swaps(&self) -> bool {
+        temporary_swaps(&self.faults).next().is_some()
     }
 
-    /// How many chunk servers any class that the plan names may lose; what no step gives a class has the
-    /// root's, or the usual one.
-    fn chunk_servers_bearable(&self) -> usize {
+    /// The number of lost chunk servers that every class in the plan tolerates. Files without a class of
+    /// their own use the root's class, or else the default.
+    fn chunk_server_losses_tolerated(&self) -> usize {
         let of = |action: &Action| match action {
-            Action::SetClass { inode, class } => Some((inode == &Place::root(), usize::from(class.parity()))),
+            Action::SetClass { inode, class } => {
+                Some((inode == &StepPath::root(), usize::from(class.parity())))
+            }
             _ => None,
         };
         let named: Vec<(bool, usize)> =
             self.clients.iter().flatten().filter_map(|step| of(&step.action)).collect();
-        let usual = usize::from(StorageClass::default().parity());
+        let default = usize::from(StorageClass::default().parity());
         let root = named.iter().any(|(root, _)| *root);
-        let least = named.iter().map(|(_, parity)| *parity).min().unwrap_or(usual);
-        if root { least } else { least.min(usual) }
+        let min = named.iter().map(|(_, parity)| *parity).min().unwrap_or(default);
+        if root { min } else { min.min(default) }
     }
 
-    /// What its faults may do, and so what is promised all the same.
-    pub fn hardship(&self) -> Hardship {
+    /// The severity of the plan's faults, which determines the guarantees that still hold.
+    pub fn fault_level(&self) -> FaultLevel {
         let undetectable = self.faults.iter().any(|planned| harm(&planned.fault) == Harm::Undetectable);
         match self.budget {
-            Budget::Within => Hardship::Bearable,
-            Budget::Beyond if undetectable => Hardship::Invisible,
-            Budget::Beyond => Hardship::Visible,
+            Budget::Within => FaultLevel::Tolerated,
+            Budget::Beyond if undetectable => FaultLevel::Undetectable,
+            Budget::Beyond => FaultLevel::Detectable,
         }
     }
 }
 
-/// The first thing about the plan's faults that its budget does not allow, with the remedy.
+/// Checks the faults against the budget. The error names the first violation and its remedy.
 pub(super) fn check(plan: &Plan) -> Result<(), String> {
     if plan.budget == Budget::Beyond {
         return Ok(());
@@ -203,15 +205,15 @@ pub(super) fn check(plan: &Plan) -> Result<(), String> {
         }
     }
     let damaged = damaged_chunk_servers(&plan.faults);
-    if damaged > plan.chunk_servers_bearable() {
+    if damaged > plan.chunk_server_losses_tolerated() {
         return Err(format!(
-            "faults: they may damage {damaged} chunk servers; leave some out, or say `budget = \"beyond\"`"
+            "faults: they may damage {damaged} chunk servers; remove some, or set `budget = \"beyond\"`"
         ));
     }
     let (damaged, minority) = (damaged_voters(&plan.faults), plan.topology.minority() as usize);
     if damaged > minority {
         return Err(format!(
-            "faults: they may damage {damaged} of {} voters; leave some out, or say `budget = \"beyond\"`",
+            "faults: they may damage {damaged} of {} voters; remove some, or set `budget = \"beyond\"`",
             plan.topology.servers
         ));
     }

@@ -1,25 +1,24 @@
-//! Faults with their occasions: a time, something that happens in the cluster, or an operation of
-//! a node ("crash the leader at its second sync after it was elected").
+//! Faults and their triggers: a time, a cluster event, or a node's operation ("crash the leader at its second
+//! sync after it was elected").
 //!
-//! A fault is the machine's own ([`Fault`]), except that a node may be named by its part:
-//! `leader`, `follower-1` (the servers that do not lead, in their order), or `there`, the server at
-//! which the milestone was met that the fault waits for.
+//! A planned fault is a machine [`Fault`] that may also name a node by role: `leader`, `follower-1` (the
+//! other servers, in order), or `there` (the server that reached the fault's milestone).
 
-use crate::machine::{Fault, Moment, OperationKind};
+use crate::machine::{Fault, OperationKind, Timing};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Something that happens in the cluster, by which a plan can tell time.
+/// A cluster event that can trigger a fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Milestone {
-    /// A vote leaves a server.
+    /// A server sends a vote.
     Voted,
-    /// A server acknowledges what a leader sent it.
+    /// A server acknowledges a leader's message.
     Acknowledged,
     Elected,
     SteppedDown,
-    /// A leader begins to hand its office over.
+    /// A leader starts a leadership transfer.
     HandingOver,
     Recovered,
     Applied,
@@ -27,39 +26,38 @@ pub enum Milestone {
     SnapshotInstalled,
     Members,
     Fenced,
-    /// A client had the answer to a change.
+    /// A client received the reply to a change.
     Answered,
 }
 
 impl Milestone {
-    /// Is it met at a server?
-    pub fn is_of_a_server(self) -> bool {
+    pub fn is_server_event(self) -> bool {
         self != Milestone::Answered
     }
 }
 
-/// The `count`-th such operation of a node, from the moment on when the wait for it begins.
+/// Triggers at a node's `count`-th operation of a kind, counted from when the trigger is armed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Operations {
+pub struct OperationTrigger {
     pub node: String,
     pub kind: OperationKind,
     pub count: u32,
-    pub moment: Moment,
-    /// Only of files, or with peers, whose name begins so.
+    pub timing: Timing,
+    /// Counts only operations on files or peers whose name has this prefix.
     pub prefix: String,
 }
 
-/// When a fault strikes: some time into the run, or after something has happened for the
-/// `count`-th time; and then, where operations are given, when those are met.
+/// When a fault is injected: `wait` after the start of the run or after the n-th occurrence of a milestone.
+/// If `then` is set, the fault then waits for that operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct When {
     pub after: Option<(Milestone, u32)>,
     /// From the start of the run, or from the milestone. Whole milliseconds.
     pub wait: Duration,
-    pub then: Option<Operations>,
+    pub then: Option<OperationTrigger>,
 }
 
-/// A fault and its occasion.
+/// A fault and its trigger.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PlannedFault {
     pub when: When,
@@ -75,43 +73,43 @@ impl When {
         Self { after: Some((milestone, count)), wait: Duration::ZERO, then: None }
     }
 
-    /// And then, at this operation.
+    /// Makes the fault also wait for this operation.
     #[must_use]
-    pub fn then(mut self, node: &str, kind: OperationKind, count: u32, moment: Moment) -> Self {
+    pub fn then(mut self, node: &str, kind: OperationKind, count: u32, timing: Timing) -> Self {
         let prefix = String::new();
-        self.then = Some(Operations { node: node.to_owned(), kind, count, moment, prefix });
+        self.then = Some(OperationTrigger { node: node.to_owned(), kind, count, timing, prefix });
         self
     }
 }
 
 impl PlannedFault {
-    /// Every node that is named, by its name or by its part.
+    /// All nodes that the fault and its trigger refer to, by name or by role.
     pub fn nodes(&self) -> Vec<&str> {
         let mut nodes = self.fault.nodes();
-        nodes.extend(self.when.then.as_ref().map(|operations| operations.node.as_str()));
+        nodes.extend(self.when.then.as_ref().map(|trigger| trigger.node.as_str()));
         nodes
     }
 
-    /// How long it lasts after it struck, so far as the fault says so itself.
-    pub fn lasts(&self) -> Option<Duration> {
+    /// The fault's duration, if it specifies one.
+    pub fn duration(&self) -> Option<Duration> {
         let value = serde_json::to_value(&self.fault).ok()?;
         let span = |key: &str| value.get(key).and_then(serde_json::Value::as_u64);
         span("for_ms").or(span("restart_ms")).map(Duration::from_millis)
     }
 
-    /// The same with every node's name put through `rename`; `None` where it gives none.
+    /// Applies `rename` to every node name. Returns `None` if `rename` does for any of them.
     pub fn renamed(&self, rename: &impl Fn(&str) -> Option<String>) -> Option<Self> {
         let mut planned = self.clone();
         planned.fault = renamed(&self.fault, rename)?;
-        if let Some(operations) = &mut planned.when.then {
-            operations.node = rename(&operations.node)?;
+        if let Some(trigger) = &mut planned.when.then {
+            trigger.node = rename(&trigger.node)?;
         }
         Some(planned)
     }
 }
 
-/// The fault with every node's name put through `rename`: parts become nodes, or, where one was
-/// left out, numbers move. `None` where `rename` gives none.
+/// Applies `rename` to every node name, to resolve roles or to renumber nodes after one was removed. Returns
+/// `None` if `rename` does for any of them.
 pub fn renamed(fault: &Fault, rename: &impl Fn(&str) -> Option<String>) -> Option<Fault> {
     const KEYS: [&str; 5] = ["node", "source", "target", "left", "right"];
     let mut value = serde_json::to_value(fault).ok()?;

@@ -1,28 +1,28 @@
-//! Every limit of the cluster that a seed draws, small values included, so that boundaries are
-//! crossed. The machine has its own knobs.
+//! The cluster's limits and timings. Seeds also draw small values, so that runs cross boundaries. The
+//! simulated machine has its own knobs.
 
 use super::data::DataKnobs;
-use mooseng_core::chance::Dice;
 use mooseng_core::namespace::LINKS_MAX;
+use mooseng_core::random::Rng;
 use mooseng_meta::map_memory::EXTENT_BYTES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-/// Who takes part. Clients are counted by what they do.
+/// The nodes of a run. The number of clients follows from the plan's step lists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Topology {
-    /// Voters of the group from the start.
+    /// Initial voters of the group.
     pub servers: u32,
     /// Servers that stand by to replace one that lost its state.
     pub spares: u32,
-    /// Chunk servers, and how many racks they are spread over in turn.
+    /// Chunk servers, and the number of racks that they are spread over round-robin.
     pub chunk_servers: u32,
     pub racks: u32,
-    /// Clients are mounts; otherwise each goes about its steps with a session of its own.
+    /// Clients are mounts. Otherwise each client uses its own session directly.
     pub mounts: bool,
-    /// All mounts do something at the same time; otherwise one does.
+    /// Mounts run their steps concurrently. Otherwise they take turns.
     pub concurrent: bool,
 }
 
@@ -33,14 +33,14 @@ impl Default for Topology {
 }
 
 impl Topology {
-    /// How many voters may be lost for good.
+    /// The number of voters that may be lost permanently.
     pub fn minority(&self) -> u32 {
         self.servers.saturating_sub(1) / 2
     }
 }
 
-/// See the module. The defaults are those of the daemons, but for the journal: zeros for whole
-/// segments would be most of what a run does.
+/// The cluster's settings. The defaults match the daemons except for the journal, because zero-filling
+/// full-size segments would dominate a run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Knobs {
@@ -54,7 +54,7 @@ pub struct Knobs {
     pub election_ms_min: u64,
     pub election_ms_max: u64,
     pub lease_ms: u64,
-    /// Reads by the leader's lease; otherwise each asks a quorum.
+    /// The leader serves reads under its lease. Otherwise each read needs a quorum.
     pub lease_reads: bool,
     pub message_bytes_max: u64,
     pub inflight_messages_max: u32,
@@ -66,42 +66,41 @@ pub struct Knobs {
     pub session_lifetime_ms: u64,
     pub deadline_ms: u64,
     pub answers_max: u32,
-    /// Changes that a client has in flight at most, whatever the servers keep answers for, and steps
-    /// that it does at once.
+    /// Max changes in flight per client, independent of the servers' reply cache, and the number of steps
+    /// that a client runs concurrently.
     pub client_window: u32,
     pub client_hands: u32,
-    /// How many of the clients keep what they are told: the first ones.
+    /// The number of clients that cache metadata, starting from the first.
     pub clients_caching: u32,
-    /// How long what they keep may be believed, how long they wait for recalls, and how long nobody
-    /// keeps what was recalled.
+    /// The cache lease duration, how long clients wait for recalls, and how long a recalled item stays
+    /// uncacheable.
     pub kept_ms: u64,
     pub recalls_wait_ms: u64,
     pub contended_ms: u64,
 
-    /// The most extents that one entry of the log deletes, and the most memory that extents take.
+    /// Max extents deleted per log entry, and max memory for extents.
     pub deleted_max: u32,
     pub extent_bytes_max: u64,
 
     pub sessions_max: u64,
-    /// Requests that may wait for a group's task, or be under way in it, and messages that may wait.
+    /// Max requests queued or in flight in a group's task, and max queued messages.
     pub requests_max: u32,
     pub messages_max: u32,
 
-    /// Of one server: connections of clients, their calls under way, and one-way calls of servers.
+    /// Limits per server: client connections, client calls in flight, and one-way calls from servers.
     pub rpc_connections_max: u32,
     pub rpc_calls_max: u32,
     pub rpc_notices_max: u32,
-    /// Frames that may wait to be sent to one peer.
+    /// Max frames in the send queue of one peer.
     pub rpc_queue_frames_max: u32,
 
     pub links_max: u32,
     /// Bits of a name's hash in its cookie; few make names collide.
     pub name_hash_bits: u32,
-    /// The first inode number that is given out, so that a run can begin near 2^32, or
-    /// near the last there is.
+    /// The first inode number to allocate, so that a run can start near 2^32 or near the maximum.
     pub inode_start: u64,
 
-    /// Of the way that data takes; without chunk servers they mean nothing.
+    /// Knobs of the data path. They matter only with chunk servers.
     pub data: DataKnobs,
 }
 
@@ -150,94 +149,93 @@ impl Default for Knobs {
 }
 
 impl Knobs {
-    /// Each from what it may be, its default the likeliest. Timings stay in proportion: a lease
-    /// that outlives an election timeout is no configuration but a mistake.
-    pub(super) fn draw(dice: &mut impl Dice) -> Self {
-        let usual = Self::default();
-        // Servers that can do little at once, whose clients have to wait, or clients that do not wait.
-        let cramped = dice.chance(400_000);
-        let mut room = |small: &[u32], usual| if cramped { *dice.pick(small) } else { usual };
-        let requests_max = room(&[2, 16, usual.requests_max], usual.requests_max);
-        let rpc_connections_max = room(&[3, 12, usual.rpc_connections_max], usual.rpc_connections_max);
-        let rpc_calls_max = room(&[1, 2, 16], usual.rpc_calls_max);
-        let deadline_ms = *dice.pick(&[500, 2_000, usual.deadline_ms]);
-        let patient = cramped || deadline_ms == usual.deadline_ms;
-        let hands = *dice.pick(&[1, 1, 2, 8]);
+    /// Draws each knob from its valid values, favoring the default. Timings stay consistent: a lease longer
+    /// than the election timeout would be a misconfiguration.
+    pub(super) fn draw(rng: &mut impl Rng) -> Self {
+        let default = Self::default();
+        // Low server concurrency makes clients wait, so it is never combined with a short deadline.
+        let low_limits = rng.chance(400_000);
+        let mut limit = |small: &[u32], default| if low_limits { *rng.pick(small) } else { default };
+        let requests_max = limit(&[2, 16, default.requests_max], default.requests_max);
+        let rpc_connections_max = limit(&[3, 12, default.rpc_connections_max], default.rpc_connections_max);
+        let rpc_calls_max = limit(&[1, 2, 16], default.rpc_calls_max);
+        let deadline_ms = *rng.pick(&[500, 2_000, default.deadline_ms]);
+        let long_deadline = low_limits || deadline_ms == default.deadline_ms;
+        let concurrency = *rng.pick(&[1, 1, 2, 8]);
         let mut knobs = Self {
-            segment_bytes: *dice.pick(&[16 << 10, 64 << 10, 256 << 10, usual.segment_bytes]),
-            batch_bytes_max: *dice.pick(&[4 << 10, 64 << 10, usual.batch_bytes_max]),
-            journal_queue_bytes_max: *dice.pick(&[64 << 10, 1 << 20, usual.journal_queue_bytes_max]),
-            sector_bytes: *dice.pick(&[512, 4096, 4096]),
-            tick_ms: usual.tick_ms,
-            heartbeat_ticks: usual.heartbeat_ticks,
-            election_ms_min: usual.election_ms_min,
-            election_ms_max: usual.election_ms_max,
-            lease_ms: *dice.pick(&[100, usual.lease_ms, usual.lease_ms]),
-            lease_reads: dice.chance(750_000),
-            message_bytes_max: *dice.pick(&[1, 4 << 10, usual.message_bytes_max]),
-            inflight_messages_max: *dice.pick(&[1, 4, usual.inflight_messages_max]),
-            snapshot_entries: *dice.pick(&[4, 16, 64, usual.snapshot_entries]),
-            snapshot_chunk_bytes: *dice.pick(&[1 << 10, 4 << 10, usual.snapshot_chunk_bytes]),
-            pinned_bytes_max: *dice.pick(&[256 << 10, 1 << 20, usual.pinned_bytes_max]),
-            session_lifetime_ms: *dice.pick(&[2_000, 5_000, usual.session_lifetime_ms]),
-            deadline_ms: if cramped { usual.deadline_ms } else { deadline_ms },
-            answers_max: *dice.pick(&[4, 64, usual.answers_max]),
-            client_window: *dice.pick(&[2, 4, usual.client_window]),
-            // Hands are in each other's way.
-            client_hands: if patient { hands } else { 1 },
-            clients_caching: usual.clients_caching,
-            kept_ms: usual.kept_ms,
-            recalls_wait_ms: usual.recalls_wait_ms,
-            contended_ms: usual.contended_ms,
-            deleted_max: usual.deleted_max,
-            extent_bytes_max: usual.extent_bytes_max,
-            sessions_max: usual.sessions_max,
+            segment_bytes: *rng.pick(&[16 << 10, 64 << 10, 256 << 10, default.segment_bytes]),
+            batch_bytes_max: *rng.pick(&[4 << 10, 64 << 10, default.batch_bytes_max]),
+            journal_queue_bytes_max: *rng.pick(&[64 << 10, 1 << 20, default.journal_queue_bytes_max]),
+            sector_bytes: *rng.pick(&[512, 4096, 4096]),
+            tick_ms: default.tick_ms,
+            heartbeat_ticks: default.heartbeat_ticks,
+            election_ms_min: default.election_ms_min,
+            election_ms_max: default.election_ms_max,
+            lease_ms: *rng.pick(&[100, default.lease_ms, default.lease_ms]),
+            lease_reads: rng.chance(750_000),
+            message_bytes_max: *rng.pick(&[1, 4 << 10, default.message_bytes_max]),
+            inflight_messages_max: *rng.pick(&[1, 4, default.inflight_messages_max]),
+            snapshot_entries: *rng.pick(&[4, 16, 64, default.snapshot_entries]),
+            snapshot_chunk_bytes: *rng.pick(&[1 << 10, 4 << 10, default.snapshot_chunk_bytes]),
+            pinned_bytes_max: *rng.pick(&[256 << 10, 1 << 20, default.pinned_bytes_max]),
+            session_lifetime_ms: *rng.pick(&[2_000, 5_000, default.session_lifetime_ms]),
+            deadline_ms: if low_limits { default.deadline_ms } else { deadline_ms },
+            answers_max: *rng.pick(&[4, 64, default.answers_max]),
+            client_window: *rng.pick(&[2, 4, default.client_window]),
+            // Concurrent steps delay each other.
+            client_hands: if long_deadline { concurrency } else { 1 },
+            clients_caching: default.clients_caching,
+            kept_ms: default.kept_ms,
+            recalls_wait_ms: default.recalls_wait_ms,
+            contended_ms: default.contended_ms,
+            deleted_max: default.deleted_max,
+            extent_bytes_max: default.extent_bytes_max,
+            sessions_max: default.sessions_max,
             requests_max,
-            messages_max: *dice.pick(&[16, usual.messages_max]),
+            messages_max: *rng.pick(&[16, default.messages_max]),
             rpc_connections_max,
             rpc_calls_max,
-            rpc_notices_max: *dice.pick(&[2, usual.rpc_notices_max]),
-            rpc_queue_frames_max: *dice.pick(&[2, 16, usual.rpc_queue_frames_max]),
-            links_max: *dice.pick(&[3, 4, usual.links_max, usual.links_max]),
-            name_hash_bits: *dice.pick(&[0, 2, usual.name_hash_bits]),
-            inode_start: *dice.pick(&[usual.inode_start, (1 << 32) - 8, (1 << 44) - 8]),
-            data: usual.data,
+            rpc_notices_max: *rng.pick(&[2, default.rpc_notices_max]),
+            rpc_queue_frames_max: *rng.pick(&[2, 16, default.rpc_queue_frames_max]),
+            links_max: *rng.pick(&[3, 4, default.links_max, default.links_max]),
+            name_hash_bits: *rng.pick(&[0, 2, default.name_hash_bits]),
+            inode_start: *rng.pick(&[default.inode_start, (1 << 32) - 8, (1 << 44) - 8]),
+            data: default.data,
         };
-        // One entry at a time goes to the others: a dozen changes that wait take longer than the shortest deadline.
+        // Entries replicate one at a time, so a dozen queued changes take longer than the shortest deadline.
         if knobs.message_bytes_max == 1 && knobs.inflight_messages_max == 1 {
-            knobs.deadline_ms = usual.deadline_ms;
+            knobs.deadline_ms = default.deadline_ms;
         }
         knobs
     }
 
-    /// Mostly files are made of few extents: whatever is cut out of one is deleted in several entries.
-    pub(super) fn draw_extents(&mut self, dice: &mut impl Dice) {
-        self.deleted_max = *dice.pick(&[1, 1, 2, 5, self.deleted_max]);
+    /// Mostly draws a tiny `deleted_max`, so that deleting a cut takes several entries even in small files.
+    pub(super) fn draw_extents(&mut self, rng: &mut impl Rng) {
+        self.deleted_max = *rng.pick(&[1, 1, 2, 5, self.deleted_max]);
     }
 
-    /// In one run of four, the maps of files have memory for so few extents that a run can fill it.
-    pub(super) fn draw_map_memory(&mut self, rng: &mut impl Dice) {
+    /// In one run of four, limits map memory to so few extents that the run can fill it.
+    pub(super) fn draw_map_memory(&mut self, rng: &mut impl Rng) {
         if rng.chance(250_000) {
             self.extent_bytes_max = EXTENT_BYTES * *rng.pick(&[64, 128, 256]);
         }
     }
 
-    /// How many of so many clients keep what they are told, and for how long: in half of all runs some
-    /// do.
-    pub(super) fn draw_caching(&mut self, clients: u64, ordinary: bool, dice: &mut impl Dice) {
-        if dice.chance(500_000) {
+    /// Draws how many of the clients cache, and for how long. In half of all runs none does.
+    pub(super) fn draw_caching(&mut self, clients: u64, ordinary: bool, rng: &mut impl Rng) {
+        if rng.chance(500_000) {
             return;
         }
-        self.clients_caching = dice.between(1, clients.max(1)) as u32;
+        self.clients_caching = rng.between(1, clients.max(1)) as u32;
         if ordinary {
             return;
         }
-        self.kept_ms = *dice.pick(&[100, 1_000, self.kept_ms]);
-        self.recalls_wait_ms = *dice.pick(&[20, 100, self.recalls_wait_ms]);
-        self.contended_ms = *dice.pick(&[0, 0, 50, self.contended_ms]);
+        self.kept_ms = *rng.pick(&[100, 1_000, self.kept_ms]);
+        self.recalls_wait_ms = *rng.pick(&[20, 100, self.recalls_wait_ms]);
+        self.contended_ms = *rng.pick(&[0, 0, 50, self.contended_ms]);
     }
 
-    /// The first thing about them that cannot be, with the remedy.
+    /// Validates the knobs. The error names the first invalid one and its remedy.
     pub(super) fn check(&self) -> Result<(), String> {
         let at_least_one = [
             ("segment_bytes", self.segment_bytes),
@@ -266,80 +264,80 @@ impl Knobs {
         ];
         self.data.check()?;
         if let Some((name, _)) = at_least_one.iter().find(|(_, value)| *value == 0) {
-            return Err(format!("knobs.{name}: it is 0, and has to be at least 1"));
+            return Err(format!("knobs.{name}: must be at least 1"));
         }
         if !(2..=1 << 44).contains(&self.inode_start) {
-            return Err("knobs.inode_start: 1 is the root's number: 2 to 2^44".to_owned());
+            return Err("knobs.inode_start: must be between 2 and 2^44 (1 is the root)".to_owned());
         }
         if self.name_hash_bits > 60 {
-            return Err("knobs.name_hash_bits: a cookie has no room for more than 60: lower it".to_owned());
+            return Err("knobs.name_hash_bits: must be at most 60 to fit in a cookie".to_owned());
         }
         if self.links_max < 3 {
-            return Err("knobs.links_max: a root with one directory has 3 links: at least 3".to_owned());
+            return Err("knobs.links_max: must be at least 3 to allow one subdirectory".to_owned());
         }
         if self.election_ms_min > self.election_ms_max {
-            return Err("knobs.election_ms_min: it is above election_ms_max: lower it".to_owned());
+            return Err("knobs.election_ms_min: must not exceed election_ms_max".to_owned());
         }
         let heartbeat_ms = self.tick_ms.saturating_mul(u64::from(self.heartbeat_ticks));
         if heartbeat_ms >= self.election_ms_min {
-            return Err("knobs.election_ms_min: it is not above a heartbeat's interval: raise it".to_owned());
+            return Err("knobs.election_ms_min: must exceed the heartbeat interval".to_owned());
         }
         if self.lease_ms >= self.election_ms_min {
-            return Err("knobs.lease_ms: it is not below election_ms_min: lower it".to_owned());
+            return Err("knobs.lease_ms: must be below election_ms_min".to_owned());
         }
         Ok(())
     }
 }
 
-/// What differs between values of a kind and their usual ones, as a table that holds only that:
-/// what a plan's file shows of its knobs, and what a shrinker can set back.
+/// The settings that differ from their defaults. A plan file lists only these, and the shrinker can reset
+/// them.
 pub struct Differences {
-    usual: Table,
-    found: Vec<(Vec<String>, Value)>,
+    default: Table,
+    changed: Vec<(Vec<String>, Value)>,
 }
 
 impl Differences {
-    pub fn of<T: Serialize>(value: &T, usual: &T) -> Self {
+    pub fn of<T: Serialize>(value: &T, default: &T) -> Self {
         let table = |value: &T| Table::try_from(value).expect("knobs are tables of plain values");
-        let (value, usual) = (table(value), table(usual));
-        let mut found = Vec::new();
-        collect(&value, &usual, &mut Vec::new(), &mut found);
-        Self { usual, found }
+        let (value, default) = (table(value), table(default));
+        let mut changed = Vec::new();
+        collect(&value, &default, &mut Vec::new(), &mut changed);
+        Self { default, changed }
     }
 
     pub fn len(&self) -> usize {
-        self.found.len()
+        self.changed.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.found.is_empty()
+        self.changed.is_empty()
     }
 
-    /// Each difference, as the path to it and what is there.
+    /// The dotted path and the value of each difference.
     pub fn lines(&self) -> impl Iterator<Item = (String, &Value)> {
-        self.found.iter().map(|(path, value)| (path.join("."), value))
+        self.changed.iter().map(|(path, value)| (path.join("."), value))
     }
 
-    /// The value again, with only those differences for which `keep` holds.
+    /// Rebuilds the value with only the differences whose index `keep` accepts.
     pub fn keep<T: DeserializeOwned>(&self, keep: impl Fn(usize) -> bool) -> Option<T> {
-        let mut table = self.usual.clone();
-        for (_, (path, value)) in self.found.iter().enumerate().filter(|(number, _)| keep(*number)) {
+        let mut table = self.default.clone();
+        for (_, (path, value)) in self.changed.iter().enumerate().filter(|(number, _)| keep(*number)) {
             set(&mut table, path, value);
         }
         table.try_into().ok()
     }
 }
 
-/// `usual`, changed by what a table holds. The error names what the table should not hold.
+/// Returns `default` with the overrides in `table` applied. The error names the invalid entry.
 pub(super) fn merge<T: Serialize + DeserializeOwned>(
     section: &str,
-    usual: &T,
+    default: &T,
     table: &Table,
 ) -> Result<T, String> {
-    let mut merged = Table::try_from(usual).expect("knobs are tables of plain values");
+    let mut merged = Table::try_from(default).expect("knobs are tables of plain values");
     overlay(section, &mut merged, table)?;
     merged.try_into().map_err(|error: toml::de::Error| {
-        format!("{section}: {}: give it a value of its kind", error.message().replace('\n', " "))
+        format!("{section}: {}: use a value of the expected type", error.message().replace('\n', " "))
     })
 }
 
@@ -347,24 +345,24 @@ fn overlay(section: &str, base: &mut Table, table: &Table) -> Result<(), String>
     for (key, value) in table {
         let path = format!("{section}.{key}");
         match (base.get_mut(key), value) {
-            (None, _) => return Err(format!("{path}: there is no such setting: leave it out")),
+            (None, _) => return Err(format!("{path}: unknown setting: remove it")),
             (Some(Value::Table(base)), Value::Table(table)) => overlay(&path, base, table)?,
             (Some(before), value) if before.same_type(value) => *before = value.clone(),
             (Some(before), _) => {
-                let usual = before.to_string().replace('\n', " ");
-                return Err(format!("{path}: it is of another kind than its usual value, {usual}"));
+                let default = before.to_string().replace('\n', " ");
+                return Err(format!("{path}: must have the same type as its default, {default}"));
             }
         }
     }
     Ok(())
 }
 
-fn collect(value: &Table, usual: &Table, path: &mut Vec<String>, found: &mut Vec<(Vec<String>, Value)>) {
+fn collect(value: &Table, default: &Table, path: &mut Vec<String>, changed: &mut Vec<(Vec<String>, Value)>) {
     for (key, value) in value {
         path.push(key.clone());
-        match (value, usual.get(key)) {
-            (Value::Table(value), Some(Value::Table(usual))) => collect(value, usual, path, found),
-            (value, usual) if usual != Some(value) => found.push((path.clone(), value.clone())),
+        match (value, default.get(key)) {
+            (Value::Table(value), Some(Value::Table(default))) => collect(value, default, path, changed),
+            (value, default) if default != Some(value) => changed.push((path.clone(), value.clone())),
             _ => {}
         }
         path.pop();

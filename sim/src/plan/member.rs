@@ -1,4 +1,4 @@
-//! Who takes part in a run.
+//! The names of the nodes in a run.
 
 use std::fmt;
 use std::str::FromStr;

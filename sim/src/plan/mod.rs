@@ -1,7 +1,7 @@
-//! A plan: everything a run depends on, in a file that a person can read, edit and replay. A seed
-//! expands into one ([`Plan::draw`]); seeds mean something else when code changes, plans stay.
+//! A plan holds all inputs of a run, in a file that can be read, edited and replayed. A seed expands into a
+//! plan ([`Plan::draw`]). Code changes can alter what a seed draws, but not a saved plan.
 //!
-//! Knows what is to be done and when, and nothing of how a cluster does it.
+//! This module describes what happens and when. It does not know how a cluster executes it.
 
 mod budget;
 mod data;
@@ -9,7 +9,7 @@ mod draw;
 mod fault;
 mod knobs;
 mod member;
-mod place;
+mod path;
 mod text;
 mod weights;
 mod workload;
@@ -20,10 +20,10 @@ mod tests;
 pub(crate) use budget::harm;
 pub use budget::{Budget, EXCLUDED, Exclusion, Harm};
 pub use data::DataKnobs;
-pub use fault::{Milestone, Operations, PlannedFault, When, renamed};
+pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
 pub use member::Member;
-pub use place::{Base, Place};
+pub use path::{Base, StepPath};
 pub use text::BadPlan;
 pub use weights::Weights;
 pub use workload::{Action, Step};
@@ -34,37 +34,37 @@ use std::time::Duration;
 /// The version of the file format that this code writes.
 pub const VERSION: u32 = 1;
 
-/// The version of the protocol between nodes that everybody speaks unless a fault says otherwise. A
-/// build of some version also speaks the one before.
+/// The protocol version that all nodes use unless a fault changes it. Each build also supports the previous
+/// version.
 pub const WIRE_VERSION: u32 = 2;
 
-/// See the module.
+/// All inputs of a simulated run.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Plan {
-    /// The story it belongs to; `swarm` for what a seed drew.
+    /// The plan's story; `swarm` for a plan drawn entirely from a seed.
     pub story: String,
-    /// What all chance in the run comes from, but for the order of tasks.
+    /// Seeds all randomness in the run except the task order.
     pub seed: u64,
-    /// What the order of tasks comes from. A plan fails if it fails under any of them.
+    /// Seeds for the task order. A plan fails if it fails under any of them.
     pub schedules: Vec<u64>,
     /// The planted bug that is switched on.
     pub planted: Option<String>,
     pub budget: Budget,
     pub topology: Topology,
-    /// The safety phase lasts till then, in true time from the start: faults strike, and whatever
-    /// lasts is healed at its end.
+    /// End of the safety phase, in true time from the start. Faults are injected until then, and ongoing ones
+    /// are then healed.
     pub faults_end: Duration,
-    /// The liveness phase lasts till then.
+    /// End of the liveness phase.
     pub end: Duration,
     pub knobs: Knobs,
     pub machine: MachineConfig,
     pub faults: Vec<PlannedFault>,
-    /// What each client does, one thing after the other.
+    /// Each client's steps, in order.
     pub clients: Vec<Vec<Step>>,
 }
 
 impl Plan {
-    /// A plan in which nobody does anything and nothing goes wrong: what stories start from.
+    /// A plan without steps or faults, as a starting point for stories.
     pub fn quiet(story: &str, seed: u64) -> Self {
         Self {
             story: story.to_owned(),
@@ -82,46 +82,46 @@ impl Plan {
         }
     }
 
-    /// What a seed means to the swarm.
+    /// Draws a plan with the swarm's weights.
     pub fn swarm(seed: u64) -> Self {
         Self::draw(seed, &Weights::swarm())
     }
 
-    /// The same, with a planted bug switched on.
+    /// Enables a planted bug.
     #[must_use]
     pub fn with_bug(self, name: &str) -> Self {
         Self { planted: Some(name.to_owned()), ..self }
     }
 
-    /// Default settings on a good day: what timings are promised for.
+    /// Does the plan use default knobs on a calm machine? Timing guarantees apply only then.
     pub fn is_ordinary(&self) -> bool {
-        // Clients that keep what they are told are as usual as those that do not.
+        // Both caching and non-caching clients count as ordinary.
         let mut knobs = Knobs { clients_caching: 0, ..self.knobs.clone() };
-        // Nor does it matter how long parts stay.
+        // The grace period does not matter either.
         knobs.data.grace_ms = Knobs::default().data.grace_ms;
         knobs == Knobs::default() && self.machine == MachineConfig::calm()
     }
 
-    /// Takes away everything for which a client may lose what it has written.
-    fn calm_down(&mut self) {
-        let usual = Knobs::default();
+    /// Removes all faults and limits that could make a client lose a write.
+    fn make_calm(&mut self) {
+        let default = Knobs::default();
         self.faults.clear();
         self.machine = MachineConfig::calm();
-        self.knobs.deadline_ms = usual.deadline_ms;
-        self.knobs.requests_max = usual.requests_max;
-        self.knobs.rpc_connections_max = usual.rpc_connections_max;
-        self.knobs.rpc_calls_max = usual.rpc_calls_max;
-        self.knobs.extent_bytes_max = usual.extent_bytes_max;
+        self.knobs.deadline_ms = default.deadline_ms;
+        self.knobs.requests_max = default.requests_max;
+        self.knobs.rpc_connections_max = default.rpc_connections_max;
+        self.knobs.rpc_calls_max = default.rpc_calls_max;
+        self.knobs.extent_bytes_max = default.extent_bytes_max;
     }
 
-    /// Does nothing go wrong, so that no client can lose what it has written?
+    /// Is the plan free of faults and limits that could make a client lose a write?
     pub fn is_calm(&self) -> bool {
         let mut calm = self.clone();
-        calm.calm_down();
+        calm.make_calm();
         calm == *self
     }
 
-    /// What clients ask for: a write is granted, stored and committed slice by slice.
+    /// The number of client operations. A write counts once per slice: each is granted, stored and committed.
     pub fn operations(&self) -> u64 {
         let slices = |action: &Action| match action {
             Action::Put { length, .. } | Action::Append { length, .. } => {
@@ -132,7 +132,7 @@ impl Plan {
         self.clients.iter().flatten().map(|step| 1 + slices(&step.action)).sum()
     }
 
-    /// What a person has to read: operations and faults, counted.
+    /// The plan's size: its number of steps and faults.
     pub fn events(&self) -> usize {
         self.faults.len() + self.clients.iter().map(Vec::len).sum::<usize>()
     }

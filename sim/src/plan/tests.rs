@@ -1,8 +1,8 @@
-//! Plans there and back, drawn, damaged and refused.
+//! Tests of drawing, serializing, parsing and validating plans.
 
 use super::*;
-use crate::machine::{Fault, Moment, OperationKind};
-use mooseng_core::chance::{self, Dice};
+use crate::machine::{Fault, OperationKind, Timing};
+use mooseng_core::random::{self, Rng};
 
 fn example() -> Plan {
     let mut plan = Plan::quiet("an example", 0x1828).with_bug("vote-not-persisted");
@@ -16,7 +16,7 @@ fn example() -> Plan {
             },
         },
         PlannedFault {
-            when: When::after(Milestone::Elected, 2).then("leader", OperationKind::Sync, 2, Moment::During),
+            when: When::after(Milestone::Elected, 2).then("leader", OperationKind::Sync, 2, Timing::During),
             fault: Fault::Crash { node: "leader".to_owned(), restart_ms: Some(800) },
         },
     ];
@@ -40,7 +40,7 @@ end = "20000ms"
 
 faults = [
   { at_ms = 3200, fault = "partition", for_ms = 900, left = ["meta-1"], right = ["meta-2", "meta-3"] },
-  { after = "elected", times = 2, on = "sync", of = "leader", count = 2, moment = "during", fault = "crash", node = "leader", restart_ms = 800 },
+  { after = "elected", times = 2, on = "sync", of = "leader", count = 2, timing = "during", fault = "crash", node = "leader", restart_ms = 800 },
 ]
 
 [topology]
@@ -72,7 +72,7 @@ fn a_plan_is_a_readable_file() {
 }
 
 #[test]
-fn every_drawn_plan_is_sound_and_comes_back_from_its_text() {
+fn drawn_plans_are_valid_and_round_trip_through_text() {
     let mut kinds = std::collections::BTreeSet::new();
     for weights in
         [Weights::swarm(), Weights::beyond(), Weights::failover(), Weights::flaps(), Weights::stalls()]
@@ -102,38 +102,38 @@ fn every_drawn_plan_is_sound_and_comes_back_from_its_text() {
 }
 
 #[test]
-fn another_seed_is_another_plan() {
+fn the_seed_determines_the_plan() {
     let swarm = |seed| Plan::draw(seed, &Weights::swarm());
     assert_eq!(swarm(7), swarm(7));
     assert_ne!(swarm(7).clients, swarm(8).clients);
 }
 
 #[test]
-fn a_bad_plan_is_refused_by_one_line_that_names_the_field() {
+fn an_invalid_plan_gives_a_one_line_error_naming_the_field() {
     for (from, to, words) in [
-        ("version = 1", "version = 2", "version: 2 is not known here"),
-        ("version = 1", "", "version: it is missing"),
-        ("seed = \"0x1828\"", "seed = \"lucky\"", "seed: `lucky` is no number"),
-        ("seed = \"0x1828\"", "sead = \"0x1828\"", "seed: it is missing"),
-        ("story = ", "stories = 3\nstory = ", "stories: there is no such field"),
+        ("version = 1", "version = 2", "version: 2 is not supported"),
+        ("version = 1", "", "version: missing field"),
+        ("seed = \"0x1828\"", "seed = \"lucky\"", "seed: `lucky` is not a 64-bit number"),
+        ("seed = \"0x1828\"", "sead = \"0x1828\"", "seed: missing field"),
+        ("story = ", "stories = 3\nstory = ", "stories: unknown field"),
         ("\"within\"", "\"huge\"", "budget: "),
-        ("\"10000ms\"", "\"later\"", "faults_end: `later` is no time"),
-        ("\"20000ms\"", "\"2s\"", "end: it has to come after faults_end"),
-        ("[\"0x0\"]", "[]", "schedules: none"),
-        ("at_ms = 3200, ", "", "faults.0.at_ms: it is missing"),
+        ("\"10000ms\"", "\"later\"", "faults_end: `later` is not a duration"),
+        ("\"20000ms\"", "\"2s\"", "end: must be between faults_end"),
+        ("[\"0x0\"]", "[]", "schedules: empty"),
+        ("at_ms = 3200, ", "", "faults.0.at_ms: missing field"),
         ("for_ms = 900", "for_sm = 900", "faults.0.for_sm: `partition` has no such field"),
         ("\"partition\"", "\"party\"", "faults.0: unknown variant `party`"),
         ("[\"meta-1\"]", "[\"meta-9\"]", "faults.0: there is no node `meta-9`"),
         ("[\"meta-1\"]", "[\"moose\"]", "faults.0: there is no node `moose`"),
-        ("count = 2", "count = 0", "faults.1.count: what is counted"),
-        ("after = \"elected\", ", "", "faults.1.times: it counts milestones"),
-        ("servers = 3", "servers = 0", "topology.servers: 1 to 64"),
-        ("snapshot_entries = 4", "snapshot_entries = 0", "knobs.snapshot_entries: it is 0"),
-        ("snapshot_entries = 4", "snapshot_entries = \"4\"", "knobs.snapshot_entries: it is of another kind"),
-        ("snapshot_entries = 4", "snapshots = 4", "knobs.snapshots: there is no such setting"),
-        ("snapshot_entries = 4", "lease_ms = 400", "knobs.lease_ms: it is not below"),
+        ("count = 2", "count = 0", "faults.1.count: `count` and `times`"),
+        ("after = \"elected\", ", "", "faults.1.times: requires a milestone"),
+        ("servers = 3", "servers = 0", "topology.servers: must be 1 to 64"),
+        ("snapshot_entries = 4", "snapshot_entries = 0", "knobs.snapshot_entries: must be at least 1"),
+        ("snapshot_entries = 4", "snapshot_entries = \"4\"", "knobs.snapshot_entries: must have the same"),
+        ("snapshot_entries = 4", "snapshots = 4", "knobs.snapshots: unknown setting"),
+        ("snapshot_entries = 4", "lease_ms = 400", "knobs.lease_ms: must be below"),
         ("network.reset_ppm = 20", "network.reset_ppm = -1", "machine: "),
-        ("\"mkdir /a as @1\"", "\"mkdir\"", "client.0.steps.0: `mkdir` needs a place"),
+        ("\"mkdir /a as @1\"", "\"mkdir\"", "client.0.steps.0: `mkdir` needs a path"),
         ("\"create @1/x\"", "\"create @1/x as @1\"", "client: the label @1 is given twice"),
         ("[topology]", "[topology", "line 15: "),
         ("\"crash\", node", "\"sync-lies\", node", "faults.1"),
@@ -165,7 +165,7 @@ fn faults_beyond_the_budget_are_refused_within_it() {
     plan.topology.chunk_servers = 3;
     plan.faults = vec![swap("meta-1", "meta-2", None)];
     assert!(plan.check().unwrap_err().to_string().contains("may damage 2 of 3 voters"));
-    // Disks that come back damage nobody, but what strikes them meanwhile may have struck either.
+    // A temporary swap does no damage, but damage during it may affect either node.
     plan.faults =
         vec![swap("meta-1", "chunk-2", Some(5)), swap("chunk-2", "meta-3", Some(5)), empty("chunk-1")];
     assert_eq!(plan.check(), Ok(()));
@@ -182,22 +182,22 @@ fn faults_beyond_the_budget_are_refused_within_it() {
     assert!(plan.check().unwrap_err().to_string().contains("needs `budget = \"beyond\"`"));
 }
 
-/// Whatever stands in the file: a plan or one line, never a panic.
+/// Any input gives a plan or a one-line error.
 #[test]
-fn no_text_makes_a_panic() {
+fn parsing_never_panics() {
     let texts = [EXAMPLE.to_owned(), Plan::swarm(11).to_text()];
     let mut refused = 0;
     for round in 0..3_000 {
-        let mut dice = chance::stream(round, "fuzz", 0, 0);
-        let mut bytes = dice.pick(&texts).clone().into_bytes();
-        for _ in 0..dice.between(1, 4) {
-            let at = dice.below(bytes.len() as u64) as usize;
-            match dice.below(4) {
-                0 => bytes[at] = *dice.pick(b"\"'[]{}=,.-@/%#\n 0123456789xems"),
+        let mut rng = random::stream(round, "fuzz", 0, 0);
+        let mut bytes = rng.pick(&texts).clone().into_bytes();
+        for _ in 0..rng.between(1, 4) {
+            let at = rng.below(bytes.len() as u64) as usize;
+            match rng.below(4) {
+                0 => bytes[at] = *rng.pick(b"\"'[]{}=,.-@/%#\n 0123456789xems"),
                 1 => drop(bytes.remove(at)),
-                2 => bytes.insert(at, dice.word() as u8),
+                2 => bytes.insert(at, rng.word() as u8),
                 _ => {
-                    let end = (at + dice.below(40) as usize).min(bytes.len());
+                    let end = (at + rng.below(40) as usize).min(bytes.len());
                     bytes.drain(at..end);
                 }
             }
@@ -211,7 +211,7 @@ fn no_text_makes_a_panic() {
 }
 
 #[test]
-fn settings_go_back_to_their_usual_values_one_by_one() {
+fn settings_can_be_reset_to_defaults_individually() {
     let knobs = Knobs { lease_ms: 100, links_max: 3, ..Knobs::default() };
     let differences = Differences::of(&knobs, &Knobs::default());
     let names: Vec<String> = differences.lines().map(|(path, _)| path).collect();
@@ -221,7 +221,7 @@ fn settings_go_back_to_their_usual_values_one_by_one() {
 }
 
 #[test]
-fn nodes_of_a_fault_are_renamed_wherever_it_names_them() {
+fn renaming_covers_every_node_of_a_fault() {
     let planned = &example().faults[0];
     let other = planned.renamed(&|name| Some(name.replace("meta", "disk"))).unwrap();
     assert_eq!(other.nodes(), ["disk-1", "disk-2", "disk-3"]);

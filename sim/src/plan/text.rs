@@ -1,11 +1,11 @@
-//! A plan's file: TOML, one line per fault and per step, and of the knobs only what is not usual.
+//! The plan file format: TOML with one line per fault and per step, and only the non-default knobs.
 
 use super::budget::{self, Budget};
-use super::fault::{Milestone, Operations, PlannedFault, When};
+use super::fault::{Milestone, OperationTrigger, PlannedFault, When};
 use super::knobs::{Differences, Knobs, Topology, merge};
-use super::workload::{Action, Step, read_span, write_span};
+use super::workload::{Action, Step, read_duration, write_duration};
 use super::{Member, Plan, VERSION};
-use crate::machine::{Fault, MachineConfig, Moment, OperationKind};
+use crate::machine::{Fault, MachineConfig, OperationKind, Timing};
 use mooseng_core::class::StorageClass;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,7 +19,7 @@ const CLIENTS_MAX: usize = 256;
 const EVENTS_MAX: usize = 100_000;
 const END_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Why a text is no plan: one line that names the field and the remedy.
+/// Why a plan is invalid: one line that names the field and the remedy.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct BadPlan(String);
@@ -51,8 +51,8 @@ impl Plan {
             writeln!(text, "planted = {}", quoted(planted))?;
         }
         writeln!(text, "budget = {}", value_of(&self.budget))?;
-        writeln!(text, "faults_end = \"{}\"", write_span(self.faults_end))?;
-        writeln!(text, "end = \"{}\"", write_span(self.end))?;
+        writeln!(text, "faults_end = \"{}\"", write_duration(self.faults_end))?;
+        writeln!(text, "end = \"{}\"", write_duration(self.end))?;
         writeln!(text, "\nfaults = [")?;
         for planned in &self.faults {
             writeln!(text, "  {},", write_fault(planned))?;
@@ -85,7 +85,7 @@ impl Plan {
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
             let line = before.matches('\n').count() + 1;
-            format!("line {line}: {}: the file has to be TOML", error.message())
+            format!("line {line}: {}: the file must be valid TOML", error.message())
         })?;
         let plan = Self::read(Fields::new("", table))?;
         plan.check()?;
@@ -95,7 +95,7 @@ impl Plan {
     fn read(mut fields: Fields) -> Result<Self, String> {
         let version: i64 = fields.take("version", None)?;
         if version != i64::from(VERSION) {
-            return Err(format!("version: {version} is not known here: it has to be {VERSION}"));
+            return Err(format!("version: {version} is not supported: use {VERSION}"));
         }
         let schedules: Vec<String> = fields.take("schedules", Some(vec!["0x0".to_owned()]))?;
         let faults: Vec<Table> = fields.take("faults", Some(Vec::new()))?;
@@ -103,12 +103,12 @@ impl Plan {
         let section = |fields: &mut Fields, name| fields.take::<Table>(name, Some(Table::new()));
         let plan = Self {
             story: fields.take("story", Some("swarm".to_owned()))?,
-            seed: read_word("seed", &fields.take::<String>("seed", None)?)?,
-            schedules: schedules.iter().map(|one| read_word("schedules", one)).collect::<Result<_, _>>()?,
+            seed: read_u64("seed", &fields.take::<String>("seed", None)?)?,
+            schedules: schedules.iter().map(|one| read_u64("schedules", one)).collect::<Result<_, _>>()?,
             planted: fields.take_optional("planted")?,
             budget: fields.take("budget", Some(Budget::Within))?,
-            faults_end: fields.take_span("faults_end")?,
-            end: fields.take_span("end")?,
+            faults_end: fields.take_duration("faults_end")?,
+            end: fields.take_duration("end")?,
             topology: merge("topology", &Topology::default(), &section(&mut fields, "topology")?)?,
             knobs: merge("knobs", &Knobs::default(), &section(&mut fields, "knobs")?)?,
             machine: merge("machine", &MachineConfig::calm(), &section(&mut fields, "machine")?)?,
@@ -119,22 +119,23 @@ impl Plan {
         Ok(plan)
     }
 
-    /// What types do not say: names of nodes, limits, the budget of faults.
+    /// Validates what the types cannot enforce: node names, limits, and the fault budget.
     pub fn check(&self) -> Result<(), BadPlan> {
         if self.schedules.is_empty() {
-            return Err("schedules: none is given: give one, as \"0x0\"".to_owned().into());
+            return Err("schedules: empty list: add one, such as \"0x0\"".to_owned().into());
         }
         if !(1..=SERVERS_MAX).contains(&self.topology.servers) || self.topology.spares > SERVERS_MAX {
-            return Err(
-                format!("topology.servers: 1 to {SERVERS_MAX} are possible, and so many spares").into()
-            );
+            return Err(format!(
+                "topology.servers: must be 1 to {SERVERS_MAX}, spares at most {SERVERS_MAX}"
+            )
+            .into());
         }
         if self.topology.chunk_servers > SERVERS_MAX || self.topology.racks == 0 {
             return Err(format!("topology.chunk_servers: at most {SERVERS_MAX}, in at least one rack").into());
         }
-        let wants_chunk_servers = |step: &Step| step.action.is_of_open_file();
+        let wants_chunk_servers = |step: &Step| step.action.uses_open_file();
         if self.topology.chunk_servers == 0 && self.clients.iter().flatten().any(wants_chunk_servers) {
-            return Err("topology.chunk_servers: there are none, and open files need them: add some"
+            return Err("topology.chunk_servers: steps on open files need chunk servers: add some"
                 .to_owned()
                 .into());
         }
@@ -145,16 +146,16 @@ impl Plan {
             return Err(format!("client: at most {CLIENTS_MAX}, and {EVENTS_MAX} steps and faults").into());
         }
         if self.faults_end > self.end || self.end > END_MAX {
-            return Err("end: it has to come after faults_end, and within a day".to_owned().into());
+            return Err("end: must be between faults_end and 24 hours".to_owned().into());
         }
         self.knobs.check()?;
         for (number, planned) in self.faults.iter().enumerate() {
             for node in planned.nodes() {
-                let met = planned.when.after.is_some_and(|(milestone, _)| milestone.is_of_a_server());
-                match (node, met) {
+                let at_server = planned.when.after.is_some_and(|(milestone, _)| milestone.is_server_event());
+                match (node, at_server) {
                     ("there", true) => Ok(()),
                     ("there", false) => {
-                        Err("`there` is the server of the milestone in `after`: name one".to_owned())
+                        Err("`there` requires a server milestone in `after`: add one".to_owned())
                     }
                     _ => self.check_node(node),
                 }
@@ -165,7 +166,7 @@ impl Plan {
             let Some(server) = action.server() else { continue };
             self.check_node(&Member::Server(server).to_string()).map_err(|line| format!("client: {line}"))?;
             if matches!(action, Action::AddServer { .. }) && server <= self.topology.servers {
-                return Err(format!("client: `{action}`: it takes part from the start: name a spare").into());
+                return Err(format!("client: `{action}`: already an initial voter: name a spare").into());
             }
         }
         let mounts = self.topology.mounts;
@@ -173,14 +174,14 @@ impl Plan {
             return Err("topology.mounts: a mount needs chunk servers: add some".to_owned().into());
         }
         if self.topology.concurrent && !mounts {
-            return Err("topology.concurrent: only mounts take turns: set topology.mounts".to_owned().into());
+            return Err("topology.concurrent: requires mounts: set topology.mounts".to_owned().into());
         }
         for action in self.clients.iter().flatten().map(|step| &step.action) {
-            if mounts && action.is_beneath_mounts() {
-                return Err(format!("client: `{action}`: no mount does that: leave it out").into());
+            if mounts && action.requires_raw_session() {
+                return Err(format!("client: `{action}`: not supported by mounts: remove it").into());
             }
-            if !mounts && action.is_of_mount() {
-                return Err(format!("client: `{action}`: only mounts do: set topology.mounts").into());
+            if !mounts && action.requires_mount() {
+                return Err(format!("client: `{action}`: requires mounts: set topology.mounts").into());
             }
         }
         let mut labels = BTreeSet::new();
@@ -192,17 +193,17 @@ impl Plan {
         Ok(budget::check(self)?)
     }
 
-    /// Every part needs a server of its own.
+    /// Checks that there is one chunk server for each part of the widest class.
     fn check_classes(&self) -> Result<(), String> {
         let classes = self.clients.iter().flatten().filter_map(|step| match step.action {
             Action::SetClass { class, .. } => Some(class),
             _ => None,
         });
-        let usual = u32::from(StorageClass::default().parts());
-        let widest = classes.map(|class| u32::from(class.parts())).fold(usual, u32::max);
+        let default = u32::from(StorageClass::default().parts());
+        let widest = classes.map(|class| u32::from(class.parts())).fold(default, u32::max);
         let has = self.topology.chunk_servers;
         if has < widest {
-            return Err(format!("topology.chunk_servers: {has}, and a class has {widest} parts: add some"));
+            return Err(format!("topology.chunk_servers: {has}, but a class has {widest} parts: add some"));
         }
         Ok(())
     }
@@ -210,8 +211,8 @@ impl Plan {
     fn check_node(&self, name: &str) -> Result<(), String> {
         let followers = self.topology.servers.saturating_sub(1);
         let servers = self.topology.servers + self.topology.spares;
-        let part = name.strip_prefix("follower-").map(|number| number.parse::<u32>());
-        let fits = match (part, name) {
+        let follower = name.strip_prefix("follower-").map(|number| number.parse::<u32>());
+        let fits = match (follower, name) {
             (_, "leader") => true,
             (Some(number), _) => number.is_ok_and(|number| (1..=followers).contains(&number)),
             (None, _) => match name.parse::<Member>()? {
@@ -246,24 +247,24 @@ impl Fields {
         let Some(value) = self.table.remove(key) else { return Ok(None) };
         let read = value.try_into();
         read.map(Some).map_err(|error: toml::de::Error| {
-            format!("{}{key}: {}: give it a value of its kind", self.section, error.message())
+            format!("{}{key}: {}: use a value of the expected type", self.section, error.message())
         })
     }
 
-    fn take<T: DeserializeOwned>(&mut self, key: &str, usual: Option<T>) -> Result<T, String> {
-        let value = self.take_optional(key)?.or(usual);
-        value.ok_or_else(|| format!("{}{key}: it is missing: add it", self.section))
+    fn take<T: DeserializeOwned>(&mut self, key: &str, default: Option<T>) -> Result<T, String> {
+        let value = self.take_optional(key)?.or(default);
+        value.ok_or_else(|| format!("{}{key}: missing field: add it", self.section))
     }
 
-    fn take_span(&mut self, key: &str) -> Result<Duration, String> {
+    fn take_duration(&mut self, key: &str) -> Result<Duration, String> {
         let text: String = self.take(key, None)?;
-        read_span(&text).map_err(|line| format!("{}{key}: {line}", self.section))
+        read_duration(&text).map_err(|line| format!("{}{key}: {line}", self.section))
     }
 
     fn done(self) -> Result<(), String> {
         match self.table.keys().next() {
             None => Ok(()),
-            Some(key) => Err(format!("{}{key}: there is no such field: leave it out", self.section)),
+            Some(key) => Err(format!("{}{key}: unknown field: remove it", self.section)),
         }
     }
 }
@@ -277,9 +278,9 @@ fn numbered<T>(
     numbered.map(|(number, table)| read(Fields::new(&format!("{section}.{number}."), table))).collect()
 }
 
-fn read_word(field: &str, text: &str) -> Result<u64, String> {
+fn read_u64(field: &str, text: &str) -> Result<u64, String> {
     let read = text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| u64::from_str_radix(digits, 16));
-    read.map_err(|_| format!("{field}: `{text}` is no number of 64 bits: write \"0x1828\""))
+    read.map_err(|_| format!("{field}: `{text}` is not a 64-bit number: write \"0x1828\""))
 }
 
 fn read_client(mut fields: Fields) -> Result<Vec<Step>, String> {
@@ -293,10 +294,10 @@ fn read_client(mut fields: Fields) -> Result<Vec<Step>, String> {
 }
 
 fn value_of<T: Serialize>(value: &T) -> Value {
-    Value::try_from(value).expect("plain values are values")
+    Value::try_from(value).expect("plain values convert to TOML")
 }
 
-/// Tables of tables are written with dots, so that each setting is one line.
+/// Writes nested tables with dotted keys, so that each setting is one line.
 fn write_section(text: &mut String, name: &str, differences: &Differences) -> std::fmt::Result {
     if differences.is_empty() {
         return Ok(());
@@ -316,11 +317,11 @@ fn write_fault(planned: &PlannedFault) -> String {
         let millis = u64::try_from(when.wait.as_millis()).unwrap_or(u64::MAX);
         parts.push((if when.after.is_none() { "at_ms" } else { "wait_ms" }, value_of(&millis)));
     }
-    if let Some(Operations { node, kind, count, moment, prefix }) = &when.then {
+    if let Some(OperationTrigger { node, kind, count, timing, prefix }) = &when.then {
         parts.push(("on", value_of(kind)));
         parts.push(("of", quoted(node)));
         parts.push(("count", value_of(count)));
-        parts.push(("moment", value_of(moment)));
+        parts.push(("timing", value_of(timing)));
         if !prefix.is_empty() {
             parts.push(("under", quoted(prefix)));
         }
@@ -337,7 +338,7 @@ fn read_fault(mut fields: Fields) -> Result<PlannedFault, String> {
     let after: Option<Milestone> = fields.take_optional("after")?;
     let times: Option<u32> = fields.take_optional("times")?;
     if after.is_none() && times.is_some() {
-        return Err(format!("{section}times: it counts milestones, and `after` names none: add it"));
+        return Err(format!("{section}times: requires a milestone in `after`: add one"));
     }
     let wait: u64 = match after {
         None => fields.take("at_ms", None)?,
@@ -345,19 +346,19 @@ fn read_fault(mut fields: Fields) -> Result<PlannedFault, String> {
     };
     let then = match fields.take_optional::<OperationKind>("on")? {
         None => None,
-        Some(kind) => Some(Operations {
+        Some(kind) => Some(OperationTrigger {
             node: fields.take("of", None)?,
             kind,
             count: fields.take("count", Some(1))?,
-            moment: fields.take("moment", Some(Moment::After))?,
+            timing: fields.take("timing", Some(Timing::After))?,
             prefix: fields.take("under", Some(String::new()))?,
         }),
     };
     let after = after.map(|milestone| (milestone, times.unwrap_or(1)));
-    let none =
+    let is_zero =
         after.is_some_and(|(_, times)| times == 0) || then.as_ref().is_some_and(|then| then.count == 0);
-    if none {
-        return Err(format!("{section}count: what is counted is counted from 1"));
+    if is_zero {
+        return Err(format!("{section}count: `count` and `times` must be at least 1"));
     }
     let when = When { after, wait: Duration::from_millis(wait), then };
     let given = fields.table;
@@ -368,10 +369,10 @@ fn read_fault(mut fields: Fields) -> Result<PlannedFault, String> {
             error.message()
         )
     })?;
-    // What the fault does not write itself, it did not read either.
+    // A key that is absent after serializing the fault again was ignored by the parser.
     let known = Table::try_from(&fault).expect("faults are tables of plain values");
     match given.keys().find(|key| !known.contains_key(*key)) {
         None => Ok(PlannedFault { when, fault }),
-        Some(key) => Err(format!("{section}{key}: `{}` has no such field: leave it out", fault.kind())),
+        Some(key) => Err(format!("{section}{key}: `{}` has no such field: remove it", fault.kind())),
     }
 }

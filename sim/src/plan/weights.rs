@@ -1,10 +1,10 @@
-//! How a seed draws: how much of everything, and how likely which. A swarm does not draw from all
-//! kinds every time: each seed leaves some out, for what is rare among many is common among few.
+//! The ranges and probabilities used to draw plans. Each seed disables some kinds of operations and faults
+//! (swarm testing), which makes rare combinations of the others common.
 
 use super::Budget;
 use std::time::Duration;
 
-/// A kind of operation, with the weight it is drawn with.
+/// Metadata operations and their weights.
 const OPERATIONS: [(&str, u32); 31] = [
     ("mkdir", 12),
     ("create", 18),
@@ -39,7 +39,7 @@ const OPERATIONS: [(&str, u32); 31] = [
     ("parent", 4),
 ];
 
-/// A kind of fault, with the weight it is drawn with.
+/// Fault kinds and their weights.
 const FAULTS: [(&str, u32); 42] = [
     ("crash", 14),
     ("crash-leader", 10),
@@ -75,17 +75,17 @@ const FAULTS: [(&str, u32); 42] = [
     ("empty", 3),
     ("absent-client", 8),
     ("kill-client", 4),
-    ("deaf-leader", 5),
-    ("sleepy-leader", 5),
-    ("kill-at-answer", 4),
-    ("change-of-members", 3),
-    ("rotten-snapshot", 3),
+    ("send-only-leader", 5),
+    ("long-leader-pause", 5),
+    ("kill-at-reply", 4),
+    ("membership-change", 3),
+    ("damaged-snapshot", 3),
     ("version", 3),
-    ("rubbish", 3),
+    ("malformed", 3),
     ("half-open", 5),
 ];
 
-/// What is done to files where their bytes matter; several steps each.
+/// File data operations. Most expand to several steps.
 const FILE_OPERATIONS: [(&str, u32); 13] = [
     ("hand-over", 10),
     ("put", 24),
@@ -102,8 +102,7 @@ const FILE_OPERATIONS: [(&str, u32); 13] = [
     ("rewrite", 4),
 ];
 
-/// What may strike a whole cluster: `chunk-` before what strikes a chunk server, `client-` before what
-/// strikes the machine of a client.
+/// Faults for a full cluster. The prefix `chunk-` targets a chunk server, and `client-` a client machine.
 const CLUSTER_FAULTS: [(&str, u32); 62] = [
     ("crash", 3),
     ("crash-leader", 5),
@@ -146,21 +145,21 @@ const CLUSTER_FAULTS: [(&str, u32); 62] = [
     ("chunk-misdirected-read", 4),
     ("chunk-empty", 5),
     ("version", 2),
-    ("rubbish", 2),
+    ("malformed", 2),
     ("half-open", 2),
     ("drift", 1),
     ("wall-step", 1),
     ("wall-freeze", 1),
     ("swap-disks", 2),
     ("chunk-version", 3),
-    ("chunk-rubbish", 3),
+    ("chunk-malformed", 3),
     ("chunk-half-open", 4),
     ("chunk-drift", 2),
     ("chunk-wall-step", 1),
     ("chunk-wall-freeze", 1),
     ("chunk-swap-disks", 3),
     ("client-version", 3),
-    ("client-rubbish", 2),
+    ("client-malformed", 2),
     ("client-half-open", 3),
     ("client-drift", 2),
     ("client-wall-step", 2),
@@ -169,7 +168,7 @@ const CLUSTER_FAULTS: [(&str, u32); 62] = [
     ("client-slow-link", 2),
 ];
 
-/// What is done through mounts; some are several steps.
+/// Operations on mounts. Some expand to several steps.
 const MOUNT_OPERATIONS: [(&str, u32); 33] = [
     ("create", 16),
     ("mkdir", 4),
@@ -206,7 +205,7 @@ const MOUNT_OPERATIONS: [(&str, u32); 33] = [
     ("parent", 4),
 ];
 
-/// What may strike a cluster of mounts.
+/// Faults for a cluster whose clients are mounts.
 const MOUNT_FAULTS: [(&str, u32); 16] = [
     ("crash", 3),
     ("crash-leader", 4),
@@ -226,26 +225,25 @@ const MOUNT_FAULTS: [(&str, u32); 16] = [
     ("chunk-disk-stall", 2),
 ];
 
-/// Only changes, so that somebody always wants one.
+/// Mutations only, so that some client always has one pending.
 const CHANGES: [(&str, u32); 5] = [("mkdir", 4), ("create", 6), ("unlink", 6), ("rmdir", 4), ("rename", 3)];
 
 /// The kinds that only a run beyond the budget draws.
-const BEYOND: [(&str, u32); 3] = [("sync-lies", 6), ("rollback", 6), ("clock-jump", 4)];
+const UNDETECTABLE_FAULTS: [(&str, u32); 3] = [("sync-lies", 6), ("rollback", 6), ("clock-jump", 4)];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Weights {
     pub story: String,
     pub budget: Budget,
-    /// How many servers, with weights.
+    /// Pairs of a metadata server count and its weight.
     pub servers: Vec<(u32, u32)>,
-    /// How often, in millionths, there are spare servers, and an operator who exchanges them, and how
-    /// many at most.
-    pub spared: u32,
+    /// Probability in ppm that there are spare servers and an operator who swaps them in, and max spares.
+    pub spares_ppm: u32,
     pub spares_max: u32,
-    /// How many chunk servers, and where there are any, clients work with the bytes of files.
+    /// The number of chunk servers. If there are any, clients read and write file data.
     pub chunk_servers_min: u32,
     pub chunk_servers_max: u32,
-    /// Clients are mounts, and all of them do something at the same time.
+    /// Whether clients are mounts, and whether the mounts run concurrently.
     pub mounts: bool,
     pub concurrent: bool,
     pub clients_min: u64,
@@ -255,25 +253,25 @@ pub struct Weights {
     pub steps_max: u64,
     /// The kinds of operations to draw from.
     pub operations: Vec<(&'static str, u32)>,
-    /// How often, in millionths, a step follows the one before it closely: one of these.
+    /// Probabilities in ppm that a step closely follows the previous one. Each plan picks one.
     pub bursts: Vec<u32>,
     pub faults_min: u64,
     pub faults_max: u64,
     /// How long a fault lasts.
     pub fault_span_min: Duration,
     pub fault_span_max: Duration,
-    /// No fault that goes by time strikes before.
+    /// The earliest time of a time-triggered fault.
     pub faults_begin: Duration,
     pub faults_end: Duration,
     pub end: Duration,
     /// The kinds of faults to draw from.
     pub faults: Vec<(&'static str, u32)>,
-    /// How often, in millionths, a fault goes by what happens in the cluster, not by time.
-    pub awaited: u32,
-    /// How often everything is as usual, so that timings are judged too.
+    /// Probability in ppm that a milestone triggers a fault instead of a time.
+    pub milestone_ppm: u32,
+    /// Probability in ppm of an ordinary plan (all defaults), whose timings are also checked.
     pub ordinary: u32,
-    /// How often, of the others, the cluster keeps its usual knobs, and the machine a calm day.
-    pub usual_knobs: u32,
+    /// For the other plans: the probabilities in ppm of default knobs and of a calm machine.
+    pub default_knobs: u32,
     pub calm_machine: u32,
 }
 
@@ -284,7 +282,7 @@ impl Weights {
             story: "swarm".to_owned(),
             budget: Budget::Within,
             servers: vec![(3, 8), (5, 2), (1, 1)],
-            spared: 150_000,
+            spares_ppm: 150_000,
             spares_max: 2,
             chunk_servers_min: 0,
             chunk_servers_max: 0,
@@ -304,9 +302,9 @@ impl Weights {
             faults_end: Duration::from_secs(10),
             end: Duration::from_secs(20),
             faults: FAULTS.to_vec(),
-            awaited: 250_000,
+            milestone_ppm: 250_000,
             ordinary: 250_000,
-            usual_knobs: 150_000,
+            default_knobs: 150_000,
             calm_machine: 150_000,
         }
     }
@@ -316,7 +314,7 @@ impl Weights {
         Self {
             story: "cluster".to_owned(),
             servers: vec![(3, 1)],
-            spared: 100_000,
+            spares_ppm: 100_000,
             chunk_servers_min: 4,
             chunk_servers_max: 6,
             clients_min: 2,
@@ -335,12 +333,12 @@ impl Weights {
         }
     }
 
-    /// A whole cluster whose clients are mounts, in each other's way.
+    /// A full cluster whose clients are mounts with conflicting workloads.
     pub fn mounts() -> Self {
         Self {
             story: "mounts".to_owned(),
             servers: vec![(3, 1)],
-            spared: 0,
+            spares_ppm: 0,
             chunk_servers_min: 3,
             chunk_servers_max: 4,
             mounts: true,
@@ -360,8 +358,8 @@ impl Weights {
         }
     }
 
-    /// The same, but that mounts do not take turns: what they do to few files overlaps. Half of the runs
-    /// are calm, so that more can be said of them.
+    /// Like `mounts`, but the mounts run concurrently on a few files. Half of the runs are calm, which allows
+    /// stricter checks.
     pub fn races() -> Self {
         Self {
             story: "races".to_owned(),
@@ -373,27 +371,26 @@ impl Weights {
         }
     }
 
-    /// What no replica can detect, clocks that break their bound, and too many losses.
+    /// Faults beyond the budget: undetectable loss, clocks that break their bound, and too many losses.
     pub fn beyond() -> Self {
-        let faults = FAULTS.iter().chain(&BEYOND).copied().collect();
+        let faults = FAULTS.iter().chain(&UNDETECTABLE_FAULTS).copied().collect();
         Self {
             story: "beyond".to_owned(),
             budget: Budget::Beyond,
-            spared: 0,
+            spares_ppm: 0,
             faults_min: 1,
             faults,
             ..Self::swarm()
         }
     }
 
-    /// One failure at a time on a calm LAN with default settings, while everybody writes: what
-    /// failover is measured on. It strikes when the group has long been at peace, and lasts until
-    /// somebody else has to lead.
+    /// Measures failover: one failure at a time on a calm LAN with default settings, while all clients write.
+    /// The failure hits a group that has long been stable, and lasts long enough to force a new leader.
     pub fn failover() -> Self {
         Self {
             story: "failover".to_owned(),
             servers: vec![(3, 3), (5, 1)],
-            spared: 0,
+            spares_ppm: 0,
             clients_min: 6,
             clients_max: 8,
             steps_min: 900,
@@ -411,16 +408,16 @@ impl Weights {
                 ("crash-leader", 2),
                 ("pause-leader", 1),
                 ("isolate-leader", 1),
-                ("mourned-client", 1),
+                ("expired-client", 1),
             ],
-            awaited: 0,
+            milestone_ppm: 0,
             ordinary: 1_000_000,
             ..Self::swarm()
         }
     }
 
-    /// The same, but that the leader is back before anybody can have taken its place, or just when
-    /// somebody has: what a short trouble costs.
+    /// Measures the cost of a short outage. Like `failover`, but the leader returns before or just as it is
+    /// replaced.
     pub fn flaps() -> Self {
         Self {
             story: "flaps".to_owned(),
@@ -436,13 +433,13 @@ impl Weights {
         }
     }
 
-    /// Ten minutes of load with default settings, in which nothing goes wrong but that disks stall,
-    /// twice a second and for 200 ms: no leader may lose its office by that.
+    /// Ten minutes of load with default settings. The only faults are 200 ms disk stalls, twice a second,
+    /// which must not cause a leader change.
     pub fn stalls() -> Self {
         Self {
             story: "stalls".to_owned(),
             servers: vec![(3, 3), (5, 1)],
-            spared: 0,
+            spares_ppm: 0,
             clients_min: 2,
             clients_max: 4,
             steps_min: 10_000,
@@ -455,7 +452,7 @@ impl Weights {
             faults_end: Duration::from_secs(600),
             end: Duration::from_secs(610),
             faults: vec![("disk-stall", 1)],
-            awaited: 0,
+            milestone_ppm: 0,
             ordinary: 1_000_000,
             ..Self::swarm()
         }

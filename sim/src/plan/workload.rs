@@ -1,10 +1,10 @@
-//! What clients do, step by step.
+//! The steps that clients execute.
 
 mod text;
 
-pub(super) use text::{read_span, write_span};
+pub(super) use text::{read_duration, write_duration};
 
-use super::place::Place;
+use super::path::StepPath;
 use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::{
     Access, AttrChange, Caller, FileLock, LockOwner, LockRange, RenameMode, Target, XattrMode,
@@ -14,241 +14,240 @@ use std::time::Duration;
 const MODE_DIRECTORY: u16 = 0o755;
 const MODE_FILE: u16 = 0o644;
 
-/// Something a client does.
+/// A client operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     Mkdir {
-        at: Place,
+        at: StepPath,
         mode: u16,
     },
     Create {
-        at: Place,
+        at: StepPath,
         mode: u16,
     },
     Unlink {
-        at: Place,
+        at: StepPath,
     },
     Rmdir {
-        at: Place,
+        at: StepPath,
     },
     Rename {
-        source: Place,
-        target: Place,
+        source: StepPath,
+        target: StepPath,
         mode: RenameMode,
     },
     Link {
-        inode: Place,
-        at: Place,
+        inode: StepPath,
+        at: StepPath,
     },
     SetAttr {
-        inode: Place,
+        inode: StepPath,
         change: AttrChange,
     },
     Symlink {
-        at: Place,
+        at: StepPath,
         target: Target,
     },
-    /// A fifo, or with a number a character device.
+    /// Creates a FIFO, or a character device if `rdev` is set.
     Mknod {
-        at: Place,
+        at: StepPath,
         rdev: Option<u32>,
     },
-    /// One slice of its own over a run of the file's bytes.
+    /// Commits one new slice over a byte range of the file.
     Write {
-        file: Place,
+        file: StepPath,
         offset: u64,
         length: u32,
     },
     Punch {
-        file: Place,
+        file: StepPath,
         offset: u64,
         length: u64,
     },
-    /// Copies a range by reference, of another file or of the same one. Where the bytes of files matter: through open
-    /// files.
+    /// Copies a range by reference, between files or within one. Uses open files in runs with file data.
     Copy {
-        source: Place,
+        source: StepPath,
         from: u64,
-        file: Place,
+        file: StepPath,
         offset: u64,
         length: u64,
     },
-    /// Puts what the first chunk of the file is made of into one slice.
+    /// Merges the extents of the file's first chunk into one slice.
     Compact {
-        file: Place,
+        file: StepPath,
     },
     SetClass {
-        inode: Place,
+        inode: StepPath,
         class: StorageClass,
     },
-    /// Opens a file as a program does, or opens it again; what follows of it goes through what is open.
+    /// Opens or reopens a file as a program does. Later steps on the file use this handle.
     OpenFile {
-        file: Place,
+        file: StepPath,
     },
-    /// Writes bytes through the open file: its own, so that it can be told whose they are.
+    /// Writes through the open file. The bytes are unique, so a read can be traced to its write.
     Put {
-        file: Place,
+        file: StepPath,
         offset: u64,
         length: u32,
     },
-    /// Reads through the open file, or opens it for that.
+    /// Reads through the open file, opening it if needed.
     Get {
-        file: Place,
+        file: StepPath,
         offset: u64,
         length: u32,
     },
     /// Through a mount: reads the whole file through a read-only handle that stays open, as a kernel would.
     Follow {
-        file: Place,
+        file: StepPath,
     },
     Fsync {
-        file: Place,
+        file: StepPath,
     },
     CloseFile {
-        file: Place,
+        file: StepPath,
     },
-    /// Sets the length through the open file.
+    /// Truncates or extends the open file.
     Cut {
-        file: Place,
+        file: StepPath,
         size: u64,
     },
-    /// Through a mount: writes where the file ends to it.
+    /// Through a mount: writes at the end of the file as this mount sees it.
     Append {
-        file: Place,
+        file: StepPath,
         length: u32,
     },
-    /// Through a mount: as close(2) does, and the file stays open.
+    /// Through a mount: flushes like close(2), but the file stays open.
     Flush {
-        file: Place,
+        file: StepPath,
     },
-    /// Through a mount: the file is at least as long as the range reaches.
+    /// Through a mount: extends the file to at least the end of the range.
     Reserve {
-        file: Place,
+        file: StepPath,
         offset: u64,
         length: u64,
     },
-    /// Through a mount: looks for data from an offset on, or for a hole.
+    /// Through a mount: finds the next data or hole from an offset.
     Seek {
-        file: Place,
+        file: StepPath,
         offset: u64,
         hole: bool,
     },
-    /// Through a mount: reads on in its listing of a directory, so many lines with what they stand for, or
-    /// begins one.
+    /// Through a mount: continues or starts a directory listing, reading `lines` entries with their
+    /// attributes.
     ListOn {
-        directory: Place,
+        directory: StepPath,
         lines: u32,
     },
-    /// A mount waits until the run is so many milliseconds old. Steps of several mounts then begin together.
+    /// Waits until `ms` after the start of the run, so that steps of several mounts begin together.
     WaitUntil {
         ms: u32,
     },
-    /// Gives its session up, and goes on in another one.
+    /// Ends the client's session and continues in a new one.
     Leave,
-    /// As an operator: starts a spare metadata server, which asks to take part.
+    /// As an operator: starts a spare metadata server, which asks to join the group.
     AddServer {
         server: u32,
     },
-    /// As an operator: takes a metadata server out of its group, if enough others vote, and switches it
-    /// off for good.
+    /// As an operator: removes a metadata server from its group if enough voters remain, and shuts it down
+    /// permanently.
     RemoveServer {
         server: u32,
     },
     Map {
-        file: Place,
+        file: StepPath,
         offset: u64,
         length: u64,
     },
     Lookup {
-        at: Place,
+        at: StepPath,
     },
     GetAttr {
-        inode: Place,
+        inode: StepPath,
     },
-    /// The whole directory, in pages of at most so many entries.
+    /// Lists the whole directory, in pages of at most `page` entries.
     ReadDir {
-        directory: Place,
+        directory: StepPath,
         page: u32,
     },
     ReadLink {
-        inode: Place,
+        inode: StepPath,
     },
     /// Asks for the parent of a directory.
     Parent {
-        directory: Place,
+        directory: StepPath,
     },
-    /// Sets an attribute to a text without spaces, or to as many bytes of it as it says behind a `*`.
+    /// Sets an extended attribute. `value` has no spaces; `text*N` expands to N bytes.
     SetXattr {
-        inode: Place,
+        inode: StepPath,
         name: String,
         value: String,
         mode: XattrMode,
     },
     RemoveXattr {
-        inode: Place,
+        inode: StepPath,
         name: String,
     },
     GetXattr {
-        inode: Place,
+        inode: StepPath,
         name: String,
     },
     ListXattr {
-        inode: Place,
+        inode: StepPath,
     },
-    /// Locks bytes of a file for one of the client's owners. `waits`: for a while, if they are not free.
+    /// Locks a byte range for one of the client's lock owners. With `waits`, blocks for a while on a
+    /// conflict.
     Lock {
-        file: Place,
+        file: StepPath,
         lock: FileLock,
         waits: bool,
     },
     Unlock {
-        file: Place,
+        file: StepPath,
         owner: LockOwner,
         range: LockRange,
     },
     Open {
-        inode: Place,
+        inode: StepPath,
     },
-    /// Gives back what this client has had open for longest.
+    /// Closes the client's oldest open inode.
     Close,
-    /// Looks at everything this client has open, by number.
+    /// Queries every inode that the client has open, by inode number.
     LookAtOpen,
     Access {
-        inode: Place,
+        inode: StepPath,
         access: Access,
     },
-    /// Reports that it was read, so many nanoseconds after the access time that it has.
+    /// Reports a read that happened `later` nanoseconds after the inode's current access time.
     ReportRead {
-        inode: Place,
+        inode: StepPath,
         later: u32,
     },
 }
 
-/// One thing after the other: first the waiting, then the action.
+/// A delay followed by an action.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// How long after the answer to the step before; whole microseconds.
+    /// The delay after the reply to the previous step, in whole microseconds.
     pub wait: Duration,
     pub action: Action,
-    /// In whose name.
     pub caller: Caller,
-    /// What it makes is remembered under this number.
+    /// The label by which other steps refer to the inode that this step creates.
     pub label: Option<u32>,
-    /// It is interrupted after this long, as by a signal: what it asked for may come to be or not.
+    /// Interrupts the step after this long, like a signal. It may or may not take effect.
     pub within: Option<Duration>,
 }
 
 impl Action {
-    pub fn mkdir(at: Place) -> Self {
+    pub fn mkdir(at: StepPath) -> Self {
         Action::Mkdir { at, mode: MODE_DIRECTORY }
     }
 
-    pub fn create(at: Place) -> Self {
+    pub fn create(at: StepPath) -> Self {
         Action::Create { at, mode: MODE_FILE }
     }
 
-    /// Is it done to the bytes of an open file, which lie on chunk servers?
-    pub fn is_of_open_file(&self) -> bool {
+    /// Does the action use an open file's data, and so need chunk servers?
+    pub fn uses_open_file(&self) -> bool {
         matches!(
             self,
             Action::OpenFile { .. }
@@ -261,8 +260,7 @@ impl Action {
         )
     }
 
-    /// Is it done through a mount, and by nobody else?
-    pub fn is_of_mount(&self) -> bool {
+    pub fn requires_mount(&self) -> bool {
         matches!(
             self,
             Action::Append { .. }
@@ -274,8 +272,8 @@ impl Action {
         )
     }
 
-    /// Is it nothing that a mount does?
-    pub fn is_beneath_mounts(&self) -> bool {
+    /// Is the action unavailable through a mount?
+    pub fn requires_raw_session(&self) -> bool {
         matches!(
             self,
             Action::Write { .. }
@@ -292,7 +290,7 @@ impl Action {
         )
     }
 
-    /// The metadata server that an operator is to add or take away.
+    /// The metadata server that an operator action adds or removes.
     pub fn server(&self) -> Option<u32> {
         match self {
             Action::AddServer { server } | Action::RemoveServer { server } => Some(*server),
@@ -300,8 +298,8 @@ impl Action {
         }
     }
 
-    /// Does it ask only?
-    pub fn is_question(&self) -> bool {
+    /// Is the action read-only?
+    pub fn is_query(&self) -> bool {
         matches!(
             self,
             Action::Lookup { .. }

@@ -1,4 +1,4 @@
-//! Made-up systems that fail on purpose: what is left is exactly what they need.
+//! Tests the shrinker with fake systems that fail on purpose. Only what the failure needs may remain.
 
 use super::*;
 use crate::machine::Fault;
@@ -9,12 +9,12 @@ fn failure(oracle: &str) -> Failure {
     Failure { oracle, promise, at: Instant::ZERO, what: String::new(), operation: None, expected: None }
 }
 
-/// What a made-up system reports.
+/// The report of a fake system.
 fn report(fails: Option<Failure>) -> Report {
     Report { failure: fails, ..Report::default() }
 }
 
-/// A plan with enough in it: many steps of several clients, faults, odd knobs.
+/// A large plan: several clients with many steps, faults, and non-default knobs.
 fn large() -> Plan {
     let plan = (0..).map(Plan::swarm).find(|plan| {
         let clients = plan.clients.len() > 2 && plan.clients.iter().all(|steps| steps.len() > 8);
@@ -39,7 +39,7 @@ fn swarm_with_renames() -> Plan {
 }
 
 #[test]
-fn what_the_failure_does_not_need_is_gone() {
+fn removes_everything_the_failure_does_not_need() {
     let plan = swarm_with_renames();
     let mut runs = 0;
     let mut attempt = |plan: &Plan| {
@@ -55,7 +55,7 @@ fn what_the_failure_does_not_need_is_gone() {
 }
 
 #[test]
-fn another_failure_does_not_count() {
+fn a_candidate_with_a_different_failure_is_rejected() {
     let plan = large();
     let mut attempt = |plan: &Plan| {
         let oracle = if plan.events() > 10 { "tree" } else { "durable" };
@@ -68,7 +68,7 @@ fn another_failure_does_not_count() {
 fn a_candidate_may_fail_under_another_schedule() {
     let plan = large();
     let own = plan.schedules[0];
-    // As events go away, the original schedule fails no more, and another one does.
+    // With few events, the plan fails only under a schedule other than the original.
     let mut attempt = |plan: &Plan| {
         let other = plan.schedules[0] != own;
         report((plan.events() > 6 || (other && plan.events() > 2)).then(|| failure("tree")))
@@ -79,7 +79,7 @@ fn a_candidate_may_fail_under_another_schedule() {
 }
 
 #[test]
-fn knobs_that_matter_stay_and_all_others_go() {
+fn resets_only_irrelevant_knobs() {
     let mut plan = large();
     plan.knobs.snapshot_entries = 4;
     plan.machine.network.reset_ppm = 200;
@@ -95,14 +95,14 @@ fn knobs_that_matter_stay_and_all_others_go() {
 }
 
 #[test]
-fn pairs_that_need_each_other_go_together() {
+fn dependent_events_are_removed_in_pairs() {
     let mut plan = Plan::quiet("pairs", 1);
     let steps = ["mkdir /a", "create /x", "rmdir /a", "unlink /x", "lookup /a"];
     plan.clients = vec![steps.iter().map(|step| step.parse().unwrap()).collect()];
     let count = |plan: &Plan, verb| {
         plan.clients.iter().flatten().filter(|step| step.to_string().starts_with(verb)).count()
     };
-    // Only what is balanced fails.
+    // The plan fails only if it has as many mkdirs as rmdirs.
     let mut attempt = |plan: &Plan| {
         let balanced = count(plan, "mkdir") == count(plan, "rmdir") && count(plan, "lookup") == 1;
         report(balanced.then(|| failure("tree")))
@@ -112,7 +112,7 @@ fn pairs_that_need_each_other_go_together() {
 }
 
 #[test]
-fn the_same_plan_shrinks_to_the_same_and_within_its_runs() {
+fn shrinking_is_deterministic_and_respects_the_run_limit() {
     let mut plan = large();
     while !plan.events().is_multiple_of(3) {
         plan.clients[0].pop();
@@ -133,7 +133,7 @@ fn the_same_plan_shrinks_to_the_same_and_within_its_runs() {
 }
 
 #[test]
-fn clients_and_servers_that_go_take_their_faults_along() {
+fn removing_a_node_removes_its_faults() {
     let mut plan = Plan::quiet("cuts", 1);
     plan.topology.servers = 5;
     plan.clients = vec![Vec::new(); 3];
@@ -145,31 +145,31 @@ fn clients_and_servers_that_go_take_their_faults_along() {
     let names = |plan: &Plan| -> Vec<String> {
         plan.faults.iter().map(|planned| planned.nodes()[0].to_owned()).collect()
     };
-    assert_eq!(names(&cuts::without_client(&plan, 1)), ["client-1", "client-2", "leader", "meta-4"]);
-    assert_eq!(names(&cuts::with_servers(&plan, 3)), ["client-1", "client-2", "client-3", "leader"]);
+    assert_eq!(names(&reductions::without_client(&plan, 1)), ["client-1", "client-2", "leader", "meta-4"]);
+    assert_eq!(names(&reductions::with_servers(&plan, 3)), ["client-1", "client-2", "client-3", "leader"]);
 }
 
 #[test]
-fn a_fault_that_counts_answers_strikes_where_it_did_when_some_go() {
+fn removing_earlier_changes_lowers_a_milestone_count() {
     let mut plan = Plan::quiet("counts", 1);
     let steps = ["mkdir /a", "lookup /a", "create /x", "rmdir /a"];
     plan.clients = vec![steps.iter().map(|step| step.parse().unwrap()).collect()];
     let fault = crate::machine::Fault::Kill { node: "leader".to_owned(), restart_ms: None };
     let when = crate::plan::When::after(crate::plan::Milestone::Answered, 2);
     plan.faults = vec![crate::plan::PlannedFault { when, fault }];
-    let came = Came {
+    let reached = Reached {
         faults: vec![Some(Instant::from_nanos(25))],
         steps: vec![[0, 10, 20, 30].map(Instant::from_nanos).to_vec()],
     };
-    let count = |gone: &[usize]| {
-        let lowered = cuts::with_counts_lowered(&plan, &came, &gone.iter().copied().collect());
+    let count = |removed: &[usize]| {
+        let lowered = reductions::with_counts_lowered(&plan, &reached, &removed.iter().copied().collect());
         lowered.faults[0].when.after.unwrap().1
     };
     assert_eq!([count(&[1]), count(&[2]), count(&[4]), count(&[1, 3])], [1, 2, 2, 1]);
 }
 
 #[test]
-fn what_no_run_comes_to_goes_first() {
+fn unreached_events_are_removed() {
     let mut plan = Plan::quiet("end", 1);
     plan.clients =
         vec![["mkdir /a", "mkdir /b", "mkdir /c"].iter().map(|step| step.parse().unwrap()).collect()];
@@ -178,8 +178,8 @@ fn what_no_run_comes_to_goes_first() {
         fault: crate::machine::Fault::Restart { node: "meta-1".to_owned() },
     };
     plan.faults = vec![fault(1), fault(9)];
-    let came = Came { faults: vec![Some(Instant::ZERO), None], steps: vec![vec![Instant::ZERO; 2]] };
-    let cut = cuts::only_what_came(&plan, &came, Instant::from_nanos(1_000_000_001));
+    let reached = Reached { faults: vec![Some(Instant::ZERO), None], steps: vec![vec![Instant::ZERO; 2]] };
+    let cut = reductions::without_unreached(&plan, &reached, Instant::from_nanos(1_000_000_001));
     assert_eq!((cut.faults.len(), cut.clients[0].len()), (1, 2));
     assert_eq!((cut.faults_end, cut.end), (Duration::from_millis(3_001), Duration::from_millis(13_001)));
 }
@@ -189,7 +189,7 @@ fn steps(lines: &[&str]) -> Vec<Step> {
 }
 
 #[test]
-fn chunk_servers_that_do_not_matter_go_and_the_others_move_up() {
+fn irrelevant_chunk_servers_are_removed_and_the_rest_renumbered() {
     let mut plan = Plan::quiet("chunk servers", 1);
     plan.topology = Topology { chunk_servers: 5, racks: 3, ..plan.topology };
     let crash = |node: &str| Fault::Crash { node: node.to_owned(), restart_ms: Some(7) };
@@ -204,26 +204,26 @@ fn chunk_servers_that_do_not_matter_go_and_the_others_move_up() {
     };
     let small = shrink(&plan, &failure("parts"), &mut attempt);
     assert_eq!((small.topology.chunk_servers, small.topology.racks), (2, 1));
-    let struck: Vec<&str> = small.faults.iter().flat_map(|planned| planned.fault.nodes()).collect();
-    assert_eq!(struck, ["chunk-1", "chunk-2"]);
+    let targets: Vec<&str> = small.faults.iter().flat_map(|planned| planned.fault.nodes()).collect();
+    assert_eq!(targets, ["chunk-1", "chunk-2"]);
     assert_eq!(small.events(), 3, "{}", small.to_text());
 }
 
 #[test]
-fn spares_that_do_not_matter_go_with_what_is_done_to_them() {
+fn irrelevant_spares_are_removed_with_their_steps() {
     let mut plan = Plan::quiet("spares", 1);
     plan.topology.spares = 2;
     plan.clients =
         vec![steps(&["add-server meta-4", "remove-server meta-4", "add-server meta-5", "mkdir /a"])];
     let mut attempt = |plan: &Plan| {
-        let made = plan.clients.iter().flatten().any(|step| step.to_string() == "mkdir /a");
-        report(made.then(|| failure("tree")))
+        let created = plan.clients.iter().flatten().any(|step| step.to_string() == "mkdir /a");
+        report(created.then(|| failure("tree")))
     };
     let small = shrink(&plan, &failure("tree"), &mut attempt);
     assert_eq!((small.topology.spares, small.topology.servers, small.events()), (0, 1, 1));
     plan.topology.servers = 5;
     plan.topology.spares = 1;
     plan.clients = vec![steps(&["add-server meta-6"])];
-    let fewer = cuts::with_servers(&plan, 3);
+    let fewer = reductions::with_servers(&plan, 3);
     assert_eq!(fewer.clients, [steps(&["add-server meta-4"])]);
 }

@@ -3,17 +3,17 @@
   const scene = JSON.parse(document.getElementById("scene").textContent);
   const canvas = document.getElementById("canvas"), tip = document.getElementById("tip");
   const pen = canvas.getContext("2d");
-  const LEFT = 92, TOP = 30, ROOM = 54, BAR = 12, LINES_SHOWN = 500;
+  const LEFT = 92, TOP = 30, LANE = 54, BAR = 12, LINES_SHOWN = 500;
   const COLOURS = {
     down: "#39424e", paused: "#8b7bb8", fault: "#e0902f", leader: "#2c6fbb",
     changed: "#2f8f5b", read: "#8fc4a6", refused: "#d9b44a", unknown: "#9aa5b1", failed: "#c4342d",
     elected: "#2c6fbb", "stepped-down": "#2c6fbb", applied: "#6d8fb3", event: "#7a8794"
   };
-  const height = TOP + scene.lanes.length * ROOM + 12;
+  const height = TOP + scene.lanes.length * LANE + 12;
   let from = 0, to = Math.max(scene.end, 1), width = 800, spots = [];
 
   const x = (at) => LEFT + (at - from) / (to - from) * (width - LEFT - 14);
-  const y = (lane) => TOP + lane * ROOM + ROOM / 2;
+  const y = (lane) => TOP + lane * LANE + LANE / 2;
   const visible = (a, b) => b >= from && a <= to;
 
   function clock(at, step) {
@@ -41,14 +41,14 @@
   function lanes() {
     scene.lanes.forEach((name, lane) => {
       pen.fillStyle = lane < scene.servers ? "#f6f9fc" : "#fbf9f4";
-      pen.fillRect(0, y(lane) - ROOM / 2 + 3, width, ROOM - 6);
+      pen.fillRect(0, y(lane) - LANE / 2 + 3, width, LANE - 6);
     });
   }
 
   function names() {
     scene.lanes.forEach((name, lane) => {
       pen.fillStyle = "#ffffffd8";
-      pen.fillRect(0, y(lane) - ROOM / 2 + 3, LEFT - 6, ROOM - 6);
+      pen.fillRect(0, y(lane) - LANE / 2 + 3, LEFT - 6, LANE - 6);
       pen.fillStyle = "#1d2733";
       pen.font = "600 13px system-ui, sans-serif";
       pen.fillText(name, 12, y(lane) + 4);
@@ -65,7 +65,7 @@
       if (!visible(band.from, band.to)) continue;
       const left = Math.max(x(band.from), LEFT - 4), wide = Math.max(x(band.to) - left, 2);
       for (const lane of band.lanes) {
-        const top = y(lane) - ROOM / 2 + 3;
+        const top = y(lane) - LANE / 2 + 3;
         if (band.kind === "leader") {
           pen.fillStyle = COLOURS.leader;
           pen.fillRect(left, y(lane) - 2, wide, 4);
@@ -73,15 +73,15 @@
           continue;
         }
         pen.fillStyle = COLOURS[band.kind] + (band.kind === "down" ? "40" : "33");
-        pen.fillRect(left, top, wide, ROOM - 6);
-        spot(left, top, wide, ROOM - 6, band.text + "\nfrom " + clock(band.from, 1) + " to " + clock(band.to, 1));
+        pen.fillRect(left, top, wide, LANE - 6);
+        spot(left, top, wide, LANE - 6, band.text + "\nfrom " + clock(band.from, 1) + " to " + clock(band.to, 1));
         if (wide > 70) {
           pen.save();
           pen.beginPath();
-          pen.rect(left, top, wide, ROOM);
+          pen.rect(left, top, wide, LANE);
           pen.clip();
           pen.fillStyle = band.kind === "fault" ? "#96570f" : "#39424e";
-          pen.fillText(band.text, left + 5, top + (band.kind === "fault" ? 12 : ROOM - 12));
+          pen.fillText(band.text, left + 5, top + (band.kind === "fault" ? 12 : LANE - 12));
           pen.restore();
         }
       }
@@ -199,8 +199,8 @@
     const at = scene.failed_at;
     const failed = scene.operations.find((one) => one.kind === "failed");
     const begin = failed ? Math.min(failed.from, at) : at;
-    const room = Math.max((at - begin) * 0.6, 150000);
-    look(begin - room, at + room * 0.4);
+    const margin = Math.max((at - begin) * 0.6, 150000);
+    look(begin - margin, at + margin * 0.4);
   }
 
   canvas.addEventListener("wheel", (event) => {

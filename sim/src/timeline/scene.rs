@@ -1,34 +1,34 @@
-//! What the page's script draws, as data: spans and points in microseconds, lanes by number.
+//! The data that the page's script draws. Times are in microseconds, and lanes are referenced by index.
 
 use super::Timeline;
 use crate::history::Ending;
 use crate::machine::{Fault, MachineEvent};
 use crate::plan::Member;
-use crate::trace::{Line, What, asked, ending, fault_in_words};
+use crate::trace::{Line, LineKind, describe_ending, describe_fault, describe_input};
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// More than this the page does not hold: what lies furthest before the end is left out.
+/// Limits on the page size. The oldest arrows and lines are dropped first.
 const ARROWS_MAX: usize = 20_000;
 const LINES_MAX: usize = 40_000;
 
 #[derive(Serialize)]
 pub(super) struct Scene {
     lanes: Vec<String>,
-    /// The lanes below this one are clients.
+    /// The number of server lanes. The client lanes follow them.
     servers: usize,
     end: u64,
-    /// Where to look first, if something failed.
+    /// The time of the violation, if any. The page opens there.
     failed_at: Option<u64>,
     arrows: Vec<Arrow>,
-    /// Spans of a lane in which something is the matter.
+    /// The periods in which a node is leader, down, paused or affected by a fault.
     bands: Vec<Band>,
     operations: Vec<Bar>,
     marks: Vec<Mark>,
     lines: Vec<(u64, String)>,
-    /// From when on arrows and lines are complete.
+    /// Arrows and lines before this time may have been dropped.
     complete_from: u64,
 }
 
@@ -37,7 +37,7 @@ struct Arrow {
     from: usize,
     to: usize,
     sent: u64,
-    /// Nothing: it was lost, or the run ended first.
+    /// The delivery time. `None` if the message was lost or the run ended first.
     got: Option<u64>,
     bytes: u64,
 }
@@ -73,18 +73,18 @@ fn micros(at: Instant) -> u64 {
     at.as_nanos() / 1_000
 }
 
-/// Collects while it goes through the lines.
-struct Weaver<'a> {
+/// Builds bands, marks and arrows from trace lines.
+struct SceneBuilder<'a> {
     members: &'a [Member],
     end: u64,
     open: BTreeMap<(&'static str, String), Band>,
     bands: Vec<Band>,
     marks: Vec<Mark>,
     arrows: Vec<Arrow>,
-    under_way: BTreeMap<(Member, Member, u64), usize>,
+    in_flight: BTreeMap<(Member, Member, u64), usize>,
 }
 
-impl Weaver<'_> {
+impl SceneBuilder<'_> {
     fn lane(&self, member: Member) -> Option<usize> {
         self.members.iter().position(|other| *other == member)
     }
@@ -120,12 +120,12 @@ impl Weaver<'_> {
             }
             MachineEvent::Booted { .. } => self.finish("down", key, at),
             MachineEvent::Paused => self.begin("paused", key, lanes, at, down("is paused")),
-            MachineEvent::Suspended => self.begin("paused", key, lanes, at, down("sleeps")),
+            MachineEvent::Suspended => self.begin("paused", key, lanes, at, down("is suspended")),
             MachineEvent::Resumed | MachineEvent::Woke => self.finish("paused", key, at),
             MachineEvent::Fault(fault) => self.fault(at, fault),
-            MachineEvent::FaultOver(fault) => self.finish("fault", fault_in_words(fault), at),
+            MachineEvent::FaultOver(fault) => self.finish("fault", describe_fault(fault), at),
             MachineEvent::Struck { .. } => {
-                let text = What::Machine(event.clone()).to_string();
+                let text = LineKind::Machine(event.clone()).to_string();
                 self.marks.extend(lane.map(|lane| Mark { lane, at, kind: "fault", text }));
             }
             MachineEvent::Triggered(_) => {}
@@ -146,7 +146,7 @@ impl Weaver<'_> {
     fn fault(&mut self, at: u64, fault: &Fault) {
         let nodes = fault.nodes();
         let lanes: Vec<usize> = nodes.iter().filter_map(|node| self.lane(node.parse().ok()?)).collect();
-        let text = fault_in_words(fault);
+        let text = describe_fault(fault);
         let lasting = serde_json::to_value(fault).is_ok_and(|value| value.get("for_ms").is_some());
         if lasting {
             self.begin("fault", text.clone(), lanes, at, text);
@@ -177,24 +177,24 @@ impl Weaver<'_> {
             Event::Fenced { .. } => "fault",
             _ => "event",
         };
-        self.marks.push(Mark { lane, at, kind, text: crate::trace::in_words(event) });
+        self.marks.push(Mark { lane, at, kind, text: crate::trace::describe_event(event) });
     }
 
     fn line(&mut self, line: &Line) {
         let at = micros(line.at);
         match (&line.what, line.who) {
-            (What::Sent { target, serial, bytes }, Some(source)) => {
+            (LineKind::Sent { target, serial, bytes }, Some(source)) => {
                 let (Some(from), Some(to)) = (self.lane(source), self.lane(*target)) else { return };
-                self.under_way.insert((source, *target, *serial), self.arrows.len());
+                self.in_flight.insert((source, *target, *serial), self.arrows.len());
                 self.arrows.push(Arrow { from, to, sent: at, got: None, bytes: *bytes });
             }
-            (What::Got { source, serial }, Some(target)) => {
-                if let Some(number) = self.under_way.remove(&(*source, target, *serial)) {
+            (LineKind::Received { source, serial }, Some(target)) => {
+                if let Some(number) = self.in_flight.remove(&(*source, target, *serial)) {
                     self.arrows[number].got = Some(at);
                 }
             }
-            (What::Event(event), Some(who)) => self.event(at, who, event),
-            (What::Machine(event), who) => self.machine(at, who, event),
+            (LineKind::Event(event), Some(who)) => self.event(at, who, event),
+            (LineKind::Machine(event), who) => self.machine(at, who, event),
             _ => {}
         }
     }
@@ -203,24 +203,26 @@ impl Weaver<'_> {
 impl Scene {
     pub(super) fn of(timeline: &Timeline) -> Self {
         let end = micros(timeline.end);
-        let mut weaver = Weaver {
+        let mut builder = SceneBuilder {
             members: &timeline.members,
             end,
             open: BTreeMap::new(),
             bands: Vec::new(),
             marks: Vec::new(),
             arrows: Vec::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
         };
-        timeline.lines.iter().for_each(|line| weaver.line(line));
-        let operations = bars(timeline, &weaver, end);
+        timeline.lines.iter().for_each(|line| builder.line(line));
+        let operations = bars(timeline, &builder, end);
         let servers = timeline.members.iter().filter(|one| !matches!(one, Member::Client(_))).count();
-        let Weaver { open, mut bands, marks, mut arrows, .. } = weaver;
+        let SceneBuilder { open, mut bands, marks, mut arrows, .. } = builder;
         bands.extend(open.into_values());
         arrows.drain(..arrows.len().saturating_sub(ARROWS_MAX));
-        let told =
-            timeline.lines.iter().filter(|line| !matches!(line.what, What::Sent { .. } | What::Got { .. }));
-        let mut lines: Vec<(u64, String)> = told.map(|line| (micros(line.at), line.to_string())).collect();
+        let listed = timeline
+            .lines
+            .iter()
+            .filter(|line| !matches!(line.what, LineKind::Sent { .. } | LineKind::Received { .. }));
+        let mut lines: Vec<(u64, String)> = listed.map(|line| (micros(line.at), line.to_string())).collect();
         lines.drain(..lines.len().saturating_sub(LINES_MAX));
         let first_arrow = if arrows.len() == ARROWS_MAX { arrows[0].sent } else { 0 };
         let first_line = if lines.len() == LINES_MAX { lines[0].0 } else { 0 };
@@ -239,7 +241,7 @@ impl Scene {
     }
 }
 
-fn bars(timeline: &Timeline, weaver: &Weaver<'_>, end: u64) -> Vec<Bar> {
+fn bars(timeline: &Timeline, builder: &SceneBuilder<'_>, end: u64) -> Vec<Bar> {
     let failed = timeline.failure.as_ref().and_then(|failure| failure.operation);
     let operations = timeline.history.operations().iter();
     let bar = |operation: &crate::history::Operation| {
@@ -249,15 +251,20 @@ fn bars(timeline: &Timeline, weaver: &Weaver<'_>, end: u64) -> Vec<Bar> {
             Ending::Answered { outcome: Ok(_), .. } => "read",
             Ending::Answered { outcome: Err(_), .. } => "refused",
             Ending::StoreFirst { .. } => "refused",
-            Ending::Never | Ending::NotCarriedOut { .. } | Ending::Unknown { .. } => "unknown",
+            Ending::Never | Ending::NotExecuted { .. } | Ending::Unknown { .. } => "unknown",
         };
         Some(Bar {
-            lane: weaver.lane(Member::Client(operation.client as u32 + 1))?,
+            lane: builder.lane(Member::Client(operation.client as u32 + 1))?,
             number: operation.number,
             from: micros(operation.called),
             to: operation.ended().map_or(end, micros),
             kind,
-            text: format!("[{}] {} = {}", operation.number, asked(&operation.asked), ending(operation)),
+            text: format!(
+                "[{}] {} = {}",
+                operation.number,
+                describe_input(&operation.input),
+                describe_ending(operation)
+            ),
         })
     };
     operations.filter_map(bar).collect()

@@ -1,16 +1,16 @@
-//! What goes into the next batch: pure arithmetic over lengths.
+//! Decides which appends go into the next batch. Pure arithmetic on lengths.
 
-use super::layout::{BATCH_HEAD_BYTES, RECORD_HEAD_BYTES, STATE_BYTES_MAX, SegmentHead};
+use super::layout::{BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, STATE_BYTES_MAX, SegmentHeader};
 use bytes::Bytes;
 
-/// Bytes of a batch that no append can have: its head, and a state record at its longest.
-const OVERHEAD_BYTES: usize = BATCH_HEAD_BYTES + STATE_BYTES_MAX;
+/// Bytes reserved in each batch for its header and the largest state record.
+const OVERHEAD_BYTES: usize = BATCH_HEADER_BYTES + STATE_BYTES_MAX;
 
-/// What an append takes up in a batch.
+/// Encoded size of an append.
 pub(super) fn append_bytes(records: &[Bytes]) -> usize {
     records
         .iter()
-        .fold(0, |sum: usize, record| sum.saturating_add(RECORD_HEAD_BYTES).saturating_add(record.len()))
+        .fold(0, |sum: usize, record| sum.saturating_add(RECORD_HEADER_BYTES).saturating_add(record.len()))
 }
 
 /// The longest append that fits into an empty segment.
@@ -21,14 +21,14 @@ pub(super) fn append_bytes_max(segment_bytes: u64, sector_bytes: u32) -> usize {
 /// What to do with a queue of appends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Next {
-    /// Write so many of them.
+    /// Write this many appends.
     Take(usize),
-    /// Not even the first fits: go on in the next segment.
+    /// The first append does not fit: switch to the next segment.
     Rotate,
 }
 
-/// How many appends, taken in order, make the next batch: at least one, and no more than
-/// `batch_bytes_max` and the `left` bytes of the segment allow.
+/// Picks how many queued appends form the next batch. They must fit into the `left` bytes of the segment.
+/// Only a batch of one append may exceed `batch_bytes_max`.
 pub(super) fn next(lengths: impl Iterator<Item = usize>, batch_bytes_max: usize, left: u64) -> Next {
     let left = usize::try_from(left).unwrap_or(usize::MAX);
     if left < OVERHEAD_BYTES {
@@ -51,9 +51,13 @@ pub(super) fn next(lengths: impl Iterator<Item = usize>, batch_bytes_max: usize,
 }
 
 /// The bytes left in a segment after `offset`.
-pub(super) fn left(head: &SegmentHead, offset: u64) -> u64 {
-    assert!(offset <= head.segment_bytes, "a segment of {} bytes ends before {offset}", head.segment_bytes);
-    head.segment_bytes - offset
+pub(super) fn left(header: &SegmentHeader, offset: u64) -> u64 {
+    assert!(
+        offset <= header.segment_bytes,
+        "a segment of {} bytes ends before {offset}",
+        header.segment_bytes
+    );
+    header.segment_bytes - offset
 }
 
 #[cfg(test)]
@@ -61,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_ends_where_a_limit_does() {
+    fn a_batch_respects_batch_and_segment_limits() {
         let lengths = [100, 200, 300];
         let next = |bytes_max: usize, left: usize| next(lengths.into_iter(), bytes_max, left as u64);
         assert_eq!(next(OVERHEAD_BYTES + 600, OVERHEAD_BYTES + 600), Next::Take(3));
@@ -73,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn without_appends_there_is_still_room_needed_for_the_state() {
+    fn an_empty_batch_needs_space_for_the_state_record() {
         assert_eq!(next([].into_iter(), 1, OVERHEAD_BYTES as u64), Next::Take(0));
         assert_eq!(next([].into_iter(), 1, OVERHEAD_BYTES as u64 - 1), Next::Rotate);
     }

@@ -1,8 +1,8 @@
-//! The bytes of the journal: pure encoding and decoding. Knows no file and no moment.
+//! The journal's on-disk format. Pure encoding and decoding, without I/O or clocks.
 //!
-//! A journal is a directory of segments, `<sequence, 20 digits>.segment`, each written with zeros
-//! over its whole length before it gets that name. Its first sector holds the head, an envelope
-//! (see `envelope`) with the magic `MOOSEJNL` around
+//! A journal is a directory of segments named `<sequence, 20 digits>.segment`. Each is zero-filled before it
+//! gets that name. Its first sector holds the header, an envelope (see `envelope`) with the magic `MOOSEJNL`
+//! and this body:
 //!
 //! ```text
 //!  0            4       8           24         32      40              48      56       64
@@ -12,12 +12,12 @@
 //! +------------+-------+-----------+----------+-------+---------------+-------+--------+
 //! ```
 //!
-//! `journal` is drawn when the journal is formatted, `epoch` whenever a segment is prepared. A
-//! *position* is an address on one endless tape: byte `n` of a segment has the position `base + n`,
-//! and no position is ever given twice. `proven` was the end of what is known to be synced when
-//! the segment was prepared.
+//! `journal` is a random ID chosen at format time. `epoch` is chosen at random whenever a segment is
+//! prepared. A *position* is a logical offset in the log: byte `n` of a segment has position `base + n`, and
+//! positions are never reused. `proven` is the position up to which the log was known to be synced when the
+//! segment was prepared.
 //!
-//! Batches follow, each from the start of a sector, filled with zeros up to the next:
+//! Batches follow, each sector-aligned and zero-padded to a whole number of sectors:
 //!
 //! ```text
 //!  0        4         8           16       24        32        36        40       44     48
@@ -26,13 +26,12 @@
 //! +--------+---------+-----------+--------+---------+---------+---------+--------+------+------
 //! ```
 //!
-//! The checksum covers everything after it, the zeros at the end included. `proven` is the end of
-//! what was synced when the batch was written: a batch that reads well proves that everything
-//! below its `proven` was on the disk. In the first batch of a segment it is exactly where the log
-//! ended before it. Flag 1, *resume*, says that whatever lies between `proven` and this batch was
-//! given up (it was damaged, or nobody could tell whether it was ever acknowledged).
+//! The checksum covers everything after it, including the padding. `proven` is the position up to which the
+//! log was synced when the batch was written, so a valid batch proves that everything below it was durable.
+//! In the first batch of a segment it is exactly the previous end of the log. Flag 1, *resume*, marks the
+//! range between `proven` and this batch as abandoned, because it was damaged or ambiguous.
 //!
-//! A record, back to back with its neighbours:
+//! Records are packed without padding:
 //!
 //! ```text
 //!  0        4        8         16
@@ -41,21 +40,21 @@
 //! +--------+--------+---------+------ ... ------+
 //! ```
 //!
-//! Kind 0 is a stream's record. Kind 1 is the journal's own *state*, with stream 0: first in the
-//! first batch of every segment, and again whenever it changes; the last one holds.
+//! Kind 0 is a stream's record. Kind 1, with stream 0, is the journal's own *state*. It is the first record
+//! of every segment and is written again whenever it changes. The latest one applies.
 //!
 //! ```text
 //!  0        8       9      16    24       32
 //! +--------+-------+------+-----+--------+------ ... ------+
-//! | first  | doubt | zero | at  | proven |  why, in words  |
+//! | first  | issue | zero | at  | proven |  why (UTF-8)    |
 //! +--------+-------+------+-----+--------+------ ... ------+
 //! ```
 //!
-//! `first` is the sequence of the first segment that is needed: those below may be gone. `doubt`
-//! is 0 where everything is accounted for, 1 after an ambiguous tail and 2 after damage that the
-//! groups have not settled yet; `at`, `proven` and `why` describe it and are 0 and empty without.
+//! `first` is the sequence of the first needed segment; earlier ones may be gone. `issue` is 1 for an
+//! ambiguous tail and 2 for damage, until the groups resolve it, and 0 otherwise. `at`, `proven` and `why`
+//! describe the issue. Without one they are zero or empty.
 
-use super::{Position, Record, StreamId};
+use super::{JournalRecord, Position, StreamId};
 use crate::envelope::{Fault, Format};
 use crate::field::Fields;
 use bytes::{Bytes, BytesMut};
@@ -68,23 +67,22 @@ pub(super) const SEGMENT: Format =
 pub(super) const SECTOR_BYTES_MIN: u32 = 512;
 pub(super) const SECTOR_BYTES_MAX: u32 = 65_536;
 pub(super) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-pub(super) const BATCH_HEAD_BYTES: usize = 48;
-pub(super) const RECORD_HEAD_BYTES: usize = 16;
-/// The longest state record, its head included.
-pub(super) const STATE_BYTES_MAX: usize = RECORD_HEAD_BYTES + STATE_HEAD_BYTES + WHY_BYTES_MAX;
+pub(super) const BATCH_HEADER_BYTES: usize = 48;
+pub(super) const RECORD_HEADER_BYTES: usize = 16;
+/// Max size of a state record, including its header.
+pub(super) const STATE_BYTES_MAX: usize = RECORD_HEADER_BYTES + STATE_HEADER_BYTES + WHY_BYTES_MAX;
 
-const STATE_HEAD_BYTES: usize = 32;
+const STATE_HEADER_BYTES: usize = 32;
 const WHY_BYTES_MAX: usize = 208;
 const BATCH_MAGIC: &[u8; 4] = b"MJB1";
 const FLAG_RESUME: u32 = 1;
 const KIND_RECORD: u32 = 0;
 const KIND_STATE: u32 = 1;
-/// No position comes near it: sums of positions and lengths cannot overflow.
+/// Far above any real position, and low enough that adding a length cannot overflow.
 const POSITION_MAX: u64 = 1 << 62;
 
-/// The head of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct SegmentHead {
+pub(super) struct SegmentHeader {
     pub(super) journal: [u8; 16],
     pub(super) sequence: u64,
     pub(super) base: Position,
@@ -94,9 +92,9 @@ pub(super) struct SegmentHead {
     pub(super) proven: Position,
 }
 
-impl SegmentHead {
+impl SegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
-        assert!(self.is_possible(), "{self:?}");
+        assert!(self.is_valid(), "{self:?}");
         let mut body = Vec::with_capacity(64);
         body.extend_from_slice(&self.sector_bytes.to_le_bytes());
         body.extend_from_slice(&[0; 4]);
@@ -109,8 +107,8 @@ impl SegmentHead {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
         let (body, _) = SEGMENT.open(bytes)?;
-        let head = Self::decode_body(body).ok_or(Fault::Broken)?;
-        if head.is_possible() { Ok(head) } else { Err(Fault::Broken) }
+        let header = Self::decode_body(body).ok_or(Fault::Broken)?;
+        if header.is_valid() { Ok(header) } else { Err(Fault::Broken) }
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {
@@ -118,7 +116,7 @@ impl SegmentHead {
         let sector_bytes = fields.u32()?;
         let zero = fields.u32()?;
         let journal = fields.array()?;
-        let head = Self {
+        let header = Self {
             journal,
             sector_bytes,
             sequence: fields.u64()?,
@@ -127,10 +125,10 @@ impl SegmentHead {
             epoch: fields.u64()?,
             proven: Position(fields.u64()?),
         };
-        (zero == 0 && fields.rest().is_empty()).then_some(head)
+        (zero == 0 && fields.rest().is_empty()).then_some(header)
     }
 
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let sector = self.sector_bytes;
         sector.is_power_of_two()
             && (SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector)
@@ -141,7 +139,7 @@ impl SegmentHead {
             && self.sequence >= 1
     }
 
-    /// Where its first batch goes.
+    /// The position of its first batch.
     pub(super) fn data_start(&self) -> Position {
         Position(self.base.0 + u64::from(self.sector_bytes))
     }
@@ -152,42 +150,42 @@ impl SegmentHead {
     }
 }
 
-/// How sure the journal is of its past.
+/// Ordered by severity.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum DoubtKind {
+pub(super) enum TailIssueKind {
     Ambiguous = 1,
     Damaged = 2,
 }
 
-/// Something missing that the groups have not accounted for yet.
+/// A possible or certain loss of records that the groups have not resolved yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Doubt {
-    pub(super) kind: DoubtKind,
+pub(super) struct TailIssue {
+    pub(super) kind: TailIssueKind,
     pub(super) at: Position,
     pub(super) proven: Position,
     pub(super) why: String,
 }
 
-/// What the journal remembers about itself.
+/// The contents of a state record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct State {
+pub(super) struct JournalState {
     /// The first segment that is needed.
     pub(super) first: u64,
-    pub(super) doubt: Option<Doubt>,
+    pub(super) issue: Option<TailIssue>,
 }
 
-impl State {
+impl JournalState {
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(STATE_HEAD_BYTES);
+        let mut bytes = Vec::with_capacity(STATE_HEADER_BYTES);
         bytes.extend_from_slice(&self.first.to_le_bytes());
-        let kind = self.doubt.as_ref().map_or(0, |doubt| doubt.kind as u8);
+        let kind = self.issue.as_ref().map_or(0, |issue| issue.kind as u8);
         bytes.extend_from_slice(&[kind, 0, 0, 0, 0, 0, 0, 0]);
-        let (at, proven) = self.doubt.as_ref().map_or((0, 0), |doubt| (doubt.at.0, doubt.proven.0));
+        let (at, proven) = self.issue.as_ref().map_or((0, 0), |issue| (issue.at.0, issue.proven.0));
         bytes.extend_from_slice(&at.to_le_bytes());
         bytes.extend_from_slice(&proven.to_le_bytes());
-        if let Some(doubt) = &self.doubt {
-            let end = doubt.why.floor_char_boundary(WHY_BYTES_MAX);
-            bytes.extend_from_slice(&doubt.why.as_bytes()[..end]);
+        if let Some(issue) = &self.issue {
+            let end = issue.why.floor_char_boundary(WHY_BYTES_MAX);
+            bytes.extend_from_slice(&issue.why.as_bytes()[..end]);
         }
         bytes
     }
@@ -199,16 +197,16 @@ impl State {
         let (at, proven) = (Position(fields.u64()?), Position(fields.u64()?));
         let why = std::str::from_utf8(fields.rest()).ok()?.to_owned();
         let kind = match kind {
-            [0, 0, 0, 0, 0, 0, 0, 0] => return Some(Self { first, doubt: None }),
-            [1, 0, 0, 0, 0, 0, 0, 0] => DoubtKind::Ambiguous,
-            [2, 0, 0, 0, 0, 0, 0, 0] => DoubtKind::Damaged,
+            [0, 0, 0, 0, 0, 0, 0, 0] => return Some(Self { first, issue: None }),
+            [1, 0, 0, 0, 0, 0, 0, 0] => TailIssueKind::Ambiguous,
+            [2, 0, 0, 0, 0, 0, 0, 0] => TailIssueKind::Damaged,
             _ => return None,
         };
-        Some(Self { first, doubt: Some(Doubt { kind, at, proven, why }) })
+        Some(Self { first, issue: Some(TailIssue { kind, at, proven, why }) })
     }
 }
 
-/// A batch that read well.
+/// A decoded, valid batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Batch {
     pub(super) position: Position,
@@ -217,11 +215,10 @@ pub(super) struct Batch {
     pub(super) proven: Position,
     pub(super) resume: bool,
     /// The last state record in it.
-    pub(super) state: Option<State>,
-    pub(super) records: Vec<Record>,
+    pub(super) state: Option<JournalState>,
+    pub(super) records: Vec<JournalRecord>,
 }
 
-/// Puts one batch together.
 pub(super) struct BatchEncoder {
     position: Position,
     epoch: u64,
@@ -232,14 +229,14 @@ pub(super) struct BatchEncoder {
 }
 
 impl BatchEncoder {
-    pub(super) fn new(head: &SegmentHead, position: Position, proven: Position, capacity: usize) -> Self {
+    pub(super) fn new(header: &SegmentHeader, position: Position, proven: Position, capacity: usize) -> Self {
         assert!(proven <= position, "{proven:?} is proven by a batch at {position:?}");
-        let mut bytes = BytesMut::with_capacity(BATCH_HEAD_BYTES + capacity + head.sector_bytes as usize);
-        bytes.resize(BATCH_HEAD_BYTES, 0);
-        Self { position, epoch: head.epoch, proven, flags: 0, records: 0, bytes }
+        let mut bytes = BytesMut::with_capacity(BATCH_HEADER_BYTES + capacity + header.sector_bytes as usize);
+        bytes.resize(BATCH_HEADER_BYTES, 0);
+        Self { position, epoch: header.epoch, proven, flags: 0, records: 0, bytes }
     }
 
-    /// Everything between `proven` and this batch is given up.
+    /// Marks the range between `proven` and this batch as abandoned.
     pub(super) fn resume(&mut self) {
         self.flags |= FLAG_RESUME;
     }
@@ -253,7 +250,7 @@ impl BatchEncoder {
         self.put(KIND_RECORD, stream, bytes)
     }
 
-    pub(super) fn state(&mut self, state: &State) {
+    pub(super) fn state(&mut self, state: &JournalState) {
         self.put(KIND_STATE, StreamId(0), &state.encode());
     }
 
@@ -267,18 +264,18 @@ impl BatchEncoder {
         position
     }
 
-    /// The batch as it goes to the disk: whole sectors.
+    /// Returns the encoded batch, padded to whole sectors.
     pub(super) fn finish(mut self, sector_bytes: u32) -> Bytes {
         let length = self.bytes.len();
         self.bytes.resize(length.next_multiple_of(sector_bytes as usize), 0);
-        let head = &mut self.bytes[..BATCH_HEAD_BYTES];
-        head[8..16].copy_from_slice(&self.position.0.to_le_bytes());
-        head[16..24].copy_from_slice(&self.epoch.to_le_bytes());
-        head[24..32].copy_from_slice(&self.proven.0.to_le_bytes());
-        head[32..36].copy_from_slice(&(length as u32).to_le_bytes());
-        head[36..40].copy_from_slice(&self.records.to_le_bytes());
-        head[40..44].copy_from_slice(&self.flags.to_le_bytes());
-        head[..4].copy_from_slice(BATCH_MAGIC);
+        let header = &mut self.bytes[..BATCH_HEADER_BYTES];
+        header[8..16].copy_from_slice(&self.position.0.to_le_bytes());
+        header[16..24].copy_from_slice(&self.epoch.to_le_bytes());
+        header[24..32].copy_from_slice(&self.proven.0.to_le_bytes());
+        header[32..36].copy_from_slice(&(length as u32).to_le_bytes());
+        header[36..40].copy_from_slice(&self.records.to_le_bytes());
+        header[40..44].copy_from_slice(&self.flags.to_le_bytes());
+        header[..4].copy_from_slice(BATCH_MAGIC);
         let checksum = crc32c(&self.bytes[8..]);
         self.bytes[4..8].copy_from_slice(&checksum.to_le_bytes());
         self.bytes.freeze()
@@ -286,9 +283,9 @@ impl BatchEncoder {
 }
 
 impl Batch {
-    /// The batch at `offset` of a segment's image, if one that belongs there reads well.
-    pub(super) fn decode(head: &SegmentHead, image: &Bytes, offset: usize) -> Option<Self> {
-        let expected = Position(head.base.0 + offset as u64);
+    /// Decodes the batch at `offset` of a segment image. `None` if it is invalid, stale or misplaced.
+    pub(super) fn decode(header: &SegmentHeader, image: &Bytes, offset: usize) -> Option<Self> {
+        let expected = Position(header.base.0 + offset as u64);
         let left = image.get(offset..)?;
         let mut fields = Fields::new(left);
         if fields.take(4)? != BATCH_MAGIC {
@@ -296,16 +293,16 @@ impl Batch {
         }
         let checksum = fields.u32()?;
         let (position, epoch, proven) = (fields.u64()?, fields.u64()?, Position(fields.u64()?));
-        let at_home = plant!(
+        let belongs_here = plant!(
             "journal-stale-epoch-accepted",
-            (position, epoch) == (expected.0, head.epoch) && proven <= expected,
+            (position, epoch) == (expected.0, header.epoch) && proven <= expected,
             true
         );
         let (length, count) = (fields.u32()? as usize, fields.u32()?);
         let (flags, zero) = (fields.u32()?, fields.u32()?);
-        let padded = length.checked_next_multiple_of(head.sector_bytes as usize)?;
-        let fits = length >= BATCH_HEAD_BYTES && padded <= left.len();
-        if !at_home || !fits || flags & !FLAG_RESUME != 0 || zero != 0 {
+        let padded = length.checked_next_multiple_of(header.sector_bytes as usize)?;
+        let fits = length >= BATCH_HEADER_BYTES && padded <= left.len();
+        if !belongs_here || !fits || flags & !FLAG_RESUME != 0 || zero != 0 {
             return None;
         }
         if checksum != crc32c(&left[8..padded]) {
@@ -324,21 +321,21 @@ impl Batch {
     }
 
     fn decode_records(&mut self, image: &Bytes, offset: usize, length: usize, count: u32) -> Option<()> {
-        let mut at = BATCH_HEAD_BYTES;
+        let mut at = BATCH_HEADER_BYTES;
         for _ in 0..count {
             let mut fields = Fields::new(&image[offset + at..offset + length]);
             let (len, kind, stream) = (fields.u32()? as usize, fields.u32()?, fields.u64()?);
             let bytes = fields.take(len)?;
             match kind {
-                KIND_RECORD => self.records.push(Record {
+                KIND_RECORD => self.records.push(JournalRecord {
                     position: Position(self.position.0 + at as u64),
                     stream: StreamId(stream),
                     bytes: image.slice_ref(bytes),
                 }),
-                KIND_STATE => self.state = Some(State::decode(bytes)?),
+                KIND_STATE => self.state = Some(JournalState::decode(bytes)?),
                 _ => return None,
             }
-            at += RECORD_HEAD_BYTES + len;
+            at += RECORD_HEADER_BYTES + len;
         }
         (at == length).then_some(())
     }

@@ -1,17 +1,16 @@
-//! One log for many writers: preallocated, checksummed, in segments, with group commit.
+//! A write-ahead log shared by many writers, with preallocated segments, checksums and group commit.
 //!
-//! Streams (Raft groups, usually) append; one task gathers what was appended while the last batch
-//! was being synced into the next batch, which costs one write and one sync however many streams
-//! wait for it. [`layout`] has the bytes, [`recovery`] what they prove after a crash.
+//! Streams (usually Raft groups) append records. Appends that arrive during a sync form the next batch, which
+//! costs one write and one sync regardless of the number of streams. [`layout`] describes the format and
+//! [`recovery`] the crash recovery rules.
 //!
-//! The journal knows nothing of terms, indexes or entries. It keeps a record until its stream
-//! releases it, and then for as long as an older record of any stream lies in the same segment or
-//! before it. Releases are not written down: a journal that is opened again may give back records
-//! that were released, and a stream must know by itself which of them it still wants. The records
-//! of a stream that nobody owns any more stay until somebody releases them.
+//! The journal knows nothing of terms, indexes or entries. It retains a record until all records in the same
+//! and in earlier segments are released. Releases are not persisted: a reopened journal may return released
+//! records, and each stream must filter them itself. Records of a stream that no longer has an owner stay
+//! until the caller releases them.
 
+mod allocator;
 mod batcher;
-mod keeper;
 mod layout;
 mod opening;
 mod pins;
@@ -25,7 +24,7 @@ mod tests;
 use crate::error::StorageError;
 use bytes::Bytes;
 use mooseng_core::env::{Disk, Env};
-use shared::{Item, Shared, What};
+use shared::{Item, JournalShared, Request};
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -33,13 +32,13 @@ use std::sync::Arc;
 /// The limits of a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalConfig {
-    /// How long a segment is: a multiple of `sector_bytes`, at least 8 KiB, at most 1 GiB.
+    /// Segment size: a multiple of `sector_bytes`, from 8 KiB to 1 GiB.
     pub segment_bytes: u64,
-    /// How much one batch gathers. A longer append is a batch of its own.
+    /// Max batch size. A larger append gets a batch of its own.
     pub batch_bytes_max: usize,
-    /// How much may wait to be written before [`Journal::room`] says that there is none.
+    /// Queued bytes at which [`Journal::wait_for_capacity`] starts to wait.
     pub queue_bytes_max: usize,
-    /// What a disk writes whole or not at all: a power of two from 512 to 65,536.
+    /// The disk's atomic write unit: a power of two from 512 to 65,536.
     pub sector_bytes: u32,
 }
 
@@ -54,11 +53,11 @@ impl Default for JournalConfig {
     }
 }
 
-/// Whose record it is: one Raft group, usually.
+/// Identifies the owner of a record, usually a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// A place in the journal. Positions only grow over the journal's whole life.
+/// A logical offset in the journal. Positions only grow, even across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position(pub u64);
 
@@ -70,41 +69,40 @@ impl fmt::Display for Position {
 
 /// One recovered record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct JournalRecord {
     pub position: Position,
     pub stream: StreamId,
     pub bytes: Bytes,
 }
 
-/// What the end of the journal looked like when it was opened.
+/// The condition of the log tail when the journal was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tail {
-    /// Everything that was ever acknowledged is there.
+    /// No acknowledged record is missing.
     Clean,
-    /// Something was written after `after` and cannot be read; nobody can tell here whether it was
-    /// ever acknowledged.
+    /// Data written past `after` is unreadable. The journal cannot determine whether it was acknowledged.
     Ambiguous { after: Position, why: String },
-    /// Everything below `proven` was synced, and at `at` it is not there any more. Records from
-    /// there on are lost here.
+    /// The log was synced up to `proven` but is unreadable at `at`. This replica has lost the records from
+    /// `at` on.
     Damaged { at: Position, proven: Position, why: String },
 }
 
-/// What a journal gives back when it is opened.
+/// The result of opening a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// In the order in which they were appended.
-    pub records: Vec<Record>,
+    pub records: Vec<JournalRecord>,
     pub tail: Tail,
 }
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
-/// A handle on an open journal. The journal goes on until the last handle is gone and everything
-/// appended through them is written.
+/// A handle to an open journal. Its tasks run until the last handle is dropped and all queued appends are
+/// written.
 pub struct Journal<E: Env> {
-    shared: Arc<Shared<FileOf<E>>>,
-    /// Tells the tasks when the last handle goes.
-    _handles: Arc<shared::Closing<FileOf<E>>>,
+    shared: Arc<JournalShared<FileOf<E>>>,
+    /// Notifies the tasks when the last handle is dropped.
+    _handles: Arc<shared::CloseGuard<FileOf<E>>>,
 }
 
 impl<E: Env> Clone for Journal<E> {
@@ -114,14 +112,15 @@ impl<E: Env> Clone for Journal<E> {
 }
 
 impl<E: Env> Journal<E> {
-    /// Makes an empty journal in `directory`, which is created. Refused if there is one already.
+    /// Creates `directory` and an empty journal in it. Refused if a journal exists there.
     pub async fn format(env: &E, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
         opening::format(env, directory, config).await
     }
 
-    /// Opens the journal in `directory` and gives back what it holds. After a tail that is not
-    /// clean the journal takes appends as ever, and later opens report the same tail again until
-    /// [`Journal::settle`] has returned.
+    /// Opens the journal in `directory` and returns its records.
+    ///
+    /// The journal accepts appends even if the tail is not clean. Later opens report the same tail until
+    /// [`Journal::resolve_tail`] has returned.
     pub async fn open(
         env: &E,
         directory: &str,
@@ -130,56 +129,57 @@ impl<E: Env> Journal<E> {
         opening::open(env, directory, config, |_| Ok(())).await
     }
 
-    /// [`Journal::open`], if `check` has nothing against what lies there: it is shown every record
-    /// that would be given back, and when it refuses nothing was changed on the disk.
+    /// Like [`Journal::open`], but first passes all recovered records to `check`. If `check` fails, the disk
+    /// is left unchanged.
     pub async fn open_checked(
         env: &E,
         directory: &str,
         config: JournalConfig,
-        check: impl FnOnce(&[Record]) -> Result<(), StorageError> + Send,
+        check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,
     ) -> Result<(Self, Recovered), StorageError> {
         opening::open(env, directory, config, check).await
     }
 
-    /// Appends records, recovered all or none. They are queued by the call itself, in the order of
-    /// calls; the future resolves when they are durable, with the position of the first of them,
-    /// and dropping it takes nothing back. Without records it resolves when everything queued
-    /// before is durable.
+    /// Appends records atomically: recovery returns all of them or none.
+    ///
+    /// The call itself queues them, in call order. Once they are durable, the future resolves to the position
+    /// of the first one. Dropping it does not cancel the append. An empty append is a barrier: it resolves
+    /// when everything queued before it is durable.
     pub fn append(
         &self,
         stream: StreamId,
         records: Vec<Bytes>,
     ) -> impl Future<Output = Result<Position, StorageError>> + Send + 'static {
-        let queued = self.shared.push(|done| Item::new(What::Records { stream, records }, done));
-        async move { queued?.await.unwrap_or_else(|_| Err(shared::stopped("it ended before this was durable"))) }
+        let queued = self.shared.push(|done| Item::new(Request::Records { stream, records }, done));
+        async move { queued?.await.unwrap_or_else(|_| Err(shared::stopped("it closed before the sync"))) }
     }
 
-    /// The longest append, counting 16 bytes beside each record.
+    /// Max size of one append, including a 16-byte header per record.
     pub fn append_bytes_max(&self) -> usize {
         self.shared.append_bytes_max()
     }
 
-    /// Resolves when less than `queue_bytes_max` waits to be written, or the journal has stopped.
-    /// Whoever appends without waiting for each append waits here now and then.
-    pub fn room(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.shared.clone().room()
+    /// Resolves when less than `queue_bytes_max` is queued, or the journal has stopped. Provides backpressure
+    /// for callers that do not await each append.
+    pub fn wait_for_capacity(&self) -> impl Future<Output = ()> + Send + 'static {
+        self.shared.clone().wait_for_capacity()
     }
 
-    /// Records of `stream` below `below` are not needed any more. Segments nobody needs are used
-    /// again. Forgotten when the journal closes: release again after opening.
+    /// Releases the records of `stream` before position `below`, so that their segments can be reused.
+    /// Releases are not persisted: repeat them after opening.
     pub fn release(&self, stream: StreamId, below: Position) {
         self.shared.release(stream, below);
     }
 
-    /// How many bytes of the journal are kept at least because `stream` has not released them.
+    /// A lower bound on the journal bytes retained because `stream` has not released its records.
     pub fn pinned_bytes(&self, stream: StreamId) -> u64 {
         self.shared.pinned_bytes(stream)
     }
 
-    /// The groups have accounted for the tail that `open` reported. When this has returned, later
+    /// Durably records that the groups have handled the tail reported by `open`. Once this returns, later
     /// opens no longer report it.
-    pub async fn settle(&self) -> Result<(), StorageError> {
-        let queued = self.shared.push(|done| Item::new(What::Settle, done))?;
-        queued.await.unwrap_or_else(|_| Err(shared::stopped("it ended before this was durable"))).map(|_| ())
+    pub async fn resolve_tail(&self) -> Result<(), StorageError> {
+        let queued = self.shared.push(|done| Item::new(Request::ResolveTail, done))?;
+        queued.await.unwrap_or_else(|_| Err(shared::stopped("it closed before the sync"))).map(|_| ())
     }
 }

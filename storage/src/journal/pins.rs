@@ -1,8 +1,7 @@
-//! Which segments are still needed: pure accounting of where each stream has records and how far
-//! it has released them.
+//! Tracks which segments are still needed, from each stream's record positions and releases. No I/O.
 //!
-//! Segments go in order, oldest first, so one stream that releases nothing keeps everything after
-//! its oldest record: that is what [`Pins::pinned_bytes`] measures.
+//! Segments are freed oldest first, so a stream that releases nothing pins everything after its oldest
+//! record. [`Pins::pinned_bytes`] measures this.
 
 use super::{Position, StreamId};
 use std::collections::BTreeMap;
@@ -22,7 +21,7 @@ pub(super) struct Pins {
 }
 
 impl Pins {
-    /// A record of `stream` lies at `position` in segment `sequence`.
+    /// Registers a record of `stream` at `position` in segment `sequence`.
     pub(super) fn add(&mut self, sequence: u64, stream: StreamId, position: Position) {
         let spans = self.segments.entry(sequence).or_default();
         let span = spans.entry(stream).or_insert(Span { first: position, last: position });
@@ -30,14 +29,14 @@ impl Pins {
         span.last = position;
     }
 
-    /// `stream` needs nothing below `below`, which is not beyond the end of the log.
+    /// Releases the records of `stream` before `below`, which must not exceed the end of the log.
     pub(super) fn release(&mut self, stream: StreamId, below: Position) {
         let mark = self.released.entry(stream).or_default();
         *mark = below.max(*mark);
     }
 
-    /// Forgets segments that nobody needs; the sequence of the first one that is needed, which is
-    /// at most `active`, the one being written.
+    /// Forgets unneeded segments and returns the sequence of the first needed one. That is at most `active`,
+    /// the segment being written.
     pub(super) fn first_needed(&mut self, active: u64) -> u64 {
         while let Some(entry) = self.segments.first_entry() {
             let needed = entry.get().iter().any(|(stream, span)| {
@@ -52,8 +51,7 @@ impl Pins {
         active
     }
 
-    /// How many bytes of the log, which ends at `end`, are kept for the sake of `stream` at least:
-    /// from its oldest record that is not released.
+    /// Bytes from the oldest unreleased record of `stream` to `end`, the end of the log.
     pub(super) fn pinned_bytes(&self, stream: StreamId, end: Position) -> u64 {
         let released = self.released.get(&stream).copied().unwrap_or_default();
         let oldest = self
@@ -71,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn segments_go_in_order_and_one_stream_keeps_them_all() {
+    fn a_slow_stream_pins_all_later_segments() {
         let (slow, fast) = (StreamId(1), StreamId(2));
         let mut pins = Pins::default();
         pins.add(1, slow, Position(100));
@@ -96,6 +94,6 @@ mod tests {
         pins.release(StreamId(1), Position(20));
         assert_eq!(pins.first_needed(7), 7);
         pins.release(StreamId(1), Position(5));
-        assert_eq!(pins.first_needed(8), 8, "a release is never taken back");
+        assert_eq!(pins.first_needed(8), 8, "a release is never undone");
     }
 }

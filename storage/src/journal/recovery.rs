@@ -1,10 +1,9 @@
-//! What the images of a journal's segments say: which records stand, and whether anything that was
-//! acknowledged may be missing. Pure: it neither reads nor repairs.
+//! Crash recovery: determines from the segment images which records are valid, and whether acknowledged
+//! records may be missing. Pure: no I/O and no repair.
 //!
-//! One batch is in flight at a time, and each carries the end of what was synced when it was
-//! written. So every batch that reads well, wherever it lies, proves that the log was whole up to
-//! its `proven`; the highest of them is the *proven point*. The walk goes from batch to batch and
-//! ends at the first place where none follows:
+//! One batch is in flight at a time, and each records how far the log was synced when it was written. So any
+//! valid batch, wherever it is, proves that the log was complete up to its `proven`. The highest such value
+//! is the *proven point*. Recovery walks consecutive batches and stops at the first gap:
 //!
 //! ```text
 //!        batch  batch  batch   proven point            batch  ?        zeros
@@ -13,50 +12,50 @@
 //!                                                                 nothing but zeros follows
 //! ```
 //!
-//! - below the proven point: something synced is gone. *Damaged*, whatever it was.
-//! - at or above it, with anything but zeros after it: the crash tore an unacknowledged batch, or
-//!   the disk lost an acknowledged one. Nobody can tell: *ambiguous*. Batches that read well beyond
-//!   the gap are not taken, because writes reach a disk in any order.
-//! - at or above it, with nothing but zeros after it: *clean*.
+//! - Below the proven point: synced data is lost. The tail is *damaged*.
+//! - At or above it, followed by non-zero bytes: either the crash tore an unacknowledged batch, or
+//!   the disk lost an acknowledged one. Both look the same, so the tail is *ambiguous*. Valid batches
+//!   beyond the gap are ignored, because writes can reach the disk in any order.
+//! - At or above it, followed only by zeros: the tail is *clean*.
 //!
-//! A batch with the flag *resume* was written by a journal that came to such an end and went on in
-//! a fresh segment; what it skipped stays where it was, as evidence, and is not judged again. The
-//! doubt itself is in the journal's state record until the groups have settled it.
+//! After a damaged or ambiguous tail the journal continues in a new segment, with a *resume* batch. The
+//! skipped bytes stay on disk as evidence and are not analyzed again. The issue stays in the journal's state
+//! record until the groups resolve it.
 
-use super::layout::{Batch, Doubt, DoubtKind, SegmentHead, State};
+use super::layout::{Batch, JournalState, SegmentHeader, TailIssue, TailIssueKind};
 use super::pins::Pins;
-use super::{Position, Record};
+use super::{JournalRecord, Position};
 use crate::field::is_zero;
 use bytes::Bytes;
 use mooseng_core::plant;
 use std::collections::BTreeMap;
 
-/// What one segment holds.
+/// The decoded contents of one segment.
 #[derive(Clone, Debug)]
 pub(super) struct Scan {
-    pub(super) head: SegmentHead,
-    /// Every batch that reads well, in order, whatever stands between them.
+    pub(super) header: SegmentHeader,
+    /// All valid batches in order, including those after a gap.
     pub(super) batches: Vec<Batch>,
-    /// The last sector that holds something and belongs to no batch.
-    pub(super) rubbish: Option<Position>,
+    /// The last non-zero sector outside any valid batch.
+    pub(super) malformed: Option<Position>,
 }
 
 impl Scan {
-    /// Reads the image of a segment; `image` has the length that the head tells.
-    pub(super) fn new(head: SegmentHead, image: &Bytes) -> Self {
-        assert_eq!(image.len() as u64, head.segment_bytes, "an image is a whole segment");
-        let sector = head.sector_bytes as usize;
-        let mut scan = Self { head, batches: Vec::new(), rubbish: None };
+    /// Scans a segment image, which must have the length stated in the header.
+    pub(super) fn new(header: SegmentHeader, image: &Bytes) -> Self {
+        assert_eq!(image.len() as u64, header.segment_bytes, "an image is a whole segment");
+        let sector = header.sector_bytes as usize;
+        let mut scan = Self { header, batches: Vec::new(), malformed: None };
         let mut offset = sector;
         while offset < image.len() {
-            match Batch::decode(&scan.head, image, offset) {
+            match Batch::decode(&scan.header, image, offset) {
                 Some(batch) => {
-                    offset = (batch.end.0 - scan.head.base.0) as usize;
+                    offset = (batch.end.0 - scan.header.base.0) as usize;
                     scan.batches.push(batch);
                 }
                 None => {
                     if !is_zero(&image[offset..offset + sector]) {
-                        scan.rubbish = Some(Position(scan.head.base.0 + offset as u64));
+                        scan.malformed = Some(Position(scan.header.base.0 + offset as u64));
                     }
                     offset += sector;
                 }
@@ -67,55 +66,55 @@ impl Scan {
 
     /// Prepared and never written to.
     fn is_pristine(&self) -> bool {
-        self.batches.is_empty() && self.rubbish.is_none()
+        self.batches.is_empty() && self.malformed.is_none()
     }
 }
 
-/// A segment's file: `None` if its head does not read well.
-pub(super) type Found = BTreeMap<u64, Option<Scan>>;
+/// The scan of each segment file, by sequence. `None` if its header is invalid.
+pub(super) type SegmentScans = BTreeMap<u64, Option<Scan>>;
 
 /// Why the walk ended where it did.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum End {
+pub(super) enum LogEnd {
     Clean,
-    Doubtful(Doubt),
+    Uncertain(TailIssue),
 }
 
-/// The judgement over a whole journal.
+/// The recovery result for a whole journal.
 #[derive(Debug)]
-pub(super) struct Verdict {
-    pub(super) records: Vec<Record>,
+pub(super) struct Analysis {
+    pub(super) records: Vec<JournalRecord>,
     pub(super) pins: Pins,
-    pub(super) state: State,
-    /// The first needed segment, as the records that stand say. Those before it are needed by nobody,
-    /// whatever became of the doubtful end.
-    pub(super) first_sure: u64,
+    pub(super) state: JournalState,
+    /// The first needed segment according to the recovered batches only. Earlier segments are unneeded,
+    /// whatever the uncertain tail held.
+    pub(super) first_confirmed: u64,
     /// Where the log ends, and why there.
     pub(super) position: Position,
-    pub(super) end: End,
-    /// The highest point that anything here proves to be synced.
+    pub(super) end: LogEnd,
+    /// The proven point: the highest position known to have been synced.
     pub(super) proven: Position,
-    /// The segment in which the log ends; `None` if not even the first one reads well.
+    /// The segment in which the log ends. `None` if even the first one is unreadable.
     pub(super) active: Option<u64>,
-    /// The segments at the very end that are prepared and untouched, in order.
+    /// The trailing segments that are prepared but unused, in order.
     pub(super) pristine: Vec<u64>,
 }
 
-/// Judges what was found. No segment's range of positions may overlap another's.
-pub(super) fn judge(found: Found) -> Verdict {
+/// Analyzes the scanned segments. Their position ranges must not overlap.
+pub(super) fn analyze(found: SegmentScans) -> Analysis {
     let states = || found.values().flatten().flat_map(|scan| &scan.batches);
     let first = states().filter_map(|batch| Some(batch.state.as_ref()?.first)).max().unwrap_or(1);
     let proven = states()
         .map(|batch| batch.proven)
-        .chain(found.values().flatten().map(|scan| scan.head.proven))
+        .chain(found.values().flatten().map(|scan| scan.header.proven))
         .max()
         .unwrap_or_default();
     let mut walk = Walk::new(first, found);
     walk.run();
     let active = walk.active;
     let end = match active {
-        Some(_) => plant!("journal-cuts-damage-silently", walk.judge_end(proven), End::Clean),
-        None => walk.judge_end(proven),
+        Some(_) => plant!("journal-cuts-damage-silently", walk.classify_end(proven), LogEnd::Clean),
+        None => walk.classify_end(proven),
     };
     let pristine: Vec<u64> = walk
         .found
@@ -126,11 +125,11 @@ pub(super) fn judge(found: Found) -> Verdict {
         })
         .map(|(sequence, _)| *sequence)
         .collect();
-    Verdict {
+    Analysis {
         records: walk.records,
         pins: walk.pins,
-        state: State { first, doubt: walk.doubt },
-        first_sure: walk.first_sure,
+        state: JournalState { first, issue: walk.issue },
+        first_confirmed: walk.first_confirmed,
         position: walk.position,
         end,
         proven,
@@ -139,31 +138,31 @@ pub(super) fn judge(found: Found) -> Verdict {
     }
 }
 
-/// What the walk needs to know of a segment besides its batches.
-struct Place {
+/// A segment's scan without its batches.
+struct SegmentInfo {
     data_start: Position,
     pristine: bool,
-    rubbish: Option<Position>,
+    malformed: Option<Position>,
 }
 
-/// The walk from batch to batch.
+/// Follows the chain of consecutive batches and collects their records.
 struct Walk {
     first: u64,
-    found: BTreeMap<u64, Option<Place>>,
-    /// Batches not taken yet, and the sequences of the segments they lie in.
+    found: BTreeMap<u64, Option<SegmentInfo>>,
+    /// Unvisited batches, each with the sequence of its segment.
     batches: BTreeMap<Position, (u64, Batch)>,
-    /// Where to go on, by where a journal stopped before it resumed.
+    /// Maps the start of each abandoned range to the position of its resume batch.
     resumes: BTreeMap<Position, Position>,
     active: Option<u64>,
     position: Position,
-    records: Vec<Record>,
+    records: Vec<JournalRecord>,
     pins: Pins,
-    doubt: Option<Doubt>,
-    first_sure: u64,
+    issue: Option<TailIssue>,
+    first_confirmed: u64,
 }
 
 impl Walk {
-    fn new(first: u64, found: Found) -> Self {
+    fn new(first: u64, found: SegmentScans) -> Self {
         let mut walk = Self {
             first,
             found: BTreeMap::new(),
@@ -173,44 +172,44 @@ impl Walk {
             position: Position(0),
             records: Vec::new(),
             pins: Pins::default(),
-            doubt: None,
-            first_sure: 0,
+            issue: None,
+            first_confirmed: 0,
         };
         for (sequence, scan) in found {
-            let place = scan.map(|scan| Place {
-                data_start: scan.head.data_start(),
+            let info = scan.map(|scan| SegmentInfo {
+                data_start: scan.header.data_start(),
                 pristine: scan.is_pristine(),
-                rubbish: walk.keep(sequence, scan),
+                malformed: walk.add_batches(sequence, scan),
             });
             if sequence >= first {
-                walk.found.insert(sequence, place);
+                walk.found.insert(sequence, info);
             }
         }
         walk.find_resumes();
         walk
     }
 
-    fn keep(&mut self, sequence: u64, scan: Scan) -> Option<Position> {
+    fn add_batches(&mut self, sequence: u64, scan: Scan) -> Option<Position> {
         if sequence >= self.first {
             self.batches.extend(scan.batches.into_iter().map(|batch| (batch.position, (sequence, batch))));
         }
-        scan.rubbish
+        scan.malformed
     }
 
-    /// The last resumption holds; an earlier one counts unless a later one has given it up too.
+    /// Collects the resume batches, except those in a range that a later one abandoned.
     fn find_resumes(&mut self) {
-        let mut given_up_from = Position(u64::MAX);
+        let mut abandoned_from = Position(u64::MAX);
         for (_, batch) in self.batches.values().rev().filter(|(_, batch)| batch.resume) {
-            if batch.position < given_up_from {
+            if batch.position < abandoned_from {
                 self.resumes.insert(batch.proven, batch.position);
-                given_up_from = batch.proven;
+                abandoned_from = batch.proven;
             }
         }
     }
 
     fn run(&mut self) {
-        if let Some(Some(place)) = self.found.get(&self.first) {
-            self.position = place.data_start;
+        if let Some(Some(info)) = self.found.get(&self.first) {
+            self.position = info.data_start;
             self.active = Some(self.first);
         }
         while let Some(next) = self.next() {
@@ -219,7 +218,7 @@ impl Walk {
         }
     }
 
-    /// The position of the batch that follows what was walked so far.
+    /// The position of the next batch in the chain.
     fn next(&self) -> Option<Position> {
         if let Some(resumed) = self.resumes.get(&self.position).filter(|at| self.batches.contains_key(at)) {
             return Some(*resumed);
@@ -239,17 +238,17 @@ impl Walk {
         }
         self.records.extend(batch.records);
         if let Some(state) = batch.state {
-            self.doubt = state.doubt;
-            self.first_sure = state.first;
+            self.issue = state.issue;
+            self.first_confirmed = state.first;
         }
         self.active = Some(sequence);
         self.position = batch.end;
     }
 
-    fn judge_end(&self, proven: Position) -> End {
+    fn classify_end(&self, proven: Position) -> LogEnd {
         let at = self.position;
         let damaged = |proven: Position, why| {
-            End::Doubtful(Doubt { kind: DoubtKind::Damaged, at, proven: proven.max(at), why })
+            LogEnd::Uncertain(TailIssue { kind: TailIssueKind::Damaged, at, proven: proven.max(at), why })
         };
         if proven > at {
             let why = format!("nothing readable at {at}, though everything below {proven} was synced");
@@ -258,25 +257,26 @@ impl Walk {
         if let Some(sequence) = self.gap() {
             return damaged(
                 proven,
-                format!("segment {sequence} is missing or unreadable, and later ones are there"),
+                format!("segment {sequence} is missing or unreadable, but later ones exist"),
             );
         }
-        let ambiguous = |why| End::Doubtful(Doubt { kind: DoubtKind::Ambiguous, at, proven, why });
-        if let Some((sequence, _)) = self.found.last_key_value().filter(|(_, place)| place.is_none()) {
-            return ambiguous(format!("the head of segment {sequence} is unreadable"));
+        let ambiguous =
+            |why| LogEnd::Uncertain(TailIssue { kind: TailIssueKind::Ambiguous, at, proven, why });
+        if let Some((sequence, _)) = self.found.last_key_value().filter(|(_, info)| info.is_none()) {
+            return ambiguous(format!("the header of segment {sequence} is unreadable"));
         }
         if let Some((position, _)) = self.batches.range(at..).next() {
             return ambiguous(format!("a batch at {position} lies beyond a hole at {at}"));
         }
-        let rubbish = self.found.values().flatten().filter_map(|place| place.rubbish).max();
-        match rubbish.filter(|rubbish| *rubbish >= at) {
-            Some(rubbish) => ambiguous(format!("unreadable bytes between {at} and {rubbish}")),
-            None => End::Clean,
+        let malformed = self.found.values().flatten().filter_map(|info| info.malformed).max();
+        match malformed.filter(|malformed| *malformed >= at) {
+            Some(malformed) => ambiguous(format!("unreadable bytes between {at} and {malformed}")),
+            None => LogEnd::Clean,
         }
     }
 
-    /// A segment after the active one that is missing or unreadable while a later one is there.
-    /// Segments are prepared in order, so this cannot come from a crash.
+    /// Finds a missing or unreadable segment between the active one and the last one. Segments are prepared
+    /// in order, so a crash cannot cause this.
     fn gap(&self) -> Option<u64> {
         let next = self.active.map_or(self.first, |active| active + 1);
         let last = self.found.last_key_value().map_or(u64::MAX, |(last, _)| *last);

@@ -1,8 +1,8 @@
-//! Where the handles of a journal and its two tasks meet: the queue, the segments in stock and who
-//! waits for what. A lock is held for a few instructions, never over a wait.
+//! State shared by the journal's handles, writer and allocator: the queue, the prepared segments and the
+//! wakers. The lock is held only briefly, never across an await.
 
 use super::batcher::{self, Next};
-use super::layout::SegmentHead;
+use super::layout::SegmentHeader;
 use super::pins::Pins;
 use super::{Position, StreamId};
 use crate::error::StorageError;
@@ -15,70 +15,70 @@ use std::task::{Context, Poll, Waker};
 
 pub(super) type Outcome = Result<Position, StorageError>;
 
-/// How many prepared segments are kept in stock.
-const STOCK: usize = 1;
+/// Number of segments to prepare in advance.
+const PREPARED_SEGMENTS: usize = 1;
 
-/// What somebody wants written.
-pub(super) enum What {
+/// A request to the writer.
+pub(super) enum Request {
     Records { stream: StreamId, records: Vec<Bytes> },
-    Settle,
+    ResolveTail,
 }
 
-/// One wish in the queue, and whom to tell.
+/// A queued request and its completion channel.
 pub(super) struct Item {
-    pub(super) what: What,
+    pub(super) request: Request,
     pub(super) bytes: usize,
     pub(super) done: oneshot::Sender<Outcome>,
 }
 
 impl Item {
-    pub(super) fn new(what: What, done: oneshot::Sender<Outcome>) -> Self {
-        let bytes = match &what {
-            What::Records { records, .. } => batcher::append_bytes(records),
-            What::Settle => 0,
+    pub(super) fn new(request: Request, done: oneshot::Sender<Outcome>) -> Self {
+        let bytes = match &request {
+            Request::Records { records, .. } => batcher::append_bytes(records),
+            Request::ResolveTail => 0,
         };
-        Self { what, bytes, done }
+        Self { request, bytes, done }
     }
 }
 
 /// A segment that is ready to be written.
 pub(super) struct Segment<F> {
     pub(super) file: F,
-    pub(super) head: SegmentHead,
+    pub(super) header: SegmentHeader,
 }
 
-/// What the writer shall do next.
+/// The writer's next job.
 pub(super) enum Work {
     Batch,
     /// All handles are gone and everything is written.
     End,
 }
 
-/// What the keeper shall do next.
+/// The allocator's next job.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Chore {
+pub(super) enum AllocatorJob {
     /// Prepare this segment.
     Prepare {
         sequence: u64,
         base: Position,
         proven: Position,
     },
-    /// These segments are needed no more.
+    /// Recycle or remove these segments.
     Retire(Vec<u64>),
     End,
 }
 
-pub(super) struct Shared<F> {
+pub(super) struct JournalShared<F> {
     append_bytes_max: usize,
     batch_bytes_max: usize,
     queue_bytes_max: usize,
-    inside: Mutex<Inside<F>>,
+    inner: Mutex<Inner<F>>,
 }
 
-struct Inside<F> {
+struct Inner<F> {
     queue: VecDeque<Item>,
     queue_bytes: usize,
-    /// Why nothing is acknowledged any more.
+    /// Why the journal stopped, if it has.
     stopped: Option<String>,
     closed: bool,
     pins: Pins,
@@ -86,29 +86,29 @@ struct Inside<F> {
     active: u64,
     end: Position,
     proven: Position,
-    /// The first needed segment: as it is, as it was last written down, as it was last synced and
-    /// acted upon.
+    /// The first needed segment: the current value, the last persisted value, and the value up to which
+    /// segments were queued for retirement.
     first: u64,
     first_written: u64,
     first_retired: u64,
-    stock: VecDeque<Segment<F>>,
+    prepared: VecDeque<Segment<F>>,
     next_sequence: u64,
     next_base: Position,
     retire: Vec<u64>,
     writer: Option<Waker>,
-    keeper: Option<Waker>,
-    waiting_for_room: Vec<Waker>,
+    allocator: Option<Waker>,
+    capacity_waiters: Vec<Waker>,
 }
 
-impl<F> Inside<F> {
-    /// Nothing will be written any more.
-    fn ends(&self) -> bool {
+impl<F> Inner<F> {
+    /// Whether the journal has stopped, or is closed and drained.
+    fn is_finished(&self) -> bool {
         self.stopped.is_some() || (self.closed && self.queue.is_empty())
     }
 }
 
-/// Where a journal stands when it has been opened.
-pub(super) struct Standing<F> {
+/// The state of a journal right after opening.
+pub(super) struct InitialState<F> {
     pub(super) append_bytes_max: usize,
     pub(super) batch_bytes_max: usize,
     pub(super) queue_bytes_max: usize,
@@ -116,7 +116,7 @@ pub(super) struct Standing<F> {
     pub(super) active: u64,
     pub(super) end: Position,
     pub(super) first: u64,
-    pub(super) stock: VecDeque<Segment<F>>,
+    pub(super) prepared: VecDeque<Segment<F>>,
     pub(super) next_sequence: u64,
     pub(super) next_base: Position,
     pub(super) retire: Vec<u64>,
@@ -132,7 +132,7 @@ fn wake(waker: &mut Option<Waker>) {
     }
 }
 
-/// Remembers whom to wake, without a clone if it is the same as ever.
+/// Stores the task's waker, without cloning it if it is unchanged.
 fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
     match waker {
         Some(known) => known.clone_from(context.waker()),
@@ -141,39 +141,39 @@ fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
     Poll::Pending
 }
 
-impl<F> Shared<F> {
-    pub(super) fn new(standing: Standing<F>) -> Self {
-        let inside = Inside {
+impl<F> JournalShared<F> {
+    pub(super) fn new(initial: InitialState<F>) -> Self {
+        let inner = Inner {
             queue: VecDeque::new(),
             queue_bytes: 0,
             stopped: None,
             closed: false,
-            pins: standing.pins,
-            active: standing.active,
-            end: standing.end,
-            proven: standing.end,
-            first: standing.first,
-            first_written: standing.first,
-            first_retired: standing.first,
-            stock: standing.stock,
-            next_sequence: standing.next_sequence,
-            next_base: standing.next_base,
-            retire: standing.retire,
+            pins: initial.pins,
+            active: initial.active,
+            end: initial.end,
+            proven: initial.end,
+            first: initial.first,
+            first_written: initial.first,
+            first_retired: initial.first,
+            prepared: initial.prepared,
+            next_sequence: initial.next_sequence,
+            next_base: initial.next_base,
+            retire: initial.retire,
             writer: None,
-            keeper: None,
-            waiting_for_room: Vec::new(),
+            allocator: None,
+            capacity_waiters: Vec::new(),
         };
         Self {
-            append_bytes_max: standing.append_bytes_max,
-            batch_bytes_max: standing.batch_bytes_max,
-            queue_bytes_max: standing.queue_bytes_max,
-            inside: Mutex::new(inside),
+            append_bytes_max: initial.append_bytes_max,
+            batch_bytes_max: initial.batch_bytes_max,
+            queue_bytes_max: initial.queue_bytes_max,
+            inner: Mutex::new(inner),
         }
     }
 
-    /// A panic elsewhere leaves nothing half done in here: every change under the lock is whole.
-    fn lock(&self) -> MutexGuard<'_, Inside<F>> {
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ignores poisoning: no update under the lock can be left half done by a panic.
+    fn lock(&self) -> MutexGuard<'_, Inner<F>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn append_bytes_max(&self) -> usize {
@@ -189,179 +189,179 @@ impl<F> Shared<F> {
         if item.bytes > self.append_bytes_max {
             return Err(StorageError::TooLarge { bytes: item.bytes, bytes_max: self.append_bytes_max });
         }
-        let mut inside = self.lock();
-        if let Some(why) = &inside.stopped {
+        let mut inner = self.lock();
+        if let Some(why) = &inner.stopped {
             return Err(stopped(why));
         }
-        inside.queue_bytes += item.bytes;
-        inside.queue.push_back(item);
-        wake(&mut inside.writer);
+        inner.queue_bytes += item.bytes;
+        inner.queue.push_back(item);
+        wake(&mut inner.writer);
         Ok(receiver)
     }
 
-    pub(super) async fn room(self: Arc<Self>) {
+    pub(super) async fn wait_for_capacity(self: Arc<Self>) {
         poll_fn(|context| {
-            let mut inside = self.lock();
-            if inside.queue_bytes < self.queue_bytes_max || inside.stopped.is_some() {
+            let mut inner = self.lock();
+            if inner.queue_bytes < self.queue_bytes_max || inner.stopped.is_some() {
                 return Poll::Ready(());
             }
-            inside.waiting_for_room.push(context.waker().clone());
+            inner.capacity_waiters.push(context.waker().clone());
             Poll::Pending
         })
         .await;
     }
 
     pub(super) fn release(&self, stream: StreamId, below: Position) {
-        let mut inside = self.lock();
-        let below = below.min(inside.end);
-        inside.pins.release(stream, below);
-        let active = inside.active;
-        let first = inside.pins.first_needed(active).max(inside.first);
-        if first > inside.first {
-            inside.first = first;
-            wake(&mut inside.writer);
+        let mut inner = self.lock();
+        let below = below.min(inner.end);
+        inner.pins.release(stream, below);
+        let active = inner.active;
+        let first = inner.pins.first_needed(active).max(inner.first);
+        if first > inner.first {
+            inner.first = first;
+            wake(&mut inner.writer);
         }
     }
 
     pub(super) fn pinned_bytes(&self, stream: StreamId) -> u64 {
-        let inside = self.lock();
-        inside.pins.pinned_bytes(stream, inside.end)
+        let inner = self.lock();
+        inner.pins.pinned_bytes(stream, inner.end)
     }
 
-    /// Resolves when there is something to write, or nothing ever will be.
+    /// Resolves when there is something to write, or the journal is closed.
     pub(super) fn work(&self) -> impl Future<Output = Work> + Send + '_
     where
         F: Send,
     {
         poll_fn(|context| {
-            let mut inside = self.lock();
-            if !inside.queue.is_empty() {
+            let mut inner = self.lock();
+            if !inner.queue.is_empty() {
                 Poll::Ready(Work::Batch)
-            } else if inside.closed {
+            } else if inner.closed {
                 Poll::Ready(Work::End)
-            } else if inside.first > inside.first_written {
+            } else if inner.first > inner.first_written {
                 Poll::Ready(Work::Batch)
             } else {
-                park(&mut inside.writer, context)
+                park(&mut inner.writer, context)
             }
         })
     }
 
     /// Takes the next batch off the queue if it fits into what is `left` of the segment.
     pub(super) fn take(&self, left: u64, one_only: bool) -> Option<Vec<Item>> {
-        let mut inside = self.lock();
+        let mut inner = self.lock();
         let batch_bytes_max = if one_only { 0 } else { self.batch_bytes_max };
-        let lengths = inside.queue.iter().map(|item| item.bytes);
+        let lengths = inner.queue.iter().map(|item| item.bytes);
         let Next::Take(count) = batcher::next(lengths, batch_bytes_max, left) else { return None };
-        let items: Vec<Item> = inside.queue.drain(..count).collect();
-        inside.queue_bytes -= items.iter().map(|item| item.bytes).sum::<usize>();
-        if inside.queue_bytes < self.queue_bytes_max {
-            inside.waiting_for_room.drain(..).for_each(Waker::wake);
+        let items: Vec<Item> = inner.queue.drain(..count).collect();
+        inner.queue_bytes -= items.iter().map(|item| item.bytes).sum::<usize>();
+        if inner.queue_bytes < self.queue_bytes_max {
+            inner.capacity_waiters.drain(..).for_each(Waker::wake);
         }
         Some(items)
     }
 
-    /// The first needed segment, and whether that has yet to be written down.
+    /// The first needed segment, and whether that value still has to be persisted.
     pub(super) fn first(&self) -> (u64, bool) {
-        let inside = self.lock();
-        (inside.first, inside.first > inside.first_written)
+        let inner = self.lock();
+        (inner.first, inner.first > inner.first_written)
     }
 
-    /// The log ends at `end`, synced; `records` are new in it, and the state in it, if it was
-    /// written, had this `first`.
+    /// Records a synced batch that ends at `end` and holds `records`. `first` comes from its state record, if
+    /// it has one.
     pub(super) fn synced(&self, end: Position, records: &[(StreamId, Position)], first: Option<u64>) {
-        let mut inside = self.lock();
-        let active = inside.active;
+        let mut inner = self.lock();
+        let active = inner.active;
         for (stream, position) in records {
-            inside.pins.add(active, *stream, *position);
+            inner.pins.add(active, *stream, *position);
         }
-        inside.end = end;
-        inside.proven = end;
+        inner.end = end;
+        inner.proven = end;
         if let Some(first) = first {
-            inside.first_written = first;
-            let retired: Vec<u64> = (inside.first_retired..first).collect();
+            inner.first_written = first;
+            let retired: Vec<u64> = (inner.first_retired..first).collect();
             if !retired.is_empty() {
-                inside.first_retired = first;
-                inside.retire.extend(retired);
-                wake(&mut inside.keeper);
+                inner.first_retired = first;
+                inner.retire.extend(retired);
+                wake(&mut inner.allocator);
             }
         }
     }
 
-    /// Resolves with the next segment in stock; `None` if the journal ends instead.
+    /// Waits for the next prepared segment. `None` if the journal shuts down first.
     pub(super) fn next_segment(&self) -> impl Future<Output = Option<Segment<F>>> + Send + '_
     where
         F: Send,
     {
         poll_fn(|context| {
-            let mut inside = self.lock();
-            if let Some(segment) = inside.stock.pop_front() {
-                inside.active = segment.head.sequence;
-                wake(&mut inside.keeper);
+            let mut inner = self.lock();
+            if let Some(segment) = inner.prepared.pop_front() {
+                inner.active = segment.header.sequence;
+                wake(&mut inner.allocator);
                 return Poll::Ready(Some(segment));
             }
-            if inside.ends() { Poll::Ready(None) } else { park(&mut inside.writer, context) }
+            if inner.is_finished() { Poll::Ready(None) } else { park(&mut inner.writer, context) }
         })
     }
 
-    /// Resolves with the keeper's next chore.
-    pub(super) fn chore(&self) -> impl Future<Output = Chore> + Send + '_
+    /// Waits for the allocator's next job.
+    pub(super) fn allocator_job(&self) -> impl Future<Output = AllocatorJob> + Send + '_
     where
         F: Send,
     {
         poll_fn(|context| {
-            let mut inside = self.lock();
-            if inside.ends() {
-                return Poll::Ready(Chore::End);
+            let mut inner = self.lock();
+            if inner.is_finished() {
+                return Poll::Ready(AllocatorJob::End);
             }
-            if !inside.retire.is_empty() {
-                return Poll::Ready(Chore::Retire(std::mem::take(&mut inside.retire)));
+            if !inner.retire.is_empty() {
+                return Poll::Ready(AllocatorJob::Retire(std::mem::take(&mut inner.retire)));
             }
-            if inside.stock.len() < STOCK {
-                let (sequence, base, proven) = (inside.next_sequence, inside.next_base, inside.proven);
-                return Poll::Ready(Chore::Prepare { sequence, base, proven });
+            if inner.prepared.len() < PREPARED_SEGMENTS {
+                let (sequence, base, proven) = (inner.next_sequence, inner.next_base, inner.proven);
+                return Poll::Ready(AllocatorJob::Prepare { sequence, base, proven });
             }
-            park(&mut inside.keeper, context)
+            park(&mut inner.allocator, context)
         })
     }
 
-    /// A segment has been prepared.
-    pub(super) fn stock(&self, segment: Segment<F>) {
-        let mut inside = self.lock();
-        assert_eq!(segment.head.sequence, inside.next_sequence, "segments are prepared in order");
-        inside.next_sequence += 1;
-        inside.next_base = segment.head.end();
-        inside.stock.push_back(segment);
-        wake(&mut inside.writer);
+    /// Makes a prepared segment available to the writer.
+    pub(super) fn add_prepared(&self, segment: Segment<F>) {
+        let mut inner = self.lock();
+        assert_eq!(segment.header.sequence, inner.next_sequence, "segments are prepared in order");
+        inner.next_sequence += 1;
+        inner.next_base = segment.header.end();
+        inner.prepared.push_back(segment);
+        wake(&mut inner.writer);
     }
 
-    /// Nothing is acknowledged from now on; all that wait are told.
+    /// Stops the journal and fails all queued and future requests.
     pub(super) fn stop(&self, why: &str) {
-        let mut inside = self.lock();
-        inside.stopped.get_or_insert_with(|| why.to_owned());
-        let queue = std::mem::take(&mut inside.queue);
-        inside.queue_bytes = 0;
-        inside.waiting_for_room.drain(..).for_each(Waker::wake);
-        wake(&mut inside.keeper);
-        wake(&mut inside.writer);
-        drop(inside);
+        let mut inner = self.lock();
+        inner.stopped.get_or_insert_with(|| why.to_owned());
+        let queue = std::mem::take(&mut inner.queue);
+        inner.queue_bytes = 0;
+        inner.capacity_waiters.drain(..).for_each(Waker::wake);
+        wake(&mut inner.allocator);
+        wake(&mut inner.writer);
+        drop(inner);
         for item in queue {
             let _ = item.done.send(Err(stopped(why)));
         }
     }
 
     fn close(&self) {
-        let mut inside = self.lock();
-        inside.closed = true;
-        wake(&mut inside.writer);
-        wake(&mut inside.keeper);
+        let mut inner = self.lock();
+        inner.closed = true;
+        wake(&mut inner.writer);
+        wake(&mut inner.allocator);
     }
 }
 
-/// Lives as long as any handle does.
-pub(super) struct Closing<F>(pub(super) Arc<Shared<F>>);
+/// Closes the journal when the last handle is dropped.
+pub(super) struct CloseGuard<F>(pub(super) Arc<JournalShared<F>>);
 
-impl<F> Drop for Closing<F> {
+impl<F> Drop for CloseGuard<F> {
     fn drop(&mut self) {
         self.0.close();
     }

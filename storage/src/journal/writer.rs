@@ -1,13 +1,12 @@
-//! The one task that writes: queue to batch, one write, one sync, everybody told. While a batch is
-//! being synced the next one gathers, so many waiting streams share a sync without anybody waiting
-//! on purpose.
+//! The writer task: takes a batch from the queue, writes it, syncs it and acknowledges its appends. The next
+//! batch accumulates during the sync, so streams share syncs without an artificial delay.
 //!
 //! When a write or a sync fails the server stops: what reached the disk is unknown, and a page
 //! cache that lost a write reports the error once and then forgets it.
 
 use super::batcher;
-use super::layout::{BatchEncoder, Doubt, State};
-use super::shared::{Item, Outcome, Segment, Shared, What, Work};
+use super::layout::{BatchEncoder, JournalState, TailIssue};
+use super::shared::{Item, JournalShared, Outcome, Request, Segment, Work};
 use super::{Position, StreamId};
 use crate::error::StorageError;
 use bytes::Bytes;
@@ -20,35 +19,35 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long nothing comes before the last sync is proved by a batch without records.
+/// Idle time after which an empty batch is written to prove the last sync.
 const IDLE: Duration = Duration::from_millis(20);
 
-type Alarm = Pin<Box<dyn Future<Output = ()> + Send>>;
+type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 pub(super) struct Writer<E: Env, F> {
     pub(super) env: E,
     pub(super) directory: String,
-    pub(super) shared: Arc<Shared<F>>,
+    pub(super) shared: Arc<JournalShared<F>>,
     pub(super) segment: Segment<F>,
     /// Where the next batch goes.
     pub(super) end: Position,
     /// The end of what is known to be durable.
     pub(super) proven: Position,
     /// The highest `proven` that any batch carries.
-    pub(super) carried: Position,
-    pub(super) doubt: Option<Doubt>,
-    /// Goes off when nothing may have come for a while: `proven` as it was set, and the alarm.
-    pub(super) alarm: Option<(Position, Alarm)>,
+    pub(super) proven_written: Position,
+    pub(super) issue: Option<TailIssue>,
+    /// The idle timer, with the value of `proven` when it was started.
+    pub(super) idle_timer: Option<(Position, Timer)>,
 }
 
-/// What a batch has in it beside its bytes.
+/// An encoded batch and the data needed to acknowledge it.
 struct Batch {
     bytes: Bytes,
-    /// Whom to tell, with the position that answers.
+    /// Each request's completion channel and the position to send on it.
     waiting: Vec<(oneshot::Sender<Outcome>, Position)>,
     records: Vec<(StreamId, Position)>,
     /// The state record, if it has one.
-    state: Option<State>,
+    state: Option<JournalState>,
 }
 
 impl<E: Env, F: File> Writer<E, F> {
@@ -57,7 +56,7 @@ impl<E: Env, F: File> Writer<E, F> {
             let done = match self.next_work().await {
                 Some(Work::Batch) => self.commit().await,
                 Some(Work::End) => Ok(false),
-                None => self.mark().await.map(|()| true),
+                None => self.write_idle_marker().await.map(|()| true),
             };
             match done {
                 Ok(true) => {}
@@ -67,24 +66,25 @@ impl<E: Env, F: File> Writer<E, F> {
         }
     }
 
-    /// The next work; `None` if there was none for a while and the last sync is unproved. One alarm
-    /// serves all commits that come while it runs: setting one for each would cost more than the
-    /// commit's own bookkeeping.
+    /// Waits for work. Returns `None` if the writer is idle and no batch proves the last sync yet.
+    ///
+    /// One timer covers all commits while it runs: a timer per commit would cost more than the commit's own
+    /// bookkeeping.
     async fn next_work(&mut self) -> Option<Work> {
         loop {
-            let has_room = batcher::left(&self.segment.head, self.offset()) > 0;
-            if self.proven <= self.carried || !has_room {
+            let has_space = batcher::left(&self.segment.header, self.offset()) > 0;
+            if self.proven <= self.proven_written || !has_space {
                 return Some(self.shared.work().await);
             }
-            let (proven, alarm) = self.alarm.get_or_insert_with(|| {
+            let (proven, idle_timer) = self.idle_timer.get_or_insert_with(|| {
                 let env = self.env.clone();
                 (self.proven, Box::pin(async move { sleep(&env, IDLE).await }))
             });
-            match select(self.shared.work(), alarm).await {
+            match select(self.shared.work(), idle_timer).await {
                 Either::Left((work, _)) => return Some(work),
                 Either::Right(((), _)) => {
                     let idle = *proven == self.proven;
-                    self.alarm = None;
+                    self.idle_timer = None;
                     if idle {
                         return None;
                     }
@@ -94,12 +94,12 @@ impl<E: Env, F: File> Writer<E, F> {
     }
 
     fn offset(&self) -> u64 {
-        self.end.0 - self.segment.head.base.0
+        self.end.0 - self.segment.header.base.0
     }
 
-    /// Writes and syncs the next batch; false if the journal ends before there is room for it.
+    /// Writes and syncs the next batch. Returns false if the journal shuts down while waiting for a segment.
     async fn commit(&mut self) -> Result<bool, DiskError> {
-        if self.end > self.segment.head.data_start()
+        if self.end > self.segment.header.data_start()
             && self.env.buggify("journal rotates early")
             && !self.rotate().await?
         {
@@ -107,21 +107,21 @@ impl<E: Env, F: File> Writer<E, F> {
         }
         let one_only = self.env.buggify("journal batch of one");
         let items = loop {
-            match self.shared.take(batcher::left(&self.segment.head, self.offset()), one_only) {
+            match self.shared.take(batcher::left(&self.segment.header, self.offset()), one_only) {
                 Some(items) => break items,
                 None if self.rotate().await? => {}
                 None => return Ok(false),
             }
         };
         let batch = self.encode(items);
-        self.carried = self.proven;
+        self.proven_written = self.proven;
         if plant!("journal-ack-before-sync", false, true) {
             self.segment.file.write_at(self.offset(), batch.bytes.clone()).await?;
             self.acknowledge(batch);
             self.segment.file.sync().await?;
             return Ok(true);
         }
-        heed(self.segment.file.write_durably(self.offset(), batch.bytes.clone()).await)?;
+        check_sync(self.segment.file.write_durably(self.offset(), batch.bytes.clone()).await)?;
         self.acknowledge(batch);
         Ok(true)
     }
@@ -130,64 +130,64 @@ impl<E: Env, F: File> Writer<E, F> {
         let end = Position(self.end.0 + batch.bytes.len() as u64);
         (self.end, self.proven) = (end, end);
         let first = batch.state.map(|state| {
-            self.doubt = state.doubt;
+            self.issue = state.issue;
             state.first
         });
         self.shared.synced(end, &batch.records, first);
         for (done, position) in batch.waiting {
-            // Whoever dropped the future did not want to know.
+            // The caller may have dropped the future.
             let _ = done.send(Ok(position));
         }
     }
 
     fn encode(&self, items: Vec<Item>) -> Batch {
-        let head = &self.segment.head;
+        let header = &self.segment.header;
         let capacity = items.iter().map(|item| item.bytes).sum();
-        let mut encoder = BatchEncoder::new(head, self.end, self.proven, capacity);
-        let settles = items.iter().any(|item| matches!(item.what, What::Settle));
+        let mut encoder = BatchEncoder::new(header, self.end, self.proven, capacity);
+        let resolves = items.iter().any(|item| matches!(item.request, Request::ResolveTail));
         let (first, unwritten) = self.shared.first();
-        let state = (settles || unwritten || self.end == head.data_start())
-            .then(|| State { first, doubt: if settles { None } else { self.doubt.clone() } });
+        let state = (resolves || unwritten || self.end == header.data_start())
+            .then(|| JournalState { first, issue: if resolves { None } else { self.issue.clone() } });
         if let Some(state) = &state {
             encoder.state(state);
         }
         let mut waiting = Vec::with_capacity(items.len());
         let mut written: Vec<(StreamId, Position)> = Vec::new();
-        for Item { what, done, .. } in items {
+        for Item { request, done, .. } in items {
             waiting.push((done, encoder.position()));
-            if let What::Records { stream, records } = what {
+            if let Request::Records { stream, records } = request {
                 written.extend(records.iter().map(|record| (stream, encoder.record(stream, record))));
             }
         }
-        let bytes = encoder.finish(head.sector_bytes);
-        assert!(bytes.len() as u64 <= batcher::left(head, self.offset()), "the batch fits its segment");
+        let bytes = encoder.finish(header.sector_bytes);
+        assert!(bytes.len() as u64 <= batcher::left(header, self.offset()), "the batch fits its segment");
         Batch { bytes, waiting, records: written, state }
     }
 
-    /// Goes on in the next segment; false if there will be none. A segment is left only when all
-    /// of it is synced: the sync of the next one says nothing about this one.
+    /// Switches to the next segment. Returns false if the journal shuts down first. Syncs the current segment
+    /// before that, because a sync of the next file does not cover it.
     async fn rotate(&mut self) -> Result<bool, DiskError> {
         if self.end > self.proven {
-            heed(self.segment.file.sync().await)?;
+            check_sync(self.segment.file.sync().await)?;
             self.proven = self.end;
         }
         let Some(segment) = self.shared.next_segment().await else { return Ok(false) };
         probe!("journal segment rotated");
-        assert!(segment.head.base >= self.end, "positions only grow");
-        self.end = segment.head.data_start();
+        assert!(segment.header.base >= self.end, "positions only grow");
+        self.end = segment.header.data_start();
         self.segment = segment;
         Ok(true)
     }
 
-    /// Proves the last sync with an empty batch. Nobody waits for it, so it is not synced: it
-    /// costs a write when there is nothing else to do.
-    async fn mark(&mut self) -> Result<(), DiskError> {
-        let head = &self.segment.head;
-        let bytes = BatchEncoder::new(head, self.end, self.proven, 0).finish(head.sector_bytes);
+    /// Writes an empty batch that proves the last sync. No caller waits for it, so it is not synced and costs
+    /// only one write while idle.
+    async fn write_idle_marker(&mut self) -> Result<(), DiskError> {
+        let header = &self.segment.header;
+        let bytes = BatchEncoder::new(header, self.end, self.proven, 0).finish(header.sector_bytes);
         let end = Position(self.end.0 + bytes.len() as u64);
         self.segment.file.write_at(self.offset(), bytes).await?;
         probe!("journal marked while idle");
-        self.carried = self.proven;
+        self.proven_written = self.proven;
         self.end = end;
         Ok(())
     }
@@ -199,13 +199,13 @@ impl<E: Env, F: File> Writer<E, F> {
     }
 }
 
-/// What a sync says is heeded.
-fn heed(synced: Result<(), DiskError>) -> Result<(), DiskError> {
+/// Passes a sync result through. Exists as the site of a planted bug.
+fn check_sync(synced: Result<(), DiskError>) -> Result<(), DiskError> {
     plant!("journal-sync-error-ignored", synced, synced.or(Ok(())))
 }
 
-/// The same for whoever prepares segments.
-pub(super) fn halt<E: Env, F>(env: &E, shared: &Shared<F>, directory: &str, error: &StorageError) {
+/// Stops the journal and the server after an allocator error.
+pub(super) fn halt<E: Env, F>(env: &E, shared: &JournalShared<F>, directory: &str, error: &StorageError) {
     let why = format!("journal {directory}: {error}");
     shared.stop(&why);
     env.halt(format!("{why}; no segment can be prepared, so this server stops"));

@@ -1,6 +1,6 @@
-//! The bytes of a snapshot: pure encoding and decoding.
+//! The snapshot file format. Pure encoding and decoding.
 //!
-//! The head, and the foot, inside their envelopes:
+//! The envelope bodies of the header and the footer:
 //!
 //! ```text
 //!  0       8       16     24            28
@@ -14,7 +14,7 @@
 //! +-------+-------------+
 //! ```
 //!
-//! and a block:
+//! A block:
 //!
 //! ```text
 //!  0        4         8
@@ -23,9 +23,8 @@
 //! +--------+---------+------ ... ------+
 //! ```
 //!
-//! The checksum of block `n` covers `n`, its length and its bytes: a block in another's place does
-//! not pass. The root is the Blake3 hash of group, index, term, the length of meta, meta and the
-//! whole image.
+//! The checksum of block `n` covers `n`, its length and its bytes, so a misplaced block fails it. The root is
+//! the Blake3 hash of group, index, term, the length of meta, meta and the whole image.
 
 use crate::envelope::{ENVELOPE_BYTES, Fault, Format};
 use crate::field::Fields;
@@ -33,30 +32,30 @@ use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::id::GroupId;
 
-/// How much of the image a block holds; the last one may hold less.
+/// Image bytes per block. The last block may be shorter.
 pub(super) const BLOCK_BYTES: usize = 64 << 10;
-pub(super) const BLOCK_HEAD_BYTES: usize = 8;
-pub(super) const FOOT_BYTES: usize = 40 + ENVELOPE_BYTES;
-/// The longest meta.
+pub(super) const BLOCK_HEADER_BYTES: usize = 8;
+pub(super) const FOOTER_BYTES: usize = 40 + ENVELOPE_BYTES;
+/// Max length of `meta`.
 pub(super) const META_BYTES_MAX: usize = 64 << 10;
-const HEAD_FIXED_BYTES: usize = 28;
+const HEADER_FIXED_BYTES: usize = 28;
 
-pub(super) const HEAD: Format = Format {
+pub(super) const HEADER: Format = Format {
     magic: b"MOOSESNP",
     version: 1,
     name: "snapshot",
-    bytes_max: HEAD_FIXED_BYTES + META_BYTES_MAX + ENVELOPE_BYTES,
+    bytes_max: HEADER_FIXED_BYTES + META_BYTES_MAX + ENVELOPE_BYTES,
 };
-pub(super) const FOOT: Format =
-    Format { magic: b"MOOSESNE", version: 1, name: "snapshot", bytes_max: FOOT_BYTES };
+pub(super) const FOOTER: Format =
+    Format { magic: b"MOOSESNE", version: 1, name: "snapshot", bytes_max: FOOTER_BYTES };
 const MANIFEST: Format = Format {
     magic: b"MOOSESNM",
     version: 1,
     name: "snapshot manifest",
-    bytes_max: HEAD.bytes_max + FOOT_BYTES,
+    bytes_max: HEADER.bytes_max + FOOTER_BYTES,
 };
 
-/// What a snapshot is, and how to tell that an image is that one.
+/// Identifies a snapshot, with the length and hash needed to verify its image.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Manifest {
     pub group: GroupId,
@@ -65,40 +64,40 @@ pub struct Manifest {
     /// The length of the image.
     pub bytes: u64,
     pub root: [u8; 32],
-    /// What the group keeps beside the image (its members, say).
+    /// Group metadata stored with the image, such as the membership.
     pub meta: Bytes,
 }
 
 impl Manifest {
-    /// For a message: another replica fetches the snapshot by it.
+    /// Encodes the manifest for another replica, which uses it to fetch the snapshot.
     pub fn encode(&self) -> Bytes {
         let mut body = self.bytes.to_le_bytes().to_vec();
         body.extend_from_slice(&self.root);
-        body.extend_from_slice(&head_body(self.group, self.index, self.term, &self.meta));
+        body.extend_from_slice(&header_body(self.group, self.index, self.term, &self.meta));
         MANIFEST.seal(&body).into()
     }
 
-    /// `None` if it is no manifest, or damaged, or of another version.
+    /// Returns `None` unless `bytes` is an intact manifest of this version.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, length) = MANIFEST.open(bytes).ok()?;
         let (sizes, identity) = body.split_at_checked(40)?;
-        let foot = Foot::decode_body(sizes)?;
-        let head = Head::decode_body(identity)?;
-        (length == bytes.len()).then(|| head.with(&foot))
+        let footer = Footer::decode_body(sizes)?;
+        let header = Header::decode_body(identity)?;
+        (length == bytes.len()).then(|| header.into_manifest(&footer))
     }
 }
 
-/// What is known of a snapshot before its image.
+/// The fields known before the image is written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Head {
+pub(super) struct Header {
     pub(super) group: GroupId,
     pub(super) index: u64,
     pub(super) term: u64,
     pub(super) meta: Bytes,
 }
 
-fn head_body(group: GroupId, index: u64, term: u64, meta: &[u8]) -> Vec<u8> {
-    let mut body = Vec::with_capacity(HEAD_FIXED_BYTES + meta.len());
+fn header_body(group: GroupId, index: u64, term: u64, meta: &[u8]) -> Vec<u8> {
+    let mut body = Vec::with_capacity(HEADER_FIXED_BYTES + meta.len());
     for word in [group.0, index, term] {
         body.extend_from_slice(&word.to_le_bytes());
     }
@@ -107,32 +106,32 @@ fn head_body(group: GroupId, index: u64, term: u64, meta: &[u8]) -> Vec<u8> {
     body
 }
 
-impl Head {
+impl Header {
     pub(super) fn encode(&self) -> Vec<u8> {
-        HEAD.seal(&head_body(self.group, self.index, self.term, &self.meta))
+        HEADER.seal(&header_body(self.group, self.index, self.term, &self.meta))
     }
 
-    /// The head, and the length of its envelope.
+    /// Returns the header and the length of its envelope.
     pub(super) fn decode(bytes: &[u8]) -> Result<(Self, usize), Fault> {
-        let (body, length) = HEAD.open(bytes)?;
+        let (body, length) = HEADER.open(bytes)?;
         Ok((Self::decode_body(body).ok_or(Fault::Broken)?, length))
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {
         let mut fields = Fields::new(body);
         let (group, index, term) = (GroupId(fields.u64()?), fields.u64()?, fields.u64()?);
-        if fields.u32()? as usize != BLOCK_BYTES || body.len() > HEAD_FIXED_BYTES + META_BYTES_MAX {
+        if fields.u32()? as usize != BLOCK_BYTES || body.len() > HEADER_FIXED_BYTES + META_BYTES_MAX {
             return None;
         }
         Some(Self { group, index, term, meta: Bytes::copy_from_slice(fields.rest()) })
     }
 
-    pub(super) fn with(self, foot: &Foot) -> Manifest {
+    pub(super) fn into_manifest(self, footer: &Footer) -> Manifest {
         let Self { group, index, term, meta } = self;
-        Manifest { group, index, term, bytes: foot.bytes, root: foot.root, meta }
+        Manifest { group, index, term, bytes: footer.bytes, root: footer.root, meta }
     }
 
-    /// The hash of the root, with everything in it but the image.
+    /// A hasher for the root, already fed with everything except the image.
     pub(super) fn hasher(&self) -> blake3::Hasher {
         let mut hasher = blake3::Hasher::new();
         for word in [self.group.0, self.index, self.term, self.meta.len() as u64] {
@@ -143,59 +142,59 @@ impl Head {
     }
 }
 
-/// What is known only after the image.
+/// The fields known only after the image is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Foot {
+pub(super) struct Footer {
     pub(super) bytes: u64,
     pub(super) root: [u8; 32],
 }
 
-impl Foot {
+impl Footer {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut body = self.bytes.to_le_bytes().to_vec();
         body.extend_from_slice(&self.root);
-        FOOT.seal(&body)
+        FOOTER.seal(&body)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
-        let (body, _) = FOOT.open(bytes)?;
+        let (body, _) = FOOTER.open(bytes)?;
         Self::decode_body(body).ok_or(Fault::Broken)
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {
         let mut fields = Fields::new(body);
-        let foot = Self { bytes: fields.u64()?, root: fields.array()? };
-        fields.rest().is_empty().then_some(foot)
+        let footer = Self { bytes: fields.u64()?, root: fields.array()? };
+        fields.rest().is_empty().then_some(footer)
     }
 }
 
-/// Where things lie in a file whose image has `bytes` bytes.
+/// Computes file offsets for an image of `bytes` bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Places {
-    pub(super) head_bytes: u64,
+pub(super) struct Offsets {
+    pub(super) header_bytes: u64,
     pub(super) bytes: u64,
 }
 
-impl Places {
+impl Offsets {
     pub(super) fn blocks(&self) -> u64 {
         self.bytes.div_ceil(BLOCK_BYTES as u64)
     }
 
-    /// The offset in the file of a block, its head included.
+    /// The file offset of a block's header.
     pub(super) fn block(&self, number: u64) -> u64 {
-        self.head_bytes + number * (BLOCK_BYTES + BLOCK_HEAD_BYTES) as u64
+        self.header_bytes + number * (BLOCK_BYTES + BLOCK_HEADER_BYTES) as u64
     }
 
-    /// How much of the image a block holds.
+    /// The number of image bytes in a block.
     pub(super) fn block_bytes(&self, number: u64) -> usize {
         let left = self.bytes - number * BLOCK_BYTES as u64;
         left.min(BLOCK_BYTES as u64) as usize
     }
 
-    /// The offset of the foot; `None` if no file can be so long.
-    pub(super) fn foot(&self) -> Option<u64> {
-        let heads = self.blocks().checked_mul(BLOCK_HEAD_BYTES as u64)?;
-        self.head_bytes.checked_add(heads)?.checked_add(self.bytes)
+    /// The file offset of the footer. `None` on overflow.
+    pub(super) fn footer(&self) -> Option<u64> {
+        let headers = self.blocks().checked_mul(BLOCK_HEADER_BYTES as u64)?;
+        self.header_bytes.checked_add(headers)?.checked_add(self.bytes)
     }
 }
 
@@ -203,7 +202,7 @@ fn block_checksum(number: u64, length: [u8; 4], data: &[u8]) -> u32 {
     crc32c_of(&[&number.to_le_bytes(), &length, data])
 }
 
-/// Puts a block at the end of `file`.
+/// Appends an encoded block to `file`.
 pub(super) fn encode_block(number: u64, data: &[u8], file: &mut Vec<u8>) {
     assert!(!data.is_empty() && data.len() <= BLOCK_BYTES, "a block of {} bytes", data.len());
     let length = (data.len() as u32).to_le_bytes();
@@ -212,11 +211,11 @@ pub(super) fn encode_block(number: u64, data: &[u8], file: &mut Vec<u8>) {
     file.extend_from_slice(data);
 }
 
-/// What block `number` holds, if it is that block and whole.
+/// Returns the data of block `number`. `None` if the block is damaged or misplaced.
 pub(super) fn decode_block(number: u64, block: &Bytes) -> Option<Bytes> {
     let mut fields = Fields::new(block);
     let (length, checksum): ([u8; 4], u32) = (fields.array()?, fields.u32()?);
-    let whole = u32::from_le_bytes(length) as usize == block.len() - BLOCK_HEAD_BYTES;
+    let whole = u32::from_le_bytes(length) as usize == block.len() - BLOCK_HEADER_BYTES;
     let data = fields.rest();
     (whole && checksum == block_checksum(number, length, data)).then(|| block.slice_ref(data))
 }

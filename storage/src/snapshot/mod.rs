@@ -1,19 +1,19 @@
-//! Snapshots: whole images of a group's state at a log index, each a file of its own beside the
-//! journal. They are written while the log goes on, and appear under their name only when all of
-//! them is durable: `<index, 20 digits>.snapshot`, from `<index>.snapshot.partial`.
+//! Snapshots: full images of a group's state at a log index, one file each. A snapshot is written
+//! concurrently with the log, as `<index, 20 digits>.snapshot.partial`, and renamed to `<index>.snapshot`
+//! once it is durable.
 //!
 //! ```text
 //! +----------+----------+----------+-- ... --+----------+---------+
-//! |  head    | block 0  | block 1  |         | block n  |  foot   |
+//! |  header  | block 0  | block 1  |         | block n  | footer  |
 //! +----------+----------+----------+-- ... --+----------+---------+
 //! ```
 //!
-//! The head is an envelope (see `envelope`) with the magic `MOOSESNP`, the foot one with
-//! `MOOSESNE`; [`layout`] draws them. Blocks hold 64 KiB of the image each, the last one what is
-//! left, behind 8 bytes of length and checksum, so any part of the image is found and checked
-//! without reading the rest. A Blake3 root covers the image and what it says it is.
+//! Header and footer are envelopes (see `envelope`) with the magics `MOOSESNP` and `MOOSESNE`; see
+//! [`layout`]. Each block holds 8 bytes of length and checksum and 64 KiB of the image (the last may hold
+//! less), so any range can be located and verified on its own. A Blake3 root covers the image and its
+//! metadata.
 //!
-//! What the bytes mean is the group's business.
+//! The image is opaque to this module.
 
 mod layout;
 mod reader;
@@ -42,15 +42,14 @@ fn partial_path(directory: &str, index: u64) -> String {
     join(directory, &format!("{index:020}{PARTIAL_SUFFIX}"))
 }
 
-/// `00000000000000000007.snapshot` is 7 with the suffix `.snapshot`.
+/// Parses the index from a file name: 7 for `00000000000000000007.snapshot`.
 fn index_of(name: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_suffix(suffix)?;
     let plain = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
     if plain { digits.parse().ok() } else { None }
 }
 
-/// Makes the directory if it is not there, and removes what unfinished writers left in it. Call it
-/// once, before the first writer.
+/// Creates the directory if needed and removes partial snapshots. Call it once, before the first writer.
 pub async fn open_directory<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
     let disk = env.disk();
     disk.create_dir(directory).await?;
@@ -60,7 +59,7 @@ pub async fn open_directory<E: Env>(env: &E, directory: &str) -> Result<(), Stor
     remove_unfinished(env, directory).await
 }
 
-/// Removes what unfinished writers left in a directory, if it is there. No writer may be at work.
+/// Removes all partial snapshots, if the directory exists. No writer may be active.
 pub async fn remove_unfinished<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
     let names = match env.disk().list(directory).await {
         Ok(names) => names,
@@ -74,8 +73,8 @@ pub async fn remove_unfinished<E: Env>(env: &E, directory: &str) -> Result<(), S
     Ok(())
 }
 
-/// Removes what an unfinished writer left, so that a full disk is not filled further by attempts
-/// that came to nothing. What cannot be removed now is removed when the directory is opened.
+/// Removes a partial snapshot, so that failed attempts do not fill the disk. Errors are ignored: opening the
+/// directory removes any leftovers.
 pub async fn discard<E: Env>(env: &E, directory: &str, index: u64) {
     let _ = env.disk().remove(&partial_path(directory, index)).await;
 }
@@ -89,8 +88,8 @@ pub async fn list<E: Env>(env: &E, directory: &str) -> Result<Vec<u64>, StorageE
     }
 }
 
-/// Removes a snapshot; no error if it is not there. Readers that have it open go on. Removing is
-/// not made durable: a snapshot that comes back is an old one.
+/// Removes a snapshot if it exists. Open readers keep working. The removal is not synced: at worst an old
+/// snapshot reappears after a crash.
 pub async fn remove<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
     match env.disk().remove(&path(directory, index)).await {
         Ok(()) | Err(DiskError::NotFound { .. }) => Ok(()),

@@ -1,7 +1,7 @@
-//! Reads a snapshot and believes nothing in it that is not checked.
+//! Reads and verifies a snapshot.
 
 use super::layout::{
-    BLOCK_BYTES, BLOCK_HEAD_BYTES, FOOT, FOOT_BYTES, Foot, HEAD, Head, Places, decode_block,
+    BLOCK_BYTES, BLOCK_HEADER_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, Header, Offsets, decode_block,
 };
 use super::{Manifest, path};
 use crate::envelope::Fault;
@@ -10,20 +10,20 @@ use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::probe;
 
-/// An open snapshot. It can be read even when it has been removed meanwhile.
+/// An open snapshot. It stays readable after its file is removed.
 pub struct SnapshotReader<E: Env> {
     file: <E::Disk as Disk>::File,
     path: String,
-    places: Places,
+    offsets: Offsets,
     root: [u8; 32],
-    /// For [`SnapshotReader::next`]: what was read so far.
+    /// Hash of the data that [`SnapshotReader::next`] has returned so far.
     hasher: blake3::Hasher,
     next: u64,
     checked: bool,
 }
 
 impl<E: Env> SnapshotReader<E> {
-    /// Opens the snapshot of `index` and says what it is. Its blocks are checked as they are read.
+    /// Opens the snapshot at `index` and returns its manifest. Blocks are verified as they are read.
     pub async fn open(env: &E, directory: &str, index: u64) -> Result<(Self, Manifest), StorageError> {
         let path = path(directory, index);
         let file = match env.disk().open(&path, OpenMode::Existing).await {
@@ -31,39 +31,41 @@ impl<E: Env> SnapshotReader<E> {
             Err(DiskError::NotFound { .. }) => return Err(StorageError::Absent { file: path }),
             Err(error) => return Err(error.into()),
         };
-        let (head, head_bytes) = match Head::decode(&read(&file, &path, 0, HEAD.bytes_max).await?) {
-            Ok(head) => head,
-            Err(fault @ Fault::Version(_)) => return Err(HEAD.explain(fault, &path)),
-            Err(Fault::Broken) => return Err(damaged(&path, "its head is cut short or fails its checksum")),
-            // Its name is a snapshot's, so it was one: what it begins with now is damage.
-            Err(Fault::Foreign) => return Err(damaged(&path, "it does not begin as a snapshot does")),
+        let (header, header_bytes) = match Header::decode(&read(&file, &path, 0, HEADER.bytes_max).await?) {
+            Ok(header) => header,
+            Err(fault @ Fault::Version(_)) => return Err(HEADER.explain(fault, &path)),
+            Err(Fault::Broken) => {
+                return Err(damaged(&path, "its header is truncated or fails its checksum"));
+            }
+            // The file has a snapshot's name, so a wrong magic means damage.
+            Err(Fault::Foreign) => return Err(damaged(&path, "its magic number is wrong")),
         };
-        if head.index != index {
-            return Err(damaged(&path, "it is the snapshot of another index"));
+        if header.index != index {
+            return Err(damaged(&path, "the index in its header does not match its name"));
         }
         let length = file.length().await?;
-        let foot_at = length.checked_sub(FOOT_BYTES as u64);
-        let foot_at = foot_at.ok_or_else(|| damaged(&path, "it is cut short"))?;
-        let foot = match Foot::decode(&read(&file, &path, foot_at, FOOT_BYTES).await?) {
-            Ok(foot) => foot,
-            Err(fault @ Fault::Version(_)) => return Err(FOOT.explain(fault, &path)),
-            Err(_) => return Err(damaged(&path, "it is cut short, or its foot fails its checksum")),
+        let footer_at = length.checked_sub(FOOTER_BYTES as u64);
+        let footer_at = footer_at.ok_or_else(|| damaged(&path, "it is truncated"))?;
+        let footer = match Footer::decode(&read(&file, &path, footer_at, FOOTER_BYTES).await?) {
+            Ok(footer) => footer,
+            Err(fault @ Fault::Version(_)) => return Err(FOOTER.explain(fault, &path)),
+            Err(_) => return Err(damaged(&path, "it is truncated, or its footer fails its checksum")),
         };
-        let places = Places { head_bytes: head_bytes as u64, bytes: foot.bytes };
-        if places.foot() != Some(foot_at) {
-            return Err(damaged(&path, "its length is not what its foot tells"));
+        let offsets = Offsets { header_bytes: header_bytes as u64, bytes: footer.bytes };
+        if offsets.footer() != Some(footer_at) {
+            return Err(damaged(&path, "its length does not match its footer"));
         }
-        let hasher = head.hasher();
-        let reader = Self { file, path, places, root: foot.root, hasher, next: 0, checked: false };
-        Ok((reader, head.with(&foot)))
+        let hasher = header.hasher();
+        let reader = Self { file, path, offsets, root: footer.root, hasher, next: 0, checked: false };
+        Ok((reader, header.into_manifest(&footer)))
     }
 
-    /// The next piece of the image; `None` after the last one, once the root has been checked. A
-    /// reader of the whole image must not believe it before it has seen `None`.
+    /// Returns the next piece of the image, or `None` at the end, after verifying the root hash. The caller
+    /// must not trust the image before it gets `None`.
     pub async fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
-        if self.next == self.places.blocks() {
+        if self.next == self.offsets.blocks() {
             if !self.checked && self.hasher.finalize() != self.root {
-                return Err(damaged(&self.path, "its blocks are whole and their root is not its own"));
+                return Err(damaged(&self.path, "its blocks are intact but do not match the root hash"));
             }
             self.checked = true;
             return Ok(None);
@@ -74,9 +76,9 @@ impl<E: Env> SnapshotReader<E> {
         Ok(Some(data))
     }
 
-    /// Up to `len` bytes of the image from `offset`, checked; fewer only at its end.
+    /// Reads and verifies `len` bytes of the image at `offset`. Returns fewer only at its end.
     pub async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, StorageError> {
-        let end = offset.saturating_add(len as u64).min(self.places.bytes);
+        let end = offset.saturating_add(len as u64).min(self.offsets.bytes);
         if offset >= end {
             return Ok(Bytes::new());
         }
@@ -95,8 +97,8 @@ impl<E: Env> SnapshotReader<E> {
     }
 
     async fn block(&self, number: u64) -> Result<Bytes, StorageError> {
-        let length = self.places.block_bytes(number) + BLOCK_HEAD_BYTES;
-        let block = read(&self.file, &self.path, self.places.block(number), length).await?;
+        let length = self.offsets.block_bytes(number) + BLOCK_HEADER_BYTES;
+        let block = read(&self.file, &self.path, self.offsets.block(number), length).await?;
         decode_block(number, &block).ok_or_else(|| {
             probe!("snapshot block damaged");
             damaged(&self.path, &format!("block {number} fails its checksum"))
@@ -108,7 +110,7 @@ fn damaged(path: &str, why: &str) -> StorageError {
     StorageError::Damaged { file: path.to_owned(), why: why.to_owned() }
 }
 
-/// A range the disk cannot read is damage like any other.
+/// Reads a range and reports I/O errors as damage.
 async fn read<F: File>(file: &F, path: &str, offset: u64, len: usize) -> Result<Bytes, StorageError> {
     file.read_at(offset, len).await.map_err(|error| match error {
         DiskError::Io { what, .. } => damaged(path, &what),

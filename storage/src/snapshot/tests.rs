@@ -1,13 +1,13 @@
-//! Snapshots on a machine that fails.
+//! Snapshot tests with fault injection.
 
-use super::layout::{BLOCK_BYTES, FOOT, FOOT_BYTES, Foot, HEAD, Head};
+use super::layout::{BLOCK_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, Header};
 use super::{Manifest, SnapshotReader, SnapshotWriter, list, open_directory, remove};
 use crate::envelope::Format;
 use crate::error::StorageError;
-use crate::testing::{End, Faults, Machine, hex};
+use crate::testing::{Faults, Machine, RunEnd, hex};
 use bytes::{Bytes, BytesMut};
-use mooseng_core::chance::{Dice, mix, stream};
 use mooseng_core::id::GroupId;
+use mooseng_core::random::{Rng, mix, stream};
 
 const DIRECTORY: &str = "snapshots";
 const PATH: &str = "snapshots/00000000000000000042.snapshot";
@@ -32,7 +32,7 @@ async fn read(env: Machine) -> Result<(Manifest, Bytes), StorageError> {
     while let Some(piece) = reader.next().await? {
         bytes.extend_from_slice(&piece);
     }
-    assert_eq!(reader.next().await?, None, "the end stays the end");
+    assert_eq!(reader.next().await?, None, "reading past the end returns None again");
     Ok((manifest, bytes.freeze()))
 }
 
@@ -50,7 +50,7 @@ fn the_bytes_are_pinned() {
 }
 
 #[test]
-fn what_was_written_is_read_back_whatever_the_pieces() {
+fn an_image_round_trips_with_any_write_size() {
     for len in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 3 * BLOCK_BYTES, 200_000] {
         let mut roots = Vec::new();
         for piece in [1_000, BLOCK_BYTES, 1 << 20] {
@@ -67,16 +67,16 @@ fn what_was_written_is_read_back_whatever_the_pieces() {
 }
 
 #[test]
-fn any_part_is_read_and_checked_alone() {
+fn read_at_returns_any_range() {
     let len = 200_000;
     let (machine, _) = written(len);
     let env = machine.clone();
     machine.finish(async move {
         let (reader, _) = SnapshotReader::open(&env, DIRECTORY, 42).await.unwrap();
-        let mut dice = stream(1, "parts", 0, 0);
+        let mut rng = stream(1, "parts", 0, 0);
         for _ in 0..200 {
-            let offset = dice.below(len as u64 + 10);
-            let part = *dice.pick(&[0, 1, 4_096, BLOCK_BYTES, 150_000, usize::MAX]);
+            let offset = rng.below(len as u64 + 10);
+            let part = *rng.pick(&[0, 1, 4_096, BLOCK_BYTES, 150_000, usize::MAX]);
             let start = (offset as usize).min(len);
             let end = start.saturating_add(part).min(len);
             assert_eq!(reader.read_at(offset, part).await.unwrap(), image(len)[start..end]);
@@ -84,19 +84,18 @@ fn any_part_is_read_and_checked_alone() {
     });
 }
 
-/// Wherever the power goes, the name stands for a whole snapshot or does not stand at all, and
-/// what was left behind is cleaned.
+/// After a power loss at any point the snapshot is complete or absent, and partial files are removed.
 #[test]
-fn a_snapshot_is_whole_or_not_there() {
+fn a_snapshot_is_complete_or_absent_after_a_crash() {
     let whole = Machine::new(1);
     whole.finish(write(whole.clone(), 150_000, 50_000));
     let (operations, _) = whole.operations();
-    let (mut there, mut cleaned) = (0, 0);
+    let (mut complete, mut cleaned) = (0, 0);
     for crash_at in 0..operations {
         for seed in 0..4 {
             let machine = Machine::new(seed);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
-            assert_eq!(machine.run(faults, write(machine.clone(), 150_000, 50_000)), End::Crashed);
+            assert_eq!(machine.run(faults, write(machine.clone(), 150_000, 50_000)), RunEnd::Crashed);
             machine.lose_power();
             cleaned += machine.with_images(|images| images.dump()).len();
             let env = machine.clone();
@@ -112,7 +111,7 @@ fn a_snapshot_is_whole_or_not_there() {
             match machine.finish(read(machine.clone())) {
                 Ok((_, bytes)) => {
                     assert_eq!((bytes, listed), (image(150_000), vec![42]));
-                    there += 1;
+                    complete += 1;
                 }
                 Err(error) => {
                     assert_eq!((error, listed), (StorageError::Absent { file: PATH.to_owned() }, vec![]));
@@ -120,12 +119,12 @@ fn a_snapshot_is_whole_or_not_there() {
             }
         }
     }
-    assert!(there > 0 && cleaned > there, "{there} whole ones, {cleaned} files");
+    assert!(complete > 0 && cleaned > complete, "{complete} complete, {cleaned} files");
 }
 
-/// Every byte flipped, the file cut anywhere, a sector unreadable: an error of one line.
+/// Bit flips, truncation and unreadable sectors each produce a one-line error.
 #[test]
-fn damage_is_never_data() {
+fn damage_is_always_detected() {
     let len = BLOCK_BYTES + 500;
     let (machine, _) = written(len);
     let bytes = machine.with_images(|images| images.dump())[PATH].clone();
@@ -142,7 +141,7 @@ fn damage_is_never_data() {
     for at in near_the_ends.chain((200..bytes.len()).step_by(1_009)) {
         let error = result(&|file| file[at] ^= 1).unwrap_err();
         assert!(!error.to_string().contains('\n') && error.to_string().starts_with(PATH), "{error}");
-        assert!(result(&|file| file.truncate(at)).is_err(), "cut to {at}");
+        assert!(result(&|file| file.truncate(at)).is_err(), "truncated to {at}");
     }
     assert!(result(&|file| file.push(0)).is_err());
     assert_eq!(result(&|_| ()).unwrap().1, image(len));
@@ -152,7 +151,7 @@ fn damage_is_never_data() {
 }
 
 #[test]
-fn what_is_no_snapshot_is_refused_by_one_line() {
+fn foreign_and_truncated_files_are_reported_as_damage() {
     let (machine, _) = written(100);
     let line = |bytes: &[u8]| {
         machine.with_images(|images| images.alter(PATH, |file| *file = bytes.to_vec()));
@@ -161,25 +160,25 @@ fn what_is_no_snapshot_is_refused_by_one_line() {
     let whole = machine.with_images(|images| images.dump())[PATH].clone();
     assert_eq!(
         line(b"GIF89a......"),
-        format!("{PATH}: it does not begin as a snapshot does; only another replica still has it")
+        format!("{PATH}: its magic number is wrong; recovery needs another replica")
     );
     assert_eq!(
         line(&whole[..whole.len() - 1]),
-        format!("{PATH}: it is cut short, or its foot fails its checksum; only another replica still has it")
+        format!("{PATH}: it is truncated, or its footer fails its checksum; recovery needs another replica")
     );
 }
 
-/// What a newer version wrote is no damage, head or foot: nobody may conclude that it is lost.
+/// A header or footer of a newer version must not make the caller treat the snapshot as lost.
 #[test]
-fn another_version_is_refused_and_is_no_damage() {
+fn another_version_is_refused_not_reported_as_damage() {
     let (machine, _) = written(100);
     let whole = machine.with_images(|images| images.dump())[PATH].clone();
-    let head = Format { version: 2, ..HEAD }.seal(b"");
-    let mut foot = whole.clone();
-    let at = foot.len() - FOOT_BYTES;
-    let sealed = Format { version: 2, ..FOOT }.seal(&whole[at + 16..whole.len() - 4]);
-    foot.splice(at.., sealed);
-    for bytes in [head, foot] {
+    let header = Format { version: 2, ..HEADER }.seal(b"");
+    let mut footer = whole.clone();
+    let at = footer.len() - FOOTER_BYTES;
+    let sealed = Format { version: 2, ..FOOTER }.seal(&whole[at + 16..whole.len() - 4]);
+    footer.splice(at.., sealed);
+    for bytes in [header, footer] {
         machine.with_images(|images| images.alter(PATH, |file| file.clone_from(&bytes)));
         let error = machine.finish(read(machine.clone())).unwrap_err();
         assert!(matches!(error, StorageError::Refused { .. }), "{error:?}");
@@ -189,12 +188,12 @@ fn another_version_is_refused_and_is_no_damage() {
     }
 }
 
-/// Whole blocks in the wrong order, or of another snapshot, are not this one's.
+/// Intact blocks in the wrong order fail their checksums.
 #[test]
-fn blocks_do_not_change_places() {
+fn swapped_blocks_are_detected() {
     let (machine, _) = written(3 * BLOCK_BYTES);
-    let head = Head { group: GroupId(1), index: 42, term: 7, meta: Bytes::from_static(b"members") };
-    let (start, size) = (head.encode().len(), BLOCK_BYTES + 8);
+    let header = Header { group: GroupId(1), index: 42, term: 7, meta: Bytes::from_static(b"members") };
+    let (start, size) = (header.encode().len(), BLOCK_BYTES + 8);
     machine.with_images(|images| {
         images.alter(PATH, |file| {
             let first = file[start..start + size].to_vec();
@@ -205,7 +204,7 @@ fn blocks_do_not_change_places() {
     let error = machine.finish(read(machine.clone())).unwrap_err();
     assert_eq!(
         error.to_string(),
-        format!("{PATH}: block 0 fails its checksum; only another replica still has it")
+        format!("{PATH}: block 0 fails its checksum; recovery needs another replica")
     );
 }
 
@@ -232,15 +231,15 @@ fn an_unfinished_snapshot_is_replaced_and_an_old_one_removed() {
 }
 
 #[test]
-fn random_bytes_decode_to_nothing() {
-    let mut dice = stream(1, "random", 0, 0);
+fn random_bytes_do_not_decode() {
+    let mut rng = stream(1, "random", 0, 0);
     for _ in 0..5_000 {
-        let mut bytes: Vec<u8> = (0..dice.below(40)).flat_map(|_| dice.word().to_le_bytes()).collect();
+        let mut bytes: Vec<u8> = (0..rng.below(40)).flat_map(|_| rng.word().to_le_bytes()).collect();
         assert_eq!(Manifest::decode(&bytes), None);
-        let magic = *dice.pick(&[b"MOOSESNP", b"MOOSESNM", b"MOOSESNE"]);
+        let magic = *rng.pick(&[b"MOOSESNP", b"MOOSESNM", b"MOOSESNE"]);
         bytes.splice(0..0, *magic);
         assert_eq!(Manifest::decode(&bytes), None);
-        assert!(Head::decode(&bytes).is_err() && Foot::decode(&bytes).is_err());
+        assert!(Header::decode(&bytes).is_err() && Footer::decode(&bytes).is_err());
     }
     let manifest = written(100).1;
     let whole = manifest.encode();
@@ -250,6 +249,6 @@ fn random_bytes_decode_to_nothing() {
         assert_eq!(Manifest::decode(&flipped), None, "bit {bit}");
     }
     for len in 0..whole.len() {
-        assert_eq!(Manifest::decode(&whole[..len]), None, "cut to {len}");
+        assert_eq!(Manifest::decode(&whole[..len]), None, "truncated to {len}");
     }
 }

@@ -1,6 +1,6 @@
-//! Writes one snapshot beside everything else that goes on.
+//! Writes a snapshot, concurrently with other disk I/O.
 
-use super::layout::{BLOCK_BYTES, BLOCK_HEAD_BYTES, Foot, Head, META_BYTES_MAX, encode_block};
+use super::layout::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Footer, Header, META_BYTES_MAX, encode_block};
 use super::{Manifest, partial_path, path};
 use crate::error::StorageError;
 use bytes::{Buf, Bytes};
@@ -8,8 +8,7 @@ use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 
-/// How much is written between syncs: a sync of everything at the end would make the log's own
-/// syncs wait behind it.
+/// Bytes written between syncs. One large sync at the end would stall the journal's syncs.
 const SYNC_BYTES: usize = 4 << 20;
 
 /// A snapshot being written. Dropped before [`SnapshotWriter::finish`] it leaves a partial file,
@@ -19,12 +18,12 @@ pub struct SnapshotWriter<E: Env> {
     env: E,
     directory: String,
     file: <E::Disk as Disk>::File,
-    head: Head,
+    header: Header,
     hasher: blake3::Hasher,
-    /// Of the image: what was given, and what of it is not written yet, less than a block.
+    /// Image bytes received so far. `rest` buffers the unwritten remainder, less than a block.
     bytes: u64,
     rest: Vec<u8>,
-    /// Of the file: what is written, and how much of it is not synced.
+    /// File bytes written so far, of which `unsynced` are not synced yet.
     written: u64,
     unsynced: usize,
     blocks: u64,
@@ -49,31 +48,31 @@ impl<E: Env> SnapshotWriter<E> {
             Err(error) => return Err(error.into()),
         }
         let file = env.disk().open(&path, OpenMode::New).await?;
-        let head = Head { group, index, term, meta };
+        let header = Header { group, index, term, meta };
         let mut writer = Self {
             env: env.clone(),
             directory: directory.to_owned(),
             file,
-            hasher: head.hasher(),
+            hasher: header.hasher(),
             rest: Vec::new(),
             bytes: 0,
             written: 0,
             unsynced: 0,
             blocks: 0,
-            head,
+            header,
         };
-        let encoded = writer.head.encode();
+        let encoded = writer.header.encode();
         writer.put(encoded).await?;
         Ok(writer)
     }
 
-    /// The next piece of the image, of any length.
+    /// Appends a piece of any length to the image.
     pub async fn write(&mut self, mut piece: Bytes) -> Result<(), StorageError> {
         self.hasher.update(&piece);
         self.bytes += piece.len() as u64;
         let whole = (self.rest.len() + piece.len()) / BLOCK_BYTES;
         if whole > 0 {
-            let mut blocks = Vec::with_capacity(whole * (BLOCK_BYTES + BLOCK_HEAD_BYTES));
+            let mut blocks = Vec::with_capacity(whole * (BLOCK_BYTES + BLOCK_HEADER_BYTES));
             for _ in 0..whole {
                 self.rest.extend_from_slice(&piece.split_to(BLOCK_BYTES - self.rest.len()));
                 self.block(&mut blocks);
@@ -91,14 +90,14 @@ impl<E: Env> SnapshotWriter<E> {
         if !self.rest.is_empty() {
             self.block(&mut end);
         }
-        let foot = Foot { bytes: self.bytes, root: *self.hasher.finalize().as_bytes() };
-        end.extend_from_slice(&foot.encode());
+        let footer = Footer { bytes: self.bytes, root: *self.hasher.finalize().as_bytes() };
+        end.extend_from_slice(&footer.encode());
         self.put(end).await?;
         plant!("snapshot-without-sync-before-rename", self.file.sync().await?, ());
-        let (index, disk) = (self.head.index, self.env.disk());
+        let (index, disk) = (self.header.index, self.env.disk());
         disk.rename(&partial_path(&self.directory, index), &path(&self.directory, index)).await?;
         disk.sync_dir(&self.directory).await?;
-        Ok(self.head.with(&foot))
+        Ok(self.header.into_manifest(&footer))
     }
 
     fn block(&mut self, blocks: &mut Vec<u8>) {

@@ -1,27 +1,27 @@
-//! The limits of a chunk store.
+//! Chunk store settings.
 
-use super::layout::{BATCH_HEAD_BYTES, RECORD_BYTES};
+use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES};
 use super::layout::{SECTOR_BYTES_MAX, SECTOR_BYTES_MIN, SEGMENT_BYTES_MAX, area_bytes};
 use crate::error::StorageError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// How long a segment is: a multiple of `sector_bytes`, at least 8 KiB, at most 1 GiB. Segments
-    /// that exist keep their length.
+    /// Size of new segments: a multiple of `sector_bytes`, from 8 KiB to 1 GiB. Existing segments keep their
+    /// size.
     pub segment_bytes: u64,
-    /// What a disk writes whole or not at all: a power of two from 512 to 65,536.
+    /// The disk's atomic write unit: a power of two from 512 to 65,536.
     pub sector_bytes: u32,
-    /// Parts up to this length lie in segments, longer ones in files of their own.
+    /// Parts up to this length are packed into segments. Each longer part gets its own file.
     pub small_bytes_max: u32,
-    /// How much one batch gathers.
+    /// Max bytes per batch.
     pub batch_bytes_max: usize,
-    /// How much may wait to be written; more is refused.
+    /// Max bytes queued for the writer. Further requests fail with `Busy`.
     pub queue_bytes_max: usize,
-    /// A segment of which no more than this is needed, in hundredths, is emptied and removed.
+    /// A segment is compacted when at most this percentage of it is live.
     pub needed_percent_max: u8,
-    /// How much of the disk stays free: new parts are refused beyond.
+    /// New parts are refused when the disk has less free space than this.
     pub free_bytes_min: u64,
-    /// How many files are kept open for reading.
+    /// Max files kept open for reading.
     pub files_open_max: usize,
 }
 
@@ -45,17 +45,17 @@ impl StoreConfig {
         let refuse = |field, why: String| Err(StorageError::Config { field, why });
         let sector = self.sector_bytes;
         if !sector.is_power_of_two() || !(SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector) {
-            return refuse("sector_bytes", format!("{sector} is no power of two from 512 to 65536"));
+            return refuse("sector_bytes", format!("{sector} is not a power of two from 512 to 65536"));
         }
         let segment = self.segment_bytes;
         if !(8 << 10..=SEGMENT_BYTES_MAX).contains(&segment) || !segment.is_multiple_of(u64::from(sector)) {
             return refuse(
                 "segment_bytes",
-                format!("{segment} is no multiple of sector_bytes, {sector}, from 8 KiB to 1 GiB"),
+                format!("{segment} is not a multiple of sector_bytes ({sector}) from 8 KiB to 1 GiB"),
             );
         }
         let small = self.small_bytes_max;
-        let batch = BATCH_HEAD_BYTES + RECORD_BYTES + area_bytes(small);
+        let batch = BATCH_HEADER_BYTES + RECORD_BYTES + area_bytes(small);
         if batch as u64 > segment - u64::from(sector) {
             return refuse(
                 "small_bytes_max",
@@ -66,19 +66,19 @@ impl StoreConfig {
             return refuse("needed_percent_max", format!("{} is more than 90", self.needed_percent_max));
         }
         if self.files_open_max == 0 {
-            return refuse("files_open_max", "0 leaves no file to read from".to_owned());
+            return refuse("files_open_max", "must be at least 1".to_owned());
         }
         Ok(())
     }
 
-    /// Up to how many bytes of a segment may be needed for it to be emptied. What moves fills other
-    /// segments to less than a part of the largest kind and a sector at each end: one that is as full
-    /// as that is left alone, or the same bytes would move for ever.
+    /// Max live bytes in a segment that is worth compacting. Compaction itself can leave the size of the
+    /// largest small part unused in a segment, plus a sector at each end. A segment that full is skipped, or
+    /// the same bytes would move forever.
     pub(super) fn needed_bytes_max(&self) -> u64 {
         let sector = u64::from(self.sector_bytes);
-        let largest = (BATCH_HEAD_BYTES + RECORD_BYTES + area_bytes(self.small_bytes_max)) as u64;
-        let lost = sector + largest + BATCH_HEAD_BYTES as u64 + sector;
-        let full = self.segment_bytes.saturating_sub(lost);
+        let largest = (BATCH_HEADER_BYTES + RECORD_BYTES + area_bytes(self.small_bytes_max)) as u64;
+        let overhead = sector + largest + BATCH_HEADER_BYTES as u64 + sector;
+        let full = self.segment_bytes.saturating_sub(overhead);
         (self.segment_bytes / 100 * u64::from(self.needed_percent_max)).min(full)
     }
 }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_that_others_could_not_hold_better_is_left_alone() {
+    fn the_compaction_threshold_allows_for_packing_overhead() {
         assert_eq!(StoreConfig::default().needed_bytes_max(), (32 << 20) / 100 * 50);
         let large =
             StoreConfig { segment_bytes: 128 << 10, small_bytes_max: 64 << 10, ..StoreConfig::default() };

@@ -1,23 +1,23 @@
-//! Which parts are kept and where, and what each segment is still needed for. Pure: it is told what
-//! happened and answers what to do; 24 bytes for each part beside its name.
+//! The in-memory index: the location of each part and the live contents of each segment. An entry takes 24
+//! bytes plus its key. No I/O.
 
-use super::aside::Aside;
-use super::layout::{Kill, Put, RECORD_BYTES, Record, area_bytes};
-use super::table::OwnFile;
+use super::layout::{Put, RECORD_BYTES, SegmentRecord, Tombstone, area_bytes};
+use super::quarantine::Quarantine;
+use super::table::LargeFile;
 use mooseng_core::id::PartId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Where a part lies.
+/// Where a part is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Place {
+pub(super) enum Location {
     /// In a file of its own.
-    Own,
+    Large,
     /// Its area begins at `offset` of this segment.
     Segment { sequence: u32, offset: u32 },
 }
 
-/// A part that is kept.
+/// A stored part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
     pub(super) incarnation: u64,
@@ -27,123 +27,125 @@ pub(super) struct Entry {
     pub(super) damaged: bool,
 }
 
-const OWN: u32 = 0;
+const NO_SEGMENT: u32 = 0;
 
 impl Entry {
-    pub(super) fn new(incarnation: u64, length: u32, place: Place) -> Self {
-        let mut entry = Self { incarnation, length, sequence: OWN, offset: 0, damaged: false };
-        entry.put_at(place);
+    pub(super) fn new(incarnation: u64, length: u32, location: Location) -> Self {
+        let mut entry = Self { incarnation, length, sequence: NO_SEGMENT, offset: 0, damaged: false };
+        entry.set_location(location);
         entry
     }
 
-    pub(super) fn place(&self) -> Place {
+    pub(super) fn location(&self) -> Location {
         match self.sequence {
-            OWN => Place::Own,
-            sequence => Place::Segment { sequence, offset: self.offset },
+            NO_SEGMENT => Location::Large,
+            sequence => Location::Segment { sequence, offset: self.offset },
         }
     }
 
-    fn put_at(&mut self, place: Place) {
-        (self.sequence, self.offset) = match place {
-            Place::Own => (OWN, 0),
-            Place::Segment { sequence, offset } => (sequence, offset),
+    fn set_location(&mut self, location: Location) {
+        (self.sequence, self.offset) = match location {
+            Location::Large => (NO_SEGMENT, 0),
+            Location::Segment { sequence, offset } => (sequence, offset),
         };
     }
 
-    /// Is it the same copy of the part, damaged or not?
+    /// Whether both entries describe the same copy of the part, ignoring `damaged`.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        self.incarnation == other.incarnation && self.place() == other.place()
+        self.incarnation == other.incarnation && self.location() == other.location()
     }
 }
 
-/// What a segment is needed for.
+/// The live contents of a segment.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-struct Segment {
-    /// Of the parts that live here, their records included.
+struct SegmentUsage {
+    /// Size of the live parts, including their records.
     live_bytes: u64,
     live_parts: u32,
-    /// Records of parts given up, by the segments in which those parts can lie.
-    kills: BTreeMap<(u32, u32), u32>,
-    /// What it holds is unknown: it stays as it is.
+    /// Number of tombstones, by the range of segments that may hold the deleted part.
+    tombstones: BTreeMap<(u32, u32), u32>,
+    /// Its contents are unknown, so it is never compacted.
     unreadable: bool,
     /// Compaction left only damaged parts in it: it stays until they are deleted, or one verifies again.
-    kept: bool,
+    pinned: bool,
 }
 
-impl Segment {
+impl SegmentUsage {
     fn needed_bytes(&self) -> u64 {
-        let kills: u64 = self.kills.values().map(|count| u64::from(*count)).sum();
-        self.live_bytes + kills * RECORD_BYTES as u64
+        let tombstones: u64 = self.tombstones.values().map(|count| u64::from(*count)).sum();
+        self.live_bytes + tombstones * RECORD_BYTES as u64
     }
 
-    fn can_be_emptied(&self) -> bool {
-        !self.unreadable && (!self.kept || self.live_parts == 0)
+    fn is_compactable(&self) -> bool {
+        !self.unreadable && (!self.pinned || self.live_parts == 0)
     }
 }
 
-/// What to do with a wish to give a part up.
+/// How to handle a request to delete a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum DeletePlan {
     Absent,
-    /// Another incarnation is there.
-    Other,
-    /// It has a file of its own, to be removed.
-    Own(Entry),
-    /// This is to be written down.
-    Kill(Kill),
+    /// A different incarnation is stored.
+    Conflict,
+    /// Remove the part's file.
+    Large(Entry),
+    /// Append this tombstone.
+    Tombstone(Tombstone),
 }
 
 #[derive(Default, Debug)]
 pub(super) struct Index {
     parts: BTreeMap<PartId, Entry>,
-    segments: BTreeMap<u32, Segment>,
-    /// Parts that moved out of segments which are still there: those segments.
-    shadows: BTreeMap<PartId, Vec<u32>>,
-    /// The segment that is being emptied.
+    segments: BTreeMap<u32, SegmentUsage>,
+    /// For each moved part, the segments that still hold an old copy.
+    old_copies: BTreeMap<PartId, Vec<u32>>,
+    /// The segment being compacted.
     moving: Option<u32>,
     pub(super) bytes: u64,
-    pub(super) aside: Aside,
+    pub(super) quarantine: Quarantine,
 }
 
-fn needs(put_length: u32) -> u64 {
+fn stored_bytes(put_length: u32) -> u64 {
     (RECORD_BYTES + area_bytes(put_length)) as u64
 }
 
 impl Index {
-    /// What follows from the records of all segments, and from the files of large parts.
-    pub(super) fn build(segments: &[(u32, Vec<Record>)], own: &[OwnFile]) -> Self {
+    /// Builds the index from the records of all segments and the files of large parts.
+    pub(super) fn build(segments: &[(u32, Vec<SegmentRecord>)], large: &[LargeFile]) -> Self {
         let mut index = Self::default();
-        let mut killed = BTreeSet::new();
+        let mut deleted = BTreeSet::new();
         for (sequence, records) in segments {
             index.add_segment(*sequence);
             for record in records {
-                if let Record::Kill(kill) = record {
-                    killed.insert((kill.part, kill.incarnation));
+                if let SegmentRecord::Tombstone(tombstone) = record {
+                    deleted.insert((tombstone.part, tombstone.incarnation));
                 }
             }
         }
         for (sequence, records) in segments {
             for record in records {
                 match record {
-                    Record::Kill(kill) if index.is_needed(kill) => index.note_kill(*sequence, kill),
-                    Record::Put(put) if !killed.contains(&(put.part, put.incarnation)) => {
-                        index.found(*sequence, put);
+                    SegmentRecord::Tombstone(tombstone) if index.is_needed(tombstone) => {
+                        index.count_tombstone(*sequence, tombstone)
                     }
-                    Record::Kill(_) | Record::Put(_) => {}
+                    SegmentRecord::Put(put) if !deleted.contains(&(put.part, put.incarnation)) => {
+                        index.replay_put(*sequence, put);
+                    }
+                    SegmentRecord::Tombstone(_) | SegmentRecord::Put(_) => {}
                 }
             }
         }
-        for file in own {
-            index.insert(file.part, Entry::new(file.incarnation, file.length, Place::Own));
+        for file in large {
+            index.insert(file.part, Entry::new(file.incarnation, file.length, Location::Large));
         }
         index
     }
 
-    /// A live record, in the order of the log: a later one holds.
-    fn found(&mut self, sequence: u32, put: &Put) {
+    /// Replays a live record. Called in log order: a later record wins.
+    fn replay_put(&mut self, sequence: u32, put: &Put) {
         let same = self.parts.get(&put.part).filter(|entry| entry.incarnation == put.incarnation);
-        if let Some(Place::Segment { sequence: older, .. }) = same.map(Entry::place) {
-            self.shadows.entry(put.part).or_default().push(older);
+        if let Some(Location::Segment { sequence: older, .. }) = same.map(Entry::location) {
+            self.old_copies.entry(put.part).or_default().push(older);
         }
         self.insert_put(sequence, put);
     }
@@ -152,7 +154,7 @@ impl Index {
         self.segments.entry(sequence).or_default();
     }
 
-    /// There is a segment, and nobody knows what is in it.
+    /// Records a segment whose contents are unknown.
     pub(super) fn add_unreadable(&mut self, sequence: u32) {
         self.segments.entry(sequence).or_default().unreadable = true;
     }
@@ -173,7 +175,7 @@ impl Index {
         self.parts.len()
     }
 
-    /// Up to `limit` parts behind `after`, in their order, and whether these are all.
+    /// Returns up to `limit` parts after `after`, in order, and whether this is the last page.
     pub(super) fn page(&self, after: Option<PartId>, limit: usize) -> (Vec<(PartId, Entry)>, bool) {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut rest = self.parts.range((from, Bound::Unbounded));
@@ -184,67 +186,67 @@ impl Index {
     pub(super) fn insert(&mut self, part: PartId, entry: Entry) {
         self.remove(part);
         self.bytes += u64::from(entry.length);
-        if let Place::Segment { sequence, .. } = entry.place() {
+        if let Location::Segment { sequence, .. } = entry.location() {
             let segment = self.segments.entry(sequence).or_default();
-            segment.live_bytes += needs(entry.length);
+            segment.live_bytes += stored_bytes(entry.length);
             segment.live_parts += 1;
         }
         self.parts.insert(part, entry);
     }
 
     pub(super) fn insert_put(&mut self, sequence: u32, put: &Put) {
-        let place = Place::Segment { sequence, offset: put.offset };
-        self.insert(put.part, Entry::new(put.incarnation, put.length, place));
+        let location = Location::Segment { sequence, offset: put.offset };
+        self.insert(put.part, Entry::new(put.incarnation, put.length, location));
     }
 
     pub(super) fn remove(&mut self, part: PartId) -> Option<Entry> {
         let entry = self.parts.remove(&part)?;
         self.bytes -= u64::from(entry.length);
-        self.aside.remove(part);
-        if let Place::Segment { sequence, .. } = entry.place()
+        self.quarantine.remove(part);
+        if let Location::Segment { sequence, .. } = entry.location()
             && let Some(segment) = self.segments.get_mut(&sequence)
         {
-            segment.live_bytes -= needs(entry.length);
+            segment.live_bytes -= stored_bytes(entry.length);
             segment.live_parts -= 1;
         }
         Some(entry)
     }
 
-    /// The part lies elsewhere now, unless it was given up or put anew meanwhile; then false. Only parts
-    /// that verify are moved, so it is no longer set aside.
-    pub(super) fn relocate(&mut self, part: PartId, incarnation: u64, from: Place, to: Place) -> bool {
+    /// Updates a moved part's location. Returns false if the part has since been deleted or replaced. Only
+    /// verified parts are moved, so this also ends a quarantine.
+    pub(super) fn relocate(&mut self, part: PartId, incarnation: u64, from: Location, to: Location) -> bool {
         let current =
-            self.get(part).filter(|entry| entry.incarnation == incarnation && entry.place() == from);
+            self.get(part).filter(|entry| entry.incarnation == incarnation && entry.location() == from);
         let Some(mut entry) = current else { return false };
-        entry.put_at(to);
+        entry.set_location(to);
         entry.damaged = false;
-        if let Place::Segment { sequence, .. } = from {
-            self.shadows.entry(part).or_default().push(sequence);
+        if let Location::Segment { sequence, .. } = from {
+            self.old_copies.entry(part).or_default().push(sequence);
         }
         self.insert(part, entry);
         true
     }
 
-    /// Sets the part aside, if it is still the one that was looked at; true if it was not set aside before.
-    pub(super) fn set_damaged(&mut self, part: PartId, looked_at: &Entry) -> bool {
+    /// Quarantines the part if it is still the `checked` copy. Returns whether its state changed.
+    pub(super) fn set_damaged(&mut self, part: PartId, checked: &Entry) -> bool {
         match self.parts.get_mut(&part) {
-            Some(entry) if entry.is_same(looked_at) && !entry.damaged => {
+            Some(entry) if entry.is_same(checked) && !entry.damaged => {
                 entry.damaged = true;
-                self.aside.add(part);
+                self.quarantine.add(part);
                 true
             }
             _ => false,
         }
     }
 
-    /// The part verifies, if it is still the one that was looked at; true if it was set aside before.
-    pub(super) fn set_sound(&mut self, part: PartId, looked_at: &Entry) -> bool {
+    /// Ends the part's quarantine if it is still the `checked` copy. Returns whether its state changed.
+    pub(super) fn clear_damaged(&mut self, part: PartId, checked: &Entry) -> bool {
         match self.parts.get_mut(&part) {
-            Some(entry) if entry.is_same(looked_at) && entry.damaged => {
+            Some(entry) if entry.is_same(checked) && entry.damaged => {
                 entry.damaged = false;
-                self.aside.remove(part);
+                self.quarantine.remove(part);
                 if let Some(segment) = self.segments.get_mut(&entry.sequence) {
-                    segment.kept = false;
+                    segment.pinned = false;
                 }
                 true
             }
@@ -252,79 +254,78 @@ impl Index {
         }
     }
 
-    /// What giving up a part comes to. `incarnation` 0: whichever is there.
-    pub(super) fn kill(&self, part: PartId, incarnation: u64) -> Verdict {
-        let Some(entry) = self.parts.get(&part) else { return Verdict::Absent };
+    /// Decides how to delete a part. `incarnation` 0 matches any.
+    pub(super) fn plan_delete(&self, part: PartId, incarnation: u64) -> DeletePlan {
+        let Some(entry) = self.parts.get(&part) else { return DeletePlan::Absent };
         if incarnation != 0 && entry.incarnation != incarnation {
-            return Verdict::Other;
+            return DeletePlan::Conflict;
         }
-        match entry.place() {
-            Place::Own => Verdict::Own(*entry),
-            Place::Segment { sequence, .. } => {
-                let shadows = self.shadows.get(&part).map_or(&[][..], Vec::as_slice);
-                Verdict::Kill(Kill {
+        match entry.location() {
+            Location::Large => DeletePlan::Large(*entry),
+            Location::Segment { sequence, .. } => {
+                let old_copies = self.old_copies.get(&part).map_or(&[][..], Vec::as_slice);
+                DeletePlan::Tombstone(Tombstone {
                     part,
                     incarnation: entry.incarnation,
-                    oldest: shadows.iter().copied().fold(sequence, u32::min),
-                    newest: shadows.iter().copied().fold(sequence, u32::max),
+                    oldest: old_copies.iter().copied().fold(sequence, u32::min),
+                    newest: old_copies.iter().copied().fold(sequence, u32::max),
                 })
             }
         }
     }
 
-    /// A kill is durable in `sequence`.
-    pub(super) fn killed(&mut self, sequence: u32, kill: &Kill) {
-        if self.parts.get(&kill.part).is_some_and(|entry| entry.incarnation == kill.incarnation) {
-            self.remove(kill.part);
-            self.shadows.remove(&kill.part);
+    /// Applies a tombstone that is durable in segment `sequence`.
+    pub(super) fn apply_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) {
+        if self.parts.get(&tombstone.part).is_some_and(|entry| entry.incarnation == tombstone.incarnation) {
+            self.remove(tombstone.part);
+            self.old_copies.remove(&tombstone.part);
         }
-        if self.is_needed(kill) {
-            self.note_kill(sequence, kill);
+        if self.is_needed(tombstone) {
+            self.count_tombstone(sequence, tombstone);
         }
     }
 
-    fn note_kill(&mut self, sequence: u32, kill: &Kill) {
+    fn count_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) {
         let segment = self.segments.entry(sequence).or_default();
-        *segment.kills.entry((kill.oldest, kill.newest)).or_default() += 1;
+        *segment.tombstones.entry((tombstone.oldest, tombstone.newest)).or_default() += 1;
     }
 
-    /// Is there a segment left in which the part of this record can lie?
-    fn is_needed(&self, kill: &Kill) -> bool {
-        self.segments.range(kill.oldest..=kill.newest).next().is_some()
+    /// Whether any remaining segment may hold the deleted part.
+    fn is_needed(&self, tombstone: &Tombstone) -> bool {
+        self.segments.range(tombstone.oldest..=tombstone.newest).next().is_some()
     }
 
-    /// Is it needed when `sequence` is gone?
-    pub(super) fn is_needed_without(&self, kill: &Kill, sequence: u32) -> bool {
-        self.segments.range(kill.oldest..=kill.newest).any(|(other, _)| *other != sequence)
+    /// Whether the tombstone is still needed after segment `sequence` is removed.
+    pub(super) fn is_needed_without(&self, tombstone: &Tombstone, sequence: u32) -> bool {
+        self.segments.range(tombstone.oldest..=tombstone.newest).any(|(other, _)| *other != sequence)
     }
 
-    /// The segment worth emptying most, apart from those from `open` on: the one of which least is
-    /// needed, if that is no more than `needed_bytes_max`.
+    /// Picks the segment to compact: the one before `open` with the fewest live bytes, if it has at most
+    /// `needed_bytes_max`.
     pub(super) fn candidate(&self, open: u32, needed_bytes_max: u64) -> Option<u32> {
-        let full = self.segments.range(..open).filter(|(_, segment)| segment.can_be_emptied());
+        let full = self.segments.range(..open).filter(|(_, segment)| segment.is_compactable());
         let (needed, sequence) = full.map(|(sequence, segment)| (segment.needed_bytes(), *sequence)).min()?;
         (needed <= needed_bytes_max && self.moving.is_none()).then_some(sequence)
     }
 
-    /// `sequence` is being emptied from now on.
+    /// Marks segment `sequence` as being compacted.
     pub(super) fn begin_move(&mut self, sequence: u32) {
-        assert!(self.moving.is_none(), "one segment is emptied at a time");
+        assert!(self.moving.is_none(), "one segment is compacted at a time");
         self.moving = Some(sequence);
     }
 
-    /// It is not any more.
     pub(super) fn end_move(&mut self) {
         self.moving = None;
     }
 
-    /// Sets aside the parts that are still in the segment when all others have moved, and keeps the segment
-    /// for them. Returns them as they were before.
-    pub(super) fn strand(&mut self, sequence: u32) -> Vec<(PartId, Entry)> {
+    /// Quarantines the parts left in a segment after compaction, and pins the segment. Returns their previous
+    /// entries.
+    pub(super) fn quarantine_remaining(&mut self, sequence: u32) -> Vec<(PartId, Entry)> {
         match self.segments.get_mut(&sequence) {
-            Some(segment) if segment.live_parts > 0 => segment.kept = true,
+            Some(segment) if segment.live_parts > 0 => segment.pinned = true,
             _ => return Vec::new(),
         }
-        let here = |entry: &Entry| matches!(entry.place(), Place::Segment { sequence: other, .. } if other == sequence);
+        let here = |entry: &Entry| matches!(entry.location(), Location::Segment { sequence: other, .. } if other == sequence);
         let stranded: Vec<(PartId, Entry)> =
             self.parts.iter().filter(|(_, entry)| here(entry)).map(|(part, entry)| (*part, *entry)).collect();
         for (part, entry) in &stranded {
@@ -333,18 +334,18 @@ impl Index {
         stranded
     }
 
-    /// The segment is gone for good, and so is what was needed only because of it.
-    pub(super) fn segment_gone(&mut self, sequence: u32) {
+    /// Drops a durably removed segment, and the tombstones that were needed only because of it.
+    pub(super) fn remove_segment(&mut self, sequence: u32) {
         if let Some(segment) = self.segments.remove(&sequence) {
-            assert_eq!(segment.live_parts, 0, "segment {sequence} is gone and parts in it are not");
+            assert_eq!(segment.live_parts, 0, "removed segment {sequence} still has live parts");
         }
-        self.shadows.retain(|_, shadows| {
-            shadows.retain(|shadow| *shadow != sequence);
-            !shadows.is_empty()
+        self.old_copies.retain(|_, old_copies| {
+            old_copies.retain(|old| *old != sequence);
+            !old_copies.is_empty()
         });
         let left: BTreeSet<u32> = self.segments.keys().copied().collect();
         for segment in self.segments.values_mut() {
-            segment.kills.retain(|(oldest, newest), _| left.range(oldest..=newest).next().is_some());
+            segment.tombstones.retain(|(oldest, newest), _| left.range(oldest..=newest).next().is_some());
         }
     }
 }

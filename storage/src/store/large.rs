@@ -1,9 +1,9 @@
-//! Large parts, each in a file of its own: written under a passing name, synced, named, and the
-//! name synced. A name that is there stands for a part that is whole.
+//! Large parts, one per file. The file is written under a temporary name, synced and renamed, and then the
+//! directory is synced. A file with its final name is therefore complete.
 
-use super::index::{Entry, Place};
-use super::keeper::Chore;
-use super::shared::{Reserved, Shared, own_file};
+use super::allocator::AllocatorJob;
+use super::index::{Entry, Location};
+use super::shared::{Reservation, StoreShared, large_file};
 use super::{FileOf, Sealed, Store, StoreError};
 use crate::error::StorageError;
 use crate::field::join;
@@ -14,44 +14,44 @@ use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 
-/// What files on their way in are called; they are removed when a store is opened.
+/// Prefix of temporary upload files. Opening the store removes them.
 pub(super) const INCOMING: &str = "incoming-";
 
-/// A large part on its way in. One that is dropped is removed by the keeper, some time.
+/// An upload of a large part. If it is dropped, the allocator task eventually removes its file.
 pub struct Upload<E: Env> {
     store: Store<E>,
     file: FileOf<E>,
     path: String,
-    /// It has another name, or none.
-    over: bool,
+    /// The temporary file was renamed or removed.
+    closed: bool,
 }
 
 impl<E: Env> Drop for Upload<E> {
     fn drop(&mut self) {
-        if !self.over {
+        if !self.closed {
             let path = std::mem::take(&mut self.path);
-            let _ = self.store.chores.unbounded_send(Chore::Discard(path));
+            let _ = self.store.jobs.unbounded_send(AllocatorJob::Discard(path));
         }
     }
 }
 
 impl<E: Env> Store<E> {
-    /// Begins a large part.
+    /// Starts uploading a large part.
     pub async fn upload(&self) -> Result<Upload<E>, StoreError> {
         let shared = &self.shared;
-        self.has_room().await?;
-        let number = shared.lock().count();
-        let path = join(&shared.own_directory(), &format!("{INCOMING}{number:020}"));
+        self.check_free_space().await?;
+        let number = shared.lock().next_tick();
+        let path = join(&shared.large_directory(), &format!("{INCOMING}{number:020}"));
         let file = match shared.env.disk().open(&path, OpenMode::New).await {
             Ok(file) => file,
             Err(DiskError::NoSpace { .. }) => return Err(StoreError::NoSpace),
             Err(error) => return Err(StorageError::from(error).into()),
         };
-        Ok(Upload { store: self.clone(), file, path, over: false })
+        Ok(Upload { store: self.clone(), file, path, closed: false })
     }
 
-    /// Is there room for new parts?
-    pub(super) async fn has_room(&self) -> Result<(), StoreError> {
+    /// Fails with `NoSpace` if the disk is too full for new parts.
+    pub(super) async fn check_free_space(&self) -> Result<(), StoreError> {
         if self.space().await?.free < self.shared.config.free_bytes_min {
             return Err(StoreError::NoSpace);
         }
@@ -60,7 +60,7 @@ impl<E: Env> Store<E> {
 }
 
 impl<E: Env> Upload<E> {
-    /// Bytes of the part, in any order. The caller has compared them with their sums.
+    /// Writes a range of the part, in any order. The caller must have verified its checksums.
     pub async fn write(&self, offset: u32, data: Bytes) -> Result<(), StoreError> {
         match self.file.write_at(u64::from(offset), data).await {
             Ok(()) => Ok(()),
@@ -69,11 +69,11 @@ impl<E: Env> Upload<E> {
         }
     }
 
-    /// All of it has come; when this returns, it is durable. It goes on even if the caller goes
-    /// away: half of it would be worse.
+    /// Completes the upload and returns once the part is durable. A separate task does the work, so that
+    /// cancelling the call cannot leave it half done.
     pub async fn seal(self, part: PartId, length: u32, sums: Vec<u32>) -> Result<Sealed, StoreError> {
-        let known = self.store.known(part, length, &sums).await;
-        let reserved = match known {
+        let existing = self.store.existing(part, length, &sums).await;
+        let reserved = match existing {
             Ok(None) => self.store.shared.reserve(part),
             Ok(Some(sealed)) => {
                 self.discard().await?;
@@ -91,10 +91,10 @@ impl<E: Env> Upload<E> {
         let (done, sealed) = oneshot::channel();
         let (env, shared) = (self.store.shared.env.clone(), self.store.shared.clone());
         env.spawn("store seal", async move {
-            // Whoever dropped the future did not want to know.
+            // The caller may have cancelled.
             let _ = done.send(self.finish(part, length, sums, reserved).await);
         });
-        sealed.await.unwrap_or_else(|_| Err(shared.ended()))
+        sealed.await.unwrap_or_else(|_| Err(shared.stopped_error()))
     }
 
     async fn finish(
@@ -102,18 +102,18 @@ impl<E: Env> Upload<E> {
         part: PartId,
         length: u32,
         sums: Vec<u32>,
-        _reserved: Reserved<E>,
+        _reserved: Reservation<E>,
     ) -> Result<Sealed, StoreError> {
         let shared = self.store.shared.clone();
         if shared.entry(part)?.is_some() {
             self.discard().await?;
-            return Err(StoreError::Busy("the part was put by somebody else"));
+            return Err(StoreError::Busy("a concurrent request stored the part"));
         }
         let root = root(part, u64::from(length), &sums);
         let incarnation = shared.incarnation();
-        let entry = Entry::new(incarnation, length, Place::Own);
-        let own = own_file(part, &entry);
-        match self.file.write_at(own.sums_at(), own.encode_end(&sums, &root).into()).await {
+        let entry = Entry::new(incarnation, length, Location::Large);
+        let large = large_file(part, &entry);
+        match self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await {
             Ok(()) => {}
             Err(DiskError::NoSpace { .. }) => {
                 self.discard().await?;
@@ -122,13 +122,13 @@ impl<E: Env> Upload<E> {
             Err(error) => return Err(self.halt(error)),
         }
         let disk = shared.env.disk();
-        let named = async {
+        let renamed = async {
             plant!("chunk-large-part-named-before-sync", self.file.sync().await?, ());
-            disk.rename(&self.path, &shared.own_path(&own)).await?;
-            disk.sync_dir(&shared.own_directory()).await
+            disk.rename(&self.path, &shared.large_path(&large)).await?;
+            disk.sync_dir(&shared.large_directory()).await
         };
-        match named.await {
-            Ok(()) => self.over = true,
+        match renamed.await {
+            Ok(()) => self.closed = true,
             Err(DiskError::NoSpace { .. }) => {
                 self.discard().await?;
                 return Err(StoreError::NoSpace);
@@ -139,9 +139,9 @@ impl<E: Env> Upload<E> {
         Ok(Sealed { root, incarnation })
     }
 
-    /// Gives the space back.
+    /// Removes the temporary file.
     pub async fn discard(mut self) -> Result<(), StoreError> {
-        self.over = true;
+        self.closed = true;
         match self.store.shared.env.disk().remove(&self.path).await {
             Ok(()) | Err(DiskError::NotFound { .. }) => Ok(()),
             Err(error) => Err(StorageError::from(error).into()),
@@ -153,8 +153,8 @@ impl<E: Env> Upload<E> {
     }
 }
 
-/// A disk that failed to write or sync: the server stops.
-pub(super) fn halt<E: Env>(shared: &Shared<E>, error: DiskError) -> StoreError {
+/// Stops the server after a failed write or sync.
+pub(super) fn halt<E: Env>(shared: &StoreShared<E>, error: DiskError) -> StoreError {
     let error = StorageError::from(error);
     shared.halt(&error);
     error.into()

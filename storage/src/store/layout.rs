@@ -1,8 +1,8 @@
-//! The bytes of the chunk store: pure encoding and decoding. Knows no file and no moment.
+//! The on-disk format of segments: encoding and decoding, without I/O.
 //!
-//! Small parts lie together in segments, `<sequence, 20 digits>.segment`, each written with zeros
-//! over its whole length before it gets that name. Its first sector holds the head, an envelope
-//! (see `envelope`) with the magic `MOOSESEG` around
+//! Small parts are packed into segment files named `<sequence, 20 digits>.segment`. A segment is filled with
+//! zeros before it gets that name. Its first sector holds the header, an envelope (see `envelope`) with the
+//! magic `MOOSESEG` and this body:
 //!
 //! ```text
 //!  0            4       8        24         32              40      48
@@ -12,8 +12,8 @@
 //! +------------+-------+--------+----------+---------------+-------+
 //! ```
 //!
-//! `store` is drawn when the store is formatted, `epoch` whenever a segment is prepared. Batches
-//! follow, each from the start of a sector:
+//! `store` is chosen at random when the store is formatted, and `epoch` when the segment is prepared. Batches
+//! follow, each aligned to a sector:
 //!
 //! ```text
 //!  0        4         8        16        24       28        32     40
@@ -22,9 +22,9 @@
 //! +--------+---------+--------+---------+--------+---------+------+--- ... ---+--- ... ---+
 //! ```
 //!
-//! The checksum covers everything after it up to the last record; the areas are covered by the sums
-//! in them. `offset` is where in the segment the batch lies, `length` is of head, records and areas.
-//! A record has 64 bytes. A part that is put:
+//! The CRC covers everything after it through the last record. The areas contain their own checksums.
+//! `offset` is the batch's position in the segment; `length` includes header, records and areas. A record has
+//! 64 bytes. A put record:
 //!
 //! ```text
 //!  0   1       2      4        8       16            24       28     32         64
@@ -33,8 +33,8 @@
 //! +---+-------+------+--------+-------+-------------+--------+------+----------+
 //! ```
 //!
-//! Its area lies at `offset` of the segment: the sums of its leaves, 4 bytes each, and its bytes.
-//! `root` is what `core::checksum::root` makes of the sums. A part that is given up:
+//! The part's area is at `offset` in the segment: a 4-byte checksum per leaf, then the data. `root` is
+//! `core::checksum::root` of the checksums. A tombstone:
 //!
 //! ```text
 //!  0   1       2      8       16            24       28       32     64
@@ -43,13 +43,13 @@
 //! +---+-------+------+-------+-------------+--------+--------+------+
 //! ```
 //!
-//! `oldest` and `newest` say in which segments the part can lie: while one of those is there, the
-//! record is needed.
+//! `oldest..=newest` are the segments that may hold the deleted part. The tombstone is needed while any of
+//! them exists.
 
 use crate::envelope::{Fault, Format};
 use crate::field::Fields;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::checksum::{crc32c, sums_to_bytes};
+use mooseng_core::checksum::{crc32c, encode_checksums};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 
@@ -59,29 +59,28 @@ pub(super) const SEGMENT: Format =
 pub(super) const SECTOR_BYTES_MIN: u32 = 512;
 pub(super) const SECTOR_BYTES_MAX: u32 = 65_536;
 pub(super) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-pub(super) const BATCH_HEAD_BYTES: usize = 40;
+pub(super) const BATCH_HEADER_BYTES: usize = 40;
 pub(super) const RECORD_BYTES: usize = 64;
-/// The highest number of a segment.
+/// The highest segment number.
 pub(super) const SEQUENCE_MAX: u32 = u32::MAX - 1;
 
 const BATCH_MAGIC: &[u8; 4] = b"MSB1";
 const CHECKED_FROM: usize = 8;
 const KIND_PUT: u8 = 1;
-const KIND_KILL: u8 = 2;
+const KIND_TOMBSTONE: u8 = 2;
 
 /// How many leaves a part of this length has.
 pub(super) fn leaf_count(length: u32) -> usize {
     length.div_ceil(LEAF_BYTES) as usize
 }
 
-/// What a part takes up beside its record.
+/// Size of a part's area: its checksums and data.
 pub(super) fn area_bytes(length: u32) -> usize {
     leaf_count(length) * 4 + length as usize
 }
 
-/// The head of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct SegmentHead {
+pub(super) struct SegmentHeader {
     pub(super) store: [u8; 16],
     pub(super) sequence: u32,
     pub(super) segment_bytes: u64,
@@ -89,9 +88,9 @@ pub(super) struct SegmentHead {
     pub(super) epoch: u64,
 }
 
-impl SegmentHead {
+impl SegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
-        assert!(self.is_possible(), "{self:?}");
+        assert!(self.is_valid(), "{self:?}");
         let mut body = Vec::with_capacity(48);
         body.extend_from_slice(&self.sector_bytes.to_le_bytes());
         body.extend_from_slice(&[0; 4]);
@@ -104,7 +103,7 @@ impl SegmentHead {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
         let (body, _) = SEGMENT.open(bytes)?;
-        Self::decode_body(body).filter(Self::is_possible).ok_or(Fault::Broken)
+        Self::decode_body(body).filter(Self::is_valid).ok_or(Fault::Broken)
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {
@@ -113,11 +112,12 @@ impl SegmentHead {
         let zero = fields.u32()?;
         let store = fields.array()?;
         let sequence = u32::try_from(fields.u64()?).ok()?;
-        let head = Self { store, sequence, segment_bytes: fields.u64()?, sector_bytes, epoch: fields.u64()? };
-        (zero == 0 && fields.rest().is_empty()).then_some(head)
+        let header =
+            Self { store, sequence, segment_bytes: fields.u64()?, sector_bytes, epoch: fields.u64()? };
+        (zero == 0 && fields.rest().is_empty()).then_some(header)
     }
 
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let sector = self.sector_bytes;
         sector.is_power_of_two()
             && (SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector)
@@ -127,31 +127,31 @@ impl SegmentHead {
             && (1..=SEQUENCE_MAX).contains(&self.sequence)
     }
 
-    /// Where the first batch goes.
+    /// Offset of the first batch.
     pub(super) fn data_start(&self) -> u64 {
         u64::from(self.sector_bytes)
     }
 
-    /// The start of the sector at or behind `offset`.
-    pub(super) fn sector_from(&self, offset: u64) -> u64 {
+    /// Rounds `offset` up to a sector boundary.
+    pub(super) fn align_up(&self, offset: u64) -> u64 {
         offset.next_multiple_of(u64::from(self.sector_bytes))
     }
 }
 
-/// A part that was put into a segment.
+/// The record of a part stored in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Put {
     pub(super) part: PartId,
     pub(super) incarnation: u64,
     pub(super) length: u32,
-    /// Where in the segment its area begins.
+    /// Offset of the part's area in the segment.
     pub(super) offset: u32,
     pub(super) root: [u8; 32],
 }
 
-/// A part that was given up.
+/// The record of a deleted part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Kill {
+pub(super) struct Tombstone {
     pub(super) part: PartId,
     pub(super) incarnation: u64,
     pub(super) oldest: u32,
@@ -159,31 +159,31 @@ pub(super) struct Kill {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Record {
+pub(super) enum SegmentRecord {
     Put(Put),
-    Kill(Kill),
+    Tombstone(Tombstone),
 }
 
-impl Record {
+impl SegmentRecord {
     pub(super) fn encode(&self) -> [u8; RECORD_BYTES] {
         let mut bytes = [0; RECORD_BYTES];
         let (kind, part, incarnation) = match self {
-            Record::Put(put) => (KIND_PUT, put.part, put.incarnation),
-            Record::Kill(kill) => (KIND_KILL, kill.part, kill.incarnation),
+            SegmentRecord::Put(put) => (KIND_PUT, put.part, put.incarnation),
+            SegmentRecord::Tombstone(tombstone) => (KIND_TOMBSTONE, tombstone.part, tombstone.incarnation),
         };
         bytes[0] = kind;
         bytes[1] = part.index;
         bytes[8..16].copy_from_slice(&part.slice.raw().to_le_bytes());
         bytes[16..24].copy_from_slice(&incarnation.to_le_bytes());
         match self {
-            Record::Put(put) => {
+            SegmentRecord::Put(put) => {
                 bytes[4..8].copy_from_slice(&put.length.to_le_bytes());
                 bytes[24..28].copy_from_slice(&put.offset.to_le_bytes());
                 bytes[32..].copy_from_slice(&put.root);
             }
-            Record::Kill(kill) => {
-                bytes[24..28].copy_from_slice(&kill.oldest.to_le_bytes());
-                bytes[28..32].copy_from_slice(&kill.newest.to_le_bytes());
+            SegmentRecord::Tombstone(tombstone) => {
+                bytes[24..28].copy_from_slice(&tombstone.oldest.to_le_bytes());
+                bytes[28..32].copy_from_slice(&tombstone.newest.to_le_bytes());
             }
         }
         bytes
@@ -200,10 +200,10 @@ impl Record {
         let part = PartId { slice, index };
         let record = match kind {
             KIND_PUT if other == 0 && length <= SLICE_BYTES_MAX => {
-                Record::Put(Put { part, incarnation, length, offset: one, root })
+                SegmentRecord::Put(Put { part, incarnation, length, offset: one, root })
             }
-            KIND_KILL if length == 0 && root == [0; 32] && one <= other => {
-                Record::Kill(Kill { part, incarnation, oldest: one, newest: other })
+            KIND_TOMBSTONE if length == 0 && root == [0; 32] && one <= other => {
+                SegmentRecord::Tombstone(Tombstone { part, incarnation, oldest: one, newest: other })
             }
             _ => return None,
         };
@@ -211,59 +211,58 @@ impl Record {
     }
 }
 
-/// Puts a batch together.
 pub(super) struct BatchEncoder<'a> {
-    head: &'a SegmentHead,
+    header: &'a SegmentHeader,
     offset: u64,
-    records: Vec<Record>,
+    records: Vec<SegmentRecord>,
     areas: Vec<(Vec<u8>, Bytes)>,
     areas_bytes: usize,
 }
 
 impl<'a> BatchEncoder<'a> {
-    pub(super) fn new(head: &'a SegmentHead, offset: u64) -> Self {
-        assert!(offset.is_multiple_of(u64::from(head.sector_bytes)), "a batch begins with a sector");
-        Self { head, offset, records: Vec::new(), areas: Vec::new(), areas_bytes: 0 }
+    pub(super) fn new(header: &'a SegmentHeader, offset: u64) -> Self {
+        assert!(offset.is_multiple_of(u64::from(header.sector_bytes)), "a batch is sector-aligned");
+        Self { header, offset, records: Vec::new(), areas: Vec::new(), areas_bytes: 0 }
     }
 
     pub(super) fn put(&mut self, part: PartId, incarnation: u64, root: [u8; 32], sums: &[u32], data: Bytes) {
         let length = data.len() as u32;
-        assert_eq!(sums.len(), leaf_count(length), "a sum for each leaf");
-        // Where among the areas it lies; the place in the segment is known at the end.
+        assert_eq!(sums.len(), leaf_count(length), "one checksum per leaf");
+        // Relative to the first area for now; `finish` converts it to a segment offset.
         let offset = self.areas_bytes as u32;
-        self.records.push(Record::Put(Put { part, incarnation, length, offset, root }));
+        self.records.push(SegmentRecord::Put(Put { part, incarnation, length, offset, root }));
         self.areas_bytes += area_bytes(length);
-        self.areas.push((sums_to_bytes(sums), data));
+        self.areas.push((encode_checksums(sums), data));
     }
 
-    pub(super) fn kill(&mut self, kill: Kill) {
-        self.records.push(Record::Kill(kill));
+    pub(super) fn tombstone(&mut self, tombstone: Tombstone) {
+        self.records.push(SegmentRecord::Tombstone(tombstone));
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    /// The batch, with the zeros behind it, and its records.
-    pub(super) fn finish(mut self) -> (Bytes, Vec<Record>) {
-        let heads = BATCH_HEAD_BYTES + self.records.len() * RECORD_BYTES;
-        let length = heads + self.areas_bytes;
-        let areas_at = self.offset as u32 + heads as u32;
-        let mut bytes = BytesMut::with_capacity(self.head.sector_from(length as u64) as usize);
+    /// Returns the encoded batch, padded with zeros to a sector boundary, and its records.
+    pub(super) fn finish(mut self) -> (Bytes, Vec<SegmentRecord>) {
+        let records_end = BATCH_HEADER_BYTES + self.records.len() * RECORD_BYTES;
+        let length = records_end + self.areas_bytes;
+        let areas_at = self.offset as u32 + records_end as u32;
+        let mut bytes = BytesMut::with_capacity(self.header.align_up(length as u64) as usize);
         bytes.extend_from_slice(BATCH_MAGIC);
         bytes.extend_from_slice(&[0; 4]);
-        bytes.extend_from_slice(&self.head.epoch.to_le_bytes());
+        bytes.extend_from_slice(&self.header.epoch.to_le_bytes());
         bytes.extend_from_slice(&self.offset.to_le_bytes());
         bytes.extend_from_slice(&(length as u32).to_le_bytes());
         bytes.extend_from_slice(&(self.records.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&[0; 8]);
         for record in &mut self.records {
-            if let Record::Put(put) = record {
+            if let SegmentRecord::Put(put) = record {
                 put.offset += areas_at;
             }
             bytes.extend_from_slice(&record.encode());
         }
-        assert_eq!(bytes.len(), heads);
+        assert_eq!(bytes.len(), records_end);
         let checksum = crc32c(&bytes[CHECKED_FROM..]);
         bytes[4..8].copy_from_slice(&checksum.to_le_bytes());
         for (sums, data) in &self.areas {
@@ -271,42 +270,42 @@ impl<'a> BatchEncoder<'a> {
             bytes.extend_from_slice(data);
         }
         assert_eq!(bytes.len(), length);
-        bytes.resize(self.head.sector_from(length as u64) as usize, 0);
+        bytes.resize(self.header.align_up(length as u64) as usize, 0);
         (bytes.freeze(), self.records)
     }
 }
 
-/// A batch as it was found.
+/// A decoded batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Batch {
-    pub(super) records: Vec<Record>,
-    /// Where in the segment its last area ends.
+    pub(super) records: Vec<SegmentRecord>,
+    /// Offset in the segment at which its last area ends.
     pub(super) end: u64,
 }
 
 impl Batch {
-    /// The batch at `offset` of a segment's image, if one of this segment's lies there.
-    pub(super) fn decode(head: &SegmentHead, image: &[u8], offset: u64) -> Option<Self> {
+    /// Decodes the batch at `offset` in a segment's image, if it is valid and belongs to this segment.
+    pub(super) fn decode(header: &SegmentHeader, image: &[u8], offset: u64) -> Option<Self> {
         let bytes = image.get(usize::try_from(offset).ok()?..)?;
         let mut fields = Fields::new(bytes);
         let [magic, checksum]: [[u8; 4]; 2] = [fields.array()?, fields.array()?];
-        if &magic != BATCH_MAGIC || fields.u64()? != head.epoch || fields.u64()? != offset {
+        if &magic != BATCH_MAGIC || fields.u64()? != header.epoch || fields.u64()? != offset {
             return None;
         }
         let (length, count) = (fields.u32()? as usize, fields.u32()? as usize);
         let zero = fields.u64()?;
-        let heads = count.checked_mul(RECORD_BYTES)?.checked_add(BATCH_HEAD_BYTES)?;
-        if length > bytes.len() || heads > length || zero != 0 || count == 0 {
+        let records_end = count.checked_mul(RECORD_BYTES)?.checked_add(BATCH_HEADER_BYTES)?;
+        if length > bytes.len() || records_end > length || zero != 0 || count == 0 {
             return None;
         }
-        if crc32c(&bytes[CHECKED_FROM..heads]) != u32::from_le_bytes(checksum) {
+        if crc32c(&bytes[CHECKED_FROM..records_end]) != u32::from_le_bytes(checksum) {
             return None;
         }
-        let (areas_at, end) = (offset + heads as u64, offset + length as u64);
+        let (areas_at, end) = (offset + records_end as u64, offset + length as u64);
         let mut records = Vec::with_capacity(count);
         for _ in 0..count {
-            let record = Record::decode(&fields.array()?)?;
-            if let Record::Put(put) = &record {
+            let record = SegmentRecord::decode(&fields.array()?)?;
+            if let SegmentRecord::Put(put) = &record {
                 let at = u64::from(put.offset);
                 if at < areas_at || at + area_bytes(put.length) as u64 > end {
                     return None;

@@ -1,25 +1,24 @@
-//! The chunk store: keeps the parts of slices, each with its identity, the sums of its leaves and a
-//! root over them, and proves that what it gives back is what was put.
+//! The chunk store: stores the parts of slices. Each part has an ID, a checksum per leaf and a root hash over
+//! the checksums, so that every read can be verified.
 //!
-//! A part is put once and never changes. Small parts lie together in segments, where one sync
-//! serves everybody who waits ([`layout`] draws the bytes); a large one has a file of its own,
-//! which gets its name when all of it is durable ([`table`]). Which parts there are is rebuilt from
-//! the disk at each start ([`index`], [`opening`]). Segments of which little is needed are emptied
-//! into others and removed ([`compaction`]).
+//! Parts are immutable. Small parts are packed into segments with group commit (format: [`layout`]). A large
+//! part has its own file, which gets its final name once it is durable (format: [`table`]). The index is
+//! rebuilt from disk at each start ([`index`], [`opening`]). Mostly dead segments are compacted
+//! ([`compaction`]).
 //!
-//! A damaged part is set aside and reported. Its data stay until it is deleted, and its leaves that
-//! verify are still served: other copies may be damaged in other places. The store knows no slice's
-//! meaning: it gives up a part when it is told to, and nothing else is garbage to it.
+//! A damaged part is quarantined and reported. Its data stays until it is deleted, and its intact leaves are
+//! still served, because other copies may be damaged elsewhere. The store deletes parts only on request and
+//! never decides by itself that one is garbage.
 
-mod aside;
+mod allocator;
 mod compaction;
 mod config;
-mod disposal;
+mod deletion;
 mod index;
-mod keeper;
 mod large;
 mod layout;
 mod opening;
+mod quarantine;
 mod reading;
 mod scan;
 mod shared;
@@ -33,72 +32,70 @@ pub use compaction::Compacted;
 pub use config::StoreConfig;
 pub use large::Upload;
 pub use opening::Opened;
-pub use reading::{Found, Health};
+pub use reading::{Health, PartRange};
 pub use scan::Damage;
 
 use crate::error::StorageError;
+use allocator::AllocatorJob;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
-use keeper::Chore;
 use mooseng_core::checksum;
-use mooseng_core::env::{Disk, Env, Space};
+use mooseng_core::env::{Disk, DiskSpace, Env};
 use mooseng_core::id::PartId;
-use shared::{Answer, Item, Shared, What};
+use shared::{QueuedOp, StoreShared, WriteOp, WriteOutcome};
 use std::sync::Arc;
 
-/// Why the store did not do what it was asked for.
+/// Why a store operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Nothing was kept; giving parts up makes room.
+    /// Nothing was stored. Deleting parts frees space.
     #[error("no space left for parts")]
     NoSpace,
     #[error("no such part")]
     Absent,
-    /// It was there, and is no longer what was put.
+    /// The part exists but is corrupt or unreadable.
     #[error("the part is damaged")]
     Damaged,
-    /// Other bytes are kept under that name.
-    #[error("other bytes are kept under that name")]
+    #[error("the part already exists with different contents")]
     Conflict,
-    /// The same part is being put or given up, or too much waits to be written: ask again.
+    /// The part is being written or deleted, or the write queue is full. Retry later.
     #[error("busy: {0}")]
     Busy(&'static str),
-    /// The bytes are not what their sums say.
-    #[error("the bytes do not have these sums")]
+    #[error("the data does not match its checksums")]
     Mismatch,
-    /// The disk does not do what it should; the server stops.
+    /// The disk failed. After a failed write or sync, the server stops.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
-/// What a part that is kept is known by.
+/// Identifies a durably stored copy of a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sealed {
     pub root: [u8; 32],
-    /// Drawn when the part was put here; never 0. Put anew it has another.
+    /// Chosen at random each time the part is stored here; never 0.
     pub incarnation: u64,
 }
 
 /// A part in the inventory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Kept {
+pub struct PartInfo {
     pub part: PartId,
     pub length: u32,
     pub incarnation: u64,
-    /// It is set aside.
+    /// The part is quarantined.
     pub damaged: bool,
 }
 
-/// What became of a part that was to be given up.
+/// The result of deleting one part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Given {
+pub enum DeleteOutcome {
     Done,
     Absent,
-    /// Another incarnation is there, and stays.
-    Other,
+    /// A different incarnation is stored and was not deleted.
+    Conflict,
 }
 
-/// How much is kept.
+/// Totals for the whole store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     pub parts: u64,
@@ -110,35 +107,35 @@ pub struct Usage {
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
 
-/// A handle on an open store. The store goes on until the last handle is gone and everything that
-/// was asked through them is written.
+/// A handle to an open store. The store runs until the last handle is dropped and all queued writes have
+/// finished.
 pub struct Store<E: Env> {
-    shared: Arc<Shared<E>>,
-    queue: UnboundedSender<Item>,
-    chores: UnboundedSender<Chore>,
+    shared: Arc<StoreShared<E>>,
+    queue: UnboundedSender<QueuedOp>,
+    jobs: UnboundedSender<AllocatorJob>,
 }
 
 impl<E: Env> Clone for Store<E> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), queue: self.queue.clone(), chores: self.chores.clone() }
+        Self { shared: self.shared.clone(), queue: self.queue.clone(), jobs: self.jobs.clone() }
     }
 }
 
 impl<E: Env> Store<E> {
-    /// Makes an empty store in `directory`, which is created. Refused if there is one already.
+    /// Creates `directory` and an empty store in it. Fails if a store already exists.
     pub async fn format(env: &E, directory: &str, config: &StoreConfig) -> Result<(), StorageError> {
         opening::format(env, directory, config).await
     }
 
-    /// Opens the store in `directory` and says what it found.
+    /// Opens the store in `directory` and reports its size and any damage.
     pub async fn open(env: &E, directory: &str, config: StoreConfig) -> Result<(Self, Opened), StorageError> {
         opening::open(env, directory, config).await
     }
 
-    /// Keeps a whole part; when this returns, it is durable. A part that is kept already, the same
-    /// bytes under the same name, is answered again.
+    /// Stores a whole part and returns once it is durable. Idempotent: repeating the put with the same data
+    /// returns the same result.
     pub async fn put(&self, part: PartId, sums: Vec<u32>, data: Bytes) -> Result<Sealed, StoreError> {
-        if checksum::leaf_bad_first(part, 0, &data, &sums).is_some()
+        if checksum::first_bad_leaf(part, 0, &data, &sums).is_some()
             || sums.len() != layout::leaf_count(data.len() as u32)
         {
             return Err(StoreError::Mismatch);
@@ -149,38 +146,40 @@ impl<E: Env> Store<E> {
             upload.write(0, data).await?;
             return upload.seal(part, length, sums).await;
         }
-        if let Some(sealed) = self.known(part, data.len() as u32, &sums).await? {
+        if let Some(sealed) = self.existing(part, data.len() as u32, &sums).await? {
             return Ok(sealed);
         }
         let root = checksum::root(part, data.len() as u64, &sums);
         let incarnation = self.shared.incarnation();
         let _reserved = self.shared.reserve(part)?;
-        match self.ask(What::Put { part, incarnation, root, sums, data }).await? {
-            Answer::Done => Ok(Sealed { root, incarnation }),
-            Answer::Absent | Answer::Other => Err(StoreError::Busy("the part was put by somebody else")),
+        match self.submit(WriteOp::Put { part, incarnation, root, sums, data }).await? {
+            WriteOutcome::Done => Ok(Sealed { root, incarnation }),
+            WriteOutcome::Absent | WriteOutcome::Conflict => {
+                Err(StoreError::Busy("a concurrent request stored the part"))
+            }
         }
     }
 
-    /// The part as it is kept, if it is kept with these sums. Damaged ones are given up first.
-    async fn known(&self, part: PartId, length: u32, sums: &[u32]) -> Result<Option<Sealed>, StoreError> {
+    /// Returns the stored part if it has these checksums. Deletes a damaged copy so that it can be replaced.
+    async fn existing(&self, part: PartId, length: u32, sums: &[u32]) -> Result<Option<Sealed>, StoreError> {
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
         if !entry.damaged {
-            let kept = self.sums(part, &entry).await;
-            if entry.length == length && kept.as_deref() == Ok(sums) {
+            let stored = self.sums(part, &entry).await;
+            if entry.length == length && stored.as_deref() == Ok(sums) {
                 let root = checksum::root(part, u64::from(length), sums);
                 return Ok(Some(Sealed { root, incarnation: entry.incarnation }));
             }
-            // If its sums cannot be read, nobody knows whether it is another part: it is replaced.
-            if kept != Err(StoreError::Damaged) && self.verify(part).await? == Health::Good {
+            // Unreadable checksums do not prove a conflict, so the part is replaced.
+            if stored != Err(StoreError::Damaged) && self.verify(part).await? == Health::Good {
                 return Err(StoreError::Conflict);
             }
         }
-        self.give_up(&[(part, entry.incarnation)]).await?;
+        self.delete(&[(part, entry.incarnation)]).await?;
         Ok(None)
     }
 
-    /// The part as it is kept, if it has this length and verifies.
-    pub async fn verified_as(&self, part: PartId, length: u32) -> Result<Option<Sealed>, StoreError> {
+    /// Returns the stored part if it has this length and passes verification.
+    pub async fn find_intact(&self, part: PartId, length: u32) -> Result<Option<Sealed>, StoreError> {
         if self.shared.entry(part)?.is_none_or(|entry| entry.length != length)
             || self.verify(part).await? != Health::Good
         {
@@ -192,25 +191,25 @@ impl<E: Env> Store<E> {
         Ok(Some(Sealed { root, incarnation: entry.incarnation }))
     }
 
-    /// The parts behind `after`, at most so many, and whether these are all.
-    pub fn inventory(&self, after: Option<PartId>, limit: usize) -> (Vec<Kept>, bool) {
+    /// Returns up to `limit` parts after `after`, and whether this is the last page.
+    pub fn inventory(&self, after: Option<PartId>, limit: usize) -> (Vec<PartInfo>, bool) {
         let (page, complete) = self.shared.lock().index.page(after, limit);
-        let kept = page.into_iter().map(|(part, entry)| Kept {
+        let stored = page.into_iter().map(|(part, entry)| PartInfo {
             part,
             length: entry.length,
             incarnation: entry.incarnation,
             damaged: entry.damaged,
         });
-        (kept.collect(), complete)
+        (stored.collect(), complete)
     }
 
-    /// Parts that are set aside, those found first coming first: up to `limit` behind number `after`,
-    /// each with its number. Numbers begin at 1, and anew with each opening.
-    pub fn set_aside_since(&self, after: u64, limit: usize) -> Vec<(u64, PartId)> {
-        self.shared.lock().index.aside.behind(after, limit)
+    /// Returns up to `limit` quarantined parts numbered above `after`, with their numbers, in order of
+    /// detection. Numbering restarts at 1 each time the store is opened.
+    pub fn quarantined_since(&self, after: u64, limit: usize) -> Vec<(u64, PartId)> {
+        self.shared.lock().index.quarantine.since(after, limit)
     }
 
-    pub fn is_set_aside(&self, part: PartId) -> bool {
+    pub fn is_quarantined(&self, part: PartId) -> bool {
         self.shared.lock().index.get(part).is_some_and(|entry| entry.damaged)
     }
 
@@ -220,18 +219,18 @@ impl<E: Env> Store<E> {
         Usage {
             parts: index.len() as u64,
             bytes: index.bytes,
-            damaged: index.aside.len(),
+            damaged: index.quarantine.len(),
             segments: index.segments() as u64,
         }
     }
 
-    /// Bytes of the whole disk.
-    pub async fn space(&self) -> Result<Space, StoreError> {
+    /// Total and free bytes of the whole disk.
+    pub async fn space(&self) -> Result<DiskSpace, StoreError> {
         Ok(self.shared.env.disk().space().await.map_err(StorageError::from)?)
     }
 
-    /// Has the writer do something, and waits until that is durable.
-    async fn ask(&self, what: What) -> Result<Answer, StoreError> {
-        self.shared.push(&self.queue, what)?.await.unwrap_or_else(|_| Err(self.shared.ended()))
+    /// Queues an operation for the writer and waits until it is durable.
+    async fn submit(&self, op: WriteOp) -> Result<WriteOutcome, StoreError> {
+        self.shared.push(&self.queue, op)?.await.unwrap_or_else(|_| Err(self.shared.stopped_error()))
     }
 }

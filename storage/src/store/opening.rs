@@ -1,14 +1,14 @@
-//! Making a store, and taking one up again: reads the tables of full segments and the names of
-//! large parts, scans what has no table, and makes durable what it read before anybody builds on it.
+//! Formats and opens a store. Opening reads the tables of full segments, lists the large parts and scans
+//! segments without a table. It makes the recovered state durable before serving requests.
 
+use super::allocator::{self, AllocatorJob, SPARE, TABLE_PARTIAL, remove, table_name, table_of};
 use super::compaction::{read_segment, read_table};
 use super::index::Index;
-use super::keeper::{self, Chore, SPARE, TABLE_PARTIAL, remove, table_name, table_of};
 use super::large::INCOMING;
-use super::layout::{Record, SEGMENT, SEQUENCE_MAX, SegmentHead};
+use super::layout::{SEGMENT, SEQUENCE_MAX, SegmentHeader, SegmentRecord};
 use super::scan::{Damage, Scan, scan};
-use super::shared::{OWN_DIRECTORY, Segment, Shared, State};
-use super::table::OwnFile;
+use super::shared::{LARGE_DIRECTORY, Segment, StoreShared, StoreState};
+use super::table::LargeFile;
 use super::writer::Writer;
 use super::{FileOf, Store, StoreConfig};
 use crate::envelope::Fault;
@@ -17,21 +17,21 @@ use crate::field::{ancestors, join};
 use crate::segment::{read, segment_name, sequence_of};
 use bytes::Bytes;
 use futures::channel::mpsc::{self, UnboundedSender};
-use mooseng_core::chance::Dice;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::event::Event;
 use mooseng_core::probe;
+use mooseng_core::random::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What a store looked like when it was opened.
+/// The state of a store when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Opened {
     pub parts: u64,
     pub segments: u64,
-    /// How many of them had no table and were read.
+    /// Number of segments that were scanned because they had no valid table.
     pub scanned: u64,
-    /// What is not as it was written, one line each. Parts may be missing because of it.
+    /// The damage found. Parts may be missing because of it.
     pub damage: Vec<Damage>,
 }
 
@@ -42,24 +42,24 @@ pub(super) async fn format<E: Env>(
 ) -> Result<(), StorageError> {
     config.check()?;
     let disk = env.disk();
-    let own = join(directory, OWN_DIRECTORY);
-    disk.create_dir(&own).await?;
-    for above in ancestors(&own) {
-        disk.sync_dir(above).await?;
+    let large = join(directory, LARGE_DIRECTORY);
+    disk.create_dir(&large).await?;
+    for ancestor in ancestors(&large) {
+        disk.sync_dir(ancestor).await?;
     }
     if let Some(name) = disk.list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
         return Err(StorageError::Refused {
             file: join(directory, name),
-            why: "there is a chunk store already".to_owned(),
-            remedy: "open it, or empty the data directory if its server is gone for good",
+            why: "a chunk store already exists".to_owned(),
+            remedy: "open it, or empty the data directory if its server was permanently removed",
         });
     }
-    let named = blake3::hash(directory.as_bytes());
-    let mut dice = env.rng("chunk store", u64::from_le_bytes(std::array::from_fn(|at| named.as_bytes()[at])));
+    let hash = blake3::hash(directory.as_bytes());
+    let mut rng = env.rng("chunk store", u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])));
     let mut store = [0; 16];
-    store[..8].copy_from_slice(&dice.word().to_le_bytes());
-    store[8..].copy_from_slice(&dice.word().to_le_bytes());
-    keeper::prepare(env, directory, &keeper::head(env, config, store, 1)).await?;
+    store[..8].copy_from_slice(&rng.word().to_le_bytes());
+    store[8..].copy_from_slice(&rng.word().to_le_bytes());
+    allocator::prepare(env, directory, &allocator::header(env, config, store, 1)).await?;
     Ok(())
 }
 
@@ -71,20 +71,20 @@ pub(super) async fn open<E: Env>(
     config.check()?;
     let mut opening = Opening::new(env, directory, config);
     opening.list().await?;
-    let own = opening.list_own().await?;
-    // What was seen may live in memory alone.
+    let large = opening.list_large().await?;
+    // The listed directory entries may not be durable yet.
     env.disk().sync_dir(directory).await?;
-    env.disk().sync_dir(&join(directory, OWN_DIRECTORY)).await?;
+    env.disk().sync_dir(&join(directory, LARGE_DIRECTORY)).await?;
     for sequence in opening.sequences.clone() {
         opening.read(sequence).await?;
     }
-    opening.take_up(&own).await
+    opening.finish(&large).await
 }
 
-/// A segment without a table, as it was scanned.
+/// A scanned segment that has no table.
 struct Scanned<F> {
     file: F,
-    head: SegmentHead,
+    header: SegmentHeader,
     image: Bytes,
     scan: Scan,
 }
@@ -96,7 +96,7 @@ struct Opening<'a, E: Env> {
     sequences: BTreeSet<u32>,
     tables: BTreeSet<u32>,
     store: Option<[u8; 16]>,
-    records: Vec<(u32, Vec<Record>)>,
+    records: Vec<(u32, Vec<SegmentRecord>)>,
     scanned: BTreeMap<u32, Scanned<FileOf<E>>>,
     unreadable: Vec<u32>,
     opened: Opened,
@@ -130,7 +130,7 @@ impl<'a, E: Env> Opening<'a, E> {
         self.opened.damage.push(Damage { file, what: what.into() });
     }
 
-    /// Finds the segments and tables, and clears away what was never finished.
+    /// Lists the segments and tables, and removes temporary files.
     async fn list(&mut self) -> Result<(), StorageError> {
         let names = match self.env.disk().list(self.directory).await {
             Ok(names) => names,
@@ -147,8 +147,8 @@ impl<'a, E: Env> Opening<'a, E> {
                 self.tables.insert(sequence);
             } else if name == SPARE || name == TABLE_PARTIAL {
                 remove(self.env, &self.path(name)).await?;
-            } else if name != OWN_DIRECTORY {
-                self.damage(self.path(name), "is no file of a chunk store");
+            } else if name != LARGE_DIRECTORY {
+                self.damage(self.path(name), "unexpected file in the chunk store");
             }
         }
         if self.sequences.is_empty() && self.tables.is_empty() {
@@ -156,35 +156,35 @@ impl<'a, E: Env> Opening<'a, E> {
         }
         for lost in self.tables.difference(&self.sequences.clone()) {
             let (file, table) = (join(self.directory, &segment_name(u64::from(*lost))), table_name(*lost));
-            let what = "is gone, and the parts in it".to_owned();
+            let what = "missing; its parts are lost on this server".to_owned();
             self.opened.damage.push(Damage { file, what });
             remove(self.env, &join(self.directory, &table)).await?;
         }
         Ok(())
     }
 
-    async fn list_own(&mut self) -> Result<Vec<OwnFile>, StorageError> {
-        let directory = self.path(OWN_DIRECTORY);
+    async fn list_large(&mut self) -> Result<Vec<LargeFile>, StorageError> {
+        let directory = self.path(LARGE_DIRECTORY);
         let names = match self.env.disk().list(&directory).await {
             Ok(names) => names,
             Err(DiskError::NotFound { .. }) => {
-                self.damage(directory.clone(), "is gone, and the large parts in it");
+                self.damage(directory.clone(), "missing; all large parts are lost on this server");
                 self.env.disk().create_dir(&directory).await?;
                 Vec::new()
             }
             Err(error) => return Err(error.into()),
         };
-        let mut own = Vec::new();
+        let mut large = Vec::new();
         for name in names {
-            if let Some(file) = OwnFile::from_name(&name) {
-                own.push(file);
+            if let Some(file) = LargeFile::from_name(&name) {
+                large.push(file);
             } else if name.starts_with(INCOMING) {
                 remove(self.env, &join(&directory, &name)).await?;
             } else {
-                self.damage(join(&directory, &name), "is no file of a chunk store");
+                self.damage(join(&directory, &name), "unexpected file in the chunk store");
             }
         }
-        Ok(own)
+        Ok(large)
     }
 
     async fn read(&mut self, sequence: u32) -> Result<(), StorageError> {
@@ -192,13 +192,13 @@ impl<'a, E: Env> Opening<'a, E> {
             let name = table_name(sequence);
             match read_table(self.env, &self.path(&name)).await? {
                 Some(table) if table.sequence == sequence => {
-                    self.belongs(&name, table.store)?;
+                    self.check_store_id(&name, table.store)?;
                     self.records.push((sequence, table.records));
                     return Ok(());
                 }
                 _ => {
                     probe!("store table damaged");
-                    self.damage(self.path(&name), "does not read well; its segment is read instead");
+                    self.damage(self.path(&name), "corrupt table; scanning its segment instead");
                 }
             }
         }
@@ -208,85 +208,90 @@ impl<'a, E: Env> Opening<'a, E> {
     async fn scan(&mut self, sequence: u32) -> Result<(), StorageError> {
         let path = self.segment_path(sequence);
         let file = self.env.disk().open(&path, OpenMode::Existing).await?;
-        let Some((head, image)) = read_segment(&file).await? else {
+        let Some((header, image)) = read_segment(&file).await? else {
             let start = read(&file, 0, u64::from(super::layout::SECTOR_BYTES_MIN)).await?;
-            if let Err(fault @ Fault::Version(_)) = SegmentHead::decode(&start) {
+            if let Err(fault @ Fault::Version(_)) = SegmentHeader::decode(&start) {
                 return Err(SEGMENT.explain(fault, &path));
             }
             probe!("store segment unreadable");
-            self.damage(path, "has no head that reads well: the parts in it are lost here");
+            self.damage(path, "corrupt header; its parts are lost on this server");
             self.unreadable.push(sequence);
             return Ok(());
         };
-        self.belongs(&segment_name(u64::from(sequence)), head.store)?;
-        if head.sequence != sequence {
-            return Err(self.foreign(&path));
+        self.check_store_id(&segment_name(u64::from(sequence)), header.store)?;
+        if header.sequence != sequence {
+            return Err(self.foreign_file(&path));
         }
-        let mut scan = scan(&head, &image, &path);
+        let mut scan = scan(&header, &image, &path);
         self.opened.scanned += 1;
         self.opened.damage.append(&mut scan.damage);
         self.records.push((sequence, scan.records.clone()));
-        self.scanned.insert(sequence, Scanned { file, head, image, scan });
+        self.scanned.insert(sequence, Scanned { file, header, image, scan });
         Ok(())
     }
 
-    /// All that reads well must be of one store.
-    fn belongs(&mut self, name: &str, store: [u8; 16]) -> Result<(), StorageError> {
-        if *self.store.get_or_insert(store) == store { Ok(()) } else { Err(self.foreign(&self.path(name))) }
-    }
-
-    fn foreign(&self, file: &str) -> StorageError {
-        StorageError::Refused {
-            file: file.to_owned(),
-            why: "this belongs to another chunk store, or to another place in this one".to_owned(),
-            remedy: "move it back to where it was",
+    /// Checks that all readable files belong to the same store.
+    fn check_store_id(&mut self, name: &str, store: [u8; 16]) -> Result<(), StorageError> {
+        if *self.store.get_or_insert(store) == store {
+            Ok(())
+        } else {
+            Err(self.foreign_file(&self.path(name)))
         }
     }
 
-    /// Starts the tasks on what was found.
-    async fn take_up(mut self, own: &[OwnFile]) -> Result<(Store<E>, Opened), StorageError> {
+    fn foreign_file(&self, file: &str) -> StorageError {
+        StorageError::Refused {
+            file: file.to_owned(),
+            why: "the file belongs to another chunk store or was renamed".to_owned(),
+            remedy: "move it back to its original path",
+        }
+    }
+
+    /// Builds the index, picks the active segment and starts the background tasks.
+    async fn finish(mut self, large: &[LargeFile]) -> Result<(Store<E>, Opened), StorageError> {
         let last = self.sequences.last().copied().unwrap_or(0).max(self.tables.last().copied().unwrap_or(0));
         let Some(store) = self.store else {
             return Err(StorageError::Refused {
                 file: self.segment_path(last),
-                why: "no segment of this chunk store reads well".to_owned(),
-                remedy: "empty the data directory, and what it kept is made anew from other servers",
+                why: "no segment of this chunk store is readable".to_owned(),
+                remedy: "empty the data directory so that its parts are rebuilt from other servers",
             });
         };
         let mut next_sequence = last + 1;
-        let mut stock = self.pristine(&mut next_sequence).await?;
+        let mut prepared = self.unused_segments(&mut next_sequence).await?;
         let written = self.scanned.keys().next_back().copied();
         if let Some(written) = written {
-            self.confirm(written).await?;
+            self.rewrite_last_batch(written).await?;
         }
-        // The one written last goes on, unless something in it is not as it should be.
+        // Keep appending to the last written segment if its tail is clean and it has the configured size.
         let fits = |scanned: &Scanned<_>| {
-            scanned.scan.clean && scanned.head.segment_bytes == self.config.segment_bytes
+            scanned.scan.clean && scanned.header.segment_bytes == self.config.segment_bytes
         };
-        let in_stock = |sequence| stock.iter().any(|segment| segment.head.sequence == sequence);
-        let newest = self.sequences.iter().rev().find(|sequence| !in_stock(**sequence)).copied();
-        let goes_on = written.filter(|written| Some(*written) == newest && fits(&self.scanned[written]));
-        let (segment, end, records) = match goes_on.and_then(|sequence| self.scanned.remove(&sequence)) {
-            Some(Scanned { file, head, scan, .. }) => {
-                let end = head.sector_from(scan.used);
-                (Segment { file, head }, end, scan.records)
+        let is_prepared = |sequence| prepared.iter().any(|segment| segment.header.sequence == sequence);
+        let newest = self.sequences.iter().rev().find(|sequence| !is_prepared(**sequence)).copied();
+        let resumed = written.filter(|written| Some(*written) == newest && fits(&self.scanned[written]));
+        let (segment, end, records) = match resumed.and_then(|sequence| self.scanned.remove(&sequence)) {
+            Some(Scanned { file, header, scan, .. }) => {
+                let end = header.align_up(scan.used);
+                (Segment { file, header }, end, scan.records)
             }
             None => {
-                let segment = match stock.pop_front() {
+                let segment = match prepared.pop_front() {
                     Some(segment) => segment,
-                    None => self.fresh(store, &mut next_sequence).await?,
+                    None => self.new_segment(store, &mut next_sequence).await?,
                 };
-                let end = segment.head.data_start();
+                let end = segment.header.data_start();
                 (segment, end, Vec::new())
             }
         };
-        let mut index = Index::build(&self.records, own);
+        let mut index = Index::build(&self.records, large);
         self.unreadable.iter().for_each(|sequence| index.add_unreadable(*sequence));
-        index.add_segment(segment.head.sequence);
+        index.add_segment(segment.header.sequence);
         (self.opened.parts, self.opened.segments) = (index.len() as u64, index.segments() as u64);
-        let state = State::new(index, stock, next_sequence, segment.head.sequence);
+        let state = StoreState::new(index, prepared, next_sequence, segment.header.sequence);
         let directory = self.directory.to_owned();
-        let shared = Arc::new(Shared::new(self.env.clone(), directory, self.config.clone(), store, state));
+        let shared =
+            Arc::new(StoreShared::new(self.env.clone(), directory, self.config.clone(), store, state));
         let opened = std::mem::take(&mut self.opened);
         for Damage { file, what } in &opened.damage {
             self.env.note(Event::Note(format!("{file}: {what}")));
@@ -296,78 +301,78 @@ impl<'a, E: Env> Opening<'a, E> {
 
     fn start(
         self,
-        shared: Arc<Shared<E>>,
+        shared: Arc<StoreShared<E>>,
         segment: Segment<FileOf<E>>,
         end: u64,
-        records: Vec<Record>,
+        records: Vec<SegmentRecord>,
     ) -> Store<E> {
         let (queue, items) = mpsc::unbounded();
-        let (chores, chores_to_do): (UnboundedSender<Chore>, _) = mpsc::unbounded();
-        for Scanned { head, scan, .. } in self.scanned.into_values() {
-            let _ = chores.unbounded_send(Chore::Full { head, used: scan.used, records: scan.records });
+        let (jobs, job_receiver): (UnboundedSender<AllocatorJob>, _) = mpsc::unbounded();
+        for Scanned { header, scan, .. } in self.scanned.into_values() {
+            let _ =
+                jobs.unbounded_send(AllocatorJob::Full { header, used: scan.used, records: scan.records });
         }
         let writer = Writer {
             shared: shared.clone(),
             queue: items,
-            chores: chores.clone(),
+            jobs: jobs.clone(),
             segment,
             end,
             records,
             waiting: VecDeque::new(),
         };
         self.env.spawn("store writer", writer.run());
-        self.env.spawn("store keeper", keeper::run(shared.clone(), chores_to_do));
-        Store { shared, queue, chores }
+        self.env.spawn("store allocator", allocator::run(shared.clone(), job_receiver));
+        Store { shared, queue, jobs }
     }
 
-    /// The prepared segments behind all that were written to. Those of another length than is
-    /// wanted now are removed, the last one first, so that a crash in between leaves no hole.
-    async fn pristine(
+    /// Collects the unused prepared segments at the end of the log. If their sizes differ from the
+    /// configuration, removes them, last first, so that a crash leaves no gap.
+    async fn unused_segments(
         &mut self,
         next_sequence: &mut u32,
     ) -> Result<VecDeque<Segment<FileOf<E>>>, StorageError> {
         let wanted = (self.config.segment_bytes, self.config.sector_bytes);
-        let mut stock = VecDeque::new();
-        let mut odd = false;
+        let mut prepared = VecDeque::new();
+        let mut wrong_size = false;
         while let Some(entry) = self.scanned.last_entry() {
             let sequence = *entry.key();
-            if !entry.get().scan.is_pristine() || sequence + 1 != *next_sequence - stock.len() as u32 {
+            if !entry.get().scan.is_unused() || sequence + 1 != *next_sequence - prepared.len() as u32 {
                 break;
             }
-            let Scanned { file, head, .. } = entry.remove();
+            let Scanned { file, header, .. } = entry.remove();
             self.records.retain(|(other, _)| *other != sequence);
-            odd |= (head.segment_bytes, head.sector_bytes) != wanted;
-            stock.push_front(Segment { file, head });
+            wrong_size |= (header.segment_bytes, header.sector_bytes) != wanted;
+            prepared.push_front(Segment { file, header });
         }
-        while odd && let Some(segment) = stock.pop_back() {
-            remove(self.env, &self.segment_path(segment.head.sequence)).await?;
+        while wrong_size && let Some(segment) = prepared.pop_back() {
+            remove(self.env, &self.segment_path(segment.header.sequence)).await?;
             self.env.disk().sync_dir(self.directory).await?;
-            *next_sequence = segment.head.sequence;
-            self.sequences.remove(&segment.head.sequence);
+            *next_sequence = segment.header.sequence;
+            self.sequences.remove(&segment.header.sequence);
         }
-        Ok(stock)
+        Ok(prepared)
     }
 
-    async fn fresh(
+    async fn new_segment(
         &self,
         store: [u8; 16],
         next_sequence: &mut u32,
     ) -> Result<Segment<FileOf<E>>, StorageError> {
-        let head = keeper::head(self.env, &self.config, store, *next_sequence);
-        let file = keeper::prepare(self.env, self.directory, &head).await?;
+        let header = allocator::header(self.env, &self.config, store, *next_sequence);
+        let file = allocator::prepare(self.env, self.directory, &header).await?;
         *next_sequence += 1;
-        Ok(Segment { file, head })
+        Ok(Segment { file, header })
     }
 
-    /// The last batch may live in a page cache alone, and a cache that once failed to write it back
-    /// believes it clean. Written again and synced, it is as durable as the answers that will be
-    /// built on it.
-    async fn confirm(&self, sequence: u32) -> Result<(), StorageError> {
+    /// Rewrites and syncs the last batch before any reply depends on it. The batch may exist only in the page
+    /// cache, and a sync alone is not enough: a failed writeback leaves pages marked clean.
+    async fn rewrite_last_batch(&self, sequence: u32) -> Result<(), StorageError> {
         let Scanned { file, image, scan, .. } = &self.scanned[&sequence];
         let Some((start, end)) = scan.last else { return Ok(()) };
         file.write_at(start, image.slice(start as usize..end as usize)).await?;
         file.sync().await?;
-        probe!("store confirmed its last batch");
+        probe!("store rewrote its last batch");
         Ok(())
     }
 }

@@ -1,66 +1,65 @@
-//! Reading a segment that has no table: which batches and parts in it are whole, and what makes no
-//! sense. Pure: an image in, a judgement out.
+//! Scans the image of a segment that has no table, to find its intact records and any damage. No I/O.
 //!
-//! One batch is in flight at a time. So where bytes make no sense and a later batch is whole, what
-//! was there had been acknowledged, and is lost here. Where nothing whole follows, it may be a
-//! batch that was never acknowledged: whoever counts on its parts will miss them.
+//! Only one batch is in flight at a time. Invalid bytes followed by a valid batch were therefore
+//! acknowledged, and are lost on this server. Invalid bytes at the tail may be a batch that was never
+//! acknowledged; if it was, its parts will show up as missing.
 
-use super::layout::{Batch, Put, Record, SegmentHead, area_bytes, leaf_count};
+use super::layout::{Batch, Put, SegmentHeader, SegmentRecord, area_bytes, leaf_count};
 use crate::field::is_zero;
-use mooseng_core::checksum::{leaf_bad_first, root, sums_from_bytes};
+use mooseng_core::checksum::{decode_checksums, first_bad_leaf, root};
 use mooseng_core::plant;
 
-/// What a segment holds.
+/// The result of scanning a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Scan {
-    /// Of all parts that are whole, and all that were given up.
-    pub(super) records: Vec<Record>,
+    /// The records of all intact parts, and all tombstones.
+    pub(super) records: Vec<SegmentRecord>,
     /// Where the last batch ends; the segment's first data sector if there is none.
     pub(super) used: u64,
-    /// Where the last batch begins and ends, zeros included.
+    /// Start and end of the last batch, including padding.
     pub(super) last: Option<(u64, u64)>,
-    /// What makes no sense, one line each, in the order of the segment.
+    /// The damage found, in offset order.
     pub(super) damage: Vec<Damage>,
-    /// Nothing but zeros follows, and the last batch is whole: the segment can be gone on with.
+    /// The last batch is intact and only zeros follow it, so appending can resume.
     pub(super) clean: bool,
 }
 
-/// Something in a file that is not as it was written.
+/// Damage found in a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
     pub file: String,
     pub what: String,
 }
 
-/// Is the part in this image as its record says?
-pub(super) fn is_whole(put: &Put, image: &[u8]) -> bool {
+/// Whether the part's area in `image` matches its record.
+pub(super) fn is_intact(put: &Put, image: &[u8]) -> bool {
     let area = &image[put.offset as usize..][..area_bytes(put.length)];
     let (sums, data) = area.split_at(leaf_count(put.length) * 4);
-    let sums = sums_from_bytes(sums);
+    let sums = decode_checksums(sums);
     root(put.part, u64::from(put.length), &sums) == put.root
-        && leaf_bad_first(put.part, 0, data, &sums).is_none()
+        && first_bad_leaf(put.part, 0, data, &sums).is_none()
 }
 
-/// Judges the image of a whole segment. `file` is its name, for the damage.
-pub(super) fn scan(head: &SegmentHead, image: &[u8], file: &str) -> Scan {
-    assert_eq!(image.len() as u64, head.segment_bytes, "a whole segment");
-    let start = head.data_start();
+/// Scans the image of a whole segment. `file` names it in damage reports.
+pub(super) fn scan(header: &SegmentHeader, image: &[u8], file: &str) -> Scan {
+    assert_eq!(image.len() as u64, header.segment_bytes, "a whole segment");
+    let start = header.data_start();
     let mut found = Scan { records: Vec::new(), used: start, last: None, damage: Vec::new(), clean: true };
     let mut at = start;
-    while at < head.segment_bytes {
-        if let Some(batch) = Batch::decode(head, image, at) {
-            found.take(head, image, at, batch, file);
-            at = head.sector_from(found.used);
+    while at < header.segment_bytes {
+        if let Some(batch) = Batch::decode(header, image, at) {
+            found.add_batch(header, image, at, batch, file);
+            at = header.align_up(found.used);
             continue;
         }
         if is_zero(&image[at as usize..]) {
             break;
         }
-        let sectors = (at..head.segment_bytes).step_by(head.sector_bytes as usize).skip(1);
-        let next = sectors.into_iter().find(|sector| Batch::decode(head, image, *sector).is_some());
+        let sectors = (at..header.segment_bytes).step_by(header.sector_bytes as usize).skip(1);
+        let next = sectors.into_iter().find(|sector| Batch::decode(header, image, *sector).is_some());
         let what = match next {
-            Some(next) => format!("bytes {at} to {next} are lost, and the parts in them"),
-            None => format!("behind byte {at} lies what is no batch: perhaps parts, perhaps a torn write"),
+            Some(next) => format!("bytes {at} to {next} are corrupt; their parts are lost"),
+            None => format!("invalid data after byte {at}: a torn write or lost parts"),
         };
         found.damage.push(Damage { file: file.to_owned(), what });
         found.clean = false;
@@ -71,19 +70,21 @@ pub(super) fn scan(head: &SegmentHead, image: &[u8], file: &str) -> Scan {
 }
 
 impl Scan {
-    fn take(&mut self, head: &SegmentHead, image: &[u8], at: u64, batch: Batch, file: &str) {
-        // What was wrong before has a whole batch behind it now: the segment can be gone on with.
+    fn add_batch(&mut self, header: &SegmentHeader, image: &[u8], at: u64, batch: Batch, file: &str) {
+        // A valid batch follows any earlier damage, so that damage does not prevent appending.
         self.clean = true;
         self.used = batch.end;
-        self.last = Some((at, head.sector_from(batch.end).min(head.segment_bytes)));
+        self.last = Some((at, header.align_up(batch.end).min(header.segment_bytes)));
         for record in batch.records {
-            let whole = match &record {
-                Record::Put(put) => is_whole(put, image) || plant!("chunk-takes-torn-part", false, true),
-                Record::Kill(_) => true,
+            let intact = match &record {
+                SegmentRecord::Put(put) => {
+                    is_intact(put, image) || plant!("chunk-takes-torn-part", false, true)
+                }
+                SegmentRecord::Tombstone(_) => true,
             };
-            if whole {
+            if intact {
                 self.records.push(record);
-            } else if let Record::Put(put) = record {
+            } else if let SegmentRecord::Put(put) = record {
                 let what = format!("part {} at byte {at} is torn or damaged", put.part);
                 self.damage.push(Damage { file: file.to_owned(), what });
                 self.clean = false;
@@ -91,8 +92,8 @@ impl Scan {
         }
     }
 
-    /// Nobody has written to it.
-    pub(super) fn is_pristine(&self) -> bool {
+    /// Whether the segment has never been written to.
+    pub(super) fn is_unused(&self) -> bool {
         self.clean && self.last.is_none()
     }
 }

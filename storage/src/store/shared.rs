@@ -1,9 +1,9 @@
-//! Where the handles of a store and its tasks meet: the index, the open files, the segments in
-//! stock. A lock is held for a few instructions, never over a wait.
+//! State shared by a store's handles and tasks: the index, open files and prepared segments. The state lock
+//! is held briefly, never across an await.
 
-use super::index::{Entry, Index, Place};
-use super::layout::SegmentHead;
-use super::table::OwnFile;
+use super::index::{Entry, Index, Location};
+use super::layout::SegmentHeader;
+use super::table::LargeFile;
 use super::{FileOf, StoreConfig, StoreError};
 use crate::error::StorageError;
 use crate::field::join;
@@ -11,18 +11,18 @@ use crate::segment::segment_name;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use futures::channel::oneshot;
-use mooseng_core::chance::{Dice, mix};
 use mooseng_core::env::{Clock, Disk, DiskError, Env, OpenMode};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
+use mooseng_core::random::{Rng, mix};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The directory of large parts, inside the store's.
-pub(super) const OWN_DIRECTORY: &str = "parts";
+/// The store's subdirectory for large parts.
+pub(super) const LARGE_DIRECTORY: &str = "parts";
 
-/// What the writer shall write.
-pub(super) enum What {
+/// An operation for the writer.
+pub(super) enum WriteOp {
     Put {
         part: PartId,
         incarnation: u64,
@@ -30,7 +30,7 @@ pub(super) enum What {
         sums: Vec<u32>,
         data: Bytes,
     },
-    /// The same part in another segment.
+    /// Copies a part to the active segment during compaction.
     Move {
         part: PartId,
         entry: Entry,
@@ -38,122 +38,122 @@ pub(super) enum What {
         sums: Vec<u32>,
         data: Bytes,
     },
-    GiveUp {
+    Delete {
         part: PartId,
         incarnation: u64,
     },
-    /// A record that an emptied segment held and that is still needed.
-    Keep(super::layout::Kill),
+    /// Rewrites a tombstone that is still needed after its segment is compacted.
+    MoveTombstone(super::layout::Tombstone),
 }
 
-/// What became of it.
+/// The result of a [`WriteOp`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Answer {
+pub(super) enum WriteOutcome {
     Done,
     Absent,
-    Other,
+    Conflict,
 }
 
-pub(super) struct Item {
-    pub(super) what: What,
+pub(super) struct QueuedOp {
+    pub(super) op: WriteOp,
     pub(super) bytes: usize,
-    pub(super) done: oneshot::Sender<Result<Answer, StoreError>>,
+    pub(super) done: oneshot::Sender<Result<WriteOutcome, StoreError>>,
 }
 
 /// A segment that is ready to be written.
 pub(super) struct Segment<F> {
     pub(super) file: F,
-    pub(super) head: SegmentHead,
+    pub(super) header: SegmentHeader,
 }
 
-pub(super) struct Shared<E: Env> {
+pub(super) struct StoreShared<E: Env> {
     pub(super) env: E,
     pub(super) directory: String,
     pub(super) config: StoreConfig,
-    /// Drawn when the store was formatted.
+    /// The store's ID, chosen at random when it was formatted.
     pub(super) store: [u8; 16],
     /// Held while a segment is prepared.
     pub(super) preparing: futures::lock::Mutex<()>,
     /// Held while tables are written and segments are removed.
     pub(super) housekeeping: futures::lock::Mutex<()>,
-    state: Mutex<State<FileOf<E>>>,
+    state: Mutex<StoreState<FileOf<E>>>,
 }
 
 /// A file that parts are read from.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum FileKey {
     Segment(u32),
-    Own(PartId, u64),
+    Large(PartId, u64),
 }
 
-pub(super) struct State<F> {
+pub(super) struct StoreState<F> {
     pub(super) index: Index,
     /// Prepared segments, in order.
-    pub(super) stock: VecDeque<Segment<F>>,
+    pub(super) prepared: VecDeque<Segment<F>>,
     pub(super) next_sequence: u32,
     /// The segment being written.
     pub(super) active: u32,
     queued_bytes: usize,
-    /// Parts that are being put or given up.
+    /// Parts that are being written or deleted.
     reserved: BTreeSet<PartId>,
-    /// Why nothing is kept any more.
+    /// Why the store has stopped, if it has.
     stopped: Option<String>,
-    /// Open files, each with the turn at which it was used last.
+    /// LRU cache of open files, each with the tick of its last use.
     files: BTreeMap<FileKey, (F, u64)>,
-    turns: u64,
+    ticks: u64,
 }
 
-impl<F> State<F> {
-    pub(super) fn new(index: Index, stock: VecDeque<Segment<F>>, next_sequence: u32, active: u32) -> Self {
+impl<F> StoreState<F> {
+    pub(super) fn new(index: Index, prepared: VecDeque<Segment<F>>, next_sequence: u32, active: u32) -> Self {
         Self {
             index,
-            stock,
+            prepared,
             next_sequence,
             active,
             queued_bytes: 0,
             reserved: BTreeSet::new(),
             stopped: None,
             files: BTreeMap::new(),
-            turns: 0,
+            ticks: 0,
         }
     }
 
-    pub(super) fn count(&mut self) -> u64 {
-        self.turns += 1;
-        self.turns
+    pub(super) fn next_tick(&mut self) -> u64 {
+        self.ticks += 1;
+        self.ticks
     }
 
-    pub(super) fn forget_file(&mut self, key: FileKey) {
+    pub(super) fn close_file(&mut self, key: FileKey) {
         self.files.remove(&key);
     }
 }
 
-/// A part that nobody else puts or gives up meanwhile.
-pub(super) struct Reserved<E: Env> {
-    shared: Arc<Shared<E>>,
+/// A guard that keeps other requests from writing or deleting a part.
+pub(super) struct Reservation<E: Env> {
+    shared: Arc<StoreShared<E>>,
     part: PartId,
 }
 
-impl<E: Env> Drop for Reserved<E> {
+impl<E: Env> Drop for Reservation<E> {
     fn drop(&mut self) {
         self.shared.lock().reserved.remove(&self.part);
     }
 }
 
-impl<E: Env> Shared<E> {
+impl<E: Env> StoreShared<E> {
     pub(super) fn new(
         env: E,
         directory: String,
         config: StoreConfig,
         store: [u8; 16],
-        state: State<FileOf<E>>,
+        state: StoreState<FileOf<E>>,
     ) -> Self {
         let (preparing, housekeeping) = (futures::lock::Mutex::new(()), futures::lock::Mutex::new(()));
         Self { env, directory, config, store, preparing, housekeeping, state: Mutex::new(state) }
     }
 
-    /// A panic elsewhere leaves nothing half done in here: every change under the lock is whole.
-    pub(super) fn lock(&self) -> MutexGuard<'_, State<FileOf<E>>> {
+    /// Locks the state. Ignores poisoning, because no change under the lock is left half done.
+    pub(super) fn lock(&self) -> MutexGuard<'_, StoreState<FileOf<E>>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -165,60 +165,60 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    pub(super) fn reserve(self: &Arc<Self>, part: PartId) -> Result<Reserved<E>, StoreError> {
+    pub(super) fn reserve(self: &Arc<Self>, part: PartId) -> Result<Reservation<E>, StoreError> {
         if !self.lock().reserved.insert(part) {
-            return Err(StoreError::Busy("the part is being put or given up"));
+            return Err(StoreError::Busy("the part is being written or deleted"));
         }
-        Ok(Reserved { shared: self.clone(), part })
+        Ok(Reservation { shared: self.clone(), part })
     }
 
-    /// A number that no part of this server had before, as far as dice can promise.
+    /// Returns a random nonzero incarnation, unique on this server with high probability.
     pub(super) fn incarnation(&self) -> u64 {
-        let turn = self.lock().count();
-        let moment = self.env.clock().now().as_nanos();
-        self.env.rng("part incarnation", mix(moment) ^ turn).word().max(1)
+        let tick = self.lock().next_tick();
+        let now = self.env.clock().now().as_nanos();
+        self.env.rng("part incarnation", mix(now) ^ tick).word().max(1)
     }
 
     pub(super) fn push(
         &self,
-        queue: &UnboundedSender<Item>,
-        what: What,
-    ) -> Result<oneshot::Receiver<Result<Answer, StoreError>>, StoreError> {
-        let bytes = super::writer::bytes_of(&what);
+        queue: &UnboundedSender<QueuedOp>,
+        op: WriteOp,
+    ) -> Result<oneshot::Receiver<Result<WriteOutcome, StoreError>>, StoreError> {
+        let bytes = super::writer::bytes_of(&op);
         {
             let mut state = self.lock();
             if let Some(why) = &state.stopped {
                 return Err(stopped(why));
             }
             if state.queued_bytes > 0 && state.queued_bytes + bytes > self.config.queue_bytes_max {
-                return Err(StoreError::Busy("too much waits to be written"));
+                return Err(StoreError::Busy("the write queue is full"));
             }
             state.queued_bytes += bytes;
         }
         let (done, receiver) = oneshot::channel();
-        queue.unbounded_send(Item { what, bytes, done }).map_err(|_| self.ended())?;
+        queue.unbounded_send(QueuedOp { op, bytes, done }).map_err(|_| self.stopped_error())?;
         Ok(receiver)
     }
 
-    pub(super) fn taken(&self, bytes: usize) {
+    pub(super) fn dequeued(&self, bytes: usize) {
         self.lock().queued_bytes -= bytes;
     }
 
-    /// Nothing is kept from now on, and the server stops: what reached the disk is unknown.
+    /// Stops the store and the server, because the on-disk state is unknown.
     pub(super) fn halt(&self, error: &StorageError) {
         let why = format!("chunk store {}: {error}", self.directory);
         self.lock().stopped.get_or_insert_with(|| why.clone());
-        self.env.halt(format!("{why}; what reached the disk is unknown, so this server stops"));
+        self.env.halt(format!("{why}; the on-disk state is unknown, so this server stops"));
     }
 
-    /// What whoever waited is told when the store ends.
-    pub(super) fn ended(&self) -> StoreError {
+    /// The error that waiting callers get when the store stops.
+    pub(super) fn stopped_error(&self) -> StoreError {
         let why = self.lock().stopped.clone();
-        stopped(why.as_deref().unwrap_or("it ended before this was durable"))
+        stopped(why.as_deref().unwrap_or("the chunk store closed before the write was durable"))
     }
 
-    pub(super) fn note(&self, what: String) {
-        self.env.note(Event::Note(what));
+    pub(super) fn note(&self, message: String) {
+        self.env.note(Event::Note(message));
     }
 
     pub(super) fn path(&self, name: &str) -> String {
@@ -229,28 +229,28 @@ impl<E: Env> Shared<E> {
         self.path(&segment_name(u64::from(sequence)))
     }
 
-    pub(super) fn own_directory(&self) -> String {
-        self.path(OWN_DIRECTORY)
+    pub(super) fn large_directory(&self) -> String {
+        self.path(LARGE_DIRECTORY)
     }
 
-    pub(super) fn own_path(&self, own: &OwnFile) -> String {
-        join(&self.own_directory(), &own.name())
+    pub(super) fn large_path(&self, large: &LargeFile) -> String {
+        join(&self.large_directory(), &large.name())
     }
 
-    /// The file a part lies in, open, and where in it. `Absent` if it is not there any more.
+    /// Opens the file that holds a part. Fails with `Absent` if the file no longer exists.
     pub(super) async fn file(&self, part: PartId, entry: &Entry) -> Result<FileOf<E>, StoreError> {
-        let (key, path) = match entry.place() {
-            Place::Segment { sequence, .. } => (FileKey::Segment(sequence), self.segment_path(sequence)),
-            Place::Own => {
-                let own = own_file(part, entry);
-                (FileKey::Own(part, entry.incarnation), self.own_path(&own))
+        let (key, path) = match entry.location() {
+            Location::Segment { sequence, .. } => (FileKey::Segment(sequence), self.segment_path(sequence)),
+            Location::Large => {
+                let large = large_file(part, entry);
+                (FileKey::Large(part, entry.incarnation), self.large_path(&large))
             }
         };
         {
             let mut state = self.lock();
-            let turn = state.count();
+            let tick = state.next_tick();
             if let Some((file, used)) = state.files.get_mut(&key) {
-                *used = turn;
+                *used = tick;
                 return Ok(file.clone());
             }
         }
@@ -260,19 +260,19 @@ impl<E: Env> Shared<E> {
             Err(error) => return Err(StorageError::from(error).into()),
         };
         let mut state = self.lock();
-        let turn = state.count();
+        let tick = state.next_tick();
         if state.files.len() >= self.config.files_open_max
             && let Some(oldest) = state.files.iter().min_by_key(|(_, (_, used))| *used).map(|(key, _)| *key)
         {
             state.files.remove(&oldest);
         }
-        state.files.insert(key, (file.clone(), turn));
+        state.files.insert(key, (file.clone(), tick));
         Ok(file)
     }
 }
 
-pub(super) fn own_file(part: PartId, entry: &Entry) -> OwnFile {
-    OwnFile { part, incarnation: entry.incarnation, length: entry.length }
+pub(super) fn large_file(part: PartId, entry: &Entry) -> LargeFile {
+    LargeFile { part, incarnation: entry.incarnation, length: entry.length }
 }
 
 pub(super) fn stopped(why: &str) -> StoreError {

@@ -1,15 +1,15 @@
-//! The one task that writes segments: queue to batch, one write, one sync, everybody told. While a
-//! batch is being synced the next one gathers, so many who wait share a sync.
+//! The only task that appends to segments. It uses group commit: one write and one sync per batch, while the
+//! next batch accumulates in the queue.
 //!
-//! When a write or a sync fails the server stops: what reached the disk is unknown. A full disk is
-//! an answer.
+//! A failed write or sync stops the server, because the on-disk state is unknown. A full disk only fails the
+//! request.
 
 use super::FileOf;
-use super::index::{Place, Verdict};
-use super::keeper::Chore;
-use super::layout::{BATCH_HEAD_BYTES, BatchEncoder, RECORD_BYTES, Record, area_bytes};
-use super::shared::{Answer, Item, Segment, Shared, What};
-use super::{StoreError, keeper};
+use super::allocator::AllocatorJob;
+use super::index::{DeletePlan, Location};
+use super::layout::{BATCH_HEADER_BYTES, BatchEncoder, RECORD_BYTES, SegmentRecord, area_bytes};
+use super::shared::{QueuedOp, Segment, StoreShared, WriteOp, WriteOutcome};
+use super::{StoreError, allocator};
 use crate::error::StorageError;
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
@@ -20,43 +20,43 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Beyond this many records a batch takes no more: a table of them is kept in memory.
+/// Max records per batch. Records are also kept in memory, for the segment's table.
 const BATCH_RECORDS_MAX: usize = 4096;
 
-/// What a wish takes up in a batch.
-pub(super) fn bytes_of(what: &What) -> usize {
-    let area = match what {
-        What::Put { data, .. } | What::Move { data, .. } => area_bytes(data.len() as u32),
-        What::GiveUp { .. } | What::Keep(_) => 0,
+/// The size of an operation in a batch.
+pub(super) fn bytes_of(op: &WriteOp) -> usize {
+    let area = match op {
+        WriteOp::Put { data, .. } | WriteOp::Move { data, .. } => area_bytes(data.len() as u32),
+        WriteOp::Delete { .. } | WriteOp::MoveTombstone(_) => 0,
     };
     RECORD_BYTES + area
 }
 
-/// New parts take no room that is kept for giving others up.
-fn is_growth(what: &What) -> bool {
-    matches!(what, What::Put { .. })
+/// Whether the operation adds a part, and so must not use the space reserved for deletes.
+fn is_growth(op: &WriteOp) -> bool {
+    matches!(op, WriteOp::Put { .. })
 }
 
 pub(super) struct Writer<E: Env> {
-    pub(super) shared: Arc<Shared<E>>,
-    pub(super) queue: UnboundedReceiver<Item>,
-    pub(super) chores: UnboundedSender<Chore>,
+    pub(super) shared: Arc<StoreShared<E>>,
+    pub(super) queue: UnboundedReceiver<QueuedOp>,
+    pub(super) jobs: UnboundedSender<AllocatorJob>,
     pub(super) segment: Segment<FileOf<E>>,
-    /// Where the next batch goes.
+    /// Offset of the next batch.
     pub(super) end: u64,
-    /// Everything the segment holds.
-    pub(super) records: Vec<Record>,
+    /// All records in the active segment.
+    pub(super) records: Vec<SegmentRecord>,
     /// Taken off the queue, and not in a batch yet.
-    pub(super) waiting: VecDeque<Item>,
+    pub(super) waiting: VecDeque<QueuedOp>,
 }
 
-type Done = oneshot::Sender<Result<Answer, StoreError>>;
+type ReplySender = oneshot::Sender<Result<WriteOutcome, StoreError>>;
 
-/// What is to be told, and what is to be done to the index, when a batch is durable.
+/// Replies to send and index updates to apply once a batch is durable.
 #[derive(Default)]
 struct Effects {
-    told: Vec<(Done, Answer)>,
-    moved: BTreeMap<PartId, Place>,
+    replies: Vec<(ReplySender, WriteOutcome)>,
+    moved: BTreeMap<PartId, Location>,
 }
 
 impl<E: Env> Writer<E> {
@@ -64,12 +64,12 @@ impl<E: Env> Writer<E> {
         while self.gather().await {
             if let Err(error) = self.commit().await {
                 self.shared.halt(&error);
-                return self.refuse_all();
+                return self.fail_all();
             }
         }
     }
 
-    /// Waits for something to write, and takes what else is there; false if nothing ever will be.
+    /// Waits for an operation, then dequeues up to a batch of them. Returns false once the queue is closed.
     async fn gather(&mut self) -> bool {
         if self.waiting.is_empty() {
             match self.queue.next().await {
@@ -92,17 +92,17 @@ impl<E: Env> Writer<E> {
 
     async fn commit(&mut self) -> Result<(), StorageError> {
         let early =
-            self.end > self.segment.head.data_start() && self.shared.env.buggify("store rotates early");
-        let mut items = if early { Vec::new() } else { self.fitting() };
+            self.end > self.segment.header.data_start() && self.shared.env.buggify("store rotates early");
+        let mut items = if early { Vec::new() } else { self.take_batch() };
         if items.is_empty() && !self.rotate().await? {
             return Ok(());
         }
         if items.is_empty() {
-            items = self.fitting();
+            items = self.take_batch();
         }
-        self.shared.taken(items.iter().map(|item| item.bytes).sum());
-        let head = self.segment.head.clone();
-        let mut encoder = BatchEncoder::new(&head, self.end);
+        self.shared.dequeued(items.iter().map(|item| item.bytes).sum());
+        let header = self.segment.header.clone();
+        let mut encoder = BatchEncoder::new(&header, self.end);
         let effects = self.resolve(items, &mut encoder);
         if encoder.is_empty() {
             self.finish(&[], effects);
@@ -110,7 +110,7 @@ impl<E: Env> Writer<E> {
         }
         let (bytes, records) = encoder.finish();
         let end = self.end + bytes.len() as u64;
-        assert!(end <= head.segment_bytes, "the batch fits its segment");
+        assert!(end <= header.segment_bytes, "the batch fits its segment");
         if plant!("chunk-ack-before-sync", false, true) {
             self.segment.file.write_at(self.end, bytes).await?;
             self.finish(&records, effects);
@@ -120,7 +120,10 @@ impl<E: Env> Writer<E> {
                 Ok(()) => self.finish(&records, effects),
                 Err(DiskError::NoSpace { .. }) => {
                     probe!("store found no space inside a segment");
-                    effects.told.into_iter().for_each(|(done, _)| drop(done.send(Err(StoreError::NoSpace))));
+                    effects
+                        .replies
+                        .into_iter()
+                        .for_each(|(done, _)| drop(done.send(Err(StoreError::NoSpace))));
                     return Ok(());
                 }
                 Err(error) => return Err(error.into()),
@@ -131,10 +134,10 @@ impl<E: Env> Writer<E> {
         Ok(())
     }
 
-    /// As many of those that wait, in order, as the segment and a batch have room for.
-    fn fitting(&mut self) -> Vec<Item> {
-        let left = (self.segment.head.segment_bytes - self.end) as usize;
-        let mut sum = BATCH_HEAD_BYTES;
+    /// Takes as many waiting operations, in order, as fit in the segment and in one batch.
+    fn take_batch(&mut self) -> Vec<QueuedOp> {
+        let left = (self.segment.header.segment_bytes - self.end) as usize;
+        let mut sum = BATCH_HEADER_BYTES;
         let mut count = 0;
         for item in &self.waiting {
             sum += item.bytes;
@@ -146,13 +149,13 @@ impl<E: Env> Writer<E> {
         self.waiting.drain(..count).collect()
     }
 
-    /// What each wish comes to. A part that is given up in this batch is not moved in it: the
-    /// record says where the part can lie, and the new place would not be among them.
-    fn resolve(&self, items: Vec<Item>, encoder: &mut BatchEncoder<'_>) -> Effects {
-        let given_up: BTreeSet<PartId> = items
+    /// Decides each operation's outcome and encodes its record. A part deleted in this batch is not also
+    /// moved, because the tombstone's segment range would not cover the new location.
+    fn resolve(&self, items: Vec<QueuedOp>, encoder: &mut BatchEncoder<'_>) -> Effects {
+        let deleted: BTreeSet<PartId> = items
             .iter()
-            .filter_map(|item| match item.what {
-                What::GiveUp { part, .. } => Some(part),
+            .filter_map(|item| match item.op {
+                WriteOp::Delete { part, .. } => Some(part),
                 _ => None,
             })
             .collect();
@@ -160,80 +163,80 @@ impl<E: Env> Writer<E> {
         let index = &state.index;
         let mut written: BTreeSet<PartId> = BTreeSet::new();
         let mut effects = Effects::default();
-        for Item { what, done, .. } in items {
-            let answer = match what {
-                What::Put { part, incarnation, root, sums, data } => {
-                    if index.get(part).is_some() || given_up.contains(&part) || !written.insert(part) {
-                        Answer::Other
+        for QueuedOp { op, done, .. } in items {
+            let outcome = match op {
+                WriteOp::Put { part, incarnation, root, sums, data } => {
+                    if index.get(part).is_some() || deleted.contains(&part) || !written.insert(part) {
+                        WriteOutcome::Conflict
                     } else {
                         encoder.put(part, incarnation, root, &sums, data);
-                        Answer::Done
+                        WriteOutcome::Done
                     }
                 }
-                What::Move { part, entry, root, sums, data } => {
+                WriteOp::Move { part, entry, root, sums, data } => {
                     let is_here = index.get(part).is_some_and(|current| current.is_same(&entry));
-                    if !is_here || given_up.contains(&part) || !written.insert(part) {
-                        Answer::Absent
+                    if !is_here || deleted.contains(&part) || !written.insert(part) {
+                        WriteOutcome::Absent
                     } else {
                         encoder.put(part, entry.incarnation, root, &sums, data);
-                        effects.moved.insert(part, entry.place());
-                        Answer::Done
+                        effects.moved.insert(part, entry.location());
+                        WriteOutcome::Done
                     }
                 }
-                What::GiveUp { part, incarnation } => match index.kill(part, incarnation) {
-                    Verdict::Absent | Verdict::Own(_) => Answer::Absent,
-                    Verdict::Other => Answer::Other,
-                    Verdict::Kill(kill) => {
+                WriteOp::Delete { part, incarnation } => match index.plan_delete(part, incarnation) {
+                    DeletePlan::Absent | DeletePlan::Large(_) => WriteOutcome::Absent,
+                    DeletePlan::Conflict => WriteOutcome::Conflict,
+                    DeletePlan::Tombstone(tombstone) => {
                         if written.insert(part) {
-                            encoder.kill(kill);
+                            encoder.tombstone(tombstone);
                         }
-                        Answer::Done
+                        WriteOutcome::Done
                     }
                 },
-                What::Keep(kill) => {
-                    encoder.kill(kill);
-                    Answer::Done
+                WriteOp::MoveTombstone(tombstone) => {
+                    encoder.tombstone(tombstone);
+                    WriteOutcome::Done
                 }
             };
-            effects.told.push((done, answer));
+            effects.replies.push((done, outcome));
         }
         effects
     }
 
-    /// The batch is durable.
-    fn finish(&self, records: &[Record], effects: Effects) {
-        let sequence = self.segment.head.sequence;
+    /// Updates the index and replies to the callers, after the batch is durable.
+    fn finish(&self, records: &[SegmentRecord], effects: Effects) {
+        let sequence = self.segment.header.sequence;
         let mut state = self.shared.lock();
         for record in records {
             match record {
-                Record::Put(put) => match effects.moved.get(&put.part) {
+                SegmentRecord::Put(put) => match effects.moved.get(&put.part) {
                     Some(from) => {
-                        let to = Place::Segment { sequence, offset: put.offset };
+                        let to = Location::Segment { sequence, offset: put.offset };
                         state.index.relocate(put.part, put.incarnation, *from, to);
                     }
                     None => state.index.insert_put(sequence, put),
                 },
-                Record::Kill(kill) => state.index.killed(sequence, kill),
+                SegmentRecord::Tombstone(tombstone) => state.index.apply_tombstone(sequence, tombstone),
             }
         }
         drop(state);
-        if effects.told.len() > 1 {
+        if effects.replies.len() > 1 {
             probe!("store batch served more than one");
         }
-        // Whoever dropped the future did not want to know.
-        effects.told.into_iter().for_each(|(done, answer)| drop(done.send(Ok(answer))));
+        // A caller may have cancelled.
+        effects.replies.into_iter().for_each(|(done, outcome)| drop(done.send(Ok(outcome))));
     }
 
-    /// Goes on in the next segment. False if there is no space for one: then the first of those who
-    /// wait is told so.
+    /// Switches to the next segment. If there is no space for one, fails the first waiting operation and
+    /// returns false.
     async fn rotate(&mut self) -> Result<bool, StorageError> {
-        let growth = self.waiting.front().is_some_and(|item| is_growth(&item.what));
-        let segment = match keeper::next_segment(&self.shared, !growth).await {
+        let growth = self.waiting.front().is_some_and(|item| is_growth(&item.op));
+        let segment = match allocator::next_segment(&self.shared, !growth).await {
             Ok(segment) => segment,
             Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
                 probe!("store found no space for a segment");
                 let Some(item) = self.waiting.pop_front() else { return Ok(false) };
-                self.shared.taken(item.bytes);
+                self.shared.dequeued(item.bytes);
                 let _ = item.done.send(Err(StoreError::NoSpace));
                 return Ok(false);
             }
@@ -242,20 +245,20 @@ impl<E: Env> Writer<E> {
         probe!("store segment rotated");
         let full = std::mem::replace(&mut self.segment, segment);
         let records = std::mem::take(&mut self.records);
-        let used = std::mem::replace(&mut self.end, self.segment.head.data_start());
+        let used = std::mem::replace(&mut self.end, self.segment.header.data_start());
         {
             let mut state = self.shared.lock();
-            state.active = self.segment.head.sequence;
-            state.index.add_segment(self.segment.head.sequence);
+            state.active = self.segment.header.sequence;
+            state.index.add_segment(self.segment.header.sequence);
         }
-        let _ = self.chores.unbounded_send(Chore::Full { head: full.head, used, records });
+        let _ = self.jobs.unbounded_send(AllocatorJob::Full { header: full.header, used, records });
         Ok(true)
     }
 
-    fn refuse_all(&mut self) {
+    fn fail_all(&mut self) {
         while let Ok(item) = self.queue.try_recv() {
             self.waiting.push_back(item);
         }
-        self.waiting.drain(..).for_each(|item| drop(item.done.send(Err(self.shared.ended()))));
+        self.waiting.drain(..).for_each(|item| drop(item.done.send(Err(self.shared.stopped_error()))));
     }
 }

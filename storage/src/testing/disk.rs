@@ -1,15 +1,15 @@
-//! A disk with two images of everything: what readers see, and what would be left if the power
-//! went now.
+//! A test disk with two images of everything: the live one that readers see, and the durable one that
+//! survives a power loss.
 
 use super::{Dump, Machine};
 use crate::field::ancestors;
 use bytes::Bytes;
-use mooseng_core::chance::Dice;
-use mooseng_core::env::{Disk, DiskError, Extent, File, OpenMode, Space};
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What this disk writes whole or not at all.
+/// The atomic write unit.
 pub(crate) const SECTOR: usize = 512;
 
 #[derive(Clone, Default)]
@@ -55,11 +55,11 @@ pub(crate) struct Images {
     directories: BTreeSet<String>,
     live: Names,
     durable: Names,
-    /// Changes of names since the last sync of their directory, in order.
+    /// Directory entry changes that are not synced yet, in order.
     pending: Vec<(String, NameChange)>,
     /// Sectors that cannot be read.
     pub(crate) unreadable: BTreeSet<(String, usize)>,
-    /// The most bytes all files may have together.
+    /// Disk capacity: max total size of all files.
     pub(crate) bytes_max: Option<usize>,
 }
 
@@ -85,26 +85,26 @@ impl Image {
     fn sync(&mut self) {
         self.durable.resize(self.live.len(), 0);
         for sector in std::mem::take(&mut self.dirty) {
-            self.keep(sector);
+            self.persist(sector);
         }
     }
 
-    fn keep(&mut self, sector: usize) {
+    fn persist(&mut self, sector: usize) {
         let end = ((sector + 1) * SECTOR).min(self.live.len());
         if sector * SECTOR < end {
             self.durable[sector * SECTOR..end].copy_from_slice(&self.live[sector * SECTOR..end]);
         }
     }
 
-    fn lose_power(&mut self, dice: &mut ChaCha8Rng) {
-        if self.durable.len() != self.live.len() && dice.below(2) == 0 {
+    fn lose_power(&mut self, rng: &mut ChaCha8Rng) {
+        if self.durable.len() != self.live.len() && rng.below(2) == 0 {
             self.durable.resize(self.live.len(), 0);
         }
-        // Sometimes all of it stays or none, so that these are seen too.
-        let odds = *dice.pick(&[0, 500_000, 900_000, 1_000_000]);
+        // Include the extremes, where all dirty sectors survive or none does.
+        let odds = *rng.pick(&[0, 500_000, 900_000, 1_000_000]);
         for sector in std::mem::take(&mut self.dirty) {
-            if dice.chance(odds) && (sector + 1) * SECTOR <= self.durable.len() {
-                self.keep(sector);
+            if rng.chance(odds) && (sector + 1) * SECTOR <= self.durable.len() {
+                self.persist(sector);
             }
         }
         self.live = self.durable.clone();
@@ -121,16 +121,16 @@ impl Images {
         self.live.0.get(path).copied().ok_or_else(|| DiskError::NotFound { path: path.to_owned() })
     }
 
-    pub(super) fn lose_power(&mut self, dice: &mut ChaCha8Rng) {
+    pub(super) fn lose_power(&mut self, rng: &mut ChaCha8Rng) {
         for image in self.files.values_mut() {
-            image.lose_power(dice);
+            image.lose_power(rng);
         }
         let mut kept: BTreeMap<String, usize> = BTreeMap::new();
         for (directory, _) in &self.pending {
             *kept.entry(directory.clone()).or_default() += 1;
         }
         for count in kept.values_mut() {
-            *count = dice.below(*count as u64 + 1) as usize;
+            *count = rng.below(*count as u64 + 1) as usize;
         }
         for (directory, change) in std::mem::take(&mut self.pending) {
             let left = kept.get_mut(&directory).unwrap();
@@ -147,20 +147,20 @@ impl Images {
         self.live.0.iter().map(|(name, file)| (name.clone(), self.files[file].live.clone())).collect()
     }
 
-    /// Changes a file behind everybody's back, on the disk itself.
+    /// Modifies a file directly, in both the live and the durable image.
     pub(crate) fn alter(&mut self, path: &str, alter: impl Fn(&mut Vec<u8>)) {
         let image = self.files.get_mut(&self.live.0[path]).unwrap();
         alter(&mut image.live);
         alter(&mut image.durable);
     }
 
-    /// Takes a file away, on the disk itself.
+    /// Removes a file directly from both images.
     pub(crate) fn lose(&mut self, path: &str) {
         self.live.0.remove(path);
         self.durable.0.remove(path);
     }
 
-    /// Puts a file there, on the disk itself.
+    /// Creates a file directly in both images.
     pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) {
         let file = self.files.len() as u64;
         self.files
@@ -169,7 +169,7 @@ impl Images {
         self.durable.0.insert(path.to_owned(), file);
     }
 
-    fn has_room_for(&self, more: usize) -> bool {
+    fn has_space_for(&self, more: usize) -> bool {
         let named: BTreeSet<u64> = self.live.0.values().chain(self.durable.0.values()).copied().collect();
         let used: usize = named.iter().map(|file| self.files[file].live.len()).sum();
         self.bytes_max.is_none_or(|max| used + more <= max)
@@ -183,7 +183,7 @@ pub(crate) struct TestFile {
     file: u64,
 }
 
-/// No test sends one.
+/// Placeholder: no test sends an extent.
 #[derive(Clone, Debug)]
 pub(crate) struct NoExtent;
 
@@ -199,7 +199,7 @@ impl Disk for Machine {
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<TestFile, DiskError> {
         self.operate(false).await?;
-        let images = &mut self.world().images;
+        let images = &mut self.state().images;
         let file = match (images.find(path), mode) {
             (Ok(file), OpenMode::Existing) => file,
             (Ok(_), OpenMode::New) => return Err(DiskError::Exists { path: path.to_owned() }),
@@ -216,7 +216,7 @@ impl Disk for Machine {
 
     async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError> {
         self.operate(false).await?;
-        let images = &mut self.world().images;
+        let images = &mut self.state().images;
         images.find(source)?;
         images.change(target, NameChange::Rename(source.to_owned(), target.to_owned()));
         Ok(())
@@ -224,7 +224,7 @@ impl Disk for Machine {
 
     async fn remove(&self, path: &str) -> Result<(), DiskError> {
         self.operate(false).await?;
-        let images = &mut self.world().images;
+        let images = &mut self.state().images;
         images.find(path)?;
         images.change(path, NameChange::Remove(path.to_owned()));
         Ok(())
@@ -232,14 +232,14 @@ impl Disk for Machine {
 
     async fn create_dir(&self, path: &str) -> Result<(), DiskError> {
         self.operate(false).await?;
-        let directories = &mut self.world().images.directories;
+        let directories = &mut self.state().images.directories;
         directories.extend(ancestors(path).into_iter().chain([path]).map(str::to_owned));
         Ok(())
     }
 
     async fn list(&self, path: &str) -> Result<Vec<String>, DiskError> {
         self.operate(false).await?;
-        let images = &self.world().images;
+        let images = &self.state().images;
         if !path.is_empty() && !images.directories.contains(path) {
             return Err(DiskError::NotFound { path: path.to_owned() });
         }
@@ -249,7 +249,7 @@ impl Disk for Machine {
 
     async fn sync_dir(&self, path: &str) -> Result<(), DiskError> {
         self.operate(true).await?;
-        let images = &mut self.world().images;
+        let images = &mut self.state().images;
         let (synced, pending) =
             std::mem::take(&mut images.pending).into_iter().partition(|(directory, _)| directory == path);
         images.pending = pending;
@@ -258,8 +258,8 @@ impl Disk for Machine {
         Ok(())
     }
 
-    async fn space(&self) -> Result<Space, DiskError> {
-        Ok(Space { total: 1 << 40, free: 1 << 39 })
+    async fn space(&self) -> Result<DiskSpace, DiskError> {
+        Ok(DiskSpace { total: 1 << 40, free: 1 << 39 })
     }
 }
 
@@ -268,7 +268,7 @@ impl File for TestFile {
 
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         self.machine.operate(false).await?;
-        let images = &self.machine.world().images;
+        let images = &self.machine.state().images;
         let live = &images.files[&self.file].live;
         let start = (offset as usize).min(live.len());
         let end = (start + len).min(live.len());
@@ -280,12 +280,12 @@ impl File for TestFile {
     }
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
-        // The write reaches the cache before it returns, and the power may go in between.
+        // The write reaches the cache first. Power may fail before the call returns.
         {
-            let images = &mut self.machine.world().images;
+            let images = &mut self.machine.state().images;
             let end = offset as usize + bytes.len();
             let more = end.saturating_sub(images.files[&self.file].live.len());
-            if !images.has_room_for(more) {
+            if !images.has_space_for(more) {
                 return Err(DiskError::NoSpace { path: self.path.clone() });
             }
             images.files.get_mut(&self.file).unwrap().write(offset as usize, &bytes);
@@ -295,11 +295,11 @@ impl File for TestFile {
 
     async fn sync(&self) -> Result<(), DiskError> {
         let result = self.machine.operate(true).await;
-        let mut world = self.machine.world();
-        let image = world.images.files.get_mut(&self.file).unwrap();
+        let mut state = self.machine.state();
+        let image = state.images.files.get_mut(&self.file).unwrap();
         match result {
             Ok(()) => image.sync(),
-            // The cache gives up what it could not write and believes it clean.
+            // After a failed sync the page cache marks the unwritten sectors clean.
             Err(_) => image.dirty.clear(),
         }
         result
@@ -307,13 +307,13 @@ impl File for TestFile {
 
     async fn length(&self) -> Result<u64, DiskError> {
         self.machine.operate(false).await?;
-        Ok(self.machine.world().images.files[&self.file].live.len() as u64)
+        Ok(self.machine.state().images.files[&self.file].live.len() as u64)
     }
 
     async fn set_len(&self, len: u64) -> Result<(), DiskError> {
         self.machine.operate(false).await?;
-        let mut world = self.machine.world();
-        let image = world.images.files.get_mut(&self.file).unwrap();
+        let mut state = self.machine.state();
+        let image = state.images.files.get_mut(&self.file).unwrap();
         image.live.truncate(len as usize);
         image.grow(len as usize);
         Ok(())

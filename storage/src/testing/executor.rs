@@ -1,9 +1,9 @@
-//! Runs tasks one after the other, picked by dice, and lets time jump when none is ready.
+//! A single-threaded executor. Polls ready tasks in random order and advances time when none is ready.
 
 use super::disk::Images;
 use super::{Faults, Machine};
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::event::Event;
+use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -14,12 +14,12 @@ use std::task::{Context, Poll, Wake, Waker};
 
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Polls after which a run is called endless.
+/// Polls after which a run is considered stuck.
 const POLLS_MAX: u64 = 2_000_000;
 
-pub(super) struct World {
+pub(super) struct MachineState {
     pub(super) images: Images,
-    pub(super) dice: ChaCha8Rng,
+    pub(super) rng: ChaCha8Rng,
     pub(super) faults: Faults,
     pub(super) now: u64,
     pub(super) spawned: Vec<Task>,
@@ -28,31 +28,31 @@ pub(super) struct World {
     pub(super) operations: u64,
     pub(super) syncs: u64,
     crashed: bool,
-    alarms: BTreeMap<(u64, u64), Waker>,
-    alarms_set: u64,
+    timers: BTreeMap<(u64, u64), Waker>,
+    last_timer_id: u64,
 }
 
-/// What becomes of a disk operation.
-pub(super) enum Verdict {
-    Go,
+/// The outcome of a disk operation.
+pub(super) enum IoOutcome {
+    Succeed,
     Fail,
-    /// The power is gone.
-    Never,
+    /// Power is lost: the operation never completes.
+    Crash,
 }
 
 /// How a run ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum End<T> {
+pub(crate) enum RunEnd<T> {
     Done(T),
     Crashed,
     Halted(String),
 }
 
-impl World {
+impl MachineState {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             images: Images::default(),
-            dice: chance::stream(seed, "test machine", 0, 0),
+            rng: random::stream(seed, "test machine", 0, 0),
             faults: Faults::default(),
             now: 0,
             spawned: Vec::new(),
@@ -61,64 +61,64 @@ impl World {
             operations: 0,
             syncs: 0,
             crashed: false,
-            alarms: BTreeMap::new(),
-            alarms_set: 0,
+            timers: BTreeMap::new(),
+            last_timer_id: 0,
         }
     }
 
     pub(super) fn delay(&mut self) -> u64 {
-        self.dice.between(1_000, 100_000)
+        self.rng.between(1_000, 100_000)
     }
 
-    pub(super) fn operation(&mut self, sync: bool) -> Verdict {
+    pub(super) fn operation(&mut self, sync: bool) -> IoOutcome {
         let number = self.operations;
         self.operations += 1;
         let syncs = self.syncs;
         self.syncs += u64::from(sync);
         if self.crashed || self.faults.crash_at == Some(number) {
             self.crashed = true;
-            return Verdict::Never;
+            return IoOutcome::Crash;
         }
-        if sync && self.faults.fail_sync_at == Some(syncs) { Verdict::Fail } else { Verdict::Go }
+        if sync && self.faults.fail_sync_at == Some(syncs) { IoOutcome::Fail } else { IoOutcome::Succeed }
     }
 }
 
 pub(super) async fn sleep(machine: &Machine, wait: u64) {
-    let deadline = machine.world().now + wait;
+    let deadline = machine.state().now + wait;
     sleep_until(machine.clone(), deadline).await;
 }
 
 pub(super) async fn sleep_until(machine: Machine, deadline: u64) {
-    let mut alarm = Alarm { machine, deadline, set: 0 };
-    poll_fn(|context| alarm.poll(context)).await;
+    let mut timer = Timer { machine, deadline, id: 0 };
+    poll_fn(|context| timer.poll(context)).await;
 }
 
-/// One alarm, however often it is asked.
-struct Alarm {
+/// A timer that is registered only once, however often it is polled.
+struct Timer {
     machine: Machine,
     deadline: u64,
-    /// Its number; 0 before it is set.
-    set: u64,
+    /// 0 until the timer is registered.
+    id: u64,
 }
 
-impl Alarm {
+impl Timer {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let mut world = self.machine.world();
-        if world.now >= self.deadline {
+        let mut state = self.machine.state();
+        if state.now >= self.deadline {
             return Poll::Ready(());
         }
-        if self.set == 0 {
-            world.alarms_set += 1;
-            self.set = world.alarms_set;
+        if self.id == 0 {
+            state.last_timer_id += 1;
+            self.id = state.last_timer_id;
         }
-        world.alarms.insert((self.deadline, self.set), context.waker().clone());
+        state.timers.insert((self.deadline, self.id), context.waker().clone());
         Poll::Pending
     }
 }
 
-impl Drop for Alarm {
+impl Drop for Timer {
     fn drop(&mut self) {
-        self.machine.world().alarms.remove(&(self.deadline, self.set));
+        self.machine.state().timers.remove(&(self.deadline, self.id));
     }
 }
 
@@ -134,12 +134,13 @@ pub(super) fn run<T: Send + 'static>(
     machine: &Machine,
     faults: Faults,
     main: impl Future<Output = T> + Send + 'static,
-) -> End<T> {
+) -> RunEnd<T> {
     let left = {
-        let mut world = machine.world();
-        let World { faults: current, operations, syncs, crashed, halted, spawned, alarms, .. } = &mut *world;
+        let mut state = machine.state();
+        let MachineState { faults: current, operations, syncs, crashed, halted, spawned, timers, .. } =
+            &mut *state;
         (*current, *operations, *syncs, *crashed, *halted) = (faults, 0, 0, false, None);
-        alarms.clear();
+        timers.clear();
         std::mem::take(spawned)
     };
     drop(left);
@@ -150,9 +151,9 @@ pub(super) fn run<T: Send + 'static>(
         *sink.lock().unwrap() = Some(value);
     });
     let mut tasks: Vec<Option<(Task, Arc<Flag>)>> = Vec::new();
-    machine.world().spawned.push(main);
+    machine.state().spawned.push(main);
     for _ in 0..POLLS_MAX {
-        for task in std::mem::take(&mut machine.world().spawned) {
+        for task in std::mem::take(&mut machine.state().spawned) {
             tasks.push(Some((task, Arc::new(Flag(AtomicBool::new(true))))));
         }
         if let Some(ready) = pick(machine, &tasks) {
@@ -160,29 +161,29 @@ pub(super) fn run<T: Send + 'static>(
         } else {
             wake_next(machine);
         }
-        // Destructors of dropped tasks may reach for the world, so its lock is not held meanwhile.
+        // Task destructors may lock the machine state, so release the lock before tasks are dropped.
         let (crashed, halted) = {
-            let world = machine.world();
-            (world.crashed, world.halted.clone())
+            let state = machine.state();
+            (state.crashed, state.halted.clone())
         };
         if let Some(value) = result.lock().unwrap().take() {
-            return End::Done(value);
+            return RunEnd::Done(value);
         }
         if crashed {
-            return End::Crashed;
+            return RunEnd::Crashed;
         }
         if let Some(why) = halted {
-            return End::Halted(why);
+            return RunEnd::Halted(why);
         }
     }
-    panic!("the run does not end");
+    panic!("the run exceeded POLLS_MAX");
 }
 
 fn pick(machine: &Machine, tasks: &[Option<(Task, Arc<Flag>)>]) -> Option<usize> {
     let ready: Vec<usize> = (0..tasks.len())
         .filter(|index| tasks[*index].as_ref().is_some_and(|(_, flag)| flag.0.load(Ordering::Relaxed)))
         .collect();
-    (!ready.is_empty()).then(|| *machine.world().dice.pick(&ready))
+    (!ready.is_empty()).then(|| *machine.state().rng.pick(&ready))
 }
 
 fn poll(slot: &mut Option<(Task, Arc<Flag>)>) {
@@ -195,9 +196,9 @@ fn poll(slot: &mut Option<(Task, Arc<Flag>)>) {
 }
 
 fn wake_next(machine: &Machine) {
-    let mut world = machine.world();
-    let ((deadline, _), waker) = world.alarms.pop_first().expect("every task waits for ever");
-    world.now = world.now.max(deadline);
-    drop(world);
+    let mut state = machine.state();
+    let ((deadline, _), waker) = state.timers.pop_first().expect("deadlock: no ready task or timer");
+    state.now = state.now.max(deadline);
+    drop(state);
     waker.wake();
 }

@@ -1,8 +1,8 @@
-//! Bytes as people compare them.
+//! Hex dumps for snapshot tests.
 
 use std::fmt::Write;
 
-/// Sixteen bytes a line behind their offset; runs of zero lines as one `*`.
+/// Formats an offset and 16 bytes per line. A run of all-zero lines collapses to one `*`.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     let mut text = String::new();
     let mut skipping = false;

@@ -1,20 +1,19 @@
-//! A tiny machine for this crate's own tests: one thread, virtual time, and a disk that can lose
-//! everything nobody synced. Small enough to be obviously right; the real simulator knows far more
-//! ways to fail.
+//! A minimal machine for this crate's tests: one thread, virtual time, and a disk that can lose unsynced
+//! data. It is small enough to be obviously correct; the full simulator injects many more faults.
 
 mod disk;
 mod executor;
 mod hex;
 mod net;
 
-pub(crate) use executor::End;
+pub(crate) use executor::RunEnd;
 pub(crate) use hex::hex;
 
 use disk::Images;
-use executor::World;
-use mooseng_core::chance::{self, Dice};
+use executor::MachineState;
 use mooseng_core::env::{Clock, DiskError, Env};
 use mooseng_core::event::Event;
+use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
@@ -22,17 +21,17 @@ use std::future::{Future, poll_fn};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 
-/// A node: its disk outlives every run on it.
+/// A node whose disk persists across runs.
 #[derive(Clone)]
 pub(crate) struct Machine {
     seed: u64,
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<MachineState>>,
 }
 
-/// How a run shall end before its time.
+/// Faults to inject into a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
-    /// The power goes at this disk operation, counted from 0.
+    /// Power fails at this disk operation, counted from 0.
     pub(crate) crash_at: Option<u64>,
     /// This sync fails, counted from 0.
     pub(crate) fail_sync_at: Option<u64>,
@@ -42,18 +41,18 @@ pub(crate) struct Faults {
 
 impl Machine {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { seed, world: Arc::new(Mutex::new(World::new(seed))) }
+        Self { seed, state: Arc::new(Mutex::new(MachineState::new(seed))) }
     }
 
-    /// The same disk, under a machine of its own: what happens to one does not happen to the other.
+    /// Creates an independent machine with a copy of this disk.
     pub(crate) fn copy(&self, seed: u64) -> Self {
         let machine = Self::new(seed);
-        machine.world().images = self.world().images.clone();
+        machine.state().images = self.state().images.clone();
         machine
     }
 
-    fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap()
+    fn state(&self) -> MutexGuard<'_, MachineState> {
+        self.state.lock().unwrap()
     }
 
     /// Runs `main` and what it spawns until it is done, or a fault ends it.
@@ -61,52 +60,52 @@ impl Machine {
         &self,
         faults: Faults,
         main: impl Future<Output = T> + Send + 'static,
-    ) -> End<T> {
+    ) -> RunEnd<T> {
         executor::run(self, faults, main)
     }
 
-    /// As `run`, with no faults; panics unless it ends well.
+    /// Like `run`, without faults. Panics unless `main` completes.
     pub(crate) fn finish<T: Send + 'static>(&self, main: impl Future<Output = T> + Send + 'static) -> T {
         match self.run(Faults::default(), main) {
-            End::Done(value) => value,
-            End::Crashed => panic!("no crash was asked for"),
-            End::Halted(why) => panic!("the server stopped: {why}"),
+            RunEnd::Done(value) => value,
+            RunEnd::Crashed => panic!("crashed without an injected fault"),
+            RunEnd::Halted(why) => panic!("the server stopped: {why}"),
         }
     }
 
-    /// The power goes: of everything that was not synced any part may stay.
+    /// Simulates a power loss. Any part of the unsynced data may survive.
     pub(crate) fn lose_power(&self) {
-        let mut world = self.world();
-        let World { images, dice, .. } = &mut *world;
-        images.lose_power(dice);
+        let mut state = self.state();
+        let MachineState { images, rng, .. } = &mut *state;
+        images.lose_power(rng);
     }
 
     /// How many disk operations and syncs the last run did.
     pub(crate) fn operations(&self) -> (u64, u64) {
-        let world = self.world();
-        (world.operations, world.syncs)
+        let state = self.state();
+        (state.operations, state.syncs)
     }
 
     pub(crate) fn notes(&self) -> Vec<Event> {
-        self.world().notes.clone()
+        self.state().notes.clone()
     }
 
-    /// Lets a test look at the files, or change them behind everybody's back.
-    pub(crate) fn with_images<T>(&self, look: impl FnOnce(&mut Images) -> T) -> T {
-        look(&mut self.world().images)
+    /// Lets a test inspect or modify the files directly.
+    pub(crate) fn with_images<T>(&self, access: impl FnOnce(&mut Images) -> T) -> T {
+        access(&mut self.state().images)
     }
 
-    /// Waits until the machine lets the next disk operation happen, a moment later.
+    /// Applies a random delay and any injected fault to the next disk operation.
     async fn operate(&self, sync: bool) -> Result<(), DiskError> {
-        let wait = self.world().delay();
+        let wait = self.state().delay();
         executor::sleep(self, wait).await;
-        let verdict = self.world().operation(sync);
-        match verdict {
-            executor::Verdict::Go => Ok(()),
-            executor::Verdict::Fail => {
+        let outcome = self.state().operation(sync);
+        match outcome {
+            executor::IoOutcome::Succeed => Ok(()),
+            executor::IoOutcome::Fail => {
                 Err(DiskError::Io { path: "test".to_owned(), what: "the disk failed".to_owned() })
             }
-            executor::Verdict::Never => poll_fn(|_| Poll::Pending).await,
+            executor::IoOutcome::Crash => poll_fn(|_| Poll::Pending).await,
         }
     }
 }
@@ -129,11 +128,11 @@ impl Env for Machine {
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
-        chance::stream(self.seed, purpose, 0, key)
+        random::stream(self.seed, purpose, 0, key)
     }
 
     fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.world().spawned.push(Box::pin(task));
+        self.state().spawned.push(Box::pin(task));
     }
 
     async fn compute<T: Send + 'static>(&self, _bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
@@ -141,23 +140,23 @@ impl Env for Machine {
     }
 
     fn buggify(&self, _point: &'static str) -> bool {
-        let mut world = self.world();
-        let millionths = world.faults.buggify;
-        millionths > 0 && world.dice.chance(millionths)
+        let mut state = self.state();
+        let millionths = state.faults.buggify;
+        millionths > 0 && state.rng.chance(millionths)
     }
 
     fn note(&self, event: Event) {
-        self.world().notes.push(event);
+        self.state().notes.push(event);
     }
 
     fn halt(&self, reason: String) {
-        self.world().halted = Some(reason);
+        self.state().halted = Some(reason);
     }
 }
 
 impl Clock for Machine {
     fn now(&self) -> Instant {
-        Instant::from_nanos(self.world().now)
+        Instant::from_nanos(self.state().now)
     }
 
     fn wall(&self) -> WallTime {

@@ -1,4 +1,4 @@
-//! No network: nothing here has anything to say to anybody.
+//! A stub network, since this crate does not use one.
 
 use super::disk::NoExtent;
 use mooseng_core::env::{
@@ -7,7 +7,7 @@ use mooseng_core::env::{
 
 pub(crate) struct NoNet;
 
-/// Cannot exist.
+/// An uninhabited type.
 pub(crate) enum Never {}
 
 impl Net for NoNet {

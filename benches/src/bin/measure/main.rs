@@ -1,9 +1,8 @@
-//! What programs feel of a file system: names, bytes and trees of small files, each line a figure.
-//! Prints `name value unit`.
+//! File system benchmark: metadata operations, large-file I/O and trees of small files. Prints
+//! `name value unit` lines.
 //!
-//! `measure DIRECTORY [--quick | --bytes]` works in a directory of its own there and removes it at the end. `--bytes`
-//! leaves out names and trees.
-//! `benches/mount.sh` runs it where comparing makes sense.
+//! `measure DIRECTORY [--quick | --bytes]` works in a temporary subdirectory. `--bytes` measures only
+//! large-file I/O. `benches/mount.sh` uses it to compare file systems.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures the real world")]
 
@@ -17,29 +16,29 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How much is done of each.
+/// Workload sizes.
 pub(crate) struct Scale {
     pub(crate) files: usize,
-    /// Of the large file.
+    /// Size of the large file.
     pub(crate) bytes: u64,
-    /// Random reads and writes, by each line.
+    /// Base number of random reads or writes per measurement.
     pub(crate) random: usize,
     pub(crate) tree_files: usize,
 }
 
-const USUAL: Scale = Scale { files: 10_000, bytes: 1 << 30, random: 4_000, tree_files: 5_000 };
+const DEFAULT: Scale = Scale { files: 10_000, bytes: 1 << 30, random: 4_000, tree_files: 5_000 };
 const QUICK: Scale = Scale { files: 1_000, bytes: 64 << 20, random: 500, tree_files: 500 };
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     let Some(directory) = arguments.next().map(PathBuf::from) else {
-        eprintln!("usage: measure DIRECTORY [--quick]");
+        eprintln!("usage: measure DIRECTORY [--quick | --bytes]");
         return ExitCode::from(2);
     };
     let (scale, all) = match arguments.next() {
-        None => (USUAL, true),
+        None => (DEFAULT, true),
         Some(option) if option == "--quick" => (QUICK, true),
-        Some(option) if option == "--bytes" => (USUAL, false),
+        Some(option) if option == "--bytes" => (DEFAULT, false),
         Some(other) => {
             eprintln!("measure: {}: only --quick or --bytes may follow the directory", other.display());
             return ExitCode::from(2);
@@ -63,16 +62,16 @@ fn measure(directory: &Path, scale: &Scale, all: bool) -> io::Result<()> {
             .and_then(|()| trees::measure(&base, scale)),
         false => bytes::measure(&base, scale),
     };
-    // What failed is said; what it left is in nobody's way.
+    // Clean up even after a failure, and report the first error.
     let removed = fs::remove_dir_all(&base);
     measured.and(removed)
 }
 
-/// Times of single operations.
-pub(crate) struct Times(Vec<Duration>);
+/// Latencies of individual operations.
+pub(crate) struct Latencies(Vec<Duration>);
 
-impl Times {
-    /// As many operations, one after the other.
+impl Latencies {
+    /// Times `count` sequential operations.
     pub(crate) fn of(count: usize, mut operation: impl FnMut(usize) -> io::Result<()>) -> io::Result<Self> {
         let mut times = Vec::with_capacity(count);
         for number in 0..count {
@@ -83,8 +82,8 @@ impl Times {
         Ok(Self(times))
     }
 
-    /// The same by so many threads, each told its number.
-    pub(crate) fn side_by_side(
+    /// Runs `operation(thread, number)` `count` times on each thread. Returns the total time.
+    pub(crate) fn parallel(
         threads: usize,
         count: usize,
         operation: impl Fn(usize, usize) -> io::Result<()> + Sync,
@@ -103,11 +102,11 @@ impl Times {
         self.0.iter().sum()
     }
 
-    pub(crate) fn say_rate(&self, name: &str) {
-        say_rate(name, self.0.len(), self.total());
+    pub(crate) fn print_rate(&self, name: &str) {
+        print_rate(name, self.0.len(), self.total());
     }
 
-    pub(crate) fn say_median(mut self, name: &str) {
+    pub(crate) fn print_median(mut self, name: &str) {
         self.0.sort_unstable();
         if let Some(median) = self.0.get(self.0.len() / 2) {
             println!("{name} {:.1} us", median.as_secs_f64() * 1e6);
@@ -115,23 +114,22 @@ impl Times {
     }
 }
 
-pub(crate) fn say_rate(name: &str, count: usize, time: Duration) {
+pub(crate) fn print_rate(name: &str, count: usize, time: Duration) {
     println!("{name} {:.0} ops/s", count as f64 / time.as_secs_f64());
 }
 
-pub(crate) fn say_seconds(name: &str, time: Duration) {
+pub(crate) fn print_seconds(name: &str, time: Duration) {
     println!("{name} {:.3} s", time.as_secs_f64());
 }
 
-/// Everything is written back, and nothing is in memory any more: of this file system, and of
-/// whatever serves it on this machine. Needs root.
-pub(crate) fn forget() -> io::Result<()> {
+/// Syncs and drops the kernel's caches, including those used by local servers. Needs root.
+pub(crate) fn drop_caches() -> io::Result<()> {
     rustix::fs::sync();
     fs::write("/proc/sys/vm/drop_caches", "3")
 }
 
-/// The same bytes in every run, none of which a file system could leave out.
-pub(crate) fn noise(bytes: usize, seed: u64) -> Vec<u8> {
+/// Deterministic, incompressible bytes.
+pub(crate) fn random_bytes(bytes: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut word = || {
         state ^= state << 13;

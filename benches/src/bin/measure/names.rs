@@ -1,7 +1,7 @@
-//! Small files as programs use them: made, looked at, listed, read, renamed and removed, by one thread and
-//! by several, each in a directory of its own.
+//! Small-file operations: create, stat, list, read, rename and unlink, with one thread and with several. Each
+//! thread has its own directory.
 
-use super::{Scale, Times, forget, noise, say_rate};
+use super::{Latencies, Scale, drop_caches, print_rate, random_bytes};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -16,49 +16,49 @@ pub(crate) fn measure(base: &Path, scale: &Scale) -> io::Result<()> {
         (0..=THREADS).map(|number| base.join(format!("names-{number}"))).collect();
     let moved: Vec<PathBuf> = (0..=THREADS).map(|number| base.join(format!("moved-{number}"))).collect();
     directories.iter().chain(&moved).try_for_each(fs::create_dir)?;
-    // One thread works in the last directory, several in the others.
+    // Single-threaded runs use the last directory.
     let (alone, alone_moved) = (&directories[THREADS], &moved[THREADS]);
     let each = files / THREADS;
     let all = each * THREADS;
 
-    let created = Times::of(files, |number| File::create_new(path(alone, number)).map(drop))?;
-    created.say_rate("create_1_thread");
-    created.say_median("create_p50");
-    let time = Times::side_by_side(THREADS, each, |thread, number| {
+    let created = Latencies::of(files, |number| File::create_new(path(alone, number)).map(drop))?;
+    created.print_rate("create_1_thread");
+    created.print_median("create_p50");
+    let time = Latencies::parallel(THREADS, each, |thread, number| {
         File::create_new(path(&directories[thread], number)).map(drop)
     })?;
-    say_rate("create_8_threads", all, time);
+    print_rate("create_8_threads", all, time);
 
-    forget()?;
-    Times::of(files, |number| fs::metadata(path(alone, number)).map(drop))?.say_rate("stat_cold");
-    Times::of(files, |number| fs::metadata(path(alone, number)).map(drop))?.say_rate("stat_warm");
-    let time = Times::side_by_side(THREADS, each, |thread, number| {
+    drop_caches()?;
+    Latencies::of(files, |number| fs::metadata(path(alone, number)).map(drop))?.print_rate("stat_cold");
+    Latencies::of(files, |number| fs::metadata(path(alone, number)).map(drop))?.print_rate("stat_warm");
+    let time = Latencies::parallel(THREADS, each, |thread, number| {
         fs::metadata(path(&directories[thread], number)).map(drop)
     })?;
-    say_rate("stat_8_threads", all, time);
+    print_rate("stat_8_threads", all, time);
 
-    forget()?;
+    drop_caches()?;
     let start = Instant::now();
     let mut listed = 0;
     for entry in fs::read_dir(alone)? {
         entry?.metadata()?;
         listed += 1;
     }
-    say_rate("list_with_attributes_cold", files, start.elapsed());
+    print_rate("list_with_attributes_cold", files, start.elapsed());
     if listed != files {
         return Err(io::Error::other(format!("{listed} of {files} files are listed")));
     }
 
     let renamed = |from: &Path, to: &Path, number| fs::rename(path(from, number), path(to, number));
-    Times::of(files, |number| renamed(alone, alone_moved, number))?.say_rate("rename_1_thread");
-    let time = Times::side_by_side(THREADS, each, |thread, number| {
+    Latencies::of(files, |number| renamed(alone, alone_moved, number))?.print_rate("rename_1_thread");
+    let time = Latencies::parallel(THREADS, each, |thread, number| {
         renamed(&directories[thread], &moved[thread], number)
     })?;
-    say_rate("rename_8_threads", all, time);
-    Times::of(files, |number| fs::remove_file(path(alone_moved, number)))?.say_rate("unlink_1_thread");
+    print_rate("rename_8_threads", all, time);
+    Latencies::of(files, |number| fs::remove_file(path(alone_moved, number)))?.print_rate("unlink_1_thread");
     let time =
-        Times::side_by_side(THREADS, each, |thread, number| fs::remove_file(path(&moved[thread], number)))?;
-    say_rate("unlink_8_threads", all, time);
+        Latencies::parallel(THREADS, each, |thread, number| fs::remove_file(path(&moved[thread], number)))?;
+    print_rate("unlink_8_threads", all, time);
     small_contents(&directories, scale)
 }
 
@@ -66,24 +66,24 @@ fn small_contents(directories: &[PathBuf], scale: &Scale) -> io::Result<()> {
     let files = scale.files / 4;
     let alone = &directories[THREADS];
     let each = files / THREADS;
-    let contents = noise(SMALL_BYTES, 1);
+    let contents = random_bytes(SMALL_BYTES, 1);
     let write = |at: PathBuf| File::create_new(at)?.write_all(&contents);
-    let written = Times::of(files, |number| write(path(alone, number)))?;
-    written.say_rate("create_write_4k_1_thread");
-    written.say_median("create_write_4k_p50");
+    let written = Latencies::of(files, |number| write(path(alone, number)))?;
+    written.print_rate("create_write_4k_1_thread");
+    written.print_median("create_write_4k_p50");
     let time =
-        Times::side_by_side(THREADS, each, |thread, number| write(path(&directories[thread], number)))?;
-    say_rate("create_write_4k_8_threads", each * THREADS, time);
+        Latencies::parallel(THREADS, each, |thread, number| write(path(&directories[thread], number)))?;
+    print_rate("create_write_4k_8_threads", each * THREADS, time);
 
     let read = |at: PathBuf| {
         let mut found = Vec::with_capacity(SMALL_BYTES);
         File::open(at)?.read_to_end(&mut found)?;
-        if found == contents { Ok(()) } else { Err(io::Error::other("other bytes than were written")) }
+        if found == contents { Ok(()) } else { Err(io::Error::other("read returned wrong data")) }
     };
-    forget()?;
-    Times::of(files, |number| read(path(alone, number)))?.say_rate("open_read_4k_cold");
-    let time = Times::side_by_side(THREADS, each, |thread, number| read(path(&directories[thread], number)))?;
-    say_rate("open_read_4k_8_threads", each * THREADS, time);
+    drop_caches()?;
+    Latencies::of(files, |number| read(path(alone, number)))?.print_rate("open_read_4k_cold");
+    let time = Latencies::parallel(THREADS, each, |thread, number| read(path(&directories[thread], number)))?;
+    print_rate("open_read_4k_8_threads", each * THREADS, time);
     Ok(())
 }
 

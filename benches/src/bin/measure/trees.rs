@@ -1,6 +1,6 @@
-//! Trees of small files under other people's programs: tar, grep, git.
+//! Runs tar, grep and git on a tree of small files.
 
-use super::{Scale, forget, noise, say_seconds};
+use super::{Scale, drop_caches, print_seconds, random_bytes};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -22,30 +22,30 @@ fn with_archive(base: &Path, archive: &Path) -> io::Result<()> {
     let tree = base.join("tree");
     fs::create_dir(&tree)?;
     run("untar", &tree, "tar", &["--extract", "--no-same-owner", "--file", text(archive)?])?;
-    forget()?;
+    drop_caches()?;
     let grep = ["--recursive", "--quiet", "no file says this", "."];
     run("grep_cold", &tree, "grep", &grep)?;
     run("grep_warm", &tree, "grep", &grep)?;
     let start = Instant::now();
     git(&tree, &["init", "--quiet"])?;
     git(&tree, &["add", "--all"])?;
-    say_seconds("git_add", start.elapsed());
+    print_seconds("git_add", start.elapsed());
     run("git_status", &tree, "git", &["status", "--short"])?;
-    forget()?;
+    drop_caches()?;
     run("git_status_cold", &tree, "git", &["status", "--short"])?;
     let start = Instant::now();
     fs::remove_dir_all(&tree)?;
-    say_seconds("remove_tree", start.elapsed());
+    print_seconds("remove_tree", start.elapsed());
     Ok(())
 }
 
-/// Like source: directories of some dozens of files of some kilobytes of text.
+/// Archives a synthetic source tree: dozens of text files of a few KiB per directory.
 fn make_archive(local: &Path, archive: &Path, scale: &Scale) -> io::Result<()> {
     let tree = local.join("tree");
     for number in 0..scale.tree_files {
         let directory = tree.join(format!("part-{:03}", number / DIRECTORY_FILES));
         fs::create_dir_all(&directory)?;
-        let text: String = noise(512 + number * 37 % 6_000, number as u64)
+        let text: String = random_bytes(512 + number * 37 % 6_000, number as u64)
             .iter()
             .map(|byte| char::from(b'a' + byte % 26))
             .collect();
@@ -58,11 +58,11 @@ fn make_archive(local: &Path, archive: &Path, scale: &Scale) -> io::Result<()> {
         .arg(&tree)
         .arg(".")
         .status()?;
-    if status.success() { Ok(()) } else { Err(io::Error::other("tar made no archive")) }
+    if status.success() { Ok(()) } else { Err(io::Error::other("tar failed")) }
 }
 
 fn text(path: &Path) -> io::Result<&str> {
-    path.to_str().ok_or_else(|| io::Error::other("a path that is no text"))
+    path.to_str().ok_or_else(|| io::Error::other("the path is not UTF-8"))
 }
 
 fn git(tree: &Path, arguments: &[&str]) -> io::Result<()> {
@@ -72,7 +72,7 @@ fn git(tree: &Path, arguments: &[&str]) -> io::Result<()> {
 fn run(name: &str, tree: &Path, command: &str, arguments: &[&str]) -> io::Result<()> {
     let start = Instant::now();
     program(tree, command, arguments)?;
-    say_seconds(name, start.elapsed());
+    print_seconds(name, start.elapsed());
     Ok(())
 }
 
@@ -80,7 +80,7 @@ fn program(tree: &Path, command: &str, arguments: &[&str]) -> io::Result<()> {
     let mut program = Command::new(command);
     program.args(arguments).current_dir(tree).stdout(Stdio::null());
     let status = program.status().map_err(|error| io::Error::other(format!("{command}: {error}")))?;
-    // grep says 1 when it finds nothing, which is what it is asked for.
+    // grep exits with 1 if nothing matches, which is expected here.
     match status.code() {
         Some(0) => Ok(()),
         Some(1) if command == "grep" => Ok(()),

@@ -1,29 +1,29 @@
-//! Whatever is lost, rotten, slow or silent: a read that ends gives the right bytes, and it ends
-//! whenever every place of the slice is left often enough.
+//! With lost, corrupt, slow or unavailable parts, a read returns only correct bytes. It succeeds whenever
+//! enough parts are intact at every position.
 
 use super::*;
-use crate::data::rectangle::{cut, join};
-use mooseng_core::chance::{Dice, stream};
+use crate::data::rectangle::{join, split};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::Slot;
+use mooseng_core::random::{Rng, stream};
 
-/// A slice as its servers have it.
-struct Stored {
+/// A slice as stored on its servers.
+struct StoredSlice {
     slice: SliceId,
     layout: Layout,
     bytes: Vec<u8>,
     parts: Vec<Vec<u8>>,
-    /// Leaves that rotted.
-    rotten: BTreeSet<(u8, u32)>,
+    /// Corrupt leaves, as (part, leaf).
+    corrupt: BTreeSet<(u8, u32)>,
     gone: BTreeSet<u8>,
-    silent: BTreeSet<u8>,
+    unavailable: BTreeSet<u8>,
 }
 
-impl Stored {
-    fn new(class: &str, length: u32, dice: &mut impl Dice) -> Self {
+impl StoredSlice {
+    fn new(class: &str, length: u32, rng: &mut impl Rng) -> Self {
         let class: StorageClass = class.parse().unwrap();
         let layout = Layout::new(class, length);
-        let bytes: Vec<u8> = (0..length).map(|_| dice.word() as u8).collect();
+        let bytes: Vec<u8> = (0..length).map(|_| rng.word() as u8).collect();
         let mut parts: Vec<Vec<u8>> = Vec::new();
         if class.is_copies() {
             parts = vec![bytes.clone(); usize::from(class.parts())];
@@ -38,51 +38,51 @@ impl Stored {
             parts.extend(parity);
         }
         let slice = SliceId::new(0, Slot::default(), 77).unwrap();
-        let (rotten, gone, silent) = Default::default();
-        Self { slice, layout, bytes, parts, rotten, gone, silent }
+        let (corrupt, gone, unavailable) = Default::default();
+        Self { slice, layout, bytes, parts, corrupt, gone, unavailable }
     }
 
     fn servers(&self) -> Vec<Option<ServerId>> {
         (0..self.parts.len() as u64).map(|index| Some(ServerId(index + 1))).collect()
     }
 
-    fn answer(&self, ask: &Ask) -> Result<Sent, Failure> {
-        let index = ask.part.index;
-        assert_eq!(ask.server, ServerId(u64::from(index) + 1));
-        assert_eq!(ask.offset % LEAF_BYTES, 0);
-        assert!(ask.length > 0, "nothing is asked for");
+    fn reply(&self, read: &PartRead) -> Result<PartData, ReadFailure> {
+        let index = read.part.index;
+        assert_eq!(read.server, ServerId(u64::from(index) + 1));
+        assert_eq!(read.offset % LEAF_BYTES, 0);
+        assert!(read.length > 0, "empty read");
         if self.gone.contains(&index) {
-            return Err(Failure::Gone);
+            return Err(ReadFailure::Gone);
         }
-        if self.silent.contains(&index) {
-            return Err(Failure::Silent);
+        if self.unavailable.contains(&index) {
+            return Err(ReadFailure::Unavailable);
         }
         let part = &self.parts[usize::from(index)];
-        let (from, to) = (ask.offset as usize, (ask.offset + ask.length) as usize);
+        let (from, to) = (read.offset as usize, (read.offset + read.length) as usize);
         let mut bytes = part[from..to].to_vec();
-        let first = ask.offset / LEAF_BYTES;
-        let sums = checksum::leaves(ask.part, u64::from(first), &bytes);
+        let first = read.offset / LEAF_BYTES;
+        let sums = checksum::leaves(read.part, u64::from(first), &bytes);
         for (at, leaf) in bytes.chunks_mut(LEAF_BYTES as usize).zip(first..) {
-            if self.rotten.contains(&(index, leaf)) {
+            if self.corrupt.contains(&(index, leaf)) {
                 at[0] ^= 1;
             }
         }
-        Ok(Sent { part_length: part.len() as u32, sums, bytes: bytes.into() })
+        Ok(PartData { part_length: part.len() as u32, sums, bytes: bytes.into() })
     }
 
-    fn fetch(&self, rectangle: Rectangle, dice: &mut impl Dice) -> Fetch {
+    fn fetch(&self, rectangle: Rectangle, rng: &mut impl Rng) -> Fetch {
         let mut order: Vec<u8> = (0..self.parts.len() as u8).collect();
-        dice.shuffle(&mut order);
+        rng.shuffle(&mut order);
         Fetch::new(self.slice, self.layout, rectangle, &self.servers(), order)
     }
 
     /// Reads a range as the driver does; `None` if some rectangle is stuck.
-    fn read(&self, offset: u32, length: u32, dice: &mut impl Dice) -> Option<Bytes> {
+    fn read(&self, offset: u32, length: u32, rng: &mut impl Rng) -> Option<Bytes> {
         let mut strips = Vec::new();
-        for rectangle in cut(&self.layout, offset, length) {
+        for rectangle in split(&self.layout, offset, length) {
             let expected = self.is_recoverable(&rectangle);
-            let mut fetch = self.fetch(rectangle, dice);
-            let done = self.drive(&mut fetch, dice);
+            let mut fetch = self.fetch(rectangle, rng);
+            let done = self.drive(&mut fetch, rng);
             assert_eq!(done, expected, "{}", fetch.describe());
             if !done {
                 return None;
@@ -92,19 +92,19 @@ impl Stored {
         Some(join(&self.layout, offset, length, &strips))
     }
 
-    /// Answers in any order, some of them after others were asked because they were slow.
-    fn drive(&self, fetch: &mut Fetch, dice: &mut impl Dice) -> bool {
-        let mut under_way: Vec<Ask> = Vec::new();
+    /// Replies in random order, sometimes only after hedged reads were sent.
+    fn drive(&self, fetch: &mut Fetch, rng: &mut impl Rng) -> bool {
+        let mut in_flight: Vec<PartRead> = Vec::new();
         loop {
-            under_way.extend(fetch.asks());
-            match fetch.verdict() {
-                Verdict::Done => return true,
-                Verdict::Stuck { .. } => return false,
-                Verdict::Waiting if dice.chance(200_000) => fetch.slow(),
-                Verdict::Waiting => {
-                    let ask = under_way.swap_remove(dice.below(under_way.len() as u64) as usize);
-                    let bad = fetch.answered(&ask, self.answer(&ask));
-                    assert!(bad.iter().all(|leaf| self.rotten.contains(&(ask.part.index, *leaf))));
+            in_flight.extend(fetch.next_reads());
+            match fetch.status() {
+                FetchStatus::Done => return true,
+                FetchStatus::Stuck { .. } => return false,
+                FetchStatus::Waiting if rng.chance(200_000) => fetch.mark_slow(),
+                FetchStatus::Waiting => {
+                    let read = in_flight.swap_remove(rng.below(in_flight.len() as u64) as usize);
+                    let bad = fetch.on_reply(&read, self.reply(&read));
+                    assert!(bad.iter().all(|leaf| self.corrupt.contains(&(read.part.index, *leaf))));
                 }
             }
         }
@@ -113,47 +113,47 @@ impl Stored {
     fn is_recoverable(&self, rectangle: &Rectangle) -> bool {
         let class = self.layout.class();
         (rectangle.first..rectangle.end).all(|leaf| {
-            let there = |part: &u8| {
+            let available = |part: &u8| {
                 let empty = leaf * LEAF_BYTES >= self.layout.part_bytes(*part);
-                let lost = self.gone.contains(part) || self.silent.contains(part);
-                empty || !lost && !self.rotten.contains(&(*part, leaf))
+                let lost = self.gone.contains(part) || self.unavailable.contains(part);
+                empty || !lost && !self.corrupt.contains(&(*part, leaf))
             };
-            let left = (0..class.parts()).filter(there).count();
-            left >= usize::from(class.data()) || !class.is_copies() && rectangle.wanted.iter().all(there)
+            let left = (0..class.parts()).filter(available).count();
+            left >= usize::from(class.data()) || !class.is_copies() && rectangle.wanted.iter().all(available)
         })
     }
 }
 
 #[test]
-fn what_can_be_read_is_read_right_and_what_cannot_is_an_error() {
+fn recoverable_ranges_read_correctly_and_others_fail() {
     let mut whole = 0;
     let mut stuck = 0;
     for seed in 0..600 {
-        let mut dice = stream(seed, "fetch", 0, 0);
-        let (class, length) = *dice.pick(&[
+        let mut rng = stream(seed, "fetch", 0, 0);
+        let (class, length) = *rng.pick(&[
             ("copies=1", 9_000),
             ("copies=3", 30_000),
             ("ec=4+2", 100_000),
             ("ec=3+1", 20_481),
             ("ec=2+2", 8_193),
         ]);
-        let mut stored = Stored::new(class, length, &mut dice);
+        let mut stored = StoredSlice::new(class, length, &mut rng);
         let parts = stored.layout.class().parts();
-        let one = |dice: &mut rand_chacha::ChaCha8Rng| dice.below(u64::from(parts)) as u8;
-        for _ in 0..dice.below(3) {
-            let part = one(&mut dice);
-            if dice.chance(500_000) {
+        let one = |rng: &mut rand_chacha::ChaCha8Rng| rng.below(u64::from(parts)) as u8;
+        for _ in 0..rng.below(3) {
+            let part = one(&mut rng);
+            if rng.chance(500_000) {
                 stored.gone.insert(part)
             } else {
-                stored.silent.insert(part)
+                stored.unavailable.insert(part)
             };
         }
-        for _ in 0..dice.below(8) {
-            stored.rotten.insert((one(&mut dice), dice.below(8) as u32));
+        for _ in 0..rng.below(8) {
+            stored.corrupt.insert((one(&mut rng), rng.below(8) as u32));
         }
-        let offset = dice.below(u64::from(length)) as u32;
-        let wanted = dice.between(1, u64::from(length)) as u32;
-        match stored.read(offset, wanted, &mut dice) {
+        let offset = rng.below(u64::from(length)) as u32;
+        let wanted = rng.between(1, u64::from(length)) as u32;
+        match stored.read(offset, wanted, &mut rng) {
             Some(bytes) => {
                 let end = length.min(offset + wanted) as usize;
                 assert_eq!(bytes, stored.bytes[offset as usize..end], "seed {seed}");
@@ -165,85 +165,88 @@ fn what_can_be_read_is_read_right_and_what_cannot_is_an_error() {
     assert!(whole > 200 && stuck > 50, "{whole} whole, {stuck} stuck");
 }
 
-fn whole_of(stored: &Stored) -> Rectangle {
-    cut(&stored.layout, 0, u32::MAX).remove(0)
+fn full_rectangle(stored: &StoredSlice) -> Rectangle {
+    split(&stored.layout, 0, u32::MAX).remove(0)
 }
 
 #[test]
 fn a_healthy_stripe_is_read_without_parity() {
-    let mut dice = stream(1, "", 0, 0);
-    let stored = Stored::new("ec=4+2", 65_536, &mut dice);
-    let mut fetch = stored.fetch(whole_of(&stored), &mut dice);
-    let asks = fetch.asks();
-    assert_eq!(asks.iter().map(|ask| ask.part.index).collect::<Vec<_>>(), [0, 1, 2, 3]);
-    assert_eq!(fetch.asks(), []);
-    // One of them is slow: a parity part is read beside it, and the slow one is not waited for.
-    for ask in &asks[1..] {
-        fetch.answered(ask, stored.answer(ask));
+    let mut rng = stream(1, "", 0, 0);
+    let stored = StoredSlice::new("ec=4+2", 65_536, &mut rng);
+    let mut fetch = stored.fetch(full_rectangle(&stored), &mut rng);
+    let reads = fetch.next_reads();
+    assert_eq!(reads.iter().map(|read| read.part.index).collect::<Vec<_>>(), [0, 1, 2, 3]);
+    assert_eq!(fetch.next_reads(), []);
+    // Part 0 is slow: a hedged read of a parity part completes the fetch.
+    for read in &reads[1..] {
+        fetch.on_reply(read, stored.reply(read));
     }
-    fetch.slow();
-    let more = fetch.asks();
-    assert!(matches!(more[..], [Ask { part: PartId { index: 4 | 5, .. }, .. }]));
-    fetch.answered(&more[0], stored.answer(&more[0]));
-    assert_eq!((fetch.verdict(), fetch.needs_work()), (Verdict::Done, true));
+    fetch.mark_slow();
+    let more = fetch.next_reads();
+    assert!(matches!(more[..], [PartRead { part: PartId { index: 4 | 5, .. }, .. }]));
+    fetch.on_reply(&more[0], stored.reply(&more[0]));
+    assert_eq!((fetch.status(), fetch.needs_rebuild()), (FetchStatus::Done, true));
     assert_eq!(join(&stored.layout, 0, 65_536, &fetch.finish()), stored.bytes);
 }
 
 #[test]
-fn of_a_rotten_copy_only_what_is_rotten_is_read_elsewhere() {
-    let mut dice = stream(2, "", 0, 0);
-    let mut stored = Stored::new("copies=2", 40_960, &mut dice);
-    stored.rotten.extend([(0, 3), (0, 4), (1, 9)]);
-    let mut fetch = Fetch::new(stored.slice, stored.layout, whole_of(&stored), &stored.servers(), vec![0, 1]);
-    let [first] = fetch.asks()[..] else { panic!("one copy is enough") };
-    assert_eq!(fetch.answered(&first, stored.answer(&first)), [3, 4]);
-    let [second] = fetch.asks()[..] else { panic!("the other copy has the rest") };
+fn only_corrupt_leaves_are_read_from_another_copy() {
+    let mut rng = stream(2, "", 0, 0);
+    let mut stored = StoredSlice::new("copies=2", 40_960, &mut rng);
+    stored.corrupt.extend([(0, 3), (0, 4), (1, 9)]);
+    let mut fetch =
+        Fetch::new(stored.slice, stored.layout, full_rectangle(&stored), &stored.servers(), vec![0, 1]);
+    let [first] = fetch.next_reads()[..] else { panic!("one copy is enough") };
+    assert_eq!(fetch.on_reply(&first, stored.reply(&first)), [3, 4]);
+    let [second] = fetch.next_reads()[..] else { panic!("the other copy has the rest") };
     assert_eq!((second.offset, second.length), (3 * LEAF_BYTES, 2 * LEAF_BYTES));
-    fetch.answered(&second, stored.answer(&second));
-    assert_eq!(fetch.verdict(), Verdict::Done);
+    fetch.on_reply(&second, stored.reply(&second));
+    assert_eq!(fetch.status(), FetchStatus::Done);
     assert_eq!(fetch.finish()[0].bytes, stored.bytes);
 }
 
 #[test]
-fn what_was_damaged_on_its_way_is_asked_for_again() {
-    let mut dice = stream(3, "", 0, 0);
-    let mut stored = Stored::new("copies=2", 10_000, &mut dice);
-    stored.rotten.insert((0, 1));
-    stored.silent.insert(1);
-    let mut fetch = stored.fetch(whole_of(&stored), &mut dice);
-    assert!(!stored.drive(&mut fetch, &mut dice));
-    let Verdict::Stuck { hope: Hope::Answers, what } = fetch.verdict() else { panic!("somebody is silent") };
+fn data_corrupted_in_transit_are_read_again() {
+    let mut rng = stream(3, "", 0, 0);
+    let mut stored = StoredSlice::new("copies=2", 10_000, &mut rng);
+    stored.corrupt.insert((0, 1));
+    stored.unavailable.insert(1);
+    let mut fetch = stored.fetch(full_rectangle(&stored), &mut rng);
+    assert!(!stored.drive(&mut fetch, &mut rng));
+    let FetchStatus::Stuck { retry: RetryReason::Unavailable, what } = fetch.status() else {
+        panic!("expected a retry")
+    };
     let described =
-        what.contains("part 0 on s1 has 1 bad leaves") && what.contains("part 1 on s2 does not answer");
+        what.contains("part 0 on s1 has 1 bad leaves") && what.contains("part 1 on s2 is unavailable");
     assert!(described, "{what}");
-    stored.silent.clear();
+    stored.unavailable.clear();
     stored.gone.insert(1);
-    for _ in 0..LUCK_MAX {
-        fetch.again();
-        assert!(!stored.drive(&mut fetch, &mut dice));
+    for _ in 0..CORRUPT_RETRIES_MAX {
+        fetch.retry();
+        assert!(!stored.drive(&mut fetch, &mut rng));
     }
-    assert!(matches!(fetch.verdict(), Verdict::Stuck { hope: Hope::None, .. }));
-    stored.rotten.clear();
-    fetch.again();
-    assert!(stored.drive(&mut fetch, &mut dice));
+    assert!(matches!(fetch.status(), FetchStatus::Stuck { retry: RetryReason::None, .. }));
+    stored.corrupt.clear();
+    fetch.retry();
+    assert!(stored.drive(&mut fetch, &mut rng));
     assert_eq!(fetch.finish()[0].bytes, stored.bytes);
 }
 
-/// Another part under the right name, a part of another length, fewer bytes than there should be.
+/// Cases: wrong part length, truncated data, missing checksums, another part's data.
 #[test]
-fn nothing_but_the_part_itself_verifies() {
-    let mut dice = stream(4, "", 0, 0);
-    let stored = Stored::new("ec=2+1", 16_384, &mut dice);
-    let changes: [fn(&Stored, Sent) -> Sent; 4] = [
-        |_, sent| Sent { part_length: sent.part_length + 1, ..sent },
-        |_, sent| Sent { bytes: sent.bytes.slice(..4_095), ..sent },
-        |_, sent| Sent { sums: Vec::new(), ..sent },
-        |stored, sent| Sent { bytes: stored.parts[1].clone().into(), ..sent },
+fn altered_replies_fail_verification() {
+    let mut rng = stream(4, "", 0, 0);
+    let stored = StoredSlice::new("ec=2+1", 16_384, &mut rng);
+    let changes: [fn(&StoredSlice, PartData) -> PartData; 4] = [
+        |_, data| PartData { part_length: data.part_length + 1, ..data },
+        |_, data| PartData { bytes: data.bytes.slice(..4_095), ..data },
+        |_, data| PartData { sums: Vec::new(), ..data },
+        |stored, data| PartData { bytes: stored.parts[1].clone().into(), ..data },
     ];
     for change in changes {
-        let mut fetch = stored.fetch(whole_of(&stored), &mut dice);
-        let ask = fetch.asks()[0];
-        let sent = change(&stored, stored.answer(&ask).unwrap());
-        assert!(fetch.answered(&ask, Ok(sent)).contains(&0));
+        let mut fetch = stored.fetch(full_rectangle(&stored), &mut rng);
+        let read = fetch.next_reads()[0];
+        let data = change(&stored, stored.reply(&read).unwrap());
+        assert!(fetch.on_reply(&read, Ok(data)).contains(&0));
     }
 }

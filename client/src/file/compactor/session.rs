@@ -1,8 +1,8 @@
-//! The leader as a worker asks it, through a session that is opened again when it was lost.
+//! The compaction worker's interface to the leader, over a session that reopens when lost.
 
 use super::super::service::Delegation;
 use super::super::session::Metadata;
-use crate::data::{ChunkServer, Directory};
+use crate::data::{ChunkServer, ServerSource};
 use crate::{ClientError, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::Env;
@@ -12,46 +12,45 @@ use mooseng_core::namespace::{Op, Outcome, Query};
 use std::future::Future;
 use std::sync::Arc;
 
-/// What the leader answers to a worker that asks for something to do.
+/// The leader's reply to a worker's request for a job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NextJob {
     pub job: Option<CompactionJob>,
-    /// The bytes of all slices, each counted once however many parts it has, and how many of them no file
-    /// refers to.
+    /// Logical bytes of all slices, without redundancy. `bytes_dead` of them are referenced by no file.
     pub bytes: u64,
     pub bytes_dead: u64,
-    /// The leader has not looked at all files yet.
-    pub looking: bool,
+    /// The leader has not scanned all files yet.
+    pub scanning: bool,
 }
 
-/// Whoever plans compactions and commits them.
+/// The service that plans and commits compactions.
 pub trait Leader: Metadata {
     /// The next job; `finished` is the number of the one before, or 0.
     fn next_job(&self, finished: u64) -> impl Future<Output = Result<NextJob, ClientError>> + Send;
 }
 
-/// A session, and its successor when it is lost. A handle; clones share it.
-pub struct Reopening<E: Env> {
+/// A session that reopens when lost. Clones share it.
+pub struct WorkerSession<E: Env> {
     env: E,
     config: SessionConfig,
     current: Arc<Mutex<Option<Session<E>>>>,
 }
 
-impl<E: Env> Clone for Reopening<E> {
+impl<E: Env> Clone for WorkerSession<E> {
     fn clone(&self) -> Self {
         Self { env: self.env.clone(), config: self.config.clone(), current: self.current.clone() }
     }
 }
 
-impl<E: Env> Reopening<E> {
-    /// Opens the first session when it is needed. The worker belongs to a server of the cluster: it takes no room from
-    /// clients.
+impl<E: Env> WorkerSession<E> {
+    /// Opens the session on first use. The worker connects as a cluster server, so it does not count against
+    /// the limits for clients.
     pub fn new(env: &E, mut config: SessionConfig) -> Self {
         config.channel.control = true;
         Self { env: env.clone(), config, current: Arc::default() }
     }
 
-    /// The session of now, a fresh one if there is none.
+    /// Returns the current session, opening one if needed.
     pub async fn current(&self) -> Result<Session<E>, ClientError> {
         let mut current = self.current.lock().await;
         if let Some(session) = current.as_ref().filter(|session| !session.is_lost()) {
@@ -62,23 +61,23 @@ impl<E: Env> Reopening<E> {
         Ok(session)
     }
 
-    /// Ends the session of now, if there is one.
+    /// Closes the current session, if any.
     pub async fn close(&self) {
         let current = self.current.lock().await.take();
         if let Some(session) = current {
-            // If the service does not hear of it, the session runs out.
+            // If this fails, the session expires.
             let _ = session.close().await;
         }
     }
 }
 
-impl<E: Env> Directory for Reopening<E> {
+impl<E: Env> ServerSource for WorkerSession<E> {
     async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
-        Directory::chunk_servers(&self.current().await?).await
+        ServerSource::chunk_servers(&self.current().await?).await
     }
 }
 
-impl<E: Env> Metadata for Reopening<E> {
+impl<E: Env> Metadata for WorkerSession<E> {
     async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
         self.current().await?.change(op).await
     }
@@ -87,13 +86,13 @@ impl<E: Env> Metadata for Reopening<E> {
         Metadata::ask(&self.current().await?, query).await
     }
 
-    /// A worker caches nothing: it writes no file, and moves only bytes that are still where they were.
+    /// A worker caches nothing: it writes no file, and moves only extents that are unchanged.
     fn delegation(&self, _: InodeId) -> Option<Delegation> {
         Some(Delegation::CloseToOpen(0))
     }
 }
 
-impl<E: Env> Leader for Reopening<E> {
+impl<E: Env> Leader for WorkerSession<E> {
     async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         self.current().await?.next_job(finished).await
     }

@@ -1,4 +1,4 @@
-//! Tests of what a mount knows of an open file.
+//! Tests of the state of an open file.
 
 use super::*;
 
@@ -6,9 +6,9 @@ fn size(bytes: u64, version: u64) -> Size {
     Size { bytes, version }
 }
 
-fn over(state: &State, from: u64, to: u64) -> Vec<u8> {
+fn overlay(state: &FileState, from: u64, to: u64) -> Vec<u8> {
     let mut seen = vec![b'.'; (to - from) as usize];
-    for run in state.over(from, to) {
+    for run in state.overlay(from, to) {
         let at = (run.offset - from) as usize;
         seen[at..at + run.bytes.len()].copy_from_slice(&run.bytes);
     }
@@ -19,39 +19,39 @@ fn leased(at: u64) -> Option<Delegation> {
     Some(Delegation::Leased(at))
 }
 
-/// While the file is delegated since a log index.
-fn write(state: &mut State, offset: u64, bytes: &[u8], delegated_at: u64) {
+/// Writes under a delegation granted at log index `delegated_at`.
+fn write(state: &mut FileState, offset: u64, bytes: &[u8], delegated_at: u64) {
     write_as(state, offset, bytes, leased(delegated_at));
 }
 
-fn write_as(state: &mut State, offset: u64, bytes: &[u8], delegation: Option<Delegation>) {
+fn write_as(state: &mut FileState, offset: u64, bytes: &[u8], delegation: Option<Delegation>) {
     let piece = Piece { offset, bytes, clear_set_id: false, continues: false, append: false };
     state.write(piece, delegation);
 }
 
-fn sealed(state: &mut State) -> u64 {
+fn sealed(state: &mut FileState) -> u64 {
     state.seal().unwrap().0
 }
 
 #[test]
-fn the_newest_write_is_seen_wherever_it_is() {
-    let mut state = State::new(size(4, 1));
+fn reads_see_the_newest_write_across_sets() {
+    let mut state = FileState::new(size(4, 1));
     write(&mut state, 2, b"aaaa", 0);
     let first = sealed(&mut state);
     write(&mut state, 4, b"bbbb", 0);
     let second = sealed(&mut state);
     write(&mut state, 7, b"c", 0);
-    assert_eq!((over(&state, 0, 10), state.size()), (b"..aabbbc..".to_vec(), 8));
-    assert_eq!((over(&state, 5, 8), state.unwritten_bytes()), (b"bbc".to_vec(), 9));
+    assert_eq!((overlay(&state, 0, 10), state.size()), (b"..aabbbc..".to_vec(), 8));
+    assert_eq!((overlay(&state, 5, 8), state.unwritten_bytes()), (b"bbc".to_vec(), 9));
     assert!(state.is_first(first) && !state.is_first(second));
     state.finished(first, Ok(Some(size(6, 2))));
-    assert_eq!((over(&state, 0, 10), state.size()), (b"....bbbc..".to_vec(), 8));
-    assert!(state.is_over(second) && !state.is_over(state.number_next()));
+    assert_eq!((overlay(&state, 0, 10), state.size()), (b"....bbbc..".to_vec(), 8));
+    assert!(state.is_done_before(second) && !state.is_done_before(state.number_next()));
 }
 
 #[test]
-fn a_small_set_is_known_to_be_awaited() {
-    let mut state = State::new(size(0, 1));
+fn only_small_flushed_sets_count_as_awaited() {
+    let mut state = FileState::new(size(0, 1));
     write(&mut state, 0, b"12345", 0);
     let first = sealed(&mut state);
     assert!(!state.is_awaited(first, 9), "it is written back in the background");
@@ -63,8 +63,8 @@ fn a_small_set_is_known_to_be_awaited() {
 }
 
 #[test]
-fn a_failure_is_reported_to_handles_that_were_open_again_and_again() {
-    let mut state = State::new(size(0, 1));
+fn errors_stick_to_handles_that_were_open() {
+    let mut state = FileState::new(size(0, 1));
     write(&mut state, 0, b"lost", 0);
     let number = sealed(&mut state);
     let opened_before = state.errors();
@@ -72,65 +72,68 @@ fn a_failure_is_reported_to_handles_that_were_open_again_and_again() {
     assert_eq!(state.error_since(opened_before), Err(FileError::SessionLost));
     assert_eq!(state.error_since(opened_before), Err(FileError::SessionLost));
     assert_eq!(state.error_since(state.errors()), Ok(()));
-    assert_eq!((state.size(), over(&state, 0, 4)), (0, b"....".to_vec()));
+    assert_eq!((state.size(), overlay(&state, 0, 4)), (0, b"....".to_vec()));
 }
 
 /// A truncation that fails has discarded nothing.
 #[test]
-fn a_truncation_takes_its_turn_behind_what_was_written() {
-    let mut state = State::new(size(0, 1));
+fn a_truncation_is_queued_after_earlier_writes() {
+    let mut state = FileState::new(size(0, 1));
     write(&mut state, 0, b"0123456789", 0);
     let first = sealed(&mut state);
     write(&mut state, 8, b"xyz", 0);
     let second = sealed(&mut state);
-    let cut = state.queue_cut(9);
+    let truncation = state.queue_truncation(9);
     write(&mut state, 10, b"!", 0);
     assert_eq!(state.size(), 11);
-    assert!(!state.discard_cut_off(first) && !state.discard_cut_off(second), "some of it stays");
+    assert!(
+        !state.discard_if_truncated(first) && !state.discard_if_truncated(second),
+        "part of each set survives"
+    );
     state.finished(first, Ok(Some(size(10, 2))));
     state.finished(second, Ok(Some(size(11, 3))));
-    assert!(state.is_first(cut));
-    state.finished(cut, Ok(Some(size(9, 4))));
-    assert_eq!((state.size(), over(&state, 7, 12)), (11, b"...!.".to_vec()));
+    assert!(state.is_first(truncation));
+    state.finished(truncation, Ok(Some(size(9, 4))));
+    assert_eq!((state.size(), overlay(&state, 7, 12)), (11, b"...!.".to_vec()));
 }
 
 #[test]
-fn what_a_truncation_removes_needs_no_upload() {
-    let mut state = State::new(size(0, 1));
+fn truncated_data_need_no_upload() {
+    let mut state = FileState::new(size(0, 1));
     write(&mut state, 5, b"abc", 0);
     let set = sealed(&mut state);
-    assert!(!state.discard_cut_off(set));
-    state.queue_cut(5);
-    assert!(state.discard_cut_off(set));
+    assert!(!state.discard_if_truncated(set));
+    state.queue_truncation(5);
+    assert!(state.discard_if_truncated(set));
 }
 
-/// Its caller gets the error either way. Everybody who wrote gets it only if written data are lost with it.
+/// The caller of the truncation always gets the error. Writers get it only if their data were discarded.
 #[test]
-fn a_failed_truncation_tells_of_discarded_data() {
+fn a_failed_truncation_reports_discarded_data() {
     for (discards, bug) in [(true, Some("failed-truncate-drops-tail")), (true, None), (false, None)] {
         mooseng_core::plant::activate(bug);
-        let mut state = State::new(size(0, 1));
+        let mut state = FileState::new(size(0, 1));
         write(&mut state, 5, b"abc", 0);
         let set = sealed(&mut state);
-        let cuts = [state.queue_cut(6), state.queue_cut(5)];
+        let truncations = [state.queue_truncation(6), state.queue_truncation(5)];
         if discards {
-            assert!(state.discard_cut_off(set));
+            assert!(state.discard_if_truncated(set));
         }
         state.finished(set, Ok(None));
-        state.finished(cuts[0], Err(FileError::SessionLost));
+        state.finished(truncations[0], Err(FileError::SessionLost));
         assert_eq!(state.error_since(0), Ok(()), "the other truncation may still remove the data");
-        state.finished(cuts[1], Err(FileError::SessionLost));
+        state.finished(truncations[1], Err(FileError::SessionLost));
         assert_eq!(state.error_since(0).is_err(), discards && bug.is_none());
     }
 }
 
 #[test]
-fn a_lengthening_takes_its_turn_and_removes_nothing() {
-    let mut state = State::new(size(0, 1));
+fn a_lengthening_is_queued_and_removes_nothing() {
+    let mut state = FileState::new(size(0, 1));
     write(&mut state, 5, b"abc", 0);
     let set = sealed(&mut state);
     let longer = state.queue_lengthening();
-    assert!(!state.discard_cut_off(set) && !state.is_first(longer));
+    assert!(!state.discard_if_truncated(set) && !state.is_first(longer));
     assert_eq!(state.next_upload(9).map(|(number, _)| number), Some(set));
     assert_eq!(state.next_upload(9).map(|(number, _)| number), None);
     state.finished(set, Ok(Some(size(8, 2))));
@@ -141,23 +144,23 @@ fn a_lengthening_takes_its_turn_and_removes_nothing() {
 
 #[test]
 fn no_write_is_committed_without_its_beginning() {
-    let mut state = State::new(size(0, 1));
+    let mut state = FileState::new(size(0, 1));
     let mut sets = Vec::new();
     for (offset, continues) in [(0, false), (3, true), (6, true), (9, false)] {
         state
             .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
         sets.push(sealed(&mut state));
     }
-    for (set, lacks) in sets.into_iter().zip([false, true, true, false]) {
-        assert_eq!(state.reason_to_drop(set).is_some(), lacks, "set {set}");
+    for (set, is_dropped) in sets.into_iter().zip([false, true, true, false]) {
+        assert_eq!(state.reason_to_drop(set).is_some(), is_dropped, "set {set}");
         state.finished(set, Err(FileError::TooLarge));
     }
 }
 
 #[test]
-fn an_append_is_not_committed_where_lost_data_belong() {
+fn an_append_is_dropped_after_a_failed_write() {
     for fails in [false, true] {
-        let mut state = State::new(size(0, 1));
+        let mut state = FileState::new(size(0, 1));
         write(&mut state, 0, b"abc", 0);
         let set = sealed(&mut state);
         let (report, _reported) = oneshot::channel();
@@ -168,10 +171,10 @@ fn an_append_is_not_committed_where_lost_data_belong() {
     }
 }
 
-/// What is read when the first part of a write has failed, of which the second is sealed and the third is not, and
-/// after a second write.
-fn read_after_a_failed_beginning(sealed_too: bool) -> Vec<u8> {
-    let mut state = State::new(size(0, 1));
+/// Reads after the first of a write's three pieces has failed. The second piece is sealed. With `sealed_too`,
+/// so is the third, and another write follows.
+fn read_after_first_piece_failed(sealed_too: bool) -> Vec<u8> {
+    let mut state = FileState::new(size(0, 1));
     let mut piece = |offset, continues| {
         state
             .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
@@ -184,46 +187,46 @@ fn read_after_a_failed_beginning(sealed_too: bool) -> Vec<u8> {
         piece(9, false);
     }
     state.finished(first, Err(FileError::TooLarge));
-    over(&state, 0, 12)
+    overlay(&state, 0, 12)
 }
 
 #[test]
-fn nothing_is_read_of_a_write_that_lacks_its_beginning() {
-    assert_eq!(read_after_a_failed_beginning(true), b".........abc");
-    assert_eq!(read_after_a_failed_beginning(false), b"............");
+fn reads_hide_a_write_whose_first_piece_failed() {
+    assert_eq!(read_after_first_piece_failed(true), b".........abc");
+    assert_eq!(read_after_first_piece_failed(false), b"............");
     plant::activate(Some("reads-show-rest-of-failed-write"));
-    let shown = read_after_a_failed_beginning(true);
+    let shown = read_after_first_piece_failed(true);
     plant::activate(None);
-    assert_eq!(shown, b"...abcabcabc", "the bug shows");
+    assert_eq!(shown, b"...abcabcabc", "the planted bug takes effect");
 }
 
 #[test]
-fn an_old_answer_changes_nothing() {
-    let mut state = State::new(size(100, 5));
+fn a_stale_size_is_ignored() {
+    let mut state = FileState::new(size(100, 5));
     let generation = state.generation;
-    state.learn(size(50, 4));
+    state.update(size(50, 4));
     assert_eq!((state.size(), state.generation), (100, generation));
-    state.learn(size(120, 6));
+    state.update(size(120, 6));
     assert_eq!((state.size(), state.generation), (120, generation + 1));
 }
 
 #[test]
-fn an_answer_shows_what_others_truncated_and_what_is_unwritten_here() {
-    let mut state = State::new(size(100, 5));
-    let shown = (state.size_told(size(30, 6)), state.size_told(size(30, 4)));
-    assert_eq!(shown, (30, 100), "old answers count for nothing");
+fn visible_size_combines_remote_truncations_and_local_writes() {
+    let mut state = FileState::new(size(100, 5));
+    let shown = (state.visible_size(size(30, 6)), state.visible_size(size(30, 4)));
+    assert_eq!(shown, (30, 100), "stale replies are ignored");
     write(&mut state, 40, b"dirty", 0);
-    assert_eq!((state.size_told(size(30, 6)), state.size()), (45, 100), "and nothing is taken in");
+    assert_eq!((state.visible_size(size(30, 6)), state.size()), (45, 100), "the size is not stored");
 }
 
 #[test]
 fn a_set_fits_a_commit_down_to_one_extent() {
     for extents_max in 1..6 {
         let limits = CommitLimits { extents_max, slices_max: 2 };
-        let mut state = State::new(size(0, 1));
+        let mut state = FileState::new(size(0, 1));
         let mut sets = 0;
         for number in 0..40u64 {
-            if !state.has_room(3, &limits, 8) {
+            if !state.fits_commit(3, &limits, 8) {
                 sets += 1;
                 let (sealed, _) = state.seal().unwrap();
                 let runs = state.changes.back().unwrap().runs.clone();
@@ -238,12 +241,12 @@ fn a_set_fits_a_commit_down_to_one_extent() {
 }
 
 #[test]
-fn so_many_sets_are_uploaded_at_once() {
-    let mut state = State::new(size(0, 1));
+fn concurrent_uploads_are_limited() {
+    let mut state = FileState::new(size(0, 1));
     for number in 0..3 {
         write(&mut state, number, b"a", 0);
         state.seal();
-        state.queue_cut(0);
+        state.queue_truncation(0);
     }
     assert_eq!(state.next_upload(2).map(|(number, _)| number), Some(0));
     assert_eq!(state.next_upload(2).map(|(number, _)| number), Some(2));
@@ -257,13 +260,13 @@ fn terms(version: u64, delegated_since: u64) -> CommitTerms {
     CommitTerms { version: Some(version), delegated_since, ..CommitTerms::default() }
 }
 
-/// What was written under a delegation is committed only over the file that it was written over, unless the leader
-/// confirms that the delegation has not ended since.
+/// Data written under a delegation commit only on their base version, unless the leader confirms that the
+/// delegation is still valid.
 #[test]
-fn delegated_data_are_committed_over_what_they_were_written_over() {
-    let mut state = State::new(size(0, 3));
+fn delegated_writes_commit_against_their_base_version() {
+    let mut state = FileState::new(size(0, 3));
     write(&mut state, 0, b"a", 10);
-    state.learn(size(0, 9));
+    state.update(size(0, 9));
     let number = sealed(&mut state);
     assert_eq!(state.terms(leased(10)), terms(3, 10));
     write(&mut state, 9, b"b", 20);
@@ -272,41 +275,41 @@ fn delegated_data_are_committed_over_what_they_were_written_over() {
     assert_eq!(state.terms(leased(20)), terms(12, 20));
 }
 
-/// The leader recalls the lease because another client opens the file. Until it is returned, only this mount can have
-/// changed the file: it was renamed, and nobody here knows its version.
+/// The leader recalls the lease because another client opens the file. Until the lease is returned, only this
+/// mount can change the file, for example by a rename, whose resulting version it does not know.
 #[test]
-fn data_that_are_stored_for_a_recall_name_their_delegation() {
-    let mut state = State::new(size(0, 1));
+fn a_commit_during_a_recall_names_its_delegation() {
+    let mut state = FileState::new(size(0, 1));
     write(&mut state, 0, b"a", 10);
     sealed(&mut state);
     assert_eq!(state.terms(None), terms(1, 10));
     plant::activate(Some("recalled-delegation-not-named"));
     let found = state.terms(None);
     plant::activate(None);
-    assert_eq!(found, terms(1, 0), "the bug shows");
+    assert_eq!(found, terms(1, 0), "the planted bug takes effect");
 }
 
 #[test]
-fn own_changes_are_no_reason_to_give_up_data() {
-    let mut state = State::new(size(0, 3));
+fn local_changes_advance_the_base_version() {
+    let mut state = FileState::new(size(0, 3));
     write(&mut state, 0, b"a", 10);
     sealed(&mut state);
     write(&mut state, 5, b"b", 10);
-    state.changed_here(size(0, 4), None);
-    assert_eq!(state.terms(None), terms(4, 10), "nobody can have made a version in between");
+    state.on_local_change(size(0, 4), None);
+    assert_eq!(state.terms(None), terms(4, 10), "no other change fits in between");
     for (now, version) in [(None, 4), (leased(20), 4), (leased(10), 7)] {
-        state.changed_here(size(0, 7), now);
+        state.on_local_change(size(0, 7), now);
         assert_eq!(state.terms(None), terms(version, 10), "{now:?}");
     }
-    state.changed_here(size(0, 6), leased(10));
-    assert_eq!(state.terms(None), terms(7, 10), "it was answered late");
+    state.on_local_change(size(0, 6), leased(10));
+    assert_eq!(state.terms(None), terms(7, 10), "a late reply is ignored");
 }
 
-/// The answer to a commit comes so late that the delegation has ended, another client has changed the file, and this one has
-/// a new delegation.
+/// A commit's reply is delayed. Meanwhile the delegation ends, another client changes the file, and this
+/// client gets a new delegation.
 #[test]
 fn older_data_are_not_committed_under_a_newer_delegation() {
-    let mut state = State::new(size(0, 3));
+    let mut state = FileState::new(size(0, 3));
     write(&mut state, 0, b"a", 10);
     let first = sealed(&mut state);
     write(&mut state, 5, b"b", 10);
@@ -319,41 +322,41 @@ fn older_data_are_not_committed_under_a_newer_delegation() {
     assert_eq!(state.terms(leased(20)), terms(5, 20));
 }
 
-/// The answer to a commit is lost, and then the session. Another client changes the file before this one is back.
+/// The reply to a commit is lost, and then the session. Another client changes the file before this one is back.
 #[test]
-fn a_commit_that_is_found_again_says_nothing_of_later_changes() {
-    let mut state = State::new(size(0, 3));
+fn a_recovered_commit_does_not_rebase_onto_later_changes() {
+    let mut state = FileState::new(size(0, 3));
     write(&mut state, 0, b"a", 1);
     let first = sealed(&mut state);
     write(&mut state, 5, b"b", 1);
     let second = sealed(&mut state);
-    let found = state.found(size(9, 7));
-    assert_eq!((found, state.known().size()), (size(9, 4), size(9, 7)));
+    let found = state.commit_recovered(size(9, 7));
+    assert_eq!((found, state.committed().size()), (size(9, 4), size(9, 7)));
     state.finished(first, Ok(Some(found)));
     assert_eq!(state.terms(leased(2)), terms(4, 1));
-    state.finished(second, Err(FileError::Overtaken));
-    // What is written from now on lies over what the other client has written.
+    state.finished(second, Err(FileError::Fenced));
+    // New writes are based on the other client's version.
     write(&mut state, 0, b"c", 2);
     sealed(&mut state);
     assert_eq!(state.terms(leased(2)).version, Some(7));
 }
 
-/// A write that is still under way may come after those of other clients.
+/// A write that has not returned may be ordered after other clients' writes.
 #[test]
-fn writes_to_a_shared_file_are_committed_whatever_it_is() {
-    let mut state = State::new(size(0, 3));
+fn writes_to_a_shared_file_commit_unconditionally() {
+    let mut state = FileState::new(size(0, 3));
     write_as(&mut state, 0, b"a", None);
-    assert!(state.differs(leased(10)) && !state.differs(None));
+    assert!(state.delegation_differs(leased(10)) && !state.delegation_differs(None));
     sealed(&mut state);
-    assert!(!state.differs(leased(10)), "there is nothing that it could differ from");
+    assert!(!state.delegation_differs(leased(10)), "the open set is empty");
     assert_eq!(state.terms(leased(10)), CommitTerms::default());
 }
 
-/// Without leases a lost session is all that is known.
+/// Without leases, only a lost session ends a delegation.
 #[test]
 fn a_lost_session_makes_unwritten_data_depend_on_the_version() {
     let session = |number| Some(Delegation::CloseToOpen(number));
-    let mut state = State::new(size(0, 3));
+    let mut state = FileState::new(size(0, 3));
     write_as(&mut state, 0, b"a", session(0));
     sealed(&mut state);
     assert_eq!(state.terms(session(0)), CommitTerms::default());

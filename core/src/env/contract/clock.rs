@@ -1,6 +1,6 @@
-//! Time passes, forwards; sleeping and not sleeping any more.
+//! Clock contract: monotonic time, sleeps and their cancellation.
 
-use super::{A_WHILE, Clock, Env, MILLISECOND, sleep};
+use super::{Clock, Env, MILLISECOND, QUIESCE_TIME, sleep};
 use crate::env::{Elapsed, timeout, timeout_at};
 use crate::time::Instant;
 use futures::future::join_all;
@@ -8,7 +8,7 @@ use std::future::{pending, ready};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-pub async fn time_only_grows<E: Env>(env: E) {
+pub async fn time_is_monotonic<E: Env>(env: E) {
     let start = env.clock().now();
     let mut last = start;
     for round in 0..50 {
@@ -39,7 +39,7 @@ pub async fn a_deadline_that_has_passed_does_not_wait<E: Env>(env: E) {
     env.clock().sleep_until(Instant::ZERO).await;
     env.clock().sleep_until(env.clock().now()).await;
     let done = timeout(&env, Duration::ZERO, ready(5)).await;
-    assert_eq!(done, Ok(5), "work that is done when the time runs out counts as done");
+    assert_eq!(done, Ok(5), "ready work wins over an expired deadline");
 }
 
 pub async fn sleeps_end_in_the_order_of_their_deadlines<E: Env>(env: E) {
@@ -49,29 +49,29 @@ pub async fn sleeps_end_in_the_order_of_their_deadlines<E: Env>(env: E) {
         let (env, order) = (env.clone(), order.clone());
         async move {
             env.clock().sleep_until(start + 20 * MILLISECOND * rank).await;
-            order.lock().expect("nobody panicked").push(rank);
+            order.lock().expect("not poisoned").push(rank);
         }
     });
     join_all(sleeps).await;
-    assert_eq!(*order.lock().expect("nobody panicked"), [1, 2, 3, 4, 5]);
+    assert_eq!(*order.lock().expect("not poisoned"), [1, 2, 3, 4, 5]);
 }
 
-pub async fn a_dropped_sleep_wakes_nobody<E: Env>(env: E) {
+pub async fn a_dropped_sleep_is_cancelled<E: Env>(env: E) {
     let start = env.clock().now();
     for _ in 0..100 {
-        let cut = timeout(&env, Duration::from_secs(3_600), ready(())).await;
-        assert_eq!(cut, Ok(()));
+        let result = timeout(&env, Duration::from_secs(3_600), ready(())).await;
+        assert_eq!(result, Ok(()));
     }
-    let cut = timeout(&env, MILLISECOND, sleep(&env, Duration::from_secs(3_600))).await;
-    assert_eq!(cut, Err(Elapsed), "an hour does not pass in a millisecond");
-    sleep(&env, A_WHILE).await;
+    let result = timeout(&env, MILLISECOND, sleep(&env, Duration::from_secs(3_600))).await;
+    assert_eq!(result, Err(Elapsed), "the timeout fires before the sleep ends");
+    sleep(&env, QUIESCE_TIME).await;
     let passed = env.clock().now().since(start);
-    assert!(passed >= A_WHILE, "a sleep was cut short: {passed:?}");
+    assert!(passed >= QUIESCE_TIME, "a sleep ended early: {passed:?}");
     assert!(passed < Duration::from_secs(1_800), "a dropped sleep was waited for: {passed:?}");
 }
 
-pub async fn the_end_of_time_may_be_waited_for<E: Env>(env: E) {
+pub async fn the_max_deadline_never_expires<E: Env>(env: E) {
     assert_eq!(timeout_at(&env, Instant::MAX, ready(1)).await, Ok(1));
     let forever = timeout_at(&env, Instant::MAX, pending::<()>());
-    assert_eq!(timeout(&env, MILLISECOND, forever).await, Err(Elapsed), "the end of time came");
+    assert_eq!(timeout(&env, MILLISECOND, forever).await, Err(Elapsed), "Instant::MAX expired");
 }

@@ -1,14 +1,14 @@
-//! How connections end.
+//! Contract for closing connections.
 
-use super::flow::{Finish, fill, filler};
+use super::flow::{BlockedSend, fill, filler};
 use super::{
-    A_WHILE, Env, MILLISECOND, accept_from, accept_one, assert_received, dial_one, expected, frame,
+    Env, MILLISECOND, QUIESCE_TIME, accept_from, accept_one, assert_received, dial_one, expected, frame,
     listen_at, sent,
 };
 use crate::env::{Address, FrameReceiver, FrameSender, NetError, sleep};
 use bytes::Bytes;
 
-/// More sends than this to a connection that is no more would mean that nobody notices.
+/// A send on a closed connection must fail within this many attempts.
 const SENDS_MAX: usize = 1_000;
 
 async fn assert_send_fails<E: Env>(env: &E, sender: &mut super::SenderOf<E>) {
@@ -21,7 +21,7 @@ async fn assert_send_fails<E: Env>(env: &E, sender: &mut super::SenderOf<E>) {
             }
         }
     }
-    panic!("{SENDS_MAX} frames were taken by a connection that is over")
+    panic!("a closed connection accepted {SENDS_MAX} frames")
 }
 
 pub mod a_dropped_sender_ends_one_direction {
@@ -30,10 +30,10 @@ pub mod a_dropped_sender_ends_one_direction {
     pub async fn listen<E: Env>(env: E, address: Address) {
         let (mut sender, mut receiver) = accept_one(&env, &address).await;
         assert_received(receiver.recv().await, &expected(6), "the last frame");
-        assert_eq!(receiver.recv().await, Ok(None), "nothing more comes");
-        sleep(&env, A_WHILE).await;
+        assert_eq!(receiver.recv().await, Ok(None), "end of stream");
+        sleep(&env, QUIESCE_TIME).await;
         for index in 0..20 {
-            assert_eq!(sender.send(sent::<E>(index)).await, Ok(()), "the other direction stands");
+            assert_eq!(sender.send(sent::<E>(index)).await, Ok(()), "the other direction stays open");
         }
     }
 
@@ -42,13 +42,13 @@ pub mod a_dropped_sender_ends_one_direction {
         assert_eq!(sender.send(sent::<E>(6)).await, Ok(()));
         drop(sender);
         for index in 0..20 {
-            assert_received(receiver.recv().await, &expected(index), &format!("answer {index}"));
+            assert_received(receiver.recv().await, &expected(index), &format!("reply {index}"));
         }
         assert_eq!(receiver.recv().await, Ok(None));
     }
 }
 
-pub mod a_closed_connection_takes_no_more {
+pub mod send_fails_on_a_closed_connection {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
@@ -57,7 +57,7 @@ pub mod a_closed_connection_takes_no_more {
         assert_eq!(receiver.recv().await, Ok(None));
         assert_send_fails(&env, &mut sender).await;
         let again = sender.send(sent::<E>(0)).await;
-        assert!(matches!(again, Err(NetError::Closed { .. })), "closed for good: {again:?}");
+        assert!(matches!(again, Err(NetError::Closed { .. })), "stays closed: {again:?}");
     }
 
     pub async fn dial<E: Env>(env: E, address: Address) {
@@ -67,15 +67,15 @@ pub mod a_closed_connection_takes_no_more {
     }
 }
 
-/// The far end gets what was taken, from the first on and each whole, and then an error: half a
-/// frame is neither a frame nor an orderly end.
-pub mod a_send_dropped_midway_closes_the_connection {
+/// The peer receives a prefix of the accepted frames, then an error. A partial frame must look like neither a
+/// frame nor a clean close.
+pub mod dropping_a_send_closes_the_connection {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
         let mut listener = listen_at(&env, &address).await;
         let (_sender, mut receiver) = accept_from::<E>(&mut listener).await;
-        let (mut told, mut wait) = accept_from::<E>(&mut listener).await;
+        let (mut signal, mut wait) = accept_from::<E>(&mut listener).await;
         assert_eq!(wait.recv().await.map(|found| found.is_some()), Ok(true), "the send was dropped");
         let mut count = 0;
         let end = loop {
@@ -87,20 +87,20 @@ pub mod a_send_dropped_midway_closes_the_connection {
         };
         assert!(matches!(end, Err(NetError::Closed { .. })), "after {count} frames: {end:?}");
         let count = Bytes::from(count.to_string());
-        assert_eq!(told.send(frame::<E>(count, Bytes::new())).await, Ok(()));
+        assert_eq!(signal.send(frame::<E>(count, Bytes::new())).await, Ok(()));
     }
 
     pub async fn dial<E: Env>(env: E, address: Address) {
         let (mut sender, receiver) = dial_one(&env, &address).await;
-        let (mut tell, mut wait) = dial_one(&env, &address).await;
-        let taken = fill(&env, &mut sender, Finish::Dropped).await;
+        let (mut signal, mut wait) = dial_one(&env, &address).await;
+        let accepted = fill(&env, &mut sender, BlockedSend::Cancel).await;
         let after = sender.send(sent::<E>(0)).await;
         assert!(matches!(after, Err(NetError::Closed { .. })), "no frame follows half a frame: {after:?}");
-        assert_eq!(tell.send(frame::<E>(Bytes::new(), Bytes::new())).await, Ok(()));
-        let answer = wait.recv().await.expect("arrives").expect("is there");
-        let count = std::str::from_utf8(&answer.head).ok().and_then(|count| count.parse::<u64>().ok());
-        let count = count.expect("the far end counts");
-        assert!(count <= taken, "{count} frames arrived, {taken} were taken");
+        assert_eq!(signal.send(frame::<E>(Bytes::new(), Bytes::new())).await, Ok(()));
+        let reply = wait.recv().await.expect("recv").expect("a frame");
+        let count = std::str::from_utf8(&reply.head).ok().and_then(|count| count.parse::<u64>().ok());
+        let count = count.expect("the peer sends a count");
+        assert!(count <= accepted, "{count} frames arrived, {accepted} were accepted");
         drop((sender, receiver));
     }
 }

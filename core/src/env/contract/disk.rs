@@ -1,12 +1,12 @@
-//! One file: what was written is there, and nothing else is.
+//! Contract for reading, writing and syncing a file.
 
-use super::{Disk, Env, File, OpenMode, assert_same, file_of, pattern};
+use super::{Disk, Env, File, OpenMode, assert_same, create_file, pattern};
 use crate::env::DiskError;
 use bytes::Bytes;
 use futures::future::join_all;
 
-pub async fn what_was_written_is_read_back<E: Env>(env: E) {
-    let file = file_of(&env, "file", pattern(1, 10_000)).await;
+pub async fn reads_return_written_data<E: Env>(env: E) {
+    let file = create_file(&env, "file", pattern(1, 10_000)).await;
     assert_same(&file.read_at(0, 10_000).await.expect("reads"), &pattern(1, 10_000), "all of it");
     file.write_at(4_000, pattern(2, 513)).await.expect("overwrites");
     let mut wanted = pattern(1, 10_000).to_vec();
@@ -16,12 +16,12 @@ pub async fn what_was_written_is_read_back<E: Env>(env: E) {
     let piece = file.read_at(3_999, 515).await.expect("reads");
     assert_same(&piece, &wanted.slice(3_999..4_514), "around the piece");
     drop(file);
-    let again = env.disk().open("file", OpenMode::Existing).await.expect("it is there");
+    let again = env.disk().open("file", OpenMode::Existing).await.expect("the file exists");
     assert_same(&again.read_at(0, 10_000).await.expect("reads"), &wanted, "through another handle");
 }
 
 pub async fn a_read_is_short_only_where_the_file_ends<E: Env>(env: E) {
-    let file = file_of(&env, "file", pattern(1, 1_000)).await;
+    let file = create_file(&env, "file", pattern(1, 1_000)).await;
     for (offset, len, wanted) in [
         (0, 0, 0..0),
         (0, 1_000, 0..1_000),
@@ -33,36 +33,36 @@ pub async fn a_read_is_short_only_where_the_file_ends<E: Env>(env: E) {
         (1_001, 1, 0..0),
         (u64::MAX, 1, 0..0),
     ] {
-        let found = file.read_at(offset, len).await.expect("reading beyond the end finds nothing");
+        let found = file.read_at(offset, len).await.expect("reading past EOF succeeds");
         assert_same(&found, &pattern(1, 1_000).slice(wanted), &format!("{len} bytes from {offset}"));
     }
 }
 
 pub async fn a_gap_reads_as_zeros<E: Env>(env: E) {
-    let file = file_of(&env, "file", Bytes::from_static(b"begin")).await;
+    let file = create_file(&env, "file", Bytes::from_static(b"begin")).await;
     file.write_at(20_000, Bytes::from_static(b"end")).await.expect("writes beyond the end");
     assert_eq!(file.length().await, Ok(20_003));
     let gap = file.read_at(5, 19_995).await.expect("reads");
     assert_same(&gap, &Bytes::from(vec![0; 19_995]), "the gap");
-    file.write_at(30_000, Bytes::new()).await.expect("takes nothing");
-    assert_eq!(file.length().await, Ok(20_003), "writing nothing grows nothing");
+    file.write_at(30_000, Bytes::new()).await.expect("empty write");
+    assert_eq!(file.length().await, Ok(20_003), "an empty write does not extend the file");
 }
 
-pub async fn a_file_is_cut_and_lengthened<E: Env>(env: E) {
-    let file = file_of(&env, "file", pattern(1, 5_000)).await;
-    file.set_len(100).await.expect("cuts");
+pub async fn set_len_truncates_and_extends<E: Env>(env: E) {
+    let file = create_file(&env, "file", pattern(1, 5_000)).await;
+    file.set_len(100).await.expect("truncates");
     assert_eq!(file.length().await, Ok(100));
-    assert_same(&file.read_at(0, 9_999).await.expect("reads"), &pattern(1, 100), "what is left");
-    file.set_len(6_000).await.expect("lengthens");
+    assert_same(&file.read_at(0, 9_999).await.expect("reads"), &pattern(1, 100), "after truncation");
+    file.set_len(6_000).await.expect("extends");
     assert_eq!(file.length().await, Ok(6_000));
     let tail = file.read_at(100, 9_999).await.expect("reads");
-    assert_same(&tail, &Bytes::from(vec![0; 5_900]), "what was cut off does not come back");
+    assert_same(&tail, &Bytes::from(vec![0; 5_900]), "truncated data must not reappear");
     file.set_len(0).await.expect("empties");
     assert_eq!(file.read_at(0, 1).await, Ok(Bytes::new()));
 }
 
 pub async fn handles_share_one_file<E: Env>(env: E) {
-    let one = file_of(&env, "file", pattern(1, 100)).await;
+    let one = create_file(&env, "file", pattern(1, 100)).await;
     let two = env.disk().open("file", OpenMode::Existing).await.expect("opens twice");
     let three = one.clone();
     two.write_at(50, pattern(2, 100)).await.expect("writes");
@@ -75,7 +75,7 @@ pub async fn handles_share_one_file<E: Env>(env: E) {
 
 pub async fn buffers_are_owned<E: Env>(env: E) {
     let whole = pattern(1, 3_000);
-    let file = file_of(&env, "file", whole.slice(1_000..2_000)).await;
+    let file = create_file(&env, "file", whole.slice(1_000..2_000)).await;
     let before = file.read_at(0, 1_000).await.expect("reads");
     file.write_at(0, pattern(2, 1_000)).await.expect("overwrites");
     assert_same(&before, &whole.slice(1_000..2_000), "bytes that were read do not change");
@@ -86,8 +86,8 @@ pub async fn buffers_are_owned<E: Env>(env: E) {
     assert_same(&whole, &pattern(1, 3_000), "bytes that were written do not change");
 }
 
-pub async fn writes_side_by_side_keep_apart<E: Env>(env: E) {
-    let file = file_of(&env, "file", Bytes::new()).await;
+pub async fn concurrent_writes_do_not_interfere<E: Env>(env: E) {
+    let file = create_file(&env, "file", Bytes::new()).await;
     let piece = 3_001;
     let writes = (0..40_u64).rev().map(|key| {
         let file = file.clone();
@@ -104,14 +104,14 @@ pub async fn writes_side_by_side_keep_apart<E: Env>(env: E) {
     }
 }
 
-pub async fn a_large_write_is_whole<E: Env>(env: E) {
+pub async fn a_large_write_is_complete<E: Env>(env: E) {
     let bytes = pattern(1, (5 << 20) + 17);
-    let file = file_of(&env, "file", bytes.clone()).await;
+    let file = create_file(&env, "file", bytes.clone()).await;
     assert_same(&file.read_at(0, bytes.len()).await.expect("reads"), &bytes, "five megabytes");
 }
 
-pub async fn what_is_written_can_be_synced<E: Env>(env: E) {
-    let file = file_of(&env, "file", pattern(1, 100)).await;
+pub async fn sync_succeeds<E: Env>(env: E) {
+    let file = create_file(&env, "file", pattern(1, 100)).await;
     assert_eq!(file.sync().await, Ok(()));
     assert_eq!(env.disk().sync_dir("").await, Ok(()));
     assert_eq!(file.sync().await, Ok(()), "there may be nothing to sync");
@@ -121,18 +121,18 @@ pub async fn what_is_written_can_be_synced<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(200));
 }
 
-pub async fn a_durable_write_is_a_write<E: Env>(env: E) {
-    let file = file_of(&env, "file", pattern(1, 100)).await;
+pub async fn write_durably_behaves_like_write_at<E: Env>(env: E) {
+    let file = create_file(&env, "file", pattern(1, 100)).await;
     assert_eq!(file.write_durably(50, pattern(2, 100)).await, Ok(()));
     assert_same(&file.read_at(0, 50).await.expect("reads"), &pattern(1, 100).slice(..50), "before it");
     assert_same(&file.read_at(50, 200).await.expect("reads"), &pattern(2, 100), "all of it");
     let refused = file.write_durably(u64::MAX, Bytes::from_static(b"xyz")).await;
-    assert!(matches!(refused, Err(DiskError::Io { .. })), "no file reaches so far: {refused:?}");
+    assert!(matches!(refused, Err(DiskError::Io { .. })), "offset out of range: {refused:?}");
     assert_eq!(file.length().await, Ok(150));
 }
 
-pub async fn offsets_that_no_file_has_are_answers<E: Env>(env: E) {
-    let file = file_of(&env, "file", pattern(1, 100)).await;
+pub async fn out_of_range_offsets_fail_cleanly<E: Env>(env: E) {
+    let file = create_file(&env, "file", pattern(1, 100)).await;
     for offset in [u64::MAX, u64::MAX - 1, 1 << 63] {
         let refused = file.write_at(offset, Bytes::from_static(b"xyz")).await;
         assert!(matches!(refused, Err(DiskError::Io { .. })), "a write at {offset}: {refused:?}");
@@ -140,11 +140,11 @@ pub async fn offsets_that_no_file_has_are_answers<E: Env>(env: E) {
         assert!(matches!(refused, Err(DiskError::Io { .. })), "a length of {offset}: {refused:?}");
         assert_eq!(file.read_at(offset, 100).await, Ok(Bytes::new()));
     }
-    assert_eq!(file.length().await, Ok(100), "nothing was touched");
+    assert_eq!(file.length().await, Ok(100), "the file is unchanged");
 }
 
-pub async fn space_adds_up<E: Env>(env: E) {
-    let space = env.disk().space().await.expect("the disk knows its size");
-    assert!(space.total > 0, "a disk of no size");
-    assert!(space.free <= space.total, "{space:?}: more is free than there is");
+pub async fn free_space_is_at_most_total<E: Env>(env: E) {
+    let space = env.disk().space().await.expect("reports space");
+    assert!(space.total > 0, "total is zero");
+    assert!(space.free <= space.total, "{space:?}: free exceeds total");
 }

@@ -1,4 +1,4 @@
-//! Frames: each whole, in order, as large as allowed.
+//! Contract for frames: atomic, ordered delivery and size limits.
 
 use super::{
     Env, SIZES, accept_from, accept_one, assert_received, assert_same, dial_one, expected, frame, listen_at,
@@ -37,12 +37,12 @@ fn largest() -> Received {
     Received { head: pattern(1, FRAME_HEAD_BYTES_MAX), body: pattern(2, FRAME_BODY_BYTES_MAX) }
 }
 
-pub mod the_largest_frame_passes {
+pub mod the_largest_frame_arrives {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
         let (mut sender, mut receiver) = accept_one(&env, &address).await;
-        assert_received(receiver.recv().await, &largest(), "there");
+        assert_received(receiver.recv().await, &largest(), "request");
         let Received { head, body } = largest();
         assert_eq!(sender.send(frame::<E>(head, body)).await, Ok(()));
     }
@@ -51,7 +51,7 @@ pub mod the_largest_frame_passes {
         let (mut sender, mut receiver) = dial_one(&env, &address).await;
         let Received { head, body } = largest();
         assert_eq!(sender.send(frame::<E>(head, body)).await, Ok(()));
-        assert_received(receiver.recv().await, &largest(), "and back");
+        assert_received(receiver.recv().await, &largest(), "reply");
     }
 }
 
@@ -80,19 +80,19 @@ pub mod a_frame_too_large_is_refused_and_nothing_is_sent {
     }
 }
 
-pub mod what_is_sent_stays_the_callers {
+pub mod frame_buffers_are_not_modified {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
         let (_sender, mut receiver) = accept_one(&env, &address).await;
         let whole = pattern(1, 90_000);
-        let mut kept = Vec::new();
+        let mut frames = Vec::new();
         for start in [0, 1, 30_000] {
-            let received = receiver.recv().await.expect("arrives").expect("is there");
-            kept.push((start, received));
+            let received = receiver.recv().await.expect("recv").expect("a frame");
+            frames.push((start, received));
         }
         assert_eq!(receiver.recv().await, Ok(None));
-        for (start, received) in kept {
+        for (start, received) in frames {
             assert_same(&received.head, &whole.slice(start..start + 5_000), "head, after later frames");
             assert_same(&received.body, &whole.slice(start..start + 60_000), "body, after later frames");
         }
@@ -109,7 +109,7 @@ pub mod what_is_sent_stays_the_callers {
     }
 }
 
-/// Neither side reads before it has begun to write more than any link holds.
+/// Both sides write more than a link can buffer, so reads and writes must overlap.
 pub mod both_directions_flow_at_once {
     use super::*;
 
@@ -147,7 +147,7 @@ pub mod both_directions_flow_at_once {
     }
 }
 
-pub mod many_connections_live_at_once {
+pub mod many_connections_work_concurrently {
     use super::*;
 
     const CONNECTIONS: usize = 60;
@@ -158,18 +158,18 @@ pub mod many_connections_live_at_once {
         for _ in 0..CONNECTIONS {
             conns.push(accept_from::<E>(&mut listener).await);
         }
-        let answers = conns.into_iter().map(|(mut sender, mut receiver)| async move {
-            let asked = receiver.recv().await.expect("arrives").expect("is there");
-            let answer = frame::<E>(asked.body.clone(), asked.head);
-            assert_eq!(sender.send(answer).await, Ok(()));
+        let replies = conns.into_iter().map(|(mut sender, mut receiver)| async move {
+            let request = receiver.recv().await.expect("recv").expect("a frame");
+            let reply = frame::<E>(request.body.clone(), request.head);
+            assert_eq!(sender.send(reply).await, Ok(()));
             assert_eq!(receiver.recv().await, Ok(None));
-            asked.body
+            request.body
         });
-        let callers: BTreeSet<Bytes> = join_all(answers).await.into_iter().collect();
-        assert_eq!(callers.len(), CONNECTIONS, "two connections heard the same caller");
+        let callers: BTreeSet<Bytes> = join_all(replies).await.into_iter().collect();
+        assert_eq!(callers.len(), CONNECTIONS, "duplicate caller");
     }
 
-    /// Every connection is made before the first of them is used.
+    /// Opens all connections before using any.
     pub async fn dial<E: Env>(env: E, address: Address) {
         let conns = join_all((0..CONNECTIONS).map(|_| dial_one(&env, &address))).await;
         let calls = conns.into_iter().enumerate().map(|(index, (mut sender, mut receiver))| async move {

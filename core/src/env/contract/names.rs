@@ -1,29 +1,29 @@
-//! Names of files and directories.
+//! Contract for paths and directory operations.
 
-use super::{Disk, Env, File, OpenMode, assert_same, file_of, pattern};
+use super::{Disk, Env, File, OpenMode, assert_same, create_file, pattern};
 use crate::env::DiskError;
 use bytes::Bytes;
 
-pub async fn modes_say_what_must_be_there<E: Env>(env: E) {
+pub async fn open_modes_check_existence<E: Env>(env: E) {
     let missing = env.disk().open("file", OpenMode::Existing).await.map(|_| ());
     assert_eq!(missing, Err(DiskError::NotFound { path: "file".to_owned() }));
-    let file = file_of(&env, "file", pattern(1, 10)).await;
+    let file = create_file(&env, "file", pattern(1, 10)).await;
     let taken = env.disk().open("file", OpenMode::New).await.map(|_| ());
     assert_eq!(taken, Err(DiskError::Exists { path: "file".to_owned() }));
-    assert_eq!(file.length().await, Ok(10), "the file that was there is as it was");
+    assert_eq!(file.length().await, Ok(10), "the existing file is unchanged");
 }
 
 pub async fn missing_names_are_not_found<E: Env>(env: E) {
     let disk = env.disk();
-    let nowhere = |path: &str| Err(DiskError::NotFound { path: path.to_owned() });
-    assert_eq!(disk.open("no/file", OpenMode::New).await.map(|_| ()), nowhere("no/file"));
-    assert_eq!(disk.open("no/file", OpenMode::Existing).await.map(|_| ()), nowhere("no/file"));
-    assert_eq!(disk.remove("no").await, nowhere("no"));
-    assert_eq!(disk.list("no").await.map(|_| ()), nowhere("no"));
-    assert_eq!(disk.sync_dir("no").await, nowhere("no"));
-    assert_eq!(disk.rename("no", "other").await, nowhere("no"));
-    assert_eq!(disk.list("").await, Ok(vec![]), "asking makes nothing");
-    file_of(&env, "file", pattern(1, 10)).await;
+    let not_found = |path: &str| Err(DiskError::NotFound { path: path.to_owned() });
+    assert_eq!(disk.open("no/file", OpenMode::New).await.map(|_| ()), not_found("no/file"));
+    assert_eq!(disk.open("no/file", OpenMode::Existing).await.map(|_| ()), not_found("no/file"));
+    assert_eq!(disk.remove("no").await, not_found("no"));
+    assert_eq!(disk.list("no").await.map(|_| ()), not_found("no"));
+    assert_eq!(disk.sync_dir("no").await, not_found("no"));
+    assert_eq!(disk.rename("no", "other").await, not_found("no"));
+    assert_eq!(disk.list("").await, Ok(vec![]), "failed calls create nothing");
+    create_file(&env, "file", pattern(1, 10)).await;
     let lost = disk.rename("file", "no/file").await;
     assert!(matches!(lost, Err(DiskError::NotFound { .. })), "{lost:?}");
     assert_eq!(disk.list("").await, Ok(vec!["file".to_owned()]));
@@ -31,10 +31,10 @@ pub async fn missing_names_are_not_found<E: Env>(env: E) {
 
 pub async fn directories_nest<E: Env>(env: E) {
     let disk = env.disk();
-    assert_eq!(disk.create_dir("").await, Ok(()), "the data directory is there");
-    disk.create_dir("a/b/c").await.expect("makes those above it");
-    disk.create_dir("a/b").await.expect("it is there");
-    file_of(&env, "a/b/file", pattern(1, 10)).await;
+    assert_eq!(disk.create_dir("").await, Ok(()), "the data directory exists");
+    disk.create_dir("a/b/c").await.expect("creates parents");
+    disk.create_dir("a/b").await.expect("exists");
+    create_file(&env, "a/b/file", pattern(1, 10)).await;
     for path in ["", "a", "a/b", "a/b/c"] {
         assert_eq!(disk.sync_dir(path).await, Ok(()), "{path:?}");
     }
@@ -44,56 +44,56 @@ pub async fn directories_nest<E: Env>(env: E) {
 }
 
 pub async fn a_list_is_sorted<E: Env>(env: E) {
-    env.disk().create_dir("many").await.expect("makes it");
+    env.disk().create_dir("many").await.expect("mkdir");
     let mut names: Vec<String> = (0..40).map(|index| format!("{}", index * 7 % 40)).collect();
     names.extend(["B", "a", "ä", "a.b", "a b", "~", "-"].map(str::to_owned));
     for name in &names {
-        file_of(&env, &format!("many/{name}"), Bytes::new()).await;
+        create_file(&env, &format!("many/{name}"), Bytes::new()).await;
     }
     names.sort();
-    assert_eq!(env.disk().list("many").await, Ok(names), "by their bytes");
+    assert_eq!(env.disk().list("many").await, Ok(names), "sorted bytewise");
 }
 
 pub async fn a_rename_replaces<E: Env>(env: E) {
-    let old = file_of(&env, "target", pattern(1, 500)).await;
-    let new = file_of(&env, "source", pattern(2, 100)).await;
+    let old = create_file(&env, "target", pattern(1, 500)).await;
+    let new = create_file(&env, "source", pattern(2, 100)).await;
     env.disk().rename("source", "target").await.expect("renames");
     assert_eq!(env.disk().list("").await, Ok(vec!["target".to_owned()]));
-    let file = env.disk().open("target", OpenMode::Existing).await.expect("it is there");
+    let file = env.disk().open("target", OpenMode::Existing).await.expect("exists");
     assert_same(&file.read_at(0, 999).await.expect("reads"), &pattern(2, 100), "the new content");
     assert_same(&old.read_at(0, 999).await.expect("reads"), &pattern(1, 500), "the old handle");
     new.write_at(100, pattern(3, 5)).await.expect("writes");
-    assert_eq!(file.length().await, Ok(105), "the handle went with its file");
+    assert_eq!(file.length().await, Ok(105), "the handle follows the renamed file");
 }
 
 pub async fn a_rename_moves_between_directories<E: Env>(env: E) {
     let disk = env.disk();
-    disk.create_dir("one").await.expect("makes it");
-    disk.create_dir("two").await.expect("makes it");
-    file_of(&env, "one/file", pattern(1, 100)).await;
+    disk.create_dir("one").await.expect("mkdir");
+    disk.create_dir("two").await.expect("mkdir");
+    create_file(&env, "one/file", pattern(1, 100)).await;
     disk.rename("one/file", "two/other").await.expect("moves");
     assert_eq!(disk.list("one").await, Ok(vec![]));
     assert_eq!(disk.list("two").await, Ok(vec!["other".to_owned()]));
-    let file = disk.open("two/other", OpenMode::Existing).await.expect("it is there");
+    let file = disk.open("two/other", OpenMode::Existing).await.expect("exists");
     assert_same(&file.read_at(0, 999).await.expect("reads"), &pattern(1, 100), "moved");
 }
 
-pub async fn a_removed_file_lives_in_its_handles<E: Env>(env: E) {
+pub async fn a_removed_file_stays_open<E: Env>(env: E) {
     let disk = env.disk();
-    let old = file_of(&env, "file", pattern(1, 500)).await;
+    let old = create_file(&env, "file", pattern(1, 500)).await;
     disk.remove("file").await.expect("removes");
     assert_eq!(disk.list("").await, Ok(vec![]));
-    let new = file_of(&env, "file", pattern(2, 50)).await;
-    old.write_at(500, pattern(3, 10)).await.expect("writes on");
+    let new = create_file(&env, "file", pattern(2, 50)).await;
+    old.write_at(500, pattern(3, 10)).await.expect("still writable");
     assert_eq!(old.sync().await, Ok(()));
-    assert_same(&old.read_at(0, 500).await.expect("reads on"), &pattern(1, 500), "the removed file");
+    assert_same(&old.read_at(0, 500).await.expect("still readable"), &pattern(1, 500), "the removed file");
     assert_eq!((old.length().await, new.length().await), (Ok(510), Ok(50)));
 }
 
-pub async fn a_directory_is_no_file<E: Env>(env: E) {
+pub async fn the_wrong_file_type_is_an_error<E: Env>(env: E) {
     let disk = env.disk();
-    disk.create_dir("directory").await.expect("makes it");
-    file_of(&env, "file", pattern(1, 10)).await;
+    disk.create_dir("directory").await.expect("mkdir");
+    create_file(&env, "file", pattern(1, 10)).await;
     assert!(disk.open("directory", OpenMode::Existing).await.is_err(), "a directory opens as a file");
     let taken = disk.open("directory", OpenMode::New).await.map(|_| ());
     assert_eq!(taken, Err(DiskError::Exists { path: "directory".to_owned() }));
@@ -104,9 +104,9 @@ pub async fn a_directory_is_no_file<E: Env>(env: E) {
     assert_eq!(disk.list("").await, Ok(vec!["directory".to_owned(), "file".to_owned()]));
 }
 
-pub async fn bad_paths_are_answers<E: Env>(env: E) {
+pub async fn invalid_paths_are_errors<E: Env>(env: E) {
     let disk = env.disk();
-    file_of(&env, "file", pattern(1, 10)).await;
+    create_file(&env, "file", pattern(1, 10)).await;
     for path in ["..", ".", "/", "/etc/passwd", "../file", "a/../file", "a//b", "./file", "file/", "a\0b"] {
         for mode in [OpenMode::Existing, OpenMode::New] {
             assert_refused(path, disk.open(path, mode).await.map(|_| ()));
@@ -124,8 +124,8 @@ pub async fn bad_paths_are_answers<E: Env>(env: E) {
     assert_eq!(disk.list("").await, Ok(vec!["file".to_owned()]), "nothing was touched");
 }
 
-fn assert_refused(path: &str, answer: Result<(), DiskError>) {
-    match answer {
+fn assert_refused(path: &str, result: Result<(), DiskError>) {
+    match result {
         Err(DiskError::Io { what, .. }) => {
             assert!(!what.is_empty() && !what.contains('\n'), "{path:?}: one line, not {what:?}");
         }

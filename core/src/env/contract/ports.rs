@@ -1,4 +1,4 @@
-//! Listening and reaching somebody who listens.
+//! Contract for listening and connecting.
 
 use super::{
     Env, ReceiverOf, SenderOf, accept_from, assert_received, dial_one, expected, frame, listen_at, sent,
@@ -6,13 +6,13 @@ use super::{
 use crate::env::{Address, FrameReceiver, FrameSender, Listener, Net, NetError};
 use bytes::Bytes;
 
-/// Waits until the other side has said that it is ready.
-async fn wait_for_word<E: Env>(receiver: &mut ReceiverOf<E>) {
+/// Waits for the peer's ready signal.
+async fn wait_ready<E: Env>(receiver: &mut ReceiverOf<E>) {
     let word = receiver.recv().await.expect("arrives");
     assert!(word.is_some(), "the other side is gone");
 }
 
-async fn give_word<E: Env>(sender: &mut SenderOf<E>) {
+async fn signal_ready<E: Env>(sender: &mut SenderOf<E>) {
     assert_eq!(sender.send(frame::<E>(Bytes::new(), Bytes::new())).await, Ok(()));
 }
 
@@ -20,14 +20,14 @@ async fn assert_unreachable<E: Env>(env: &E, address: &Address) {
     match env.net().connect(address).await {
         Err(NetError::Unreachable { address: named, what }) => {
             assert_eq!(&named, address, "the error names the address");
-            assert!(!what.is_empty(), "and says why");
+            assert!(!what.is_empty(), "the error gives a reason");
         }
         Err(other) => panic!("{address}: {other}"),
-        Ok(_) => panic!("{address} was reached, though nobody listens there"),
+        Ok(_) => panic!("connected to {address}, which has no listener"),
     }
 }
 
-pub mod a_port_of_zero_becomes_a_real_one {
+pub mod port_zero_binds_a_free_port {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
@@ -36,7 +36,7 @@ pub mod a_port_of_zero_becomes_a_real_one {
         let (mut one, mut two) = (listen_at(&env, &any).await, listen_at(&env, &any).await);
         assert_ne!(one.address(), two.address(), "each has a port of its own");
         let mut known = listen_at(&env, &address).await;
-        assert_eq!(known.address(), address, "a port that was asked for stays as it is");
+        assert_eq!(known.address(), address, "an explicit port is unchanged");
         let (mut sender, _receiver) = accept_from::<E>(&mut known).await;
         for listener in [&mut one, &mut two] {
             let name = Bytes::from(listener.address().as_str().to_owned());
@@ -49,15 +49,15 @@ pub mod a_port_of_zero_becomes_a_real_one {
     pub async fn dial<E: Env>(env: E, address: Address) {
         let (_sender, mut receiver) = dial_one(&env, &address).await;
         for _ in 0..2 {
-            let told = receiver.recv().await.expect("arrives").expect("is there");
-            let found = Address::new(std::str::from_utf8(&told.head).expect("an address is text"));
+            let received = receiver.recv().await.expect("recv").expect("a frame");
+            let found = Address::new(std::str::from_utf8(&received.head).expect("an address is text"));
             let (mut sender, _receiver) = dial_one(&env, &found).await;
             assert_eq!(sender.send(sent::<E>(1)).await, Ok(()));
         }
     }
 }
 
-pub mod a_taken_address_is_refused {
+pub mod an_address_in_use_is_refused {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
@@ -65,12 +65,12 @@ pub mod a_taken_address_is_refused {
         match env.net().listen(&address).await.map(|_| ()) {
             Err(NetError::Listen { address: named, what }) => {
                 assert_eq!(named, address, "the error names the address");
-                assert!(!what.is_empty() && !what.contains('\n'), "one line says why: {what:?}");
+                assert!(!what.is_empty() && !what.contains('\n'), "expected a one-line reason: {what:?}");
             }
-            other => panic!("the address was taken twice: {other:?}"),
+            other => panic!("the address was bound twice: {other:?}"),
         }
         let (_sender, mut receiver) = accept_from::<E>(&mut first).await;
-        assert_received(receiver.recv().await, &expected(1), "the first listener goes on");
+        assert_received(receiver.recv().await, &expected(1), "the first listener still works");
     }
 
     pub async fn dial<E: Env>(env: E, address: Address) {
@@ -79,7 +79,7 @@ pub mod a_taken_address_is_refused {
     }
 }
 
-pub mod nobody_listening_is_unreachable {
+pub mod connect_fails_without_a_listener {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
@@ -91,27 +91,27 @@ pub mod nobody_listening_is_unreachable {
     }
 }
 
-pub mod a_dropped_listener_is_gone_and_its_connections_live {
+pub mod dropping_a_listener_keeps_its_connections {
     use super::*;
 
     pub async fn listen<E: Env>(env: E, address: Address) {
         let mut listener = listen_at(&env, &address).await;
         let (mut sender, mut receiver) = accept_from::<E>(&mut listener).await;
         drop(listener);
-        give_word::<E>(&mut sender).await;
-        wait_for_word::<E>(&mut receiver).await;
+        signal_ready::<E>(&mut sender).await;
+        wait_ready::<E>(&mut receiver).await;
         let mut again = listen_at(&env, &address).await;
-        give_word::<E>(&mut sender).await;
+        signal_ready::<E>(&mut sender).await;
         let (_sender, mut fresh) = accept_from::<E>(&mut again).await;
         assert_received(fresh.recv().await, &expected(2), "through the second listener");
     }
 
     pub async fn dial<E: Env>(env: E, address: Address) {
         let (mut sender, mut receiver) = dial_one(&env, &address).await;
-        wait_for_word::<E>(&mut receiver).await;
+        wait_ready::<E>(&mut receiver).await;
         assert_unreachable(&env, &address).await;
-        give_word::<E>(&mut sender).await;
-        wait_for_word::<E>(&mut receiver).await;
+        signal_ready::<E>(&mut sender).await;
+        wait_ready::<E>(&mut receiver).await;
         let (mut fresh, _receiver) = dial_one(&env, &address).await;
         assert_eq!(fresh.send(sent::<E>(2)).await, Ok(()));
     }

@@ -1,8 +1,8 @@
-//! Tasks, heavy work, dice and notes.
+//! Contract for tasks, CPU-bound jobs, random streams and events.
 
 use super::{Clock, Env, MILLISECOND, sleep};
-use crate::chance::Dice;
 use crate::event::Event;
+use crate::random::Rng;
 use futures::channel::{mpsc, oneshot};
 use futures::future::join_all;
 use futures::{SinkExt, StreamExt};
@@ -21,8 +21,8 @@ pub async fn a_spawned_task_runs<E: Env>(env: E) {
     assert_eq!(wait.await, Ok(Ok(42)));
 }
 
-/// None of them could end if they ran one after the other.
-pub async fn spawned_tasks_run_side_by_side<E: Env>(env: E) {
+/// The tasks form a chain that would deadlock if they ran sequentially.
+pub async fn spawned_tasks_run_concurrently<E: Env>(env: E) {
     let count: u64 = 20;
     let (mut first, mut source) = mpsc::channel(0);
     for step in 0..count {
@@ -39,14 +39,14 @@ pub async fn spawned_tasks_run_side_by_side<E: Env>(env: E) {
         source = next;
     }
     for sum in [0, 1_000] {
-        first.send(sum).await.expect("the chain stands");
+        first.send(sum).await.expect("the chain is running");
         assert_eq!(source.next().await, Some(sum + count * (count - 1) / 2));
     }
     drop(first);
-    assert_eq!(source.next().await, None, "the end passes through the chain");
+    assert_eq!(source.next().await, None, "closing propagates through the chain");
 }
 
-pub async fn computing_gives_the_result<E: Env>(env: E) {
+pub async fn compute_returns_the_result<E: Env>(env: E) {
     for bytes in [0, 1, 4_096, 16 << 20] {
         let owned = vec![3_u64; 100];
         assert_eq!(env.compute(bytes, move || owned.iter().sum::<u64>()).await, 300);
@@ -56,10 +56,10 @@ pub async fn computing_gives_the_result<E: Env>(env: E) {
     assert_eq!(join_all(jobs).await, squares, "every caller gets its own result");
 }
 
-pub async fn streams_of_dice_are_told_apart<E: Env>(env: E) {
+pub async fn rng_streams_differ<E: Env>(env: E) {
     let keys = [("one", 0), ("one", 1), ("two", 0), ("two", 1), ("one", u64::MAX)];
     let first: BTreeSet<u64> = keys.iter().map(|(purpose, key)| env.rng(purpose, *key).word()).collect();
-    assert_eq!(first.len(), keys.len(), "two streams begin alike");
+    assert_eq!(first.len(), keys.len(), "two streams start with the same value");
     let mut stream = env.rng("long", 0);
     let words: BTreeSet<u64> = (0..1_000).map(|_| stream.word()).collect();
     assert_eq!(words.len(), 1_000, "a stream repeats itself");

@@ -1,7 +1,7 @@
-//! A mount in the background: `--background` returns when the file system is mounted, or says why it is not.
+//! Background mounts. `--background` returns once the file system is mounted, or reports the error.
 
 use super::super::failure::Failure;
-use crate::fuse::Place;
+use crate::fuse::MountPoint;
 use rustix::process::{set_parent_process_death_signal, setsid};
 use std::ffi::OsString;
 use std::fs::File;
@@ -9,9 +9,12 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 
-/// Starts a process that mounts at `place`, and waits until it has. `arguments` are those of `mooseng mount`.
-pub(super) fn start(arguments: impl IntoIterator<Item = OsString>, place: &Place) -> Result<(), Failure> {
-    let failed = |error: io::Error| Failure::Other(format!("cannot start a process for the mount: {error}"));
+/// Spawns a mount process and waits until it has mounted. `arguments` are those of `mooseng mount`.
+pub(super) fn start(
+    arguments: impl IntoIterator<Item = OsString>,
+    place: &MountPoint,
+) -> Result<(), Failure> {
+    let failed = |error: io::Error| Failure::Other(format!("cannot start the mount process: {error}"));
     let mut process = Command::new(std::env::current_exe().map_err(failed)?)
         .args(arguments)
         .args(["--detached", "--parent", &std::process::id().to_string()])
@@ -20,25 +23,25 @@ pub(super) fn start(arguments: impl IntoIterator<Item = OsString>, place: &Place
         .stderr(Stdio::piped())
         .spawn()
         .map_err(failed)?;
-    let mut said = String::new();
-    // It closes its standard error when it has mounted, and ends when it cannot.
-    process.stderr.take().map(|mut stderr| stderr.read_to_string(&mut said)).transpose().map_err(failed)?;
+    let mut output = String::new();
+    // The child closes its standard error once mounted, and exits on failure.
+    process.stderr.take().map(|mut stderr| stderr.read_to_string(&mut output)).transpose().map_err(failed)?;
     if place.is_mounted() {
         return Ok(());
     }
     let status = process.wait().map_err(failed)?;
-    let line = said.lines().last().map(|line| line.trim_start_matches("mooseng: ").to_owned());
-    Err(Failure::Other(line.unwrap_or_else(|| format!("the process of the mount ended: {status}"))))
+    let line = output.lines().last().map(|line| line.trim_start_matches("mooseng: ").to_owned());
+    Err(Failure::Other(line.unwrap_or_else(|| format!("the mount process exited: {status}"))))
 }
 
-/// The process that `start` has started leaves the terminal of the one that waits for it.
-pub(super) fn enter() {
-    // It fails for the first process of a session, which is what is wanted.
+/// Detaches the child that `start` spawned from its parent's terminal.
+pub(super) fn detach_terminal() {
+    // Fails if the process is already a session leader, which is fine.
     let _ = setsid();
 }
 
-/// Lets the process that waits for the mount go on. From now on log lines go to the system's log.
-pub(super) fn leave() -> Result<(), Failure> {
+/// Lets the waiting parent exit, and redirects log lines to syslog.
+pub(super) fn release_parent() -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::Other(format!("cannot go to the background: {error}"));
     set_parent_process_death_signal(None).map_err(|error| failed(error.into()))?;
     let logger = Command::new("logger")

@@ -1,9 +1,9 @@
-//! What mount(8) asks for, by a line of /etc/fstab or of a shell: it runs `mooseng SOURCE MOUNTPOINT -o OPTIONS`, or the
-//! same by the name `mount.fuse.mooseng`.
+//! The mount(8) helper, used for /etc/fstab entries and `mount -t`. mount(8) runs
+//! `mooseng SOURCE MOUNTPOINT -o OPTIONS`, possibly under the name `mount.fuse.mooseng`.
 
 use super::super::failure::Failure;
 use super::{SECTION, background};
-use crate::fuse::{KernelOptions, Place};
+use crate::fuse::{KernelOptions, MountPoint};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -23,11 +23,11 @@ const IGNORED: [&str; 12] = [
     "allow_other",
     "default_permissions",
 ];
-/// Options whose value the kernel shows for a mount, and that are none of ours.
+/// Options with a value that appear in the mount table but are not MooseNG settings.
 const IGNORED_WITH_VALUE: [&str; 6] = ["user", "comment", "user_id", "group_id", "fsname", "subtype"];
 
-/// Are these the arguments that mount(8) gives? No verb has `-o`.
-pub(in super::super) fn is_asked(arguments: &[OsString]) -> bool {
+/// Whether mount(8) invoked this process. No subcommand has a `-o` flag.
+pub(in super::super) fn is_helper_call(arguments: &[OsString]) -> bool {
     let name = arguments.first().and_then(|program| Path::new(program).file_name());
     let by_name = name.is_some_and(|name| name.as_encoded_bytes().starts_with(b"mount."));
     by_name || arguments.get(3).is_some_and(|argument| argument == "-o")
@@ -36,7 +36,7 @@ pub(in super::super) fn is_asked(arguments: &[OsString]) -> bool {
 pub(in super::super) fn command() -> Command {
     let flag = |(name, letter)| Arg::new(name).short(letter).action(ArgAction::Count);
     Command::new("mount.fuse.mooseng")
-        .about("Mount the file system, as mount(8) asks for it")
+        .about("Mount the file system (mount(8) helper)")
         .arg(Arg::new("source").value_name("HOST:PORT,…").required(true))
         .arg(Arg::new("point").value_name("MOUNTPOINT").required(true).value_parser(value_parser!(PathBuf)))
         .arg(Arg::new("options").short('o').value_name("OPTION,…").action(ArgAction::Append))
@@ -46,18 +46,18 @@ pub(in super::super) fn command() -> Command {
 }
 
 pub(in super::super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
-    let source: &String = matches.get_one("source").expect("clap asks for it");
-    let point: &PathBuf = matches.get_one("point").expect("clap asks for it");
+    let source: &String = matches.get_one("source").expect("a required argument");
+    let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let options = matches.get_many::<String>("options").into_iter().flatten();
     let options = Options::read(options.flat_map(|options| options.split(',')))?;
     if options.remount {
-        return Ok(options.kernel.remount(&Place::mounted(point)?)?);
+        return Ok(options.kernel.remount(&MountPoint::mounted(point)?)?);
     }
-    // `-f`: everything but the mount.
+    // `-f` is a dry run.
     if matches.get_count("fake") > 0 {
         return Ok(());
     }
-    let place = Place::prepare(point)?;
+    let place = MountPoint::prepare(point)?;
     let arguments = ["mount".to_owned(), format!("--meta={source}")].into_iter().chain(options.flags);
     let kernel = options.kernel.to_string();
     let kernel = (!kernel.is_empty()).then(|| format!("--options={kernel}"));
@@ -69,7 +69,7 @@ pub(in super::super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
 struct Options {
     remount: bool,
     kernel: KernelOptions,
-    /// What is left: flags of `mooseng mount`.
+    /// The remaining options, as flags of `mooseng mount`.
     flags: Vec<String>,
 }
 
@@ -102,15 +102,15 @@ mod tests {
 
     #[test]
     fn mount_is_recognized_by_its_arguments() {
-        let asked = |line: &str| is_asked(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
-        assert!(asked("mooseng a:1,b:1 /mnt -o rw,soft"));
-        assert!(asked("/sbin/mount.fuse.mooseng a:1 /mnt"));
-        assert!(!asked("mooseng mount /mnt"));
-        assert!(!asked("mooseng ns ls -l /"));
+        let detected = |line: &str| is_helper_call(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        assert!(detected("mooseng a:1,b:1 /mnt -o rw,soft"));
+        assert!(detected("/sbin/mount.fuse.mooseng a:1 /mnt"));
+        assert!(!detected("mooseng mount /mnt"));
+        assert!(!detected("mooseng ns ls -l /"));
     }
 
     #[test]
-    fn options_go_where_they_belong() {
+    fn options_are_split_into_kernel_options_and_flags() {
         let options =
             "rw,relatime,_netdev,x-systemd.automount,noexec,soft,timeo=5s,user_id=0,strictatime,,ro";
         let read = Options::read(options.split(',')).unwrap();

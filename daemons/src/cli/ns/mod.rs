@@ -1,11 +1,11 @@
-//! `mooseng ns`: the namespace by hand, without a mount.
+//! `mooseng ns`: namespace operations without a mount.
 
 pub(super) mod path;
 mod show;
 
-use super::client::{ClientSettings, read_verb, run_on_machine, verbs};
+use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::Failure;
-use super::output::say;
+use super::output::print_line;
 use crate::machine::RealEnv;
 use clap::{ArgMatches, Args, Command, Subcommand};
 use mooseng_client::{Session, SessionConfig};
@@ -17,15 +17,15 @@ use path::Path;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// Entries asked for at once.
+/// Directory entries per `ReadDir` query.
 const PAGE: u32 = 1_000;
 
 #[derive(Subcommand)]
-enum Verb {
+enum NsCommand {
     /// List a directory
     Ls {
         path: Path,
-        /// With attributes
+        /// Show attributes
         #[arg(short, long)]
         long: bool,
         #[arg(long)]
@@ -37,37 +37,37 @@ enum Verb {
         #[arg(long)]
         json: bool,
     },
-    /// Make a directory
+    /// Create a directory
     Mkdir {
         path: Path,
-        /// And those above it; no error if it is there
+        /// Create missing parents; no error if the directory exists
         #[arg(short, long)]
         parents: bool,
         #[arg(short, long, value_parser = path::mode, default_value = "0755")]
         mode: u16,
     },
-    /// Make an empty file
+    /// Create an empty file
     Create {
         path: Path,
         #[arg(short, long, value_parser = path::mode, default_value = "0644")]
         mode: u16,
     },
-    /// Remove a name of a file
+    /// Unlink a file
     Rm { path: Path },
     /// Remove an empty directory
     Rmdir { path: Path },
-    /// Rename, replacing what is there
+    /// Rename, replacing the target if it exists
     Mv {
         source: Path,
         target: Path,
         #[command(flatten)]
         mode: MoveMode,
     },
-    /// Give a file another name
+    /// Create a hard link
     Ln { file: Path, path: Path },
-    /// Make a symbolic link that says TARGET
+    /// Create a symbolic link to TARGET
     Symlink { target: OsString, path: Path },
-    /// Show what a symbolic link says
+    /// Print the target of a symbolic link
     Readlink { path: Path },
     /// Change permission bits
     Chmod {
@@ -80,91 +80,91 @@ enum Verb {
 #[derive(Args)]
 #[group(multiple = false)]
 struct MoveMode {
-    /// Refuse if the target is there
+    /// Fail if the target exists
     #[arg(long)]
     keep: bool,
-    /// Change places with the target
+    /// Swap source and target
     #[arg(long)]
     exchange: bool,
 }
 
 pub(super) fn command() -> Command {
-    verbs::<Verb>("ns", "Look at the namespace and change it, without a mount")
+    with_subcommands::<NsCommand>("ns", "Inspect and modify the namespace without a mount")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
-    let (settings, verb) = read_verb(matches)?;
-    with_tree(settings, async |tree| tree.carry_out(verb).await)
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    with_namespace(settings, async |namespace| namespace.execute(subcommand).await)
 }
 
-/// Does something with the namespace, in a session of its own.
-pub(super) fn with_tree(
+/// Runs a subcommand in a new session.
+pub(super) fn with_namespace(
     settings: ClientSettings,
-    verb: impl AsyncFnOnce(&Tree) -> Result<(), Failure>,
+    subcommand: impl AsyncFnOnce(&Namespace) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    run_on_machine(async |env| {
+    run_client(async |env| {
         let config =
             SessionConfig { operation_timeout: settings.timeout, ..SessionConfig::new(settings.servers) };
-        let tree = Tree { session: Session::open(&env, config).await? };
-        let done = verb(&tree).await;
-        // What the verb came to is what counts; a session that is not closed runs out.
-        let _ = tree.session.close().await;
-        done
+        let namespace = Namespace { session: Session::open(&env, config).await? };
+        let result = subcommand(&namespace).await;
+        // Only the subcommand's result matters. If closing fails, the session expires.
+        let _ = namespace.session.close().await;
+        result
     })
 }
 
-/// The namespace, by paths.
-pub(super) struct Tree {
+/// Path-based access to the namespace.
+pub(super) struct Namespace {
     pub(super) session: Session<RealEnv>,
 }
 
-impl Tree {
-    async fn carry_out(&self, verb: Verb) -> Result<(), Failure> {
-        match verb {
-            Verb::Ls { path, long, json } => return self.list(&path, long, json).await,
-            Verb::Stat { path, json } => {
+impl Namespace {
+    async fn execute(&self, subcommand: NsCommand) -> Result<(), Failure> {
+        match subcommand {
+            NsCommand::Ls { path, long, json } => return self.list(&path, long, json).await,
+            NsCommand::Stat { path, json } => {
                 let attr = self.find(&path).await?;
-                say(if json { show::attr_json(&attr).to_string() } else { show::attr_lines(&attr) })?;
+                print_line(if json { show::attr_json(&attr).to_string() } else { show::attr_lines(&attr) })?;
             }
-            Verb::Mkdir { path, parents: true, mode } => {
+            NsCommand::Mkdir { path, parents: true, mode } => {
                 for path in path.prefixes() {
-                    match self.make(&path, mode, FileKind::Directory).await {
+                    match self.create(&path, mode, FileKind::Directory).await {
                         Err(Failure::Refused { refusal: Refusal::Exists, .. }) => {}
                         other => other?,
                     }
                 }
                 self.must_be_directory(&path).await?;
             }
-            Verb::Mkdir { path, mode, .. } => self.make(&path, mode, FileKind::Directory).await?,
-            Verb::Create { path, mode } => self.make(&path, mode, FileKind::Regular).await?,
-            Verb::Rm { path } => {
-                let (parent, name) = self.place(&path).await?;
+            NsCommand::Mkdir { path, mode, .. } => self.create(&path, mode, FileKind::Directory).await?,
+            NsCommand::Create { path, mode } => self.create(&path, mode, FileKind::Regular).await?,
+            NsCommand::Rm { path } => {
+                let (parent, name) = self.find_parent(&path).await?;
                 self.change(&path, Op::Unlink { parent, name }).await?;
             }
-            Verb::Rmdir { path } => {
-                let (parent, name) = self.place(&path).await?;
+            NsCommand::Rmdir { path } => {
+                let (parent, name) = self.find_parent(&path).await?;
                 self.change(&path, Op::Rmdir { parent, name }).await?;
             }
-            Verb::Mv { source, target, mode } => self.rename(&source, &target, &mode).await?,
-            Verb::Ln { file, path } => {
+            NsCommand::Mv { source, target, mode } => self.rename(&source, &target, &mode).await?,
+            NsCommand::Ln { file, path } => {
                 let inode = self.find(&file).await?.inode;
-                let (parent, name) = self.place(&path).await?;
+                let (parent, name) = self.find_parent(&path).await?;
                 self.change(&path, Op::Link { inode, parent, name }).await?;
             }
-            Verb::Symlink { target, path } => {
+            NsCommand::Symlink { target, path } => {
                 let target = Target::new(target.into_vec()).map_err(|refusal| refused(&path, refusal))?;
-                let (parent, name) = self.place(&path).await?;
-                let (uid, gid) = own();
+                let (parent, name) = self.find_parent(&path).await?;
+                let (uid, gid) = uid_and_gid();
                 self.change(&path, Op::Symlink { parent, name, target, uid, gid }).await?;
             }
-            Verb::Readlink { path } => {
+            NsCommand::Readlink { path } => {
                 let inode = self.find(&path).await?.inode;
-                match self.ask(&path, Query::ReadLink { inode }).await? {
-                    Answer::Target(target) => say(String::from_utf8_lossy(target.as_bytes()))?,
-                    other => return Err(senseless(&other)),
+                match self.query(&path, Query::ReadLink { inode }).await? {
+                    Answer::Target(target) => print_line(String::from_utf8_lossy(target.as_bytes()))?,
+                    other => return Err(unexpected_reply(&other)),
                 }
             }
-            Verb::Chmod { mode, path } => {
+            NsCommand::Chmod { mode, path } => {
                 let inode = self.find(&path).await?.inode;
                 let change = AttrChange { mode: Some(mode), ..AttrChange::default() };
                 self.change(&path, Op::SetAttr { inode, change }).await?;
@@ -173,9 +173,9 @@ impl Tree {
         Ok(())
     }
 
-    async fn make(&self, path: &Path, mode: u16, kind: FileKind) -> Result<(), Failure> {
-        let (parent, name) = self.place(path).await?;
-        let (uid, gid) = own();
+    async fn create(&self, path: &Path, mode: u16, kind: FileKind) -> Result<(), Failure> {
+        let (parent, name) = self.find_parent(path).await?;
+        let (uid, gid) = uid_and_gid();
         let op = match kind {
             FileKind::Directory => Op::Mkdir { parent, name, mode, uid, gid },
             _ => Op::Create { parent, name, mode, uid, gid },
@@ -184,8 +184,8 @@ impl Tree {
     }
 
     async fn rename(&self, source: &Path, target: &Path, mode: &MoveMode) -> Result<(), Failure> {
-        let (source_parent, source_name) = self.place(source).await?;
-        let (target_parent, target_name) = self.place(target).await?;
+        let (source_parent, source_name) = self.find_parent(source).await?;
+        let (target_parent, target_name) = self.find_parent(target).await?;
         let mode = match mode {
             MoveMode { keep: true, .. } => RenameMode::Keep,
             MoveMode { exchange: true, .. } => RenameMode::Exchange,
@@ -203,15 +203,15 @@ impl Tree {
             for entry in &entries {
                 let attr = if long || json {
                     let query = Query::GetAttr { inode: entry.inode };
-                    // A name may be gone by the time its attributes are asked for.
-                    match self.ask(path, query).await {
+                    // The entry may have been removed since it was listed.
+                    match self.query(path, query).await {
                         Err(Failure::Refused { refusal: Refusal::Stale | Refusal::NotFound, .. }) => continue,
                         answer => Some(attr_of(answer?)?),
                     }
                 } else {
                     None
                 };
-                say(show::entry(entry, attr.as_ref(), json))?;
+                print_line(show::entry(entry, attr.as_ref(), json))?;
             }
             match entries.last() {
                 Some(last) if !end => cookie = last.cookie,
@@ -226,24 +226,24 @@ impl Tree {
         directory: InodeId,
         cookie: u64,
     ) -> Result<(Vec<DirEntry>, bool), Failure> {
-        match self.ask(path, Query::ReadDir { directory, cookie, limit: PAGE }).await? {
+        match self.query(path, Query::ReadDir { directory, cookie, limit: PAGE }).await? {
             Answer::Entries { entries, end } => Ok((entries, end)),
-            other => Err(senseless(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
-    /// What a path leads to.
+    /// Resolves a path to its attributes.
     pub(super) async fn find(&self, path: &Path) -> Result<Attr, Failure> {
-        let mut attr = attr_of(self.ask(path, Query::GetAttr { inode: InodeId::ROOT }).await?)?;
+        let mut attr = attr_of(self.query(path, Query::GetAttr { inode: InodeId::ROOT }).await?)?;
         for name in path.names() {
             let query = Query::Lookup { parent: attr.inode, name: name.clone() };
-            attr = attr_of(self.ask(path, query).await?)?;
+            attr = attr_of(self.query(path, query).await?)?;
         }
         Ok(attr)
     }
 
-    /// The directory that a path's last name is in, and that name.
-    async fn place(&self, path: &Path) -> Result<(InodeId, Name), Failure> {
+    /// Resolves a path to its parent directory and last component.
+    async fn find_parent(&self, path: &Path) -> Result<(InodeId, Name), Failure> {
         let Some((parent, name)) = path.split_last() else {
             return Err(refused(path, Refusal::Invalid));
         };
@@ -257,14 +257,14 @@ impl Tree {
         }
     }
 
-    pub(super) async fn ask(&self, path: &Path, query: Query) -> Result<Answer, Failure> {
-        let answered = self.session.query(&query).await?;
-        answered.outcome.map_err(|refusal| refused(path, refusal))
+    pub(super) async fn query(&self, path: &Path, query: Query) -> Result<Answer, Failure> {
+        let reply = self.session.query(&query).await?;
+        reply.outcome.map_err(|refusal| refused(path, refusal))
     }
 
     pub(super) async fn change(&self, path: &Path, op: Op) -> Result<(), Failure> {
-        let answered = self.session.mutate(&op).await?;
-        answered.outcome.map(|_| ()).map_err(|refusal| refused(path, refusal))
+        let reply = self.session.mutate(&op).await?;
+        reply.outcome.map(|_| ()).map_err(|refusal| refused(path, refusal))
     }
 }
 
@@ -272,18 +272,17 @@ fn refused(path: &Path, refusal: Refusal) -> Failure {
     Failure::Refused { path: path.to_string(), refusal }
 }
 
-/// Who asks.
-fn own() -> (u32, u32) {
+fn uid_and_gid() -> (u32, u32) {
     (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
 }
 
 fn attr_of(answer: Answer) -> Result<Attr, Failure> {
     match answer {
         Answer::Attr(attr) => Ok(attr),
-        other => Err(senseless(&other)),
+        other => Err(unexpected_reply(&other)),
     }
 }
 
-pub(super) fn senseless(answer: &Answer) -> Failure {
-    Failure::Other(format!("the metadata service gave an answer to another question: {answer:?}"))
+pub(super) fn unexpected_reply(answer: &Answer) -> Failure {
+    Failure::Other(format!("unexpected reply from the metadata service: {answer:?}"))
 }

@@ -1,10 +1,10 @@
-//! Paths and permission bits as they are typed.
+//! Parses paths and permission bits from the command line.
 
 use mooseng_core::namespace::{Name, Refusal};
 use std::fmt;
 use std::str::FromStr;
 
-/// A path from the root: its names, none for the root itself.
+/// The components of an absolute path; empty for the root.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::cli) struct Path(Vec<Name>);
 
@@ -13,13 +13,13 @@ impl Path {
         &self.0
     }
 
-    /// The directory above, and the last name; `None` for the root.
+    /// The parent directory and the last component; `None` for the root.
     pub(in crate::cli) fn split_last(&self) -> Option<(Path, Name)> {
-        let (last, above) = self.0.split_last()?;
-        Some((Path(above.to_vec()), last.clone()))
+        let (last, parent) = self.0.split_last()?;
+        Some((Path(parent.to_vec()), last.clone()))
     }
 
-    /// The directories on the way, from the root's child to the path itself.
+    /// All prefixes, from the root's child to the path itself.
     pub(in crate::cli) fn prefixes(&self) -> impl Iterator<Item = Path> {
         (1..=self.0.len()).map(|length| Path(self.0[..length].to_vec()))
     }
@@ -30,13 +30,13 @@ impl FromStr for Path {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let Some(rest) = text.strip_prefix('/') else {
-            return Err("a path begins with `/`".to_owned());
+            return Err("the path must start with `/`".to_owned());
         };
         let parts = rest.split('/').filter(|part| !part.is_empty());
         let names = parts.map(|part| Name::new(part.to_owned()));
         names.collect::<Result<_, _>>().map(Path).map_err(|refusal| match refusal {
             Refusal::NameTooLong => refusal.to_string(),
-            _ => "write the path without `.` and `..`".to_owned(),
+            _ => "the path must not contain `.` or `..`".to_owned(),
         })
     }
 }
@@ -57,7 +57,7 @@ impl fmt::Display for Path {
 pub(in crate::cli) fn mode(text: &str) -> Result<u16, String> {
     match u16::from_str_radix(text, 8) {
         Ok(mode) if mode <= 0o7777 => Ok(mode),
-        _ => Err("write permission bits in octal, from 0 to 7777".to_owned()),
+        _ => Err("the mode must be octal, from 0 to 7777".to_owned()),
     }
 }
 
@@ -66,11 +66,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_its_names() {
+    fn paths_are_split_into_components() {
         let path: Path = "//a/b c/".parse().unwrap();
         assert_eq!(path.to_string(), "/a/b c");
-        let (above, name) = path.split_last().unwrap();
-        assert_eq!((above.to_string().as_str(), name.as_bytes()), ("/a", &b"b c"[..]));
+        let (parent, name) = path.split_last().unwrap();
+        assert_eq!((parent.to_string().as_str(), name.as_bytes()), ("/a", &b"b c"[..]));
         let prefixes: Vec<String> = path.prefixes().map(|path| path.to_string()).collect();
         assert_eq!(prefixes, ["/a", "/a/b c"]);
         let root: Path = "/".parse().unwrap();

@@ -1,4 +1,4 @@
-//! What is printed of the namespace.
+//! Formats attributes and directory entries.
 
 use crate::calendar::utc;
 use mooseng_core::namespace::{Attr, DirEntry, FileKind};
@@ -28,7 +28,7 @@ fn kind_letter(kind: FileKind) -> char {
     }
 }
 
-/// Ten letters, as `ls` has them.
+/// The ten-character mode string of `ls -l`.
 fn mode_letters(kind: FileKind, mode: u16) -> String {
     let mut letters = String::from(kind_letter(kind));
     for (shift, special, set) in [(6, 0o4000, 's'), (3, 0o2000, 's'), (0, 0o1000, 't')] {
@@ -65,15 +65,15 @@ pub(super) fn attr_lines(attr: &Attr) -> String {
     let (kind, raw) = (kind_name(*kind), inode.raw());
     format!(
         "{kind}, inode {raw}, version {version}\nmode {mode:04o}, {links} links, uid {uid}, gid {gid}, {size} bytes\n\
-         stored as {class}, {blocks} blocks of 512 bytes\n\
-         read {}, written {}, changed {}",
+         storage class {class}, {blocks} blocks of 512 bytes\n\
+         accessed {}, modified {}, changed {}",
         utc(*atime),
         utc(*mtime),
         utc(*ctime)
     )
 }
 
-/// Inode numbers are text: they do not fit the numbers that many readers of JSON have.
+/// Inode numbers are strings, because many JSON parsers cannot represent 64-bit integers.
 pub(super) fn attr_json(attr: &Attr) -> Value {
     json!({
         "inode": attr.inode.raw().to_string(),
@@ -93,7 +93,7 @@ pub(super) fn attr_json(attr: &Attr) -> Value {
     })
 }
 
-/// One line of a listing: a name, or more if the attributes are there; in JSON, one object.
+/// One line of a listing: the name, with attributes if given. In JSON, one object.
 pub(super) fn entry(entry: &DirEntry, attr: Option<&Attr>, json: bool) -> String {
     let name = String::from_utf8_lossy(entry.name.as_bytes());
     match attr {

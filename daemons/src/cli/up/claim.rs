@@ -1,10 +1,10 @@
-//! What has to be free before anything is started: the data directory and the ports. What a cluster holds that
-//! was just killed is given a moment, and then refused by one line.
+//! Checks that the data directory and the ports are free before anything starts. Retries briefly, because a
+//! cluster that was just killed may still hold them.
 
-#![allow(clippy::disallowed_types, reason = "whether a port is free is asked of the system itself")]
+#![allow(clippy::disallowed_types, reason = "binds real sockets to check that ports are free")]
 
 use super::super::failure::Failure;
-use super::super::process::make_data;
+use super::super::process::create_data_dir;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -14,70 +14,69 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 
-/// The processes of a killed cluster follow it within this.
-const MOMENT: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The processes of a killed cluster exit within this time.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Makes the directory, and takes it for this process alone for as long as the file is open.
-pub(super) fn directory(path: &Path) -> Result<File, Failure> {
+/// Creates the directory and locks it exclusively until the returned file is closed.
+pub(super) fn lock_directory(path: &Path) -> Result<File, Failure> {
     let shown = path.display();
-    let refuse = |what: &str| Failure::Other(format!("data: {shown}: {what}"));
-    make_data(path)?;
-    let file =
-        File::open(path).map_err(|error| refuse(&format!("{error}; name one that this user can read")))?;
-    in_a_moment(|| match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+    let failed = |problem: &str| Failure::Other(format!("data: {shown}: {problem}"));
+    create_data_dir(path)?;
+    let file = File::open(path).map_err(|error| failed(&format!("{error}; specify a readable directory")))?;
+    retry_briefly(|| match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
         Err(Errno::WOULDBLOCK) => {
-            Err(refuse("another `mooseng up` runs on it; stop that one, or name another directory"))
+            Err(failed("another `mooseng up` is using it; stop it, or specify another directory"))
         }
-        Err(error) => Err(refuse(&format!("{error}; name a directory on a file system that can lock"))),
+        Err(error) => Err(failed(&format!("{error}; use a file system that supports flock"))),
     })?;
     Ok(file)
 }
 
-/// A port, the key that chose it, and who is to have it.
+/// A port, the setting that chose it, and the server that will use it.
 pub(super) struct Port {
     pub(super) key: &'static str,
     pub(super) number: u64,
     pub(super) owner: String,
 }
 
-/// The first port that two are to have: the key that came later, and why it cannot be meant.
-pub(super) fn shared<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Option<(&'static str, String)> {
+/// Finds the first port that is assigned twice. Returns the later setting and a description of the conflict.
+pub(super) fn find_conflict<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Option<(&'static str, String)> {
     let mut owners = BTreeMap::new();
     for Port { key, number, owner } in ports {
         if let Some(other) = owners.insert(number, owner) {
-            return Some((key, format!("gives {owner} the port {number}, which is {other}'s")));
+            return Some((key, format!("assigns port {number} to both {owner} and {other}")));
         }
     }
     None
 }
 
-/// Nobody else listens at any of them.
-pub(super) fn free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Result<(), Failure> {
+/// Checks that no other process listens on these ports.
+pub(super) fn check_free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Result<(), Failure> {
     for Port { key, number, owner } in ports {
-        let port = u16::try_from(*number).expect("so many were refused");
-        in_a_moment(|| {
+        let port = u16::try_from(*number).expect("the port range was validated");
+        retry_briefly(|| {
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map(drop).map_err(|error| {
-                let (what, remedy) = match error.kind() {
+                let (problem, remedy) = match error.kind() {
                     io::ErrorKind::AddrInUse => {
-                        ("is in use".to_owned(), format!("stop who uses it, or give another --{key}"))
+                        ("is in use".to_owned(), format!("free it, or choose another --{key}"))
                     }
-                    _ => (format!("cannot be had: {error}"), format!("give another --{key}")),
+                    _ => (format!("cannot be bound: {error}"), format!("choose another --{key}")),
                 };
-                Failure::Other(format!("{key}: port {number}, for {owner}, {what}; {remedy}"))
+                Failure::Other(format!("{key}: port {number}, for {owner}, {problem}; {remedy}"))
             })
         })?;
     }
     Ok(())
 }
 
-fn in_a_moment(mut attempt: impl FnMut() -> Result<(), Failure>) -> Result<(), Failure> {
-    for _ in 0..MOMENT.as_millis() / LOOK_EVERY.as_millis() {
+fn retry_briefly(mut attempt: impl FnMut() -> Result<(), Failure>) -> Result<(), Failure> {
+    for _ in 0..RETRY_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis() {
         if attempt().is_ok() {
             return Ok(());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(RETRY_INTERVAL);
     }
     attempt()
 }
@@ -91,9 +90,9 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_given_once() {
+    fn duplicate_ports_are_detected() {
         let ports = [port("port", 1, "a"), port("port", 2, "b"), port("chunk-port", 2, "c")];
-        assert_eq!(shared(&ports[..2]), None);
-        assert_eq!(shared(&ports), Some(("chunk-port", "gives c the port 2, which is b's".to_owned())));
+        assert_eq!(find_conflict(&ports[..2]), None);
+        assert_eq!(find_conflict(&ports), Some(("chunk-port", "assigns port 2 to both c and b".to_owned())));
     }
 }

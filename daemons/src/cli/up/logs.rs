@@ -1,21 +1,21 @@
-//! Keeps a log within bounds while somebody writes to it: what it holds moves to a file beside it, and it begins
-//! again. Whoever writes appends, and need not be told; a line that is written in that moment may be lost.
+//! Log rotation by copy and truncate. The writer appends, so it needs no signal. A line written during
+//! rotation may be lost.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "logs are files of the real world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "logs are real files")]
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// Where the lines before the present ones are.
-pub(super) fn former(log: &Path) -> PathBuf {
+/// The path of the rotated log.
+pub(super) fn rotated(log: &Path) -> PathBuf {
     let mut name = log.as_os_str().to_owned();
     name.push(".old");
     name.into()
 }
 
-/// Lets the log begin again if it holds more than that. The last so many bytes of it are kept.
-pub(super) fn bound(log: &Path, bytes_max: u64) -> io::Result<()> {
+/// If the log exceeds `bytes_max`, copies its last `bytes_max` bytes to the rotated log and truncates it.
+pub(super) fn rotate(log: &Path, bytes_max: u64) -> io::Result<()> {
     let length = match fs::metadata(log) {
         Ok(found) if found.is_file() => found.len(),
         _ => return Ok(()),
@@ -23,17 +23,17 @@ pub(super) fn bound(log: &Path, bytes_max: u64) -> io::Result<()> {
     if length <= bytes_max {
         return Ok(());
     }
-    // On a full disk nothing can be kept, and that the log goes is the more wanted.
-    let kept = keep(log, length - bytes_max, bytes_max);
+    // Truncate even if the copy fails: on a full disk, freeing the space matters most.
+    let copied = copy_tail(log, length - bytes_max, bytes_max);
     OpenOptions::new().write(true).open(log)?.set_len(0)?;
-    kept
+    copied
 }
 
-/// What is written meanwhile is not kept.
-fn keep(log: &Path, from: u64, bytes: u64) -> io::Result<()> {
+/// Lines appended during the copy are not included.
+fn copy_tail(log: &Path, from: u64, bytes: u64) -> io::Result<()> {
     let mut source = File::open(log)?;
     source.seek(SeekFrom::Start(from))?;
-    io::copy(&mut source.take(bytes), &mut File::create(former(log))?).map(drop)
+    io::copy(&mut source.take(bytes), &mut File::create(rotated(log))?).map(drop)
 }
 
 #[cfg(test)]
@@ -42,7 +42,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn a_log_begins_again_and_what_it_held_is_beside_it() {
+    fn rotation_truncates_the_log_and_keeps_its_tail() {
         let log = std::env::temp_dir().join(format!("mooseng-log-{}", std::process::id()));
         let mut writer = OpenOptions::new().create(true).append(true).open(&log).unwrap();
         let read = |path: &Path| fs::read_to_string(path).unwrap();
@@ -50,12 +50,12 @@ mod tests {
             [("first", "first", ""), ("second", "", "stsecond"), ("third", "third", "stsecond")]
         {
             write!(writer, "{line}").unwrap();
-            bound(&log, 8).unwrap();
-            let former = if before.is_empty() { String::new() } else { read(&former(&log)) };
-            assert_eq!((read(&log).as_str(), former.as_str()), (now, before), "{line}");
+            rotate(&log, 8).unwrap();
+            let rotated = if before.is_empty() { String::new() } else { read(&rotated(&log)) };
+            assert_eq!((read(&log).as_str(), rotated.as_str()), (now, before), "{line}");
         }
-        fs::remove_file(former(&log)).unwrap();
+        fs::remove_file(rotated(&log)).unwrap();
         fs::remove_file(&log).unwrap();
-        bound(&log, 8).unwrap();
+        rotate(&log, 8).unwrap();
     }
 }

@@ -1,5 +1,5 @@
-//! A handful of processes that belong together: started together, started again when one ends,
-//! stopped together. Knows nothing of what they do.
+//! A generic process supervisor: starts a set of processes, restarts those that exit, and stops them
+//! together.
 
 use super::logs;
 use crate::stderr;
@@ -17,134 +17,133 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// What a process is started with.
+/// How to start a process.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct ProcessSpec {
     pub(super) name: String,
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<OsString>,
-    /// Where its standard error goes, after what is there.
+    /// Standard error is appended to this file.
     pub(super) log: PathBuf,
-    /// It uses the others, so it is stopped before them.
-    pub(super) leaves_first: bool,
-    /// The others do without it: it ends without an error when somebody wants it to, and then it is left at that;
-    /// while it cannot stay it is started ever more rarely, and then no more.
-    pub(super) may_leave: bool,
+    /// The process depends on the others, so it is stopped before them.
+    pub(super) stop_first: bool,
+    /// The others can run without this process. It is not restarted after a clean exit. After failures it is
+    /// restarted with exponential backoff, and finally abandoned.
+    pub(super) optional: bool,
 }
 
 /// The longest pause is 64 times the first.
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
-    /// Between the end of a process and its next start.
+pub(super) struct SupervisorConfig {
+    /// Delay before restarting a process.
     pub(super) pause: Duration,
-    /// A process that ends this often in a row, never having run for `steady`, is given up, and all of
-    /// them with it unless they do without it.
-    pub(super) falls_max: u32,
-    pub(super) steady: Duration,
-    /// How long a process may take to end when it is told to.
-    pub(super) farewell: Duration,
-    /// How often logs are looked at, and how long each may be; as much again is kept of what it held before.
-    pub(super) log_look: Duration,
+    /// A process is abandoned after this many consecutive exits without running for `stable_after`. Unless it
+    /// is optional, all others are then stopped.
+    pub(super) exits_max: u32,
+    pub(super) stable_after: Duration,
+    /// How long to wait for a process to exit after a signal.
+    pub(super) stop_timeout: Duration,
+    /// How often to check logs against `log_bytes_max`. The rotated log has the same size limit.
+    pub(super) rotate_every: Duration,
     pub(super) log_bytes_max: u64,
 }
 
-impl Default for Patience {
+impl Default for SupervisorConfig {
     fn default() -> Self {
         Self {
             pause: Duration::from_millis(500),
-            falls_max: 10,
-            steady: Duration::from_secs(10),
-            farewell: Duration::from_secs(5),
-            log_look: Duration::from_secs(5),
+            exits_max: 10,
+            stable_after: Duration::from_secs(10),
+            stop_timeout: Duration::from_secs(5),
+            rotate_every: Duration::from_secs(5),
             log_bytes_max: 16 << 20,
         }
     }
 }
 
-struct Running {
-    part: Part,
-    /// A name for the process that nobody else is ever given, while it runs.
-    process: Option<OwnedFd>,
+struct Supervised {
+    spec: ProcessSpec,
+    /// Set while the process runs. Unlike a PID, a pidfd never refers to another process.
+    pidfd: Option<OwnedFd>,
     started: Instant,
-    falls: u32,
-    /// When to start it again, if it is down.
-    again: Option<Instant>,
+    exits: u32,
+    /// Set while the process waits to be started.
+    start_at: Option<Instant>,
 }
 
-/// The processes, and where their ends are told.
 pub(super) struct Supervisor {
-    parts: Vec<Running>,
-    patience: Patience,
-    ends: UnboundedReceiver<(usize, ExitStatus)>,
-    tell_end: UnboundedSender<(usize, ExitStatus)>,
+    children: Vec<Supervised>,
+    config: SupervisorConfig,
+    exit_receiver: UnboundedReceiver<(usize, ExitStatus)>,
+    exit_sender: UnboundedSender<(usize, ExitStatus)>,
 }
 
 impl Supervisor {
-    pub(super) fn new(parts: Vec<Part>, patience: Patience) -> Self {
-        let (tell_end, ends) = unbounded();
+    pub(super) fn new(children: Vec<ProcessSpec>, config: SupervisorConfig) -> Self {
+        let (exit_sender, exit_receiver) = unbounded();
         let now = Instant::now();
-        let parts = parts.into_iter().map(|part| Running {
-            part,
-            process: None,
+        let children = children.into_iter().map(|spec| Supervised {
+            spec,
+            pidfd: None,
             started: now,
-            falls: 0,
-            again: Some(now),
+            exits: 0,
+            start_at: Some(now),
         });
-        Self { parts: parts.collect(), patience, ends, tell_end }
+        Self { children: children.collect(), config, exit_receiver, exit_sender }
     }
 
-    /// Keeps them running until `stop` resolves, or one of them cannot be kept running. All of them
-    /// are gone when this returns.
+    /// Supervises until `stop` resolves or a required process keeps failing. Stops all processes before
+    /// returning.
     pub(super) async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), String> {
-        let kept = match select(pin!(stop), pin!(self.keep())).await {
+        let result = match select(pin!(stop), pin!(self.supervise())).await {
             Either::Left(((), _)) => Ok(()),
             Either::Right((why, _)) => Err(why),
         };
         self.stop().await;
-        kept
+        result
     }
 
-    /// Returns only with the reason to give up.
-    async fn keep(&mut self) -> String {
-        let mut look = Instant::now();
+    /// Returns only on a fatal error.
+    async fn supervise(&mut self) -> String {
+        let mut rotate_at = Instant::now();
         loop {
             if let Err(why) = self.start_due() {
                 return why;
             }
-            if look <= Instant::now() {
-                look = Instant::now() + self.patience.log_look;
-                self.bound_logs();
+            if rotate_at <= Instant::now() {
+                rotate_at = Instant::now() + self.config.rotate_every;
+                self.rotate_logs();
             }
-            let next = self.parts.iter().filter_map(|running| running.again).min();
-            let next = next.map_or(look, |next| next.min(look));
-            let end = match select(self.ends.next(), pin!(sleep_until(next))).await {
-                Either::Left((end, _)) => end,
+            let next = self.children.iter().filter_map(|running| running.start_at).min();
+            let next = next.map_or(rotate_at, |next| next.min(rotate_at));
+            let exit = match select(self.exit_receiver.next(), pin!(sleep_until(next))).await {
+                Either::Left((exit, _)) => exit,
                 Either::Right(((), _)) => None,
             };
-            if let Some((index, status)) = end
-                && let Err(why) = self.ended(index, status)
+            if let Some((index, status)) = exit
+                && let Err(why) = self.on_exit(index, status)
             {
                 return why;
             }
         }
     }
 
-    /// That a log cannot be kept within bounds is no reason to end what writes it.
-    fn bound_logs(&self) {
-        for running in &self.parts {
-            let Part { name, log, .. } = &running.part;
-            if let Err(error) = logs::bound(log, self.patience.log_bytes_max) {
-                stderr::tell(format_args!("{name}: lines of its log {} are lost: {error}", log.display()));
+    /// A failed rotation is reported but does not stop the process.
+    fn rotate_logs(&self) {
+        for running in &self.children {
+            let ProcessSpec { name, log, .. } = &running.spec;
+            if let Err(error) = logs::rotate(log, self.config.log_bytes_max) {
+                stderr::log(format_args!("{name}: cannot rotate log {}: {error}", log.display()));
             }
         }
     }
 
     fn start_due(&mut self) -> Result<(), String> {
         let now = Instant::now();
-        for index in 0..self.parts.len() {
-            if self.parts[index].again.is_some_and(|again| again <= now) {
+        for index in 0..self.children.len() {
+            if self.children[index].start_at.is_some_and(|start_at| start_at <= now) {
                 self.start(index)?;
             }
         }
@@ -152,83 +151,83 @@ impl Supervisor {
     }
 
     fn start(&mut self, index: usize) -> Result<(), String> {
-        let running = &mut self.parts[index];
-        let Part { name, program, arguments, log, .. } = &running.part;
-        let refuse =
-            |what: std::io::Error| format!("{name} cannot be started: {}: {what}", program.display());
+        let running = &mut self.children[index];
+        let ProcessSpec { name, program, arguments, log, .. } = &running.spec;
+        let failed =
+            |error: std::io::Error| format!("{name} cannot be started: {}: {error}", program.display());
         let output = OpenOptions::new()
             .create(true)
             .append(true)
             .open(log)
-            .map_err(|error| format!("{name} cannot be started: its log {}: {error}", log.display()))?;
+            .map_err(|error| format!("{name} cannot be started: log {}: {error}", log.display()))?;
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
-        // A Ctrl-C is for us alone: we say who ends when.
+        // Use a separate process group, so that Ctrl-C reaches only the supervisor, which controls the stop
+        // order.
         command.process_group(0);
-        let mut child = command.spawn().map_err(refuse)?;
+        let mut child = command.spawn().map_err(failed)?;
         let pid = Pid::from_child(&child);
-        running.process = Some(pidfd_open(pid, PidfdFlags::empty()).map_err(|error| refuse(error.into()))?);
+        running.pidfd = Some(pidfd_open(pid, PidfdFlags::empty()).map_err(|error| failed(error.into()))?);
         running.started = Instant::now();
-        running.again = None;
-        let tell_end = self.tell_end.clone();
+        running.start_at = None;
+        let exit_sender = self.exit_sender.clone();
         std::thread::spawn(move || {
             if let Ok(status) = child.wait() {
-                // Nobody listens any more if the supervisor is gone, and then nobody needs to know.
-                let _ = tell_end.unbounded_send((index, status));
+                // Fails only if the supervisor is gone.
+                let _ = exit_sender.unbounded_send((index, status));
             }
         });
         Ok(())
     }
 
-    fn ended(&mut self, index: usize, status: ExitStatus) -> Result<(), String> {
-        let Patience { pause, falls_max, steady, .. } = self.patience;
-        let running = &mut self.parts[index];
-        let (name, log) = (&running.part.name, running.part.log.display());
-        running.process = None;
-        if running.part.may_leave && status.success() {
-            stderr::tell(format_args!("{name} was ended, and is not started again before all of it is"));
+    fn on_exit(&mut self, index: usize, status: ExitStatus) -> Result<(), String> {
+        let SupervisorConfig { pause, exits_max, stable_after, .. } = self.config;
+        let running = &mut self.children[index];
+        let (name, log) = (&running.spec.name, running.spec.log.display());
+        running.pidfd = None;
+        if running.spec.optional && status.success() {
+            stderr::log(format_args!("{name} exited and stays down until the cluster restarts"));
             return Ok(());
         }
-        running.falls = if running.started.elapsed() >= steady { 1 } else { running.falls + 1 };
-        let falls = running.falls;
-        if falls >= falls_max && running.part.may_leave {
-            stderr::tell(format_args!(
-                "{name} ended {falls} times in a row ({status}) and is not started again before all of it is; its \
-                 log {log} says why"
+        running.exits = if running.started.elapsed() >= stable_after { 1 } else { running.exits + 1 };
+        let exits = running.exits;
+        if exits >= exits_max && running.spec.optional {
+            stderr::log(format_args!(
+                "{name} exited {exits} times in a row ({status}) and will not be restarted; see {log}"
             ));
             return Ok(());
         }
-        if falls >= falls_max {
-            return Err(format!("{name} ended {falls} times in a row ({status}); its log {log} says why"));
+        if exits >= exits_max {
+            return Err(format!("{name} exited {exits} times in a row ({status}); see {log}"));
         }
-        stderr::tell(format_args!("{name} ended ({status}) and is started again; its log is {log}"));
+        stderr::log(format_args!("{name} exited ({status}), restarting; see {log}"));
         let doublings =
-            if running.part.may_leave { falls.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX) } else { 0 };
-        running.again = Some(Instant::now() + pause * (1 << doublings));
+            if running.spec.optional { exits.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX) } else { 0 };
+        running.start_at = Some(Instant::now() + pause * (1 << doublings));
         Ok(())
     }
 
     async fn stop(&mut self) {
-        self.stop_those(|part| part.leaves_first).await;
-        self.stop_those(|_| true).await;
+        self.stop_matching(|spec| spec.stop_first).await;
+        self.stop_matching(|_| true).await;
     }
 
-    /// Asks them to end, and ends those that do not.
-    async fn stop_those(&mut self, meant: impl Fn(&Part) -> bool) {
+    /// Sends SIGTERM to the selected processes, then SIGKILL after `stop_timeout`.
+    async fn stop_matching(&mut self, selected: impl Fn(&ProcessSpec) -> bool) {
         for signal in [Signal::TERM, Signal::KILL] {
-            let those = self.parts.iter().filter(|running| meant(&running.part));
-            for process in those.filter_map(|running| running.process.as_ref()) {
-                // It fails if the process is gone, which is what is wanted.
-                let _ = pidfd_send_signal(process, signal);
+            let matching = self.children.iter().filter(|running| selected(&running.spec));
+            for pidfd in matching.filter_map(|running| running.pidfd.as_ref()) {
+                // Fails if the process has already exited, which is fine.
+                let _ = pidfd_send_signal(pidfd, signal);
             }
             let gone = async {
-                while self.parts.iter().any(|running| meant(&running.part) && running.process.is_some()) {
-                    if let Some((index, _)) = self.ends.next().await {
-                        self.parts[index].process = None;
+                while self.children.iter().any(|running| selected(&running.spec) && running.pidfd.is_some()) {
+                    if let Some((index, _)) = self.exit_receiver.next().await {
+                        self.children[index].pidfd = None;
                     }
                 }
             };
-            if timeout(self.patience.farewell, gone).await.is_ok() {
+            if timeout(self.config.stop_timeout, gone).await.is_ok() {
                 return;
             }
         }

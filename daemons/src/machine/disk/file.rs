@@ -1,6 +1,6 @@
-//! An open file, and ranges of it that a socket can send without anybody reading them.
+//! Open files, and extents that can be sent to a socket without copying.
 
-use super::{Root, answer, fdatasync};
+use super::{Root, disk_error, fdatasync};
 use crate::machine::pool::Pool;
 use bytes::Bytes;
 use mooseng_core::env::{DiskError, Extent, File};
@@ -12,14 +12,13 @@ use std::io::{self, IoSliceMut};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// A read of no more than this is tried without waiting first: what is in memory already costs no change
-/// of threads.
-pub(in crate::machine) const AT_ONCE_BYTES_MAX: usize = 64 << 10;
-/// A read of more than this asks for the file's length first, before it allocates.
-const UNASKED_BYTES_MAX: usize = 1 << 20;
+/// Reads up to this size first try the page cache without blocking, which saves a thread switch.
+pub(in crate::machine) const CACHED_READ_BYTES_MAX: usize = 64 << 10;
+/// Larger reads check the file's length before allocating.
+const UNCHECKED_READ_BYTES_MAX: usize = 1 << 20;
 
-/// What all handles and extents of one open file share. The last of them closes it.
-pub(super) struct Handle {
+/// State shared by all handles and extents of an open file. Dropping the last one closes the file.
+pub(super) struct FileInner {
     pub(super) file: std::fs::File,
     pub(super) inode: u64,
     pub(super) path: String,
@@ -27,21 +26,21 @@ pub(super) struct Handle {
     pub(super) pool: Pool,
 }
 
-impl Handle {
+impl FileInner {
     fn length(&self) -> Result<u64, DiskError> {
-        Ok(self.file.metadata().map_err(|error| self.answer(&error))?.len())
+        Ok(self.file.metadata().map_err(|error| self.disk_error(&error))?.len())
     }
 
-    fn answer(&self, error: &io::Error) -> DiskError {
-        answer(&self.path, error)
+    fn disk_error(&self, error: &io::Error) -> DiskError {
+        disk_error(&self.path, error)
     }
 
     fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
-        let len = if len <= UNASKED_BYTES_MAX {
+        let len = if len <= UNCHECKED_READ_BYTES_MAX {
             len
         } else {
-            let there = self.length()?.saturating_sub(offset);
-            len.min(usize::try_from(there).unwrap_or(len))
+            let available = self.length()?.saturating_sub(offset);
+            len.min(usize::try_from(available).unwrap_or(len))
         };
         // The kernel refuses such an offset, but no file reaches it, so there is nothing to read.
         if len == 0 || i64::try_from(offset.saturating_add(len as u64)).is_err() {
@@ -53,19 +52,19 @@ impl Handle {
             match rustix::io::pread(&self.file, spare_capacity(&mut bytes), from) {
                 Ok(0) => break,
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
-                Err(error) => return Err(self.answer(&error.into())),
+                Err(error) => return Err(self.disk_error(&error.into())),
             }
         }
         bytes.truncate(len);
         Ok(Bytes::from(bytes))
     }
 
-    /// All of it, if the kernel has it in memory. Never waits for a device; a file system that cannot
-    /// promise that gives nothing.
-    fn read_at_once(&self, offset: u64, len: usize) -> Option<Bytes> {
-        // The kernel takes -1 for wherever the file was read last.
-        let none_reaches = i64::try_from(offset.saturating_add(len as u64)).is_err();
-        if len == 0 || len > AT_ONCE_BYTES_MAX || none_reaches {
+    /// Reads the range if all of it is in the page cache. Never blocks; `None` if the file system lacks
+    /// RWF_NOWAIT.
+    fn read_cached(&self, offset: u64, len: usize) -> Option<Bytes> {
+        // The kernel treats offset -1 as the current file position.
+        let out_of_range = i64::try_from(offset.saturating_add(len as u64)).is_err();
+        if len == 0 || len > CACHED_READ_BYTES_MAX || out_of_range {
             return None;
         }
         let mut bytes = vec![0; len];
@@ -75,7 +74,7 @@ impl Handle {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.file.write_all_at(bytes, offset).map_err(|error| self.answer(&error))
+        self.file.write_all_at(bytes, offset).map_err(|error| self.disk_error(&error))
     }
 
     fn sync(&self) -> Result<(), DiskError> {
@@ -87,16 +86,16 @@ impl Handle {
 }
 
 #[derive(Clone)]
-pub struct RealFile(Arc<Handle>);
+pub struct RealFile(Arc<FileInner>);
 
 impl RealFile {
-    pub(super) fn new(handle: Handle) -> Self {
+    pub(super) fn new(handle: FileInner) -> Self {
         Self(Arc::new(handle))
     }
 
     async fn run<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&Handle) -> Result<T, DiskError> + Send + 'static,
+        job: impl FnOnce(&FileInner) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
         let handle = self.0.clone();
         self.0.pool.run(move || job(&handle)).await
@@ -107,7 +106,7 @@ impl File for RealFile {
     type Extent = RealExtent;
 
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
-        match self.0.read_at_once(offset, len) {
+        match self.0.read_cached(offset, len) {
             Some(bytes) => Ok(bytes),
             None => self.run(move |handle| handle.read_at(offset, len)).await,
         }
@@ -126,16 +125,16 @@ impl File for RealFile {
     }
 
     async fn sync(&self) -> Result<(), DiskError> {
-        self.run(Handle::sync).await
+        self.run(FileInner::sync).await
     }
 
-    /// Of an open file it is in memory.
+    /// Does not block: an open file's length is in memory.
     async fn length(&self) -> Result<u64, DiskError> {
         self.0.length()
     }
 
     async fn set_len(&self, len: u64) -> Result<(), DiskError> {
-        self.run(move |handle| handle.file.set_len(len).map_err(|error| handle.answer(&error))).await
+        self.run(move |handle| handle.file.set_len(len).map_err(|error| handle.disk_error(&error))).await
     }
 
     async fn extent(&self, offset: u64, len: u64) -> Result<RealExtent, DiskError> {
@@ -144,41 +143,40 @@ impl File for RealFile {
             Some(end) if end <= length => Ok(RealExtent { handle: self.0.clone(), offset, len }),
             _ => Err(DiskError::Io {
                 path: self.0.path.clone(),
-                what: format!("{len} bytes from {offset} do not lie within its {length}"),
+                what: format!("{len} bytes at offset {offset} exceed the file length {length}"),
             }),
         }
     }
 }
 
-/// A range of a file, which stays open, and its space taken, for as long as the extent lives.
+/// A range of a file. It keeps the file open and its space allocated.
 #[derive(Clone)]
 pub struct RealExtent {
-    handle: Arc<Handle>,
+    handle: Arc<FileInner>,
     offset: u64,
     len: u64,
 }
 
 impl RealExtent {
-    /// Up to `len` bytes from `offset` within the extent, for streams that the kernel cannot fill.
+    /// Reads up to `len` bytes at `offset` within the extent, for streams without `sendfile`.
     pub async fn read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         let len = len.min(usize::try_from(self.len.saturating_sub(offset)).unwrap_or(len));
         RealFile(self.handle.clone()).read_at(self.offset.saturating_add(offset), len).await
     }
 
-    /// All of it, if it is short and in memory.
-    pub(in crate::machine) fn read_at_once(&self) -> Option<Bytes> {
-        self.handle.read_at_once(self.offset, usize::try_from(self.len).ok()?)
+    /// Reads the whole extent if it is short and in the page cache.
+    pub(in crate::machine) fn read_cached(&self) -> Option<Bytes> {
+        self.handle.read_cached(self.offset, usize::try_from(self.len).ok()?)
     }
 
-    /// Lets the kernel move what lies behind the first `sent` bytes of the extent into a socket
-    /// that never waits; how many bytes it took. Runs off the reactor, because pages that are not
-    /// in memory are waited for.
+    /// Sends the extent, after its first `sent` bytes, to a non-blocking socket. Returns the bytes written.
+    /// Runs off the reactor, because `sendfile` blocks on uncached pages.
     pub(in crate::machine) async fn send_to(
         &self,
         socket: impl AsFd + Send + 'static,
         sent: u64,
     ) -> rustix::io::Result<usize> {
-        assert!(sent <= self.len, "more was sent than there is");
+        assert!(sent <= self.len, "sent past the end of the extent");
         let (handle, mut offset, left) = (self.handle.clone(), self.offset + sent, self.len - sent);
         let count = usize::try_from(left).unwrap_or(usize::MAX);
         self.handle

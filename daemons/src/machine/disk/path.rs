@@ -1,17 +1,17 @@
-//! Which paths name something on a disk.
+//! Validation of disk paths.
 
 use mooseng_core::env::DiskError;
 
-/// Refuses what could lead out of the data directory or name a file in two ways.
+/// Rejects paths that could escape the data directory or are not canonical.
 pub(super) fn check(path: &str) -> Result<(), DiskError> {
     let what = if path.is_empty() {
-        "the data directory itself cannot be used like this"
+        "path must not be empty"
     } else if path.contains('\0') {
-        "a path holds no NUL"
+        "path must not contain NUL"
     } else if path.starts_with('/') {
-        "a path is relative to the data directory"
+        "path must be relative to the data directory"
     } else if path.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        "a path has no empty parts, no `.` and no `..`"
+        "path must not have empty, `.` or `..` components"
     } else {
         return Ok(());
     };
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_leads_to_one_place_inside() {
+    fn accepts_only_canonical_relative_paths() {
         for good in ["a", "a/b", "...", "a..b/.c", "ä b"] {
             assert_eq!(check(good), Ok(()), "{good:?}");
         }

@@ -1,17 +1,17 @@
-//! Memory for frames that carry the data of files, used again and again. The kernel clears every page that a process
-//! takes anew, which takes much longer than to read a frame into memory that is there already.
+//! Reusable buffers for frames with file data. The kernel zeroes each newly allocated page, which takes much
+//! longer than reading a frame into existing memory.
 
 use bytes::BytesMut;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Data travel 1 MiB at a time; the rest is for the head.
+/// 1 MiB of data, plus space for the header.
 pub(super) const BUFFER_BYTES: usize = (1 << 20) + (64 << 10);
-/// A shorter frame has memory of its own: whoever keeps it would keep much more than its bytes.
+/// Shorter frames do not use the pool, because they would pin a mostly empty buffer.
 pub(super) const FRAME_BYTES_MIN: usize = BUFFER_BYTES / 4 * 3;
-/// A process keeps no more of them.
+/// Max pooled buffers per process.
 const BUFFERS_MAX: usize = 16;
 
-/// The buffers of a process, the one that was used last at the end. Clones share them.
+/// The buffer pool, with the most recently used last. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Buffers(Arc<Mutex<Vec<BytesMut>>>);
 
@@ -31,8 +31,8 @@ impl Buffers {
         BytesMut::with_capacity(BUFFER_BYTES)
     }
 
-    /// Keeps a buffer, which is free again when nobody uses the frame any more that was read into it.
-    pub(super) fn give_back(&self, buffer: BytesMut) {
+    /// Returns a buffer to the pool. It becomes reusable once the frame read into it is dropped.
+    pub(super) fn release(&self, buffer: BytesMut) {
         let mut buffers = self.lock();
         if buffers.len() == BUFFERS_MAX {
             drop(buffers.remove(0));
@@ -51,24 +51,24 @@ mod tests {
         let mut buffer = buffers.take();
         buffer.resize(FRAME_BYTES_MIN, byte);
         let frame = buffer.split().freeze();
-        buffers.give_back(buffer);
+        buffers.release(buffer);
         frame
     }
 
     #[test]
-    fn a_buffer_is_used_again_when_its_frame_is_gone() {
+    fn buffer_is_reused_after_its_frame_is_dropped() {
         let buffers = Buffers::default();
         let (first, second) = (read(&buffers, 1), read(&buffers, 2));
-        assert!(first.iter().all(|byte| *byte == 1), "it is still in use");
-        let place = first.as_ptr();
+        assert!(first.iter().all(|byte| *byte == 1), "a buffer in use was overwritten");
+        let address = first.as_ptr();
         drop(first);
-        assert_eq!(read(&buffers, 3).as_ptr(), place);
+        assert_eq!(read(&buffers, 3).as_ptr(), address);
         assert!(second.iter().all(|byte| *byte == 2));
         assert_eq!(buffers.lock().len(), 2);
     }
 
     #[test]
-    fn so_many_are_kept() {
+    fn pool_size_is_bounded() {
         let buffers = Buffers::default();
         let frames: Vec<Bytes> = (0..BUFFERS_MAX + 3).map(|_| read(&buffers, 1)).collect();
         assert_eq!((frames.len(), buffers.lock().len()), (BUFFERS_MAX + 3, BUFFERS_MAX));

@@ -1,5 +1,5 @@
-//! Frames over streams of bytes. Knows how frames are put on a stream and taken off it, and leaves
-//! to [`Streams`] where streams come from: the kernel's TCP, or a simulated one in tests.
+//! Framing over byte streams. [`Streams`] supplies the transport: the kernel's TCP, or a simulated one in
+//! tests.
 
 mod buffers;
 mod receiver;
@@ -17,8 +17,8 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long to wait for somebody to close a file when the process has no descriptors left.
-const DESCRIPTORS_WAIT: Duration = Duration::from_millis(100);
+/// Delay before retrying `accept` when the process is out of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct TcpNet<S> {
     streams: S,
@@ -31,13 +31,13 @@ impl<S: Streams> TcpNet<S> {
     }
 }
 
-/// Why nobody can listen at an address, and what to do.
-pub(crate) fn why_not(error: &io::Error) -> String {
+/// Describes why listening failed, with a remedy.
+pub(crate) fn describe_listen_error(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "the port is in use; stop who uses it or name another".to_owned(),
-        io::ErrorKind::AddrNotAvailable => "the host is another computer; name this one".to_owned(),
-        io::ErrorKind::PermissionDenied => format!("{error}; name a port from 1024 on, or run as root"),
-        _ => format!("{error}; name this computer and a port, like 127.0.0.1:9421"),
+        io::ErrorKind::AddrInUse => "the port is in use; free it, or choose another".to_owned(),
+        io::ErrorKind::AddrNotAvailable => "the address is not local; use an address of this host".to_owned(),
+        io::ErrorKind::PermissionDenied => format!("{error}; use port 1024 or higher, or run as root"),
+        _ => format!("{error}; use a local address and port, like 127.0.0.1:9421"),
     }
 }
 
@@ -56,7 +56,7 @@ impl<S: Streams> Net for TcpNet<S> {
     async fn listen(&self, address: &Address) -> Result<TcpListener<S>, NetError> {
         let refuse = |what: String| NetError::Listen { address: address.clone(), what };
         let bound = self.streams.bind(address.as_str()).await;
-        let (listener, port) = bound.map_err(|error| refuse(why_not(&error)))?;
+        let (listener, port) = bound.map_err(|error| refuse(describe_listen_error(&error)))?;
         let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         let address = Address::new(format!("{host}:{port}"));
         Ok(TcpListener { listener, address, buffers: self.buffers.clone() })
@@ -79,8 +79,8 @@ impl<S: Streams> Listener for TcpListener<S> {
                     let conn = TcpConn { halves, buffers: self.buffers.clone() };
                     return Ok(Accepted { conn, peer: Address::new(peer.to_string()) });
                 }
-                Err(error) if is_of_one_connection(&error) => {}
-                Err(error) if is_want_of_descriptors(&error) => tokio::time::sleep(DESCRIPTORS_WAIT).await,
+                Err(error) if is_connection_error(&error) => {}
+                Err(error) if is_out_of_resources(&error) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
                 Err(error) => {
                     return Err(NetError::Listen { address: self.address.clone(), what: error.to_string() });
                 }
@@ -93,13 +93,13 @@ impl<S: Streams> Listener for TcpListener<S> {
     }
 }
 
-/// Did only the connection fail that was about to be accepted?
-fn is_of_one_connection(error: &io::Error) -> bool {
+/// Whether the error affects only the connection being accepted.
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted)
 }
 
-fn is_want_of_descriptors(error: &io::Error) -> bool {
+fn is_out_of_resources(error: &io::Error) -> bool {
     use rustix::io::Errno;
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM))
 }
@@ -116,17 +116,17 @@ impl<S: Streams> Conn for TcpConn<S> {
 
     fn split(self) -> (TcpSender<S>, TcpReceiver<S>) {
         let (reader, writer) = self.halves;
-        let end = End::default();
-        (TcpSender::new(writer, end.clone()), TcpReceiver::new(reader, end, self.buffers))
+        let closed = CloseReason::default();
+        (TcpSender::new(writer, closed.clone()), TcpReceiver::new(reader, closed, self.buffers))
     }
 }
 
-/// Why a connection is over, once it is: both halves look at it.
+/// Why a connection closed, if it has. Shared by both halves.
 #[derive(Clone, Default)]
-struct End(Arc<OnceLock<String>>);
+struct CloseReason(Arc<OnceLock<String>>);
 
-impl End {
-    /// The first reason stands.
+impl CloseReason {
+    /// The first reason wins.
     fn set(&self, what: &str) {
         let _ = self.0.set(what.to_owned());
     }

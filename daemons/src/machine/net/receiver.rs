@@ -1,36 +1,36 @@
-//! The receiving half of a connection: bytes are collected until they are a frame.
+//! The receiving half of a connection: assembles frames from bytes.
 
 use super::buffers::{BUFFER_BYTES, Buffers, FRAME_BYTES_MIN};
-use super::{End, Streams};
+use super::{CloseReason, Streams};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mooseng_core::env::{FrameReceiver, NetError, Received};
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use tokio::io::AsyncReadExt;
 
-/// How much is asked for when nothing says how much will come.
+/// Read size when the frame's length is not yet known.
 const READ_BYTES: usize = 64 << 10;
-/// Heads and bodies up to this length are copied out of the buffer.
+/// Headers and bodies up to this length are copied out of the buffer.
 const COPY_BYTES_MAX: usize = 4 << 10;
-/// With less room than this in the buffer, more is made.
-const ROOM_BYTES_MIN: usize = 4 << 10;
+/// The buffer grows when its spare capacity falls below this.
+const SPARE_BYTES_MIN: usize = 4 << 10;
 
 pub struct TcpReceiver<S: Streams> {
     reader: S::Reader,
-    end: End,
+    closed: CloseReason,
     collected: BytesMut,
-    /// The prefix of the frame whose head and body are being collected.
+    /// The prefix of the frame being received.
     prefix: Option<Prefix>,
     buffers: Buffers,
-    /// The frame is collected in one of `buffers`, alone.
-    is_buffered: bool,
+    /// `collected` is a pooled buffer that holds only this frame.
+    is_pooled: bool,
 }
 
 impl<S: Streams> TcpReceiver<S> {
-    pub(super) fn new(reader: S::Reader, end: End, buffers: Buffers) -> Self {
-        Self { reader, end, collected: BytesMut::new(), prefix: None, buffers, is_buffered: false }
+    pub(super) fn new(reader: S::Reader, closed: CloseReason, buffers: Buffers) -> Self {
+        Self { reader, closed, collected: BytesMut::new(), prefix: None, buffers, is_pooled: false }
     }
 
-    /// The next frame, if all of it is here.
+    /// Returns the next frame if it is complete.
     fn take(&mut self) -> Result<Option<Received>, FrameError> {
         let prefix = match self.prefix {
             Some(prefix) => prefix,
@@ -46,11 +46,11 @@ impl<S: Streams> TcpReceiver<S> {
         if self.collected.len() < prefix.head_bytes + prefix.body_bytes {
             return Ok(None);
         }
-        let head = self.cut(prefix.head_bytes);
-        let body = self.cut(prefix.body_bytes);
-        if std::mem::take(&mut self.is_buffered) {
+        let head = self.take_bytes(prefix.head_bytes);
+        let body = self.take_bytes(prefix.body_bytes);
+        if std::mem::take(&mut self.is_pooled) {
             assert!(self.collected.is_empty(), "a buffer holds one frame");
-            self.buffers.give_back(std::mem::take(&mut self.collected));
+            self.buffers.release(std::mem::take(&mut self.collected));
         }
         prefix.check_head(&head)?;
         prefix.check_body(&body)?;
@@ -58,9 +58,8 @@ impl<S: Streams> TcpReceiver<S> {
         Ok(Some(Received { head, body }))
     }
 
-    /// Takes `len` bytes off the front. A few are copied: kept for long, they would keep the whole
-    /// buffer with them, and the buffer can be used again.
-    fn cut(&mut self, len: usize) -> Bytes {
+    /// Takes `len` bytes off the front. Short pieces are copied, so that they do not pin the whole buffer.
+    fn take_bytes(&mut self, len: usize) -> Bytes {
         if len > COPY_BYTES_MAX {
             return self.collected.split_to(len).freeze();
         }
@@ -69,39 +68,40 @@ impl<S: Streams> TcpReceiver<S> {
         bytes
     }
 
-    /// A large frame is read straight into a buffer of its size. Returns how much may be read.
-    fn make_room(&mut self) -> usize {
-        let whole = self.prefix.map_or(PREFIX_BYTES, |prefix| prefix.head_bytes + prefix.body_bytes);
-        assert!(self.collected.len() < whole, "a whole frame is here already");
-        let missing = whole - self.collected.len();
-        if (FRAME_BYTES_MIN..=BUFFER_BYTES).contains(&whole) {
-            if !self.is_buffered {
-                let begun = std::mem::replace(&mut self.collected, self.buffers.take());
-                self.collected.extend_from_slice(&begun);
-                self.is_buffered = true;
+    /// Reserves space for the next read and returns its max length. A large frame is read straight into its
+    /// own buffer.
+    fn reserve(&mut self) -> usize {
+        let frame_bytes = self.prefix.map_or(PREFIX_BYTES, |prefix| prefix.head_bytes + prefix.body_bytes);
+        assert!(self.collected.len() < frame_bytes, "the frame is already complete");
+        let missing = frame_bytes - self.collected.len();
+        if (FRAME_BYTES_MIN..=BUFFER_BYTES).contains(&frame_bytes) {
+            if !self.is_pooled {
+                let partial = std::mem::replace(&mut self.collected, self.buffers.take());
+                self.collected.extend_from_slice(&partial);
+                self.is_pooled = true;
             }
             return missing;
         }
-        let room = self.collected.capacity() - self.collected.len();
-        if room < missing.max(ROOM_BYTES_MIN) {
+        let spare = self.collected.capacity() - self.collected.len();
+        if spare < missing.max(SPARE_BYTES_MIN) {
             self.collected.reserve(missing.max(READ_BYTES));
         }
         usize::MAX
     }
 
     fn fail<T>(&self, error: NetError) -> Result<T, NetError> {
-        self.end.set(&error.to_string());
-        S::cut_reader(&self.reader);
+        self.closed.set(&error.to_string());
+        S::abort_reader(&self.reader);
         Err(error)
     }
 
-    /// The stream has ended; in good order only between two frames.
+    /// Handles the end of the stream, which is a clean close only between frames.
     fn at_end(&self) -> Result<Option<Received>, NetError> {
-        self.end.check()?;
+        self.closed.check()?;
         if self.prefix.is_none() && self.collected.is_empty() {
             return Ok(None);
         }
-        self.fail(NetError::Closed { what: "the far end stopped in the middle of a frame".to_owned() })
+        self.fail(NetError::Closed { what: "the peer closed the connection mid-frame".to_owned() })
     }
 }
 
@@ -111,12 +111,12 @@ impl<S: Streams> FrameReceiver for TcpReceiver<S> {
             match self.take() {
                 Ok(Some(received)) => return Ok(Some(received)),
                 Ok(None) => {}
-                Err(error) => return self.fail(NetError::Rubbish { what: error.to_string() }),
+                Err(error) => return self.fail(NetError::Malformed { what: error.to_string() }),
             }
-            let most = self.make_room();
+            let limit = self.reserve();
             // Cancel-safe: what was read is in `collected`, or was not read.
-            let mut room = (&mut self.collected).limit(most);
-            match self.reader.read_buf(&mut room).await {
+            let mut spare = (&mut self.collected).limit(limit);
+            match self.reader.read_buf(&mut spare).await {
                 Ok(0) => return self.at_end(),
                 Ok(_) => {}
                 Err(error) => return self.fail(NetError::Closed { what: error.to_string() }),

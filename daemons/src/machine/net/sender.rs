@@ -1,6 +1,6 @@
 //! The sending half of a connection.
 
-use super::{End, Streams};
+use super::{CloseReason, Streams};
 use crate::machine::RealExtent;
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Body, Frame, FrameSender, NetError};
@@ -9,14 +9,14 @@ use std::io;
 use tokio::io::AsyncWriteExt;
 
 pub struct TcpSender<S: Streams> {
-    /// Taken out while a frame is under way, and put back when the whole of it has gone.
+    /// Taken while a frame is being sent, and put back once it is complete.
     writer: Option<S::Writer>,
-    end: End,
+    closed: CloseReason,
 }
 
 impl<S: Streams> TcpSender<S> {
-    pub(super) fn new(writer: S::Writer, end: End) -> Self {
-        Self { writer: Some(writer), end }
+    pub(super) fn new(writer: S::Writer, closed: CloseReason) -> Self {
+        Self { writer: Some(writer), closed }
     }
 }
 
@@ -25,20 +25,20 @@ impl<S: Streams> FrameSender for TcpSender<S> {
 
     async fn send(&mut self, frame: Frame<RealExtent>) -> Result<(), NetError> {
         let head = frame::encode(&frame).map_err(|error| NetError::TooLarge { what: error.to_string() })?;
-        self.end.check()?;
+        self.closed.check()?;
         let writer = self.writer.take();
-        let mut midway = Midway::<S> { writer, end: &self.end };
-        let sent = match &mut midway.writer {
+        let mut guard = SendGuard::<S> { writer, closed: &self.closed };
+        let sent = match &mut guard.writer {
             Some(writer) => write::<S>(writer, head, frame.body).await,
             None => Err(io::ErrorKind::BrokenPipe.into()),
         };
         match sent {
             Ok(()) => {
-                self.writer = midway.writer.take();
+                self.writer = guard.writer.take();
                 Ok(())
             }
             Err(error) => {
-                midway.end.set(&error.to_string());
+                guard.closed.set(&error.to_string());
                 Err(NetError::Closed { what: error.to_string() })
             }
         }
@@ -48,8 +48,8 @@ impl<S: Streams> FrameSender for TcpSender<S> {
 async fn write<S: Streams>(writer: &mut S::Writer, head: Bytes, body: Body<RealExtent>) -> io::Result<()> {
     match body {
         Body::Empty => writer.write_all(&head).await,
-        Body::Bytes(body) | Body::Summed(body) => writer.write_all_buf(&mut head.chain(body)).await,
-        Body::Extent(extent) => match extent.read_at_once() {
+        Body::Bytes(body) | Body::Checksummed(body) => writer.write_all_buf(&mut head.chain(body)).await,
+        Body::Extent(extent) => match extent.read_cached() {
             Some(body) => writer.write_all_buf(&mut head.chain(body)).await,
             None => {
                 writer.write_all(&head).await?;
@@ -59,18 +59,17 @@ async fn write<S: Streams>(writer: &mut S::Writer, head: Bytes, body: Body<RealE
     }
 }
 
-/// A frame that has begun to go out. Unless the writer is taken back from it, the connection ends
-/// here: half a frame must not be followed by another.
-struct Midway<'a, S: Streams> {
+/// Closes the connection on drop unless the writer was taken back: no frame may follow a partial one.
+struct SendGuard<'a, S: Streams> {
     writer: Option<S::Writer>,
-    end: &'a End,
+    closed: &'a CloseReason,
 }
 
-impl<S: Streams> Drop for Midway<'_, S> {
+impl<S: Streams> Drop for SendGuard<'_, S> {
     fn drop(&mut self) {
         if let Some(writer) = &self.writer {
-            self.end.set("a frame was given up midway");
-            S::cut_writer(writer);
+            self.closed.set("a send was cancelled mid-frame");
+            S::abort_writer(writer);
         }
     }
 }

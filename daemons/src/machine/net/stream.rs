@@ -1,4 +1,4 @@
-//! Where streams of bytes come from.
+//! The byte stream interface and its TCP implementation.
 
 use crate::machine::RealExtent;
 use mooseng_core::env::Extent;
@@ -15,22 +15,22 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-/// How much of an extent is in memory at once where it has to be copied.
+/// Buffer size for sending an extent by copying.
 const COPY_BYTES: usize = 256 << 10;
 
 /// The two directions of a stream.
 pub type Halves<S> = (<S as Streams>::Reader, <S as Streams>::Writer);
 
-/// A kind of byte stream that frames can travel over.
+/// A byte stream transport for frames.
 pub trait Streams: Sized + Send + Sync + 'static {
     type Listener: Send + 'static;
     type Reader: AsyncRead + Unpin + Send + 'static;
-    /// Dropping it ends its direction in good order.
+    /// Dropping it closes the sending direction cleanly.
     type Writer: AsyncWrite + Unpin + Send + 'static;
 
     fn connect(&self, address: &str) -> impl Future<Output = io::Result<Halves<Self>>> + Send;
 
-    /// A listener, and the port that it has.
+    /// Returns a listener and its port.
     fn bind(&self, address: &str) -> impl Future<Output = io::Result<(Self::Listener, u16)>> + Send;
 
     /// Cancel-safe.
@@ -38,7 +38,7 @@ pub trait Streams: Sized + Send + Sync + 'static {
         listener: &mut Self::Listener,
     ) -> impl Future<Output = io::Result<(Halves<Self>, SocketAddr)>> + Send;
 
-    /// Sends a range of a file, here by copying it.
+    /// Sends a range of a file. The default implementation copies it.
     fn send_extent(
         writer: &mut Self::Writer,
         extent: &RealExtent,
@@ -48,7 +48,7 @@ pub trait Streams: Sized + Send + Sync + 'static {
             while sent < extent.len() {
                 let piece = extent.read(sent, COPY_BYTES).await.map_err(io::Error::other)?;
                 if piece.is_empty() {
-                    return Err(shrunk());
+                    return Err(truncated_error());
                 }
                 writer.write_all(&piece).await?;
                 sent += piece.len() as u64;
@@ -57,19 +57,19 @@ pub trait Streams: Sized + Send + Sync + 'static {
         }
     }
 
-    /// Ends both directions at once, where the kind of stream can do that.
-    fn cut_writer(writer: &Self::Writer) {
+    /// Shuts down both directions, if the transport supports that.
+    fn abort_writer(writer: &Self::Writer) {
         let _ = writer;
     }
 
-    /// As [`Self::cut_writer`].
-    fn cut_reader(reader: &Self::Reader) {
+    /// As [`Self::abort_writer`].
+    fn abort_reader(reader: &Self::Reader) {
         let _ = reader;
     }
 }
 
-fn shrunk() -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, "the file ends within its extent")
+fn truncated_error() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the file was truncated within the extent")
 }
 
 /// The kernel's TCP.
@@ -83,8 +83,7 @@ impl Streams for Tcp {
 
     async fn connect(&self, address: &str) -> io::Result<Halves<Self>> {
         let stream = TcpStream::connect(address).await?;
-        // A port to connect from is drawn from the range that ports to listen at may lie in, and
-        // TCP lets a socket connect to itself.
+        // The ephemeral source port can equal the target port, and TCP then connects the socket to itself.
         if stream.local_addr()? == stream.peer_addr()? {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
@@ -108,7 +107,7 @@ impl Streams for Tcp {
         while sent < extent.len() {
             writable(writer.half.as_ref()).await?;
             match extent.send_to(socket.clone(), sent).await {
-                Ok(0) => return Err(shrunk()),
+                Ok(0) => return Err(truncated_error()),
                 Ok(count) => sent += count as u64,
                 Err(Errno::AGAIN | Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
@@ -117,12 +116,12 @@ impl Streams for Tcp {
         Ok(())
     }
 
-    fn cut_writer(writer: &TcpWriter) {
-        cut(writer.half.as_ref());
+    fn abort_writer(writer: &TcpWriter) {
+        abort(writer.half.as_ref());
     }
 
-    fn cut_reader(reader: &OwnedReadHalf) {
-        cut(reader.as_ref());
+    fn abort_reader(reader: &OwnedReadHalf) {
+        abort(reader.as_ref());
     }
 }
 
@@ -132,18 +131,18 @@ fn halves_of(stream: TcpStream) -> io::Result<Halves<Tcp>> {
     Ok((reader, TcpWriter { half, socket: None }))
 }
 
-fn cut(stream: &TcpStream) {
-    // It fails if the connection is over already, which is what is wanted.
+fn abort(stream: &TcpStream) {
+    // Fails only if the connection is already closed.
     let _ = rustix::net::shutdown(stream, Shutdown::Both);
 }
 
-/// Waits until the socket takes bytes. Asks the kernel rather than what tokio remembers, because
-/// `sendfile` fills the socket behind tokio's back.
+/// Waits until the socket is writable. Polls the kernel, because `sendfile` makes tokio's cached readiness
+/// stale.
 async fn writable(stream: &TcpStream) -> io::Result<()> {
-    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
     stream
         .async_io(Interest::WRITABLE, || {
-            let ready = poll(&mut [PollFd::new(stream, PollFlags::OUT)], Some(&at_once))?;
+            let ready = poll(&mut [PollFd::new(stream, PollFlags::OUT)], Some(&no_wait))?;
             if ready == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         })
         .await
@@ -152,7 +151,7 @@ async fn writable(stream: &TcpStream) -> io::Result<()> {
 /// The sending half of a TCP stream.
 pub struct TcpWriter {
     half: OwnedWriteHalf,
-    /// The same socket once more, for the threads that run `sendfile`; made by the first extent.
+    /// A duplicate of the socket for the threads that run `sendfile`, created on first use.
     socket: Option<Arc<OwnedFd>>,
 }
 

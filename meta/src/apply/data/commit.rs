@@ -1,6 +1,6 @@
-//! Commit and compact: slices become part of a file.
+//! Commit and compact: both add new slices to a file.
 
-use super::super::Moment;
+use super::super::ApplyContext;
 use super::{check_file, clear, rules};
 use crate::permission;
 use crate::state::State;
@@ -10,84 +10,86 @@ use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, NewSlice, Outcome
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 
-/// Refuses, in this order: no such file, what makes no sense, a slice that is not pending for the
-/// session, one with too few parts, a file of another version than the commit asks for.
+/// Adds written slices to a file.
+///
+/// Refusals, in order: no such file, invalid arguments, slice not pending for this session, too few parts,
+/// file version mismatch.
 pub(in super::super) fn commit(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     inode: InodeId,
     (slices, extents): (&[NewSlice], &[FileExtent]),
     (mtime, terms): (WallTime, &CommitTerms),
 ) -> Outcome {
     let attr = check_file(state, inode)?;
-    rules::check(state, moment.session, inode, slices, extents)?;
+    rules::check(state, ctx.session, inode, slices, extents)?;
     if extents.len() > state.config.commit_extents_max as usize {
         return Err(Refusal::Invalid);
     }
     let extents = &rules::placed(extents, attr.size, terms.append)?[..];
     if terms.version.is_some_and(|version| version != attr.version) {
-        probe!("a file has changed since the data of a lost session were written");
+        probe!("a file changed after a lost session wrote to it");
         plant!("fence-not-checked", return Err(Refusal::Conflict), ());
     }
-    let (cleared, laid) = lay(state, inode, slices, extents);
+    let (cleared, added) = overlay(state, inode, slices, extents);
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
-    let changed = state.inodes.change(&inode, |held| {
-        held.set_covered((held.covered() + laid).saturating_sub(cleared));
-        held.set_size(held.size().max(end));
-        held.mtime = mtime;
-        held.mode = permission::written_mode(moment.caller, held.mode);
+    let changed = state.inodes.change(&inode, |record| {
+        record.set_covered((record.covered() + added).saturating_sub(cleared));
+        record.set_size(record.size().max(end));
+        record.mtime = mtime;
+        record.mode = permission::written_mode(ctx.caller, record.mode);
         if terms.clear_set_id {
-            held.mode = plant!("write-keeps-set-uid", without_set_id(held.mode), held.mode);
+            record.mode = plant!("write-keeps-set-uid", without_set_id(record.mode), record.mode);
         }
-        // Both times are that of the write. If the writer's clock is behind, ctime still has to change.
-        let time = if mtime >= held.ctime { mtime } else { moment.time };
-        held.changed(time);
+        // ctime is the write's time, like mtime. If the writer's clock is behind, ctime must still change.
+        let time = if mtime >= record.ctime { mtime } else { ctx.time };
+        record.changed(time);
     });
-    changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
 }
 
-/// Moves bytes to other slices. What was written, cut or punched since they were copied stays as it is; a new
-/// slice of which nothing is used is condemned.
+/// Points extents at the new slices that their bytes were copied to. Skips ranges that were overwritten,
+/// truncated or punched since the copy. An unused new slice becomes garbage.
 pub(in super::super) fn compact(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     inode: InodeId,
     replaced: &[FileExtent],
     (slices, extents): (&[NewSlice], &[FileExtent]),
 ) -> Outcome {
     check_file(state, inode)?;
-    rules::check(state, moment.session, inode, slices, extents)?;
-    let same_place = ranges(replaced).is_some_and(|replaced| Some(replaced) == ranges(extents));
-    if replaced.len() > COMMIT_EXTENTS_MAX || !same_place || slices.iter().any(NewSlice::is_inline) {
+    rules::check(state, ctx.session, inode, slices, extents)?;
+    let same_ranges = ranges(replaced).is_some_and(|replaced| Some(replaced) == ranges(extents));
+    if replaced.len() > COMMIT_EXTENTS_MAX || !same_ranges || slices.iter().any(NewSlice::is_inline) {
         return Err(Refusal::Invalid);
     }
-    let there = state.still_there(inode, replaced);
-    if there != replaced {
-        probe!("what was to be compacted has changed");
+    let unchanged = state.unchanged_extents(inode, replaced);
+    if unchanged != replaced {
+        probe!("a range changed during its compaction");
     }
-    slices.iter().for_each(|info| state.enliven(info));
+    slices.iter().for_each(|info| state.make_live(info));
     let mut new = extents.iter().peekable();
-    for (from, to) in ranges(&there).unwrap_or_default() {
+    for (from, to) in ranges(&unchanged).unwrap_or_default() {
         clear(state, inode, from, to);
         while new.next_if(|extent| extent.end() <= from).is_some() {}
         for extent in new.clone().take_while(|extent| extent.offset < to) {
-            extent.clipped(from, to).iter().for_each(|part| state.lay(inode, part));
+            extent.clipped(from, to).iter().for_each(|part| state.insert_extent(inode, part));
         }
     }
     slices.iter().for_each(|info| state.release(info.slice));
     state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
 }
 
-/// Lays extents of new slices over a file, one after the other; gives how many bytes of others, or
-/// of each other, they covered, and how many they have.
-pub(super) fn lay(
+/// Inserts extents of new slices in order, each replacing the data it overlaps. Returns the bytes replaced
+/// (including those of earlier `extents`) and the bytes added.
+pub(super) fn overlay(
     state: &mut State,
     inode: InodeId,
     slices: &[NewSlice],
     extents: &[FileExtent],
 ) -> (u64, u64) {
-    let (mut cleared, mut laid) = (0, 0);
-    slices.iter().for_each(|info| state.enliven(info));
+    let (mut cleared, mut added) = (0, 0);
+    slices.iter().for_each(|info| state.make_live(info));
     for extent in extents {
         let (from, to) = (extent.offset, extent.end());
         plant!("map-order-oldest-on-top", cleared += clear(state, inode, from, to), {
@@ -95,10 +97,10 @@ pub(super) fn lay(
                 continue;
             }
         });
-        state.lay(inode, extent);
-        laid += u64::from(extent.length);
+        state.insert_extent(inode, extent);
+        added += u64::from(extent.length);
     }
-    // They were held until now: one that others of this commit cover wholly goes again.
+    // Drop the temporary references. This frees any slice that the same commit fully overwrote.
     slices.iter().for_each(|info| state.release(info.slice));
-    (cleared, laid)
+    (cleared, added)
 }

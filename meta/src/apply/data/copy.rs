@@ -1,7 +1,6 @@
-//! Copies by reference: a file shows bytes of another one, or of another range of its own. No data move: both
-//! ranges refer to the same slices.
+//! Copy by reference, between files or within one. No data moves: both ranges refer to the same slices.
 
-use super::super::Moment;
+use super::super::ApplyContext;
 use super::{check_file, clear};
 use crate::permission;
 use crate::state::{Live, State};
@@ -12,20 +11,20 @@ use mooseng_core::namespace::{Answer, FileExtent, Outcome, Refusal};
 use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;
 
-/// An inline slice with so many extents is not copied by reference.
+/// An inline slice with this many extents is not copied by reference.
 const INLINE_EXTENTS_MAX: u32 = 128;
 
-/// The source keeps its extents, so no slice goes while the range of the target is cleared.
+/// Copies a range. The source keeps its extents, so clearing the target range frees no copied slice.
 pub(in super::super) fn copy_range(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     (source, source_offset): (InodeId, u64),
     (inode, offset): (InodeId, u64),
     length: u64,
 ) -> Outcome {
     let class = check_file(state, inode)?.class;
     check(state, (source, source_offset), (inode, offset), length)?;
-    let extents = moved(state, (source, source_offset), offset, length)?;
+    let extents = target_extents(state, (source, source_offset), offset, length)?;
     let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
     if !slices.iter().all(|slice| can_share(state, *slice, inode)) {
         return Err(Refusal::Unsupported);
@@ -42,27 +41,27 @@ pub(in super::super) fn copy_range(
         extents.iter().map(|extent| clear(state, inode, extent.offset, extent.end())).sum::<u64>()
     });
     for extent in &extents {
-        plant!("copied-slice-not-counted", state.lay(inode, extent), {
-            state.lay(inode, extent);
+        plant!("copied-slice-not-counted", state.insert_extent(inode, extent), {
+            state.insert_extent(inode, extent);
             state.release(extent.slice);
         });
     }
-    let laid: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
-    if laid < length {
+    let added: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
+    if added < length {
         probe!("a hole is copied");
     }
-    let changed = state.inodes.change(&inode, |held| {
-        held.set_covered((held.covered() + laid).saturating_sub(cleared));
-        held.set_size(held.size().max(end));
-        held.mtime = moment.time;
-        held.mode = permission::written_mode(moment.caller, held.mode);
-        held.changed(moment.time);
+    let changed = state.inodes.change(&inode, |record| {
+        record.set_covered((record.covered() + added).saturating_sub(cleared));
+        record.set_size(record.size().max(end));
+        record.mtime = ctx.time;
+        record.mode = permission::written_mode(ctx.caller, record.mode);
+        record.changed(ctx.time);
     });
-    changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
 }
 
-/// May another extent of this file refer to the slice? A worker stores an inline slice under a number of its files'
-/// slot, and one log entry then moves all of its extents.
+/// May a new extent of this file refer to the slice? Inline slices are restricted: a worker stores one under
+/// a slice id from its files' slot, and a single log entry then moves all of its extents.
 fn can_share(state: &State, slice: SliceId, inode: InodeId) -> bool {
     let inline = state.live.get(&slice).filter(|live| live.is_inline());
     inline.is_none_or(|live| slice.slot() == inode.slot() && live.extents < INLINE_EXTENTS_MAX)
@@ -74,21 +73,22 @@ fn check(
     (inode, offset): (InodeId, u64),
     length: u64,
 ) -> Result<(), Refusal> {
-    let held = check_file(state, source)?;
-    // It goes as soon as nobody has it open: a client that loses the answer could not tell whether there is a copy.
-    if held.links == 0 {
+    let attr = check_file(state, source)?;
+    // An orphan is deleted on last close, so a client that loses the reply could not find out whether the
+    // copy happened.
+    if attr.links == 0 {
         return Err(Refusal::Unsupported);
     }
-    let is_possible = |from: u64| from.checked_add(length).is_some_and(|end| end <= SIZE_MAX);
+    let in_bounds = |from: u64| from.checked_add(length).is_some_and(|end| end <= SIZE_MAX);
     let overlap = source == inode && source_offset.abs_diff(offset) < length;
-    if length == 0 || overlap || !is_possible(source_offset) || !is_possible(offset) {
+    if length == 0 || overlap || !in_bounds(source_offset) || !in_bounds(offset) {
         return Err(Refusal::Invalid);
     }
-    if source_offset + length > held.size { Err(Refusal::Conflict) } else { Ok(()) }
+    if source_offset + length > attr.size { Err(Refusal::Conflict) } else { Ok(()) }
 }
 
-/// The extents of a range of the source, as they lie in the target.
-fn moved(
+/// Returns the extents of the source range, shifted to the target offset.
+fn target_extents(
     state: &State,
     (source, from): (InodeId, u64),
     offset: u64,

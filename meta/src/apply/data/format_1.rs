@@ -1,14 +1,14 @@
-//! How builds before 17 December 2026 changed the data of files, where it differs from today. They wrote log entries
-//! of format 1. A replica that applies such an entry has to come to the same state as they did: its hash is in the log.
+//! Legacy rules for log entries of format 1, written by builds before 17 December 2026. Replaying such an
+//! entry must produce the same state as in those builds, because the log has the state hash. The differences:
 //!
 //! - A commit set ctime to the time of its entry, not to that of the write.
-//! - A chunk of a file had a limited number of extents. What would have exceeded it was refused.
+//! - A chunk of a file had a limited number of extents. Operations over the limit were refused.
 //! - A compaction was refused if anything in its range had changed, and it raised the version of the file.
 //!
-//! This file can go when nobody has a data directory of such a build any more.
+//! Delete this file once no data directories of those builds remain.
 
-use super::super::Moment;
-use super::commit::lay;
+use super::super::ApplyContext;
+use super::commit::overlay;
 use super::{check_file, clear, rules};
 use crate::permission;
 use crate::state::State;
@@ -19,55 +19,55 @@ use mooseng_core::namespace::{Answer, FileExtent, NewSlice, Op, Outcome, Refusal
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
 
-/// Carries out a change of an entry of format 1. What is not listed above follows today's rules.
-pub(in super::super) fn carry_out(state: &mut State, moment: &Moment<'_>, op: &Op) -> Outcome {
+/// Executes an operation from a format 1 entry. Cases not listed above follow the current rules.
+pub(in super::super) fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
     match op {
         Op::Commit { inode, slices, extents, mtime, .. } => {
-            commit(state, moment, *inode, (slices, extents), *mtime)
+            commit(state, ctx, *inode, (slices, extents), *mtime)
         }
         Op::Compact { inode, replaced, slices, extents } => {
-            compact(state, moment, *inode, replaced, (slices, extents))
+            compact(state, ctx, *inode, replaced, (slices, extents))
         }
-        Op::Punch { inode, offset, length } if is_split_too_often(state, *inode, *offset, *length) => {
+        Op::Punch { inode, offset, length } if punch_exceeds_limit(state, *inode, *offset, *length) => {
             Err(Refusal::TooFragmented)
         }
-        _ => super::super::carry_out(state, moment, op),
+        _ => super::super::execute(state, ctx, op),
     }
 }
 
 fn commit(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     inode: InodeId,
     (slices, extents): (&[NewSlice], &[FileExtent]),
     mtime: WallTime,
 ) -> Outcome {
     check_file(state, inode)?;
-    rules::check(state, moment.session, inode, slices, extents)?;
+    rules::check(state, ctx.session, inode, slices, extents)?;
     if is_too_fragmented(state, inode, None, extents) {
         return Err(Refusal::TooFragmented);
     }
-    let (cleared, laid) = lay(state, inode, slices, extents);
+    let (cleared, added) = overlay(state, inode, slices, extents);
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
-    let changed = state.inodes.change(&inode, |held| {
-        held.set_covered((held.covered() + laid).saturating_sub(cleared));
-        held.set_size(held.size().max(end));
-        held.mtime = mtime;
-        held.mode = permission::written_mode(moment.caller, held.mode);
-        held.changed(moment.time);
+    let changed = state.inodes.change(&inode, |record| {
+        record.set_covered((record.covered() + added).saturating_sub(cleared));
+        record.set_size(record.size().max(end));
+        record.mtime = mtime;
+        record.mode = permission::written_mode(ctx.caller, record.mode);
+        record.changed(ctx.time);
     });
-    changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
 }
 
 fn compact(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     inode: InodeId,
     replaced: &[FileExtent],
     (slices, extents): (&[NewSlice], &[FileExtent]),
 ) -> Outcome {
     check_file(state, inode)?;
-    rules::check(state, moment.session, inode, slices, extents)?;
+    rules::check(state, ctx.session, inode, slices, extents)?;
     let (Some(first), Some(last)) = (replaced.first(), replaced.last()) else {
         return Err(Refusal::Invalid);
     };
@@ -75,29 +75,29 @@ fn compact(
     if extents.iter().any(|extent| extent.offset < from || extent.end() > to) {
         return Err(Refusal::Invalid);
     }
-    let there = state.extents_in(inode, from, to).filter_map(|extent| extent.clipped(from, to));
-    if !there.eq(replaced.iter().copied()) {
+    let current = state.extents_in(inode, from, to).filter_map(|extent| extent.clipped(from, to));
+    if !current.eq(replaced.iter().copied()) {
         return Err(Refusal::Conflict);
     }
     if is_too_fragmented(state, inode, Some((from, to)), extents) {
         return Err(Refusal::TooFragmented);
     }
     let cleared = clear(state, inode, from, to);
-    let (over, laid) = lay(state, inode, slices, extents);
-    let changed = state.inodes.change(&inode, |held| {
-        held.set_covered((held.covered() + laid).saturating_sub(cleared + over));
-        // The version grows, and ctime stays.
-        held.changed(held.ctime);
+    let (over, added) = overlay(state, inode, slices, extents);
+    let changed = state.inodes.change(&inode, |record| {
+        record.set_covered((record.covered() + added).saturating_sub(cleared + over));
+        // Increments the version but keeps ctime.
+        record.changed(record.ctime);
     });
-    changed.map(|held| Answer::Attr(held.attr(inode))).ok_or(Refusal::Stale)
+    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
 }
 
-/// The most extents of a chunk. The configuration had this number where it has the limit of one commit today.
+/// Max extents per chunk. Format 1 stored it in the config field that now limits a commit.
 fn extents_max(state: &State) -> usize {
     state.config.commit_extents_max as usize
 }
 
-/// Would a chunk have more extents than it may have, with a range cleared and these extents laid over what is there?
+/// Would a chunk exceed its extent limit after removing the range `cleared` and overlaying `extents`?
 fn is_too_fragmented(
     state: &State,
     inode: InodeId,
@@ -110,28 +110,28 @@ fn is_too_fragmented(
         let (from, to) = (chunk * CHUNK_BYTES, (chunk + 1) * CHUNK_BYTES);
         let over: Vec<&FileExtent> =
             extents.iter().filter(|extent| chunk_of(extent.offset) == chunk).collect();
-        // Each one splits one other at most: usually it is enough to count.
+        // Fast path: each new extent splits at most one other.
         if state.extents_in(inode, from, to).take(max).count() + 2 * over.len() <= max {
             return false;
         }
-        let mut held: Vec<(u64, u64)> =
+        let mut ranges: Vec<(u64, u64)> =
             state.extents_in(inode, from, to).map(|extent| (extent.offset, extent.end())).collect();
-        cleared.iter().for_each(|(from, to)| cut_out(&mut held, *from, *to));
+        cleared.iter().for_each(|(from, to)| cut_out(&mut ranges, *from, *to));
         for extent in over {
-            cut_out(&mut held, extent.offset, extent.end());
-            held.push((extent.offset, extent.end()));
+            cut_out(&mut ranges, extent.offset, extent.end());
+            ranges.push((extent.offset, extent.end()));
         }
-        held.len() > max
+        ranges.len() > max
     })
 }
 
-fn cut_out(held: &mut Vec<(u64, u64)>, from: u64, to: u64) {
+fn cut_out(ranges: &mut Vec<(u64, u64)>, from: u64, to: u64) {
     let pieces = |(start, end): (u64, u64)| [(start, end.min(from)), (start.max(to), end)];
-    *held = held.drain(..).flat_map(pieces).filter(|(start, end)| start < end).collect();
+    *ranges = ranges.drain(..).flat_map(pieces).filter(|(start, end)| start < end).collect();
 }
 
-/// Would a hole split an extent of a chunk that has as many as it may have?
-fn is_split_too_often(state: &State, inode: InodeId, from: u64, length: u64) -> bool {
+/// Would the hole split an extent in a chunk that is at its extent limit?
+fn punch_exceeds_limit(state: &State, inode: InodeId, from: u64, length: u64) -> bool {
     let to = from.saturating_add(length);
     if length == 0 || to > SIZE_MAX {
         return false;

@@ -1,17 +1,17 @@
-//! Inline slices leave the state: their bytes are in a slice on chunk servers now.
+//! Removes inline slices from the state once their bytes are stored on chunk servers.
 
-use super::super::Moment;
+use super::super::ApplyContext;
 use super::rules;
 use crate::state::{SliceState, State};
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::namespace::{Answer, InlinePlace, NewSlice, Outcome, Refusal};
 use mooseng_core::probe;
 
-/// A slice that was overwritten meanwhile is skipped, as is one that does not fit its place. If nothing refers to the
-/// new slice, it is condemned.
+/// Points the extents of inline slices at `slice`. Skips inline slices that were overwritten meanwhile or do
+/// not fit at their offset. If `slice` ends up unused, it becomes garbage.
 pub(in super::super) fn store_inline(
     state: &mut State,
-    moment: &Moment<'_>,
+    ctx: &ApplyContext<'_>,
     slice: &NewSlice,
     places: &[InlinePlace],
 ) -> Outcome {
@@ -20,8 +20,8 @@ pub(in super::super) fn store_inline(
     if !(1..=COMMIT_EXTENTS_MAX).contains(&places.len()) || !one_slot {
         return Err(Refusal::Invalid);
     }
-    rules::check_stored(state, moment.session, slice)?;
-    state.enliven(slice);
+    rules::check_stored(state, ctx.session, slice)?;
+    state.make_live(slice);
     for InlinePlace { inline, offset } in places {
         let length = state.live.get(inline).map_or(0, |live| u64::from(live.length));
         let fits = u64::from(*offset) + length <= u64::from(slice.length);

@@ -1,4 +1,4 @@
-//! What a commit has to look like.
+//! Validation of commits.
 
 use crate::state::{SliceState, State};
 use mooseng_core::class::SLICE_BYTES_MAX;
@@ -8,7 +8,7 @@ use mooseng_core::namespace::{FileExtent, NewSlice, Refusal};
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// New slices, and extents that refer to them and to nothing else.
+/// Validates new slices and their extents. The extents must refer to exactly these slices.
 pub(super) fn check(
     state: &State,
     session: SessionId,
@@ -21,8 +21,8 @@ pub(super) fn check(
     }
     let mut lengths: BTreeMap<SliceId, u32> = BTreeMap::new();
     for info in slices {
-        let twice = lengths.insert(info.slice, info.length).is_some();
-        if twice || info.slice.slot() != inode.slot() || !is_possible(info) {
+        let duplicate = lengths.insert(info.slice, info.length).is_some();
+        if duplicate || info.slice.slot() != inode.slot() || !is_well_formed(info) {
             return Err(Refusal::Invalid);
         }
     }
@@ -33,7 +33,7 @@ pub(super) fn check(
     let mut referred = BTreeSet::new();
     for extent in extents {
         let length = lengths.get(&extent.slice).ok_or(Refusal::Invalid)?;
-        if !extent.is_possible() || extent.slice_end() > u64::from(*length) {
+        if !extent.is_valid() || extent.slice_end() > u64::from(*length) {
             return Err(Refusal::Invalid);
         }
         referred.insert(extent.slice);
@@ -47,9 +47,9 @@ pub(super) fn check(
     if slices.iter().any(has_too_few_parts) { Err(Refusal::NoSpace) } else { Ok(()) }
 }
 
-/// A slice that takes the place of inline ones.
+/// Validates a slice that replaces inline slices.
 pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
-    if info.is_inline() || !is_possible(info) {
+    if info.is_inline() || !is_well_formed(info) {
         return Err(Refusal::Invalid);
     }
     if !may_commit(state, session, info.slice) {
@@ -67,14 +67,15 @@ fn has_too_few_parts(info: &NewSlice) -> bool {
 fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
     let own = state.slice_state(slice) == SliceState::Pending(session);
     plant!(
-        "commit-accepts-condemned-slice",
+        "commit-accepts-garbage-slice",
         own,
         !matches!(state.slice_state(slice), SliceState::Unknown | SliceState::Live | SliceState::Inline)
     )
 }
 
-/// As many places as its class has parts, each on a server of its own; or none and its bytes.
-fn is_possible(info: &NewSlice) -> bool {
+/// A stored slice has one entry per part of its class, on distinct servers. An inline slice has its bytes
+/// instead.
+fn is_well_formed(info: &NewSlice) -> bool {
     if info.is_inline() {
         return info.length > 0 && info.inline.len() == info.length as usize;
     }
@@ -86,8 +87,8 @@ fn is_possible(info: &NewSlice) -> bool {
         && info.inline.is_empty()
 }
 
-/// The extents of a commit as they are laid: appended ones behind the end of the file, none across the border
-/// of a chunk.
+/// Returns a commit's extents at their final offsets. Appends move to the end of the file and are split at
+/// chunk boundaries.
 pub(super) fn placed(extents: &[FileExtent], size: u64, append: bool) -> Result<Vec<FileExtent>, Refusal> {
     let base = extents.first().map_or(0, |first| first.offset);
     if !append || base == size {

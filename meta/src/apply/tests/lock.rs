@@ -1,18 +1,17 @@
-//! Locks: who may lock what, what is left when owners, sessions and files go, and the limits; at random
-//! beside a model that knows every byte by itself.
+//! Tests of file locks: conflicts, cleanup, limits, and random operations checked against a per-byte model.
 
 use super::Shard;
 use crate::command::{CommandKind, Reply};
 use crate::image::{image, restore};
 use crate::query::query;
 use crate::state::{StateConfig, check};
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{
     Answer, Caller, FILE_LOCKS_MAX, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Outcome,
     Query, Refusal,
 };
 use mooseng_core::plant;
+use mooseng_core::random::{self, Rng};
 use std::collections::BTreeMap;
 
 const BYTES: u64 = 12;
@@ -38,40 +37,40 @@ impl File {
         let mut shard = Shard::new(StateConfig::default());
         let name = Name::new(&b"f"[..]).unwrap();
         let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, uid: 0, gid: 0 };
-        let Ok(Answer::Attr(attr)) = shard.ask(1, create) else { panic!("a file") };
+        let Ok(Answer::Attr(attr)) = shard.run(1, create) else { panic!("expected a file") };
         let mut all = vec![shard.session];
         for number in 1..sessions {
             let open = CommandKind::OpenSession { nonce: [100 + number; 16], caches: false };
-            let Reply::Session { session } = shard.apply(1, open).reply else { panic!("a session") };
+            let Reply::Session { session } = shard.apply(1, open).reply else { panic!("expected a session") };
             all.push(session);
         }
         Self { shard, inode: attr.inode, sessions: all }
     }
 
-    fn ask(&mut self, session: usize, op: Op) -> Outcome {
+    fn run(&mut self, session: usize, op: Op) -> Outcome {
         self.shard.session = self.sessions[session];
-        self.shard.ask(2, op)
+        self.shard.run(2, op)
     }
 
-    /// `Ok` without the attributes that come with it.
+    /// Takes a lock and discards the returned attributes.
     fn lock(&mut self, session: usize, lock: FileLock) -> Outcome {
         let inode = self.inode;
-        self.ask(session, Op::Lock { inode, lock }).map(|answer| match answer {
+        self.run(session, Op::Lock { inode, lock }).map(|answer| match answer {
             Answer::Attr(attr) if attr.inode == inode => Answer::Done,
-            other => panic!("attributes, not {other:?}"),
+            other => panic!("expected attributes, not {other:?}"),
         })
     }
 
     fn unlock(&mut self, session: usize, owner: LockOwner, first: u64, last: u64) -> Outcome {
         let (inode, range) = (self.inode, LockRange::new(first, last).unwrap());
-        self.ask(session, Op::Unlock { inode, owner, range })
+        self.run(session, Op::Unlock { inode, owner, range })
     }
 
-    fn in_the_way(&self, session: usize, lock: FileLock) -> Option<FileLock> {
-        let asked = Query::GetLock { inode: self.inode, session: self.sessions[session], lock };
-        match query(&self.shard.state, &Caller::ROOT, &asked) {
+    fn conflicting_lock(&self, session: usize, lock: FileLock) -> Option<FileLock> {
+        let request = Query::GetLock { inode: self.inode, session: self.sessions[session], lock };
+        match query(&self.shard.state, &Caller::ROOT, &request) {
             Ok(Answer::Lock(lock)) => lock,
-            other => panic!("a lock or none, not {other:?}"),
+            other => panic!("expected a lock or none, not {other:?}"),
         }
     }
 
@@ -86,22 +85,22 @@ fn a_lock_excludes_other_owners_and_sessions() {
     let (one, other) = (owner(LockKind::Fcntl, 1), owner(LockKind::Fcntl, 2));
     assert_eq!(file.lock(0, lock(one, 5, 9, true)), DONE);
     assert_eq!(file.lock(0, lock(other, 9, 9, false)), Err(Refusal::Locked));
-    assert_eq!(file.lock(1, lock(one, 0, 5, false)), Err(Refusal::Locked), "the same number elsewhere");
+    assert_eq!(file.lock(1, lock(one, 0, 5, false)), Err(Refusal::Locked), "same owner, other session");
     assert_eq!(file.lock(1, lock(one, 0, 4, true)), DONE);
     assert_eq!(file.lock(1, lock(owner(LockKind::Flock, 1), 0, u64::MAX, true)), DONE, "another kind");
-    assert_eq!(file.in_the_way(1, lock(one, 0, 20, true)), Some(lock(one, 5, 9, true)));
-    assert_eq!(file.in_the_way(0, lock(one, 5, 20, true)), None);
+    assert_eq!(file.conflicting_lock(1, lock(one, 0, 20, true)), Some(lock(one, 5, 9, true)));
+    assert_eq!(file.conflicting_lock(0, lock(one, 5, 20, true)), None);
     assert_eq!(file.unlock(0, one, 7, 7), DONE);
-    assert_eq!(file.lock(1, lock(one, 7, 7, true)), DONE, "a lock is cut in two");
+    assert_eq!(file.lock(1, lock(one, 7, 7, true)), DONE, "the unlock split the lock");
     assert_eq!(file.lock(0, lock(one, 0, 9, false)), Err(Refusal::Locked));
     let gone = InodeId::from_raw(file.inode.raw() + 1).unwrap();
-    assert_eq!(file.ask(0, Op::Lock { inode: gone, lock: lock(one, 0, 1, true) }), Err(Refusal::Stale));
+    assert_eq!(file.run(0, Op::Lock { inode: gone, lock: lock(one, 0, 1, true) }), Err(Refusal::Stale));
     let directory = Op::Lock { inode: InodeId::ROOT, lock: lock(one, 0, 1, true) };
-    assert_eq!(file.ask(0, directory), Err(Refusal::IsDirectory));
+    assert_eq!(file.run(0, directory), Err(Refusal::IsDirectory));
 }
 
 #[test]
-fn locks_go_with_their_session_and_with_their_file() {
+fn locks_are_released_with_their_session_or_file() {
     let mut file = File::new(3);
     let one = owner(LockKind::Fcntl, 1);
     for byte in 0..6 {
@@ -110,33 +109,33 @@ fn locks_go_with_their_session_and_with_their_file() {
     let session = file.sessions[0];
     file.shard.apply(3, CommandKind::ExpireSessions { sessions: vec![session] });
     assert_eq!((check(&file.shard.state), file.count()), (Ok(()), 3));
-    assert_eq!(file.lock(2, lock(one, 0, 1, true)), DONE, "what the session had locked is free");
+    assert_eq!(file.lock(2, lock(one, 0, 1, true)), DONE, "the session's locks are released");
     let restored = restore(image(&file.shard.state)).unwrap();
     assert_eq!((restored.hash(), check(&restored)), (file.shard.state.hash(), Ok(())));
     let name = Name::new(&b"f"[..]).unwrap();
-    assert_eq!(file.ask(1, Op::Unlink { parent: InodeId::ROOT, name }), DONE);
-    assert_eq!(file.count(), 4, "it may be open");
+    assert_eq!(file.run(1, Op::Unlink { parent: InodeId::ROOT, name }), DONE);
+    assert_eq!(file.count(), 4, "the orphan may still be open");
     file.shard.collect();
     assert_eq!(file.count(), 0);
 }
 
 #[test]
-fn locks_of_a_dead_session_are_seen_by_the_check() {
+fn the_check_detects_locks_of_an_ended_session() {
     let mut file = File::new(2);
     assert_eq!(file.lock(1, lock(owner(LockKind::Flock, 1), 0, 9, true)), DONE);
     let session = file.sessions[1];
     plant::activate(Some("lock-outlives-its-session"));
     file.shard.apply(3, CommandKind::CloseSession { session });
     plant::activate(None);
-    let said = check(&file.shard.state).unwrap_err();
-    assert!(said.contains("does not exist"), "{said}");
+    let error = check(&file.shard.state).unwrap_err();
+    assert!(error.contains("does not exist"), "{error}");
 }
 
 #[test]
-fn a_file_has_only_so_many_locks() {
+fn locks_are_limited_per_file() {
     let mut file = File::new(1);
     let one = owner(LockKind::Fcntl, 1);
-    // The checks of the whole state would take long.
+    // Bypass `Shard::run`: checking the whole state after each lock is too slow.
     let inode = file.inode;
     for byte in 0..FILE_LOCKS_MAX as u64 {
         let op = Op::Lock { inode, lock: lock(one, 3 * byte, 3 * byte + 1, true) };
@@ -146,22 +145,22 @@ fn a_file_has_only_so_many_locks() {
         file.shard.apply(2, CommandKind::Mutate { session, sequence, low_water, slot, op, caller });
     }
     assert_eq!(file.count(), FILE_LOCKS_MAX);
-    let behind = 3 * FILE_LOCKS_MAX as u64;
-    assert_eq!(file.lock(0, lock(one, behind, behind, true)), Err(Refusal::TooManyLocks));
-    assert_eq!(file.lock(0, lock(one, 3, 3, false)), Err(Refusal::TooManyLocks), "two instead of one");
-    assert_eq!(file.lock(0, lock(one, 2, 2, true)), DONE, "two become one");
+    let end = 3 * FILE_LOCKS_MAX as u64;
+    assert_eq!(file.lock(0, lock(one, end, end, true)), Err(Refusal::TooManyLocks));
+    assert_eq!(file.lock(0, lock(one, 3, 3, false)), Err(Refusal::TooManyLocks), "splits a lock");
+    assert_eq!(file.lock(0, lock(one, 2, 2, true)), DONE, "merges two locks");
     assert_eq!(file.unlock(0, one, 0, u64::MAX), DONE);
     assert_eq!(file.count(), 0);
 }
 
-/// By byte: who holds it, and whether alone.
-type Bytes = BTreeMap<(u64, usize, LockOwner), bool>;
+/// Maps (byte, session, owner) to whether the lock is exclusive.
+type LockModel = BTreeMap<(u64, usize, LockOwner), bool>;
 
 #[test]
-fn every_byte_is_locked_by_whom_the_model_says() {
+fn random_locks_match_a_per_byte_model() {
     for seed in 0..30 {
-        let mut rng = chance::stream(seed, "locks", 0, 0);
-        let (mut file, mut bytes) = (File::new(2), Bytes::new());
+        let mut rng = random::stream(seed, "locks", 0, 0);
+        let (mut file, mut bytes) = (File::new(2), LockModel::new());
         for _ in 0..120 {
             let session = rng.below(2) as usize;
             let kind = *rng.pick(&[LockKind::Flock, LockKind::Fcntl]);
@@ -176,19 +175,19 @@ fn every_byte_is_locked_by_whom_the_model_says() {
                 continue;
             }
             let exclusive = rng.chance(500_000);
-            let conflicts = bytes.iter().any(|((byte, of, other), alone)| {
+            let conflicts = bytes.iter().any(|((byte, of, other), is_exclusive)| {
                 let another = (*of, *other) != (session, own) && other.kind == kind;
-                another && (first..=last).contains(byte) && (exclusive || *alone)
+                another && (first..=last).contains(byte) && (exclusive || *is_exclusive)
             });
             let wanted = lock(own, first, last, exclusive);
-            assert_eq!(file.in_the_way(session, wanted).is_some(), conflicts);
+            assert_eq!(file.conflicting_lock(session, wanted).is_some(), conflicts);
             let outcome = file.lock(session, wanted);
             assert_eq!(outcome, if conflicts { Err(Refusal::Locked) } else { DONE }, "seed {seed}");
             if !conflicts {
                 bytes.extend((first..=last).map(|byte| ((byte, session, own), exclusive)));
             }
         }
-        let mut held = Bytes::new();
+        let mut held = LockModel::new();
         for (_, session, lock) in file.shard.state.locks() {
             let of = file.sessions.iter().position(|one| *one == session).unwrap();
             let range = lock.held.range;

@@ -1,21 +1,20 @@
-//! A naive model of a namespace, to be compared with: paths, nothing else. A file is a number that
-//! several paths may hold, a directory a path that others begin with. Knows nothing of ids, hashes,
-//! link counters or parents.
+//! A naive reference model of a namespace, built only from paths. A file is a number that several paths may
+//! share, and a directory is a path prefix. It has no inode ids, hashes, link counters or parent pointers.
 
 use mooseng_core::namespace::{Refusal, RenameMode};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Thing {
+pub(super) enum Node {
     Directory(u64),
     File(u64),
 }
 
-/// Everything but the root by its path; the number tells which inode it is.
+/// Maps every path except the root to its node. A node's number identifies the inode.
 #[derive(Clone, Default)]
 pub(super) struct Model {
-    pub(super) paths: BTreeMap<String, Thing>,
-    pub(super) made: u64,
+    pub(super) paths: BTreeMap<String, Node>,
+    pub(super) created: u64,
     pub(super) links_max: u32,
 }
 
@@ -23,53 +22,54 @@ fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-fn lies_in(path: &str, directory: &str) -> bool {
+fn is_under(path: &str, directory: &str) -> bool {
     path.len() > directory.len() && path.starts_with(directory) && path.as_bytes()[directory.len()] == b'/'
 }
 
 impl Model {
-    /// The root is a directory that has no path.
-    fn get(&self, path: &str) -> Option<Thing> {
-        if path.is_empty() { Some(Thing::Directory(0)) } else { self.paths.get(path).copied() }
+    /// The empty path is the root.
+    fn get(&self, path: &str) -> Option<Node> {
+        if path.is_empty() { Some(Node::Directory(0)) } else { self.paths.get(path).copied() }
     }
 
     fn is_directory(&self, path: &str) -> bool {
-        matches!(self.get(path), Some(Thing::Directory(_)))
+        matches!(self.get(path), Some(Node::Directory(_)))
     }
 
-    pub(super) fn children(&self, directory: &str) -> impl Iterator<Item = (&String, &Thing)> {
+    pub(super) fn children(&self, directory: &str) -> impl Iterator<Item = (&String, &Node)> {
         self.paths.iter().filter(move |(path, _)| parent(path) == directory)
     }
 
     pub(super) fn links(&self, path: &str) -> u32 {
         match self.get(path) {
-            Some(Thing::File(_)) => {
-                self.paths.values().filter(|held| Some(**held) == self.get(path)).count() as u32
+            Some(Node::File(_)) => {
+                self.paths.values().filter(|other| Some(**other) == self.get(path)).count() as u32
             }
             _ => {
-                2 + self.children(path).filter(|(_, held)| matches!(held, Thing::Directory(_))).count() as u32
+                2 + self.children(path).filter(|(_, other)| matches!(other, Node::Directory(_))).count()
+                    as u32
             }
         }
     }
 
-    pub(super) fn make(&mut self, path: &str, directory: bool) -> Result<(), Refusal> {
+    pub(super) fn create(&mut self, path: &str, directory: bool) -> Result<(), Refusal> {
         if self.get(path).is_some() {
             return Err(Refusal::Exists);
         }
         if directory && self.links(parent(path)) >= self.links_max {
             return Err(Refusal::TooManyLinks);
         }
-        self.made += 1;
-        let thing = if directory { Thing::Directory(self.made) } else { Thing::File(self.made) };
-        self.paths.insert(path.into(), thing);
+        self.created += 1;
+        let node = if directory { Node::Directory(self.created) } else { Node::File(self.created) };
+        self.paths.insert(path.into(), node);
         Ok(())
     }
 
     pub(super) fn unlink(&mut self, path: &str) -> Result<(), Refusal> {
         match self.paths.get(path) {
             None => Err(Refusal::NotFound),
-            Some(Thing::Directory(_)) => Err(Refusal::IsDirectory),
-            Some(Thing::File(_)) => {
+            Some(Node::Directory(_)) => Err(Refusal::IsDirectory),
+            Some(Node::File(_)) => {
                 self.paths.remove(path);
                 Ok(())
             }
@@ -79,9 +79,9 @@ impl Model {
     pub(super) fn rmdir(&mut self, path: &str) -> Result<(), Refusal> {
         match self.paths.get(path) {
             None => Err(Refusal::NotFound),
-            Some(Thing::File(_)) => Err(Refusal::NotDirectory),
-            Some(Thing::Directory(_)) if self.children(path).next().is_some() => Err(Refusal::NotEmpty),
-            Some(Thing::Directory(_)) => {
+            Some(Node::File(_)) => Err(Refusal::NotDirectory),
+            Some(Node::Directory(_)) if self.children(path).next().is_some() => Err(Refusal::NotEmpty),
+            Some(Node::Directory(_)) => {
                 self.paths.remove(path);
                 Ok(())
             }
@@ -89,7 +89,7 @@ impl Model {
     }
 
     pub(super) fn link(&mut self, path: &str, to: &str) -> Result<(), Refusal> {
-        let thing = self.get(path).ok_or(Refusal::Stale)?;
+        let node = self.get(path).ok_or(Refusal::Stale)?;
         if self.get(to).is_some() {
             return Err(Refusal::Exists);
         }
@@ -99,40 +99,42 @@ impl Model {
         if self.links(path) >= self.links_max {
             return Err(Refusal::TooManyLinks);
         }
-        self.paths.insert(to.into(), thing);
+        self.paths.insert(to.into(), node);
         Ok(())
     }
 
     pub(super) fn rename(&mut self, source: &str, target: &str, mode: RenameMode) -> Result<(), Refusal> {
         let moved = self.get(source).ok_or(Refusal::NotFound)?;
-        let there = self.get(target);
-        match (mode, there) {
+        let existing = self.get(target);
+        match (mode, existing) {
             (RenameMode::Keep, Some(_)) => return Err(Refusal::Exists),
             (RenameMode::Exchange, None) => return Err(Refusal::NotFound),
             _ => {}
         }
         let exchange = mode == RenameMode::Exchange;
-        if lies_in(target, source) && self.is_directory(source) {
+        if is_under(target, source) && self.is_directory(source) {
             return Err(Refusal::Invalid);
         }
-        if lies_in(source, target) && self.is_directory(target) {
+        if is_under(source, target) && self.is_directory(target) {
             return Err(if exchange { Refusal::Invalid } else { Refusal::NotEmpty });
         }
-        if there == Some(moved) {
+        if existing == Some(moved) {
             return Ok(());
         }
-        let (source_is, target_is) = (self.is_directory(source), self.is_directory(target));
-        match there {
+        let (source_is_dir, target_is_dir) = (self.is_directory(source), self.is_directory(target));
+        match existing {
             Some(_) if exchange => {}
-            Some(_) if source_is && !target_is => return Err(Refusal::NotDirectory),
-            Some(_) if !source_is && target_is => return Err(Refusal::IsDirectory),
-            Some(_) if target_is && self.children(target).next().is_some() => return Err(Refusal::NotEmpty),
+            Some(_) if source_is_dir && !target_is_dir => return Err(Refusal::NotDirectory),
+            Some(_) if !source_is_dir && target_is_dir => return Err(Refusal::IsDirectory),
+            Some(_) if target_is_dir && self.children(target).next().is_some() => {
+                return Err(Refusal::NotEmpty);
+            }
             _ => {}
         }
         let full = |path: &str| self.links(parent(path)) >= self.links_max;
         if parent(source) != parent(target) {
-            let gains_target = source_is && !target_is && full(target);
-            let gains_source = exchange && target_is && !source_is && full(source);
+            let gains_target = source_is_dir && !target_is_dir && full(target);
+            let gains_source = exchange && target_is_dir && !source_is_dir && full(source);
             if gains_target || gains_source {
                 return Err(Refusal::TooManyLinks);
             }
@@ -146,16 +148,16 @@ impl Model {
         Ok(())
     }
 
-    /// Takes a path out with all that lies in it, as paths from there.
-    fn cut(&mut self, path: &str) -> Vec<(String, Thing)> {
+    /// Removes the subtree at `path` and returns it with relative paths.
+    fn cut(&mut self, path: &str) -> Vec<(String, Node)> {
         let all: Vec<String> =
-            self.paths.keys().filter(|held| *held == path || lies_in(held, path)).cloned().collect();
+            self.paths.keys().filter(|other| *other == path || is_under(other, path)).cloned().collect();
         let take =
-            |held: String| self.paths.remove(&held).map(|thing| (held[path.len()..].to_string(), thing));
+            |other: String| self.paths.remove(&other).map(|node| (other[path.len()..].to_string(), node));
         all.into_iter().filter_map(take).collect()
     }
 
-    fn paste(&mut self, things: Vec<(String, Thing)>, path: &str) {
-        self.paths.extend(things.into_iter().map(|(rest, thing)| (format!("{path}{rest}"), thing)));
+    fn paste(&mut self, nodes: Vec<(String, Node)>, path: &str) {
+        self.paths.extend(nodes.into_iter().map(|(rest, node)| (format!("{path}{rest}"), node)));
     }
 }

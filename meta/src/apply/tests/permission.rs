@@ -1,4 +1,4 @@
-//! Who may do what. A line's number is the time at which it happens.
+//! Tests of permission checks. Each script line uses its line number as the time.
 
 use super::script::run;
 
@@ -25,7 +25,7 @@ fn the_first_class_a_caller_belongs_to_decides() {
 }
 
 #[test]
-fn a_name_is_found_by_who_may_search_and_listed_by_who_may_read() {
+fn lookup_needs_search_permission_and_listing_needs_read() {
     run("mkdir /d
          create /d/f
          chmod /d 744
@@ -55,7 +55,7 @@ fn a_name_is_found_by_who_may_search_and_listed_by_who_may_read() {
 }
 
 #[test]
-fn nobody_makes_anything_in_anothers_name() {
+fn only_root_creates_files_for_other_owners() {
     run("mkdir /d
          chmod /d 777
          as 5:6,7 create-for /d/a 5:6
@@ -67,7 +67,7 @@ fn nobody_makes_anything_in_anothers_name() {
 }
 
 #[test]
-fn from_a_sticky_directory_only_owners_take() {
+fn only_owners_remove_entries_from_a_sticky_directory() {
     run("mkdir /d
          chmod /d 1777
          chown /d 4:4
@@ -87,7 +87,7 @@ fn from_a_sticky_directory_only_owners_take() {
 }
 
 #[test]
-fn a_directory_that_moves_is_written_to() {
+fn moving_a_directory_needs_write_permission_on_it() {
     run("mkdir /a
          mkdir /b
          chmod /a 777
@@ -103,7 +103,7 @@ fn a_directory_that_moves_is_written_to() {
 }
 
 #[test]
-fn a_mode_is_the_owners_to_change() {
+fn chmod_needs_ownership() {
     run("create /f
          chown /f 5:6
          as 6 chmod /f 600 => NotPermitted
@@ -118,7 +118,7 @@ fn a_mode_is_the_owners_to_change() {
 }
 
 #[test]
-fn an_owner_gives_away_only_to_own_groups() {
+fn owners_can_chown_only_to_their_own_groups() {
     run("create /f
          chown /f 5:6
          as 5 chown /f 6:- => NotPermitted
@@ -133,7 +133,7 @@ fn an_owner_gives_away_only_to_own_groups() {
 }
 
 #[test]
-fn a_new_owner_has_no_set_id_program() {
+fn chown_clears_set_id_bits_of_executables() {
     run("create /f 6755
          stat /f mode=6755
          chown /f 5:6
@@ -163,7 +163,7 @@ fn writing_clears_set_id_bits() {
 }
 
 #[test]
-fn times_are_the_owners_to_choose_and_a_writers_to_touch() {
+fn explicit_times_need_ownership_and_touch_needs_write_permission() {
     run("create /f
          chown /f 5:6
          chmod /f 664
@@ -182,7 +182,7 @@ fn times_are_the_owners_to_choose_and_a_writers_to_touch() {
 }
 
 #[test]
-fn a_set_gid_directory_passes_its_group_on() {
+fn new_inodes_inherit_the_group_of_a_set_gid_directory() {
     run("mkdir /d
          chown /d 5:50
          chmod /d 2777
@@ -201,7 +201,7 @@ fn a_set_gid_directory_passes_its_group_on() {
 }
 
 #[test]
-fn links_and_devices_are_what_they_are() {
+fn symlinks_and_special_files_keep_their_kind_and_attributes() {
     run("symlink /s ../else/where
          stat /s kind=symlink mode=777 size=13 links=1 uid=7
          stat / mtime=0 ctime=0

@@ -1,10 +1,10 @@
-//! What POSIX and Linux say of each operation. A line's number is the time at which it happens.
+//! Tests of POSIX and Linux semantics. Each script line uses its line number as the time.
 
 use super::script::{run, run_with};
 use crate::state::StateConfig;
 
 #[test]
-fn a_file_comes_and_goes() {
+fn a_file_is_created_and_unlinked() {
     run("create /f
          stat /f kind=file links=1 size=0 mode=644 uid=7 version=1 atime=0 mtime=0 ctime=0
          stat / mtime=0 ctime=0 version=2 links=2
@@ -33,7 +33,7 @@ fn a_directory_counts_its_subdirectories() {
 }
 
 #[test]
-fn what_is_no_directory_holds_nothing_and_what_is_one_is_not_unlinked() {
+fn operations_on_the_wrong_file_kind_are_refused() {
     run("create /f
          mkdir /d
          create /f/x => NotDirectory
@@ -48,7 +48,7 @@ fn what_is_no_directory_holds_nothing_and_what_is_one_is_not_unlinked() {
 }
 
 #[test]
-fn names_of_one_file() {
+fn hard_links_share_an_inode() {
     run("create /f
          mkdir /d
          link /f /d/g
@@ -64,7 +64,7 @@ fn names_of_one_file() {
 }
 
 #[test]
-fn a_rename_takes_the_name_along() {
+fn rename_moves_the_entry_and_updates_times() {
     run("create /f
          mkdir /d
          rename /f /d/g
@@ -79,7 +79,7 @@ fn a_rename_takes_the_name_along() {
 }
 
 #[test]
-fn a_rename_replaces_only_its_like() {
+fn rename_replaces_only_a_target_of_the_same_kind() {
     run("create /f
          create /g
          link /g /g2
@@ -99,7 +99,7 @@ fn a_rename_replaces_only_its_like() {
 }
 
 #[test]
-fn names_of_one_inode_are_not_renamed_onto_each_other() {
+fn rename_between_links_of_one_inode_does_nothing() {
     run("create /f
          link /f /g
          rename /f /g
@@ -113,7 +113,7 @@ fn names_of_one_inode_are_not_renamed_onto_each_other() {
 }
 
 #[test]
-fn a_rename_may_keep_what_is_there() {
+fn rename_in_keep_mode_refuses_an_existing_target() {
     run("create /f
          create /g
          rename /f /g keep => Exists
@@ -124,7 +124,7 @@ fn a_rename_may_keep_what_is_there() {
 }
 
 #[test]
-fn an_exchange_needs_both_and_mixes_kinds() {
+fn exchange_needs_both_entries_and_allows_different_kinds() {
     run("create /f
          mkdir /d
          mkdir /d/sub
@@ -163,7 +163,7 @@ fn directories_change_parents() {
 }
 
 #[test]
-fn a_directory_tells_its_parent() {
+fn the_parent_query_follows_renames() {
     run("parent / /
          mkdir /a
          mkdir /a/x
@@ -241,7 +241,7 @@ fn links_have_a_limit() {
 }
 
 #[test]
-fn what_has_no_number_is_not_made() {
+fn create_fails_when_inode_ids_are_exhausted() {
     let config = StateConfig { first_counter: (1 << 44) - 2, ..Default::default() };
     run_with(
         config,
@@ -263,7 +263,7 @@ fn what_has_no_number_is_not_made() {
 
 /// With one bit of hash every other name collides.
 #[test]
-fn colliding_names_are_told_apart() {
+fn names_with_colliding_hashes_stay_distinct() {
     for name_hash_bits in [0, 1, 2] {
         let config = StateConfig { name_hash_bits, ..Default::default() };
         run_with(
@@ -289,18 +289,18 @@ fn colliding_names_are_told_apart() {
 }
 
 #[test]
-fn times_are_the_commands_even_where_they_overflow_or_run_backwards() {
+fn ctime_follows_extreme_and_decreasing_command_times() {
     let mut shard = run_with(StateConfig::default(), "mkdir /a");
     let inode = super::script::walk(&shard, "/a").unwrap().inode;
     for time in [i64::MAX, i64::MIN, -1, 0] {
         let change = mooseng_core::namespace::AttrChange { mode: Some(0o700), ..Default::default() };
-        shard.ask(time, mooseng_core::namespace::Op::SetAttr { inode, change }).unwrap();
+        shard.run(time, mooseng_core::namespace::Op::SetAttr { inode, change }).unwrap();
         assert_eq!(super::script::walk(&shard, "/a").unwrap().ctime.0, time);
     }
 }
 
 #[test]
-fn a_file_without_a_name_is_there_until_it_is_collected() {
+fn an_orphan_exists_until_it_is_collected() {
     run("create /f
          link /f /g
          open /f

@@ -1,17 +1,17 @@
-//! Scripts: a line is an operation on paths, or what must then be seen.
+//! A script language for tests. Each line is an operation on paths or an assertion.
 //!
 //! ```text
 //!   mkdir /a                      create /a/f                unlink /a/f          rmdir /a
 //!   rename /a /b [keep|exchange]  link /a/f /g               chmod /a 700         truncate /f 10
 //!   symlink /a/s ../b             mknod /a/n fifo            mknod /a/n char 259 chown /f 5:6 [mode]
 //!   touch /f [7|now] [handle]     write /f 10                truncate, through an open file
-//!   rmdir /a => NotEmpty          the refusal that must come
-//!   as 5:6,7 rmdir /a             in the name of user 5 with the groups 6 and 7; root otherwise
+//!   rmdir /a => NotEmpty          the expected refusal
+//!   as 5:6,7 rmdir /a             as user 5 with groups 6 and 7; root otherwise
 //!   lookup /a/f                   access /a/f 4              read /a
-//!   readlink /a/s ../b            what it says
-//!   parent /a/b /a                which directory it is in
-//!   open /f                       fstat links=0              flink /g, fparent, of what is open; collect
-//!   stat /a links=3 mtime=7       times are the numbers of the lines
+//!   readlink /a/s ../b            the expected target
+//!   parent /a/b /a                the expected parent
+//!   open /f                       fstat links=0              flink /g, fparent (on the open inode); collect
+//!   stat /a links=3 mtime=7       times are line numbers
 //!   list /a f g                   the names in it, sorted
 //!   same /f /g                    two names of one inode
 //! ```
@@ -41,30 +41,30 @@ pub(super) fn run_with(config: StateConfig, script: &str) -> Shard {
 }
 
 fn step(shard: &mut Shard, time: i64, line: &str) {
-    let (asked, wanted) =
-        line.split_once(" => ").map_or((line, None), |(asked, wanted)| (asked, Some(wanted)));
-    let mut words: Vec<&str> = asked.split_whitespace().collect();
+    let (request, expected) =
+        line.split_once(" => ").map_or((line, None), |(request, expected)| (request, Some(expected)));
+    let mut words: Vec<&str> = request.split_whitespace().collect();
     let mut caller = Caller::ROOT;
     if words[0] == "as" {
-        caller = who(words[1]);
+        caller = parse_caller(words[1]);
         words.drain(..2);
     }
-    let seen = match words[..] {
+    let actual = match words[..] {
         ["collect"] => {
             shard.collect();
             Ok(())
         }
         ["open", path] => walk(shard, path).map(|attr| shard.opened = Some(attr.inode)),
-        ["fstat", ref wanted @ ..] => {
+        ["fstat", ref expected @ ..] => {
             let inode = shard.opened.unwrap();
             attr_of(query(&shard.state, &caller, &Query::GetAttr { inode }))
-                .map(|attr| compare(line, &attr, wanted))
+                .map(|attr| compare(line, &attr, expected))
         }
-        ["flink", path] => place(shard, path).and_then(|(parent, name)| {
+        ["flink", path] => resolve(shard, path).and_then(|(parent, name)| {
             let inode = shard.opened.unwrap();
-            shard.ask_as(&caller, time, Op::Link { inode, parent, name }).map(drop)
+            shard.run_as(&caller, time, Op::Link { inode, parent, name }).map(drop)
         }),
-        ["lookup", path] => place(shard, path)
+        ["lookup", path] => resolve(shard, path)
             .and_then(|(parent, name)| query(&shard.state, &caller, &Query::Lookup { parent, name }))
             .map(drop),
         ["access", path, bits] => walk(shard, path).and_then(|attr| {
@@ -75,10 +75,10 @@ fn step(shard: &mut Shard, time: i64, line: &str) {
             let listing = Query::ReadDir { directory: attr.inode, cookie: 0, limit: 9 };
             query(&shard.state, &caller, &listing).map(drop)
         }),
-        ["readlink", path, ref wanted @ ..] => walk(shard, path).and_then(|attr| {
-            let says = query(&shard.state, &caller, &Query::ReadLink { inode: attr.inode })?;
-            let wanted = Target::new(wanted[0].as_bytes().to_vec()).unwrap();
-            assert_eq!(says, Answer::Target(wanted), "line {time}: {line}");
+        ["readlink", path, ref expected @ ..] => walk(shard, path).and_then(|attr| {
+            let target = query(&shard.state, &caller, &Query::ReadLink { inode: attr.inode })?;
+            let expected = Target::new(expected[0].as_bytes().to_vec()).unwrap();
+            assert_eq!(target, Answer::Target(expected), "line {time}: {line}");
             Ok(())
         }),
         ["parent", path, above] => walk(shard, path).and_then(|attr| {
@@ -90,9 +90,9 @@ fn step(shard: &mut Shard, time: i64, line: &str) {
             let directory = shard.opened.unwrap();
             query(&shard.state, &caller, &Query::Parent { directory }).map(drop)
         }
-        ["stat", path, ref wanted @ ..] => see(shard, line, path, wanted),
-        ["list", path, ref wanted @ ..] => {
-            assert_eq!(names(shard, path), wanted, "line {time}: {line}");
+        ["stat", path, ref expected @ ..] => check_stat(shard, line, path, expected),
+        ["list", path, ref expected @ ..] => {
+            assert_eq!(names(shard, path), expected, "line {time}: {line}");
             Ok(())
         }
         ["same", one, other] => {
@@ -100,49 +100,49 @@ fn step(shard: &mut Shard, time: i64, line: &str) {
             assert_eq!(of(one), of(other), "line {time}: {line}");
             of(one).map(drop)
         }
-        _ => op(shard, &caller, &words).and_then(|op| shard.ask_as(&caller, time, op).map(drop)),
+        _ => op(shard, &caller, &words).and_then(|op| shard.run_as(&caller, time, op).map(drop)),
     };
-    let seen = seen.err().map(|refusal| format!("{refusal:?}"));
-    assert_eq!(seen.as_deref(), wanted, "line {time}: {line}");
+    let actual = actual.err().map(|refusal| format!("{refusal:?}"));
+    assert_eq!(actual.as_deref(), expected, "line {time}: {line}");
 }
 
-/// `5:6,7`, or `5`, who has no group but 5.
-fn who(word: &str) -> Caller {
+/// Parses `uid:gid,group,...`. A bare `5` means uid 5 and gid 5.
+fn parse_caller(word: &str) -> Caller {
     let (uid, groups) = word.split_once(':').unwrap_or((word, word));
     let mut groups = groups.split(',').map(|group| group.parse().unwrap());
     Caller { uid: uid.parse().unwrap(), gid: groups.next().unwrap(), groups: groups.collect() }
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each operation there is")]
+#[expect(clippy::too_many_lines, reason = "one arm per operation")]
 fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
     let (uid, gid) = if caller.is_root() { (7, 8) } else { (caller.uid, caller.gid) };
     let set = |path: &str, change| walk(shard, path).map(|attr| Op::SetAttr { inode: attr.inode, change });
-    let place = |path: &str| place(shard, path);
+    let resolve = |path: &str| resolve(shard, path);
     let inode = |path: &str| walk(shard, path).map(|attr| attr.inode);
     Ok(match words {
         ["mkdir", path] => {
-            let (parent, name) = place(path)?;
+            let (parent, name) = resolve(path)?;
             Op::Mkdir { parent, name, mode: 0o755, uid, gid }
         }
         ["create", path] => {
-            let (parent, name) = place(path)?;
+            let (parent, name) = resolve(path)?;
             Op::Create { parent, name, mode: 0o644, uid, gid }
         }
         ["create", path, mode] => {
-            let (parent, name) = place(path)?;
+            let (parent, name) = resolve(path)?;
             Op::Create { parent, name, mode: u16::from_str_radix(mode, 8).unwrap(), uid, gid }
         }
         ["create-for", path, owner] => {
-            let (parent, name) = place(path)?;
-            let Caller { uid, gid, .. } = who(owner);
+            let (parent, name) = resolve(path)?;
+            let Caller { uid, gid, .. } = parse_caller(owner);
             Op::Create { parent, name, mode: 0o644, uid, gid }
         }
         ["symlink", path, target] => {
-            let (parent, name) = place(path)?;
+            let (parent, name) = resolve(path)?;
             Op::Symlink { parent, name, target: Target::new(target.as_bytes().to_vec())?, uid, gid }
         }
         ["mknod", path, kind, rdev @ ..] => {
-            let (parent, name) = place(path)?;
+            let (parent, name) = resolve(path)?;
             let kind = match *kind {
                 "fifo" => FileKind::Fifo,
                 "socket" => FileKind::Socket,
@@ -169,16 +169,16 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
             set(path, AttrChange { size, by_handle: true, ..Default::default() })?
         }
         ["unlink", path] => {
-            let (parent, name) = place(path)?;
+            let (parent, name) = resolve(path)?;
             Op::Unlink { parent, name }
         }
         ["rmdir", path] => {
-            let (parent, name) = place(path)?;
+            let (parent, name) = resolve(path)?;
             Op::Rmdir { parent, name }
         }
         ["rename", source, target, mode @ ..] => {
-            let (source_parent, source_name) = place(source)?;
-            let (target_parent, target_name) = place(target)?;
+            let (source_parent, source_name) = resolve(source)?;
+            let (target_parent, target_name) = resolve(target)?;
             let mode = match mode {
                 [] => RenameMode::Replace,
                 ["keep"] => RenameMode::Keep,
@@ -188,7 +188,7 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
             Op::Rename { source_parent, source_name, target_parent, target_name, mode }
         }
         ["link", path, to] => {
-            let (parent, name) = place(to)?;
+            let (parent, name) = resolve(to)?;
             Op::Link { inode: inode(path)?, parent, name }
         }
         ["chmod", path, mode] => {
@@ -199,12 +199,12 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
             let size = Some(size.parse().unwrap());
             Op::SetAttr { inode: inode(path)?, change: AttrChange { size, ..Default::default() } }
         }
-        _ => panic!("no such line: {words:?}"),
+        _ => panic!("unknown script command: {words:?}"),
     })
 }
 
-/// The directory a path's last name stands in, and that name.
-fn place(shard: &Shard, path: &str) -> Result<(InodeId, Name), Refusal> {
+/// Returns a path's parent directory and last component.
+fn resolve(shard: &Shard, path: &str) -> Result<(InodeId, Name), Refusal> {
     let (directory, name) = path.rsplit_once('/').unwrap();
     Ok((walk(shard, directory)?.inode, Name::new(name.as_bytes().to_vec())?))
 }
@@ -212,7 +212,7 @@ fn place(shard: &Shard, path: &str) -> Result<(InodeId, Name), Refusal> {
 fn attr_of(outcome: Outcome) -> Result<Attr, Refusal> {
     outcome.map(|answer| match answer {
         Answer::Attr(attr) => attr,
-        other => panic!("attributes, not {other:?}"),
+        other => panic!("expected attributes, not {other:?}"),
     })
 }
 
@@ -224,14 +224,14 @@ pub(super) fn walk(shard: &Shard, path: &str) -> Result<Attr, Refusal> {
     })
 }
 
-fn see(shard: &Shard, line: &str, path: &str, wanted: &[&str]) -> Result<(), Refusal> {
-    compare(line, &walk(shard, path)?, wanted);
+fn check_stat(shard: &Shard, line: &str, path: &str, expected: &[&str]) -> Result<(), Refusal> {
+    compare(line, &walk(shard, path)?, expected);
     Ok(())
 }
 
-fn compare(line: &str, attr: &Attr, wanted: &[&str]) {
-    for (key, value) in wanted.iter().filter_map(|word| word.split_once('=')) {
-        let seen = match key {
+fn compare(line: &str, attr: &Attr, expected: &[&str]) {
+    for (key, value) in expected.iter().filter_map(|word| word.split_once('=')) {
+        let actual = match key {
             "links" => attr.links.to_string(),
             "size" => attr.size.to_string(),
             "mode" => format!("{:o}", attr.mode),
@@ -244,9 +244,9 @@ fn compare(line: &str, attr: &Attr, wanted: &[&str]) {
             "rdev" => attr.rdev.to_string(),
             "kind" if attr.kind == FileKind::Regular => "file".into(),
             "kind" => format!("{:?}", attr.kind).to_lowercase(),
-            _ => panic!("no such attribute: {key}"),
+            _ => panic!("expected no such attribute: {key}"),
         };
-        assert_eq!(seen, value, "{key} in: {line}");
+        assert_eq!(actual, value, "{key} in: {line}");
     }
 }
 
@@ -256,7 +256,9 @@ pub(super) fn names(shard: &Shard, path: &str) -> Vec<String> {
     let (mut names, mut cookie) = (Vec::new(), 0);
     loop {
         let page = query(&shard.state, &Caller::ROOT, &Query::ReadDir { directory, cookie, limit: 2 });
-        let Ok(Answer::Entries { entries, end }) = page else { panic!("a page of {path}: {page:?}") };
+        let Ok(Answer::Entries { entries, end }) = page else {
+            panic!("expected a page of {path}: {page:?}")
+        };
         assert!(entries.len() == 2 || end, "only the last page is short");
         for entry in entries {
             assert!(entry.cookie > cookie, "cookies ascend");

@@ -1,5 +1,5 @@
-//! A transcript of what commands gave. Every replica of every build must give exactly this, down to
-//! the hash: a change here is a change of what groups that are running would do.
+//! A golden transcript of replies and state hashes. Every build must reproduce it exactly: a change here
+//! changes the behaviour of running groups.
 
 use super::{Shard, command};
 use crate::apply::apply;

@@ -1,4 +1,4 @@
-//! Extended attributes: who may, what fits, what is told.
+//! Tests of extended attributes: operations, permissions and size limits.
 
 use super::Shard;
 use crate::query::query;
@@ -24,33 +24,33 @@ impl Attributes {
     fn of(kind: FileKind, mode: u16) -> Self {
         let mut shard = Shard::new(StateConfig::default());
         let (parent, file) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
-        let make = match kind {
+        let create = match kind {
             FileKind::Directory => Op::Mkdir { parent, name: file, mode, uid: 0, gid: 0 },
             kind => Op::Mknod { parent, name: file, kind, mode, rdev: 0, uid: 0, gid: 0 },
         };
-        let Ok(Answer::Attr(attr)) = shard.ask(1, make) else { panic!("it is made") };
+        let Ok(Answer::Attr(attr)) = shard.run(1, create) else { panic!("create failed") };
         Self { shard, inode: attr.inode }
     }
 
-    fn set(&mut self, caller: &Caller, of: &'static str, length: usize, mode: XattrMode) -> Outcome {
+    fn set(&mut self, caller: &Caller, key: &'static str, length: usize, mode: XattrMode) -> Outcome {
         let (inode, value) = (self.inode, Bytes::from(vec![b'v'; length]));
-        let outcome = self.shard.ask_as(caller, 2, Op::SetXattr { inode, name: name(of), value, mode });
+        let outcome = self.shard.run_as(caller, 2, Op::SetXattr { inode, name: name(key), value, mode });
         assert_eq!(check(&self.shard.state), Ok(()));
         outcome
     }
 
-    fn get(&self, caller: &Caller, of: &'static str) -> Result<usize, Refusal> {
-        let asked = Query::GetXattr { inode: self.inode, name: name(of) };
-        match query(&self.shard.state, caller, &asked)? {
+    fn get(&self, caller: &Caller, key: &'static str) -> Result<usize, Refusal> {
+        let request = Query::GetXattr { inode: self.inode, name: name(key) };
+        match query(&self.shard.state, caller, &request)? {
             Answer::Value(value) => Ok(value.len()),
-            other => panic!("{other:?} is no value"),
+            other => panic!("expected a value: {other:?}"),
         }
     }
 
     fn list(&self, caller: &Caller) -> Vec<XattrName> {
         match query(&self.shard.state, caller, &Query::ListXattr { inode: self.inode }) {
             Ok(Answer::XattrNames(names)) => names,
-            other => panic!("{other:?} are no names"),
+            other => panic!("expected names: {other:?}"),
         }
     }
 }
@@ -68,16 +68,16 @@ fn an_attribute_is_set_read_listed_and_removed() {
     assert_eq!(file.list(&root), [name("user.a")]);
     assert_eq!(file.shard.state.attr(file.inode).unwrap().ctime.0, 2);
     let remove = Op::RemoveXattr { inode: file.inode, name: name("user.a") };
-    assert_eq!(file.shard.ask(3, remove.clone()), Ok(Answer::Done));
-    assert_eq!(file.shard.ask(4, remove), Err(Refusal::NoAttribute));
+    assert_eq!(file.shard.run(3, remove.clone()), Ok(Answer::Done));
+    assert_eq!(file.shard.run(4, remove), Err(Refusal::NoAttribute));
     assert_eq!(file.list(&root), []);
 }
 
 #[test]
-fn who_may_depends_on_the_namespace() {
+fn permissions_depend_on_the_namespace() {
     let mut file = Attributes::of(FileKind::Regular, 0o644);
-    for of in ["user.a", "trusted.a", "security.a"] {
-        assert_eq!(file.set(&Caller::ROOT, of, 1, XattrMode::Set), Ok(Answer::Done));
+    for key in ["user.a", "trusted.a", "security.a"] {
+        assert_eq!(file.set(&Caller::ROOT, key, 1, XattrMode::Set), Ok(Answer::Done));
     }
     assert_eq!(file.set(&OTHER, "user.a", 2, XattrMode::Set), Err(Refusal::AccessDenied));
     assert_eq!(file.set(&OTHER, "trusted.a", 2, XattrMode::Set), Err(Refusal::NotPermitted));
@@ -86,7 +86,7 @@ fn who_may_depends_on_the_namespace() {
     assert_eq!(file.get(&OTHER, "trusted.a"), Err(Refusal::NoAttribute));
     assert_eq!(file.list(&OTHER), [name("security.a"), name("user.a")]);
     let change = AttrChange { mode: Some(0o600), ..AttrChange::default() };
-    file.shard.ask(3, Op::SetAttr { inode: file.inode, change }).unwrap();
+    file.shard.run(3, Op::SetAttr { inode: file.inode, change }).unwrap();
     assert_eq!(file.get(&OTHER, "user.a"), Err(Refusal::AccessDenied));
 
     let mut sticky = Attributes::of(FileKind::Directory, 0o1777);
@@ -97,7 +97,7 @@ fn who_may_depends_on_the_namespace() {
 }
 
 #[test]
-fn so_much_fits_and_no_more() {
+fn size_limits_are_enforced() {
     let mut file = Attributes::of(FileKind::Regular, 0o644);
     let root = Caller::ROOT;
     assert_eq!(file.set(&root, "user.a", 65_537, XattrMode::Set), Err(Refusal::TooBig));
@@ -108,10 +108,10 @@ fn so_much_fits_and_no_more() {
     assert_eq!(
         file.set(&root, "user.a", 65_536, XattrMode::Set),
         Ok(Answer::Done),
-        "it makes room for itself"
+        "the replaced value does not count"
     );
     let (parent, file_name) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
-    file.shard.ask(9, Op::Unlink { parent, name: file_name }).unwrap();
+    file.shard.run(9, Op::Unlink { parent, name: file_name }).unwrap();
     file.shard.collect();
-    assert_eq!(file.shard.state.xattrs.len(), 0, "they go with the file");
+    assert_eq!(file.shard.state.xattrs.len(), 0, "attributes are deleted with the file");
 }

@@ -1,10 +1,10 @@
-//! Committed entries on their way into the state, and answers on their way back.
+//! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
-use super::{Driver, DriverConfig, Passage, Proposal, Waiter};
+use super::{ChangeInfo, Driver, DriverConfig, Proposal, Waiter};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Effect, Reply};
-use crate::group::handle::{Answering, Denied, Done, Dropped};
-use crate::group::opens::Saying;
+use crate::group::handle::{ChangeReply, ClientState, Denied, Responder};
+use crate::group::opens::OpenUpdate;
 use crate::group::replica::Committed;
 use crate::sessions::answered;
 use crate::state::Usage;
@@ -16,16 +16,17 @@ use mooseng_core::{plant, probe};
 use std::time::Duration;
 
 impl<E: Env> Driver<E> {
-    /// Takes a proposal in. A request that was carried out before needs neither room nor another entry:
-    /// where there is too much to do, whoever asks again would else be turned away again and again.
-    /// Only of a leader: another replica may have applied what the leader, whose own disk is slow, has
-    /// not, and then the leader's reads under its lease would miss what was acknowledged.
-    pub(super) fn proposed(
+    /// Accepts or refuses a proposal.
+    ///
+    /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an
+    /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
+    /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
+    pub(super) fn on_proposal(
         &mut self,
         mut kind: CommandKind,
-        dropped: Dropped,
-        open: Option<Saying>,
-        reply: Answering<Done>,
+        client: ClientState,
+        open: Option<OpenUpdate>,
+        reply: Responder<ChangeReply>,
     ) {
         let leads = plant!("follower-answers-retries", self.replica.leads().is_some(), true);
         if self.fenced.is_none()
@@ -33,42 +34,42 @@ impl<E: Env> Driver<E> {
             && let CommandKind::Mutate { session, sequence, .. } = &kind
             && let Some(known @ Reply::Outcome { index, .. }) = answered(&self.state, *session, *sequence)
         {
-            probe!("answer served without another entry");
-            return drop(reply.send(Ok(Done::told(known, index))));
+            probe!("retry served from the reply cache");
+            return drop(reply.send(Ok(ChangeReply::cached(known, index))));
         }
-        if leads && self.rooms.refuses(&kind) {
-            probe!("growth refused for want of room");
+        if leads && self.space.refuses(&kind) {
+            probe!("growth refused for lack of disk space");
             return drop(reply.send(Err(Denied::NoSpace)));
         }
         if self.is_full() {
-            probe!("too many changes under way");
+            probe!("too many changes in flight");
             return drop(reply.send(Err(Denied::Overloaded)));
         }
-        if leads && let Some(denied) = self.obstacle(&kind) {
+        if leads && let Some(denied) = self.map_refusal(&kind) {
             return drop(reply.send(Err(denied)));
         }
-        if leads && let Some(denied) = self.inline_refusal(&kind, &dropped) {
+        if leads && let Some(denied) = self.inline_refusal(&kind, &client) {
             return drop(reply.send(Err(denied)));
         }
         if leads {
-            self.limit_in_doubt(&mut kind, &dropped);
+            self.limit_inline_retry(&mut kind, &client);
         }
-        let change = Passage::opening(open).adding(&kind);
-        self.admit(Proposal { kind, dropped, change, reply, came: self.now() });
+        let change = ChangeInfo::new(open).with_command(&kind);
+        self.admit(Proposal { kind, client, change, reply, arrived: self.now() });
     }
 
-    /// What became of a request of an expired session.
+    /// Looks up the outcome of a request of an expired session.
     pub(super) fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
         if self.fenced.is_some() || self.replica.leads().is_none() {
             return Err(self.not_leader());
         }
-        if !self.replica.knows_all() || self.state.sessions.get(&session).is_some() {
+        if !self.replica.is_ready_leader() || self.state.sessions.get(&session).is_some() {
             return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
         }
         Ok(self.expired.fate(session, sequence))
     }
 
-    /// Proposes what has gathered, as one batch.
+    /// Proposes all queued proposals as one batch.
     pub(super) fn flush_proposals(&mut self) {
         if self.proposals.is_empty() {
             return;
@@ -83,23 +84,23 @@ impl<E: Env> Driver<E> {
         }
         let mut entries = Vec::with_capacity(proposals.len());
         let mut waiters = Vec::with_capacity(proposals.len());
-        let mut resting = Vec::new();
+        let mut disabling = Vec::new();
         for Proposal { kind, change, reply, .. } in proposals {
-            let rests = match &kind {
+            let sessions_disabled = match &kind {
                 CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
                 _ => Vec::new(),
             };
             let data = self.stamp(kind);
             if data.len() > self.config.group.entry_bytes_max() {
-                self.withdrawn(change);
-                self.leasing.stay(&rests);
-                // Without its bytes the commit may fit.
+                self.withdraw(change);
+                self.leasing.cancel_disable(&sessions_disabled);
+                // The commit may fit without its inline data.
                 let denied = if change.inline > 0 { Denied::StoreFirst } else { Denied::TooLarge };
                 let _ = reply.send(Err(denied));
                 continue;
             }
-            resting.extend(rests);
-            let context = if entries.is_empty() { self.trail.context() } else { Vec::new() };
+            disabling.extend(sessions_disabled);
+            let context = if entries.is_empty() { self.recent_hashes.context() } else { Vec::new() };
             entries.push((context.into(), data));
             waiters.push((reply, change));
         }
@@ -116,17 +117,17 @@ impl<E: Env> Driver<E> {
                 self.waiting.extend(waiting);
             }
             Err(refusal) => {
-                self.leasing.stay(&resting);
+                self.leasing.cancel_disable(&disabling);
                 let denied = self.denied(refusal);
                 for (reply, change) in waiters {
-                    self.withdrawn(change);
+                    self.withdraw(change);
                     let _ = reply.send(Err(denied.clone()));
                 }
             }
         }
     }
 
-    /// A command as it stands in the log.
+    /// Timestamps a command and encodes it for the log.
     pub(super) fn stamp(&mut self, kind: CommandKind) -> bytes::Bytes {
         use mooseng_core::env::Clock;
         let time = self.env.clock().wall();
@@ -140,9 +141,9 @@ impl<E: Env> Driver<E> {
         if self.fenced.is_some() || self.halted {
             return;
         }
-        if let Some(at) = self.trail.contradicts(&context) {
+        if let Some(at) = self.recent_hashes.diverges_at(&context) {
             let leader = self.replica.leader().map_or(String::new(), |leader| format!(" {leader}"));
-            return self.fence(format!("its state after index {at} is not the leader's{leader}"));
+            return self.fence(format!("its state after index {at} differs from that of the leader{leader}"));
         }
         let mut reply = Reply::Done;
         let mut request = None;
@@ -150,7 +151,7 @@ impl<E: Env> Driver<E> {
         if !data.is_empty() {
             let command = match Command::decode(data) {
                 Ok(command) => command,
-                // Whoever does not understand the log stops rather than guess: a newer build will.
+                // Halt instead of guessing: a newer version may be able to decode the entry.
                 Err(error) => return self.halt(format!("entry {index}: {error}")),
             };
             if let CommandKind::ExpireSessions { sessions } = &command.kind {
@@ -161,15 +162,15 @@ impl<E: Env> Driver<E> {
             request = took_effect(&command.kind, &applied.reply, index);
             pause = self.pause(&command.kind, &applied.reply, index, before);
             self.effects(&applied.effects, index, term);
-            self.look_at_lock_waits(&command.kind, &applied.reply, &applied.effects);
+            self.wake_lock_waiters(&command.kind, &applied.reply, &applied.effects);
             reply = applied.reply;
             self.deleted(command.kind);
         }
         let hash = self.state.hash();
-        self.trail.step(index, hash);
+        self.recent_hashes.step(index, hash);
         let (group, replica) = (self.replica.group(), self.replica.id());
         self.env.note(Event::Applied { group, replica, index, term, hash, request });
-        self.answer(index, term, reply, pause);
+        self.reply_to_proposer(index, term, reply, pause);
     }
 
     /// For how long back pressure delays the client of a change that was applied at this index.
@@ -192,28 +193,28 @@ impl<E: Env> Driver<E> {
                     let here = self.replica.leads() == Some(term);
                     self.opens.began(*session, here);
                     if self.state.caches(*session) {
-                        self.may_cache(*session, here, index);
+                        self.on_caching_enabled(*session, here, index);
                     }
                 }
-                Effect::SessionCaches(session) => {
-                    self.may_cache(*session, self.replica.leads() == Some(term), index);
+                Effect::CachingEnabled(session) => {
+                    self.on_caching_enabled(*session, self.replica.leads() == Some(term), index);
                 }
-                Effect::SessionRests(session) => self.leasing.table.ended(*session),
+                Effect::CachingDisabled(session) => self.leasing.table.ended(*session),
                 Effect::SessionEnded(session) => {
                     let (group, replica, session) = (self.replica.group(), self.replica.id(), *session);
                     self.env.note(Event::SessionEnded { group, replica, index, session });
                     self.contacts.ended(session);
                     self.opens.ended(session);
-                    self.lease_no_more(session);
-                    self.wait_for_no_lock(session);
+                    self.end_leases(session);
+                    self.end_lock_waits(session);
                 }
             }
         }
     }
 
-    /// Answers whoever proposed this entry. Whoever proposed another one at this index, or before
-    /// it, was overtaken by a later leader.
-    fn answer(&mut self, index: u64, term: u64, reply: Reply, pause: Duration) {
+    /// Replies to the proposer of this entry. Other proposals at or before this index were overwritten by a
+    /// later leader, and fail.
+    fn reply_to_proposer(&mut self, index: u64, term: u64, reply: Reply, pause: Duration) {
         while let Some((waiting, ..)) = self.waiting.front() {
             if *waiting > index {
                 return;
@@ -221,35 +222,37 @@ impl<E: Env> Driver<E> {
             let Some((waiting, proposed, waiter)) = self.waiting.pop_front() else { return };
             let mine = waiting == index && proposed == term;
             match waiter {
-                Waiter::Command(answer, change) if mine => {
-                    let held = self.hold_made(change, &reply, index);
-                    let mut lent = self.lend_changed(change, &reply, index);
-                    // Nobody else can have opened what was made just now.
-                    lent.delegated = held && made(&reply).is_some_and(|made| lent.inodes.contains(&made));
-                    let _ = answer.send(self.granted(Done { reply, index, lent, held, pause }));
+                Waiter::Command(sender, change) if mine => {
+                    let held = self.open_created(change, &reply, index);
+                    let mut granted = self.grant_for_change(change, &reply, index);
+                    // No other session can have opened a file that was just created.
+                    granted.delegated =
+                        held && created(&reply).is_some_and(|created| granted.inodes.contains(&created));
+                    let _ =
+                        sender.send(self.renew_session(ChangeReply { reply, index, granted, held, pause }));
                     return;
                 }
-                Waiter::Wish(answer) if mine => {
-                    let _ = answer.send(Ok(index));
+                Waiter::Membership(sender) if mine => {
+                    let _ = sender.send(Ok(index));
                     return;
                 }
-                Waiter::Command(answer, change) => {
-                    self.withdrawn(change);
-                    let _ = answer.send(Err(self.not_leader()));
+                Waiter::Command(sender, change) => {
+                    self.withdraw(change);
+                    let _ = sender.send(Err(self.not_leader()));
                 }
-                Waiter::Wish(answer) => {
-                    let _ = answer.send(Err(self.not_leader()));
+                Waiter::Membership(sender) => {
+                    let _ = sender.send(Err(self.not_leader()));
                 }
             }
         }
     }
 
-    /// A session that is asked for again is granted its lifetime again, unless it is coming to its
-    /// end: then it has to be asked for once more.
-    fn granted(&mut self, done: Done) -> Result<Done, Denied> {
+    /// Renews the session that a retried `OpenSession` returns. If that session is expiring, the client must
+    /// retry again.
+    fn renew_session(&mut self, done: ChangeReply) -> Result<ChangeReply, Denied> {
         if let Reply::Session { session } = done.reply {
             if self.contacts.is_ending(session) {
-                return Err(Denied::Unavailable("the session is about to end".into()));
+                return Err(Denied::Unavailable("the session is about to expire".into()));
             }
             let now = self.now();
             self.contacts.heard(session, now);
@@ -257,48 +260,48 @@ impl<E: Env> Driver<E> {
         Ok(done)
     }
 
-    /// What was made just now is open from now on, if that is wanted. Of what was made before nobody knows
-    /// any more whether it is to be.
-    fn hold_made(&mut self, change: Passage, reply: &Reply, at: u64) -> bool {
-        let (Some(saying), Reply::Outcome { outcome: Ok(Answer::Attr(attr)), index }) = (change.open, reply)
+    /// Opens the inode that this entry created, if the client requested that. A retry opens nothing, because
+    /// the leader cannot know whether the inode should still be open.
+    fn open_created(&mut self, change: ChangeInfo, reply: &Reply, at: u64) -> bool {
+        let (Some(update), Reply::Outcome { outcome: Ok(Answer::Attr(attr)), index }) = (change.open, reply)
         else {
             return false;
         };
         let fresh = *index == at;
-        plant!("made-file-held-by-nobody", fresh && self.opens.open(saying, attr.inode, true).is_ok(), fresh)
+        plant!("created-file-not-opened", fresh && self.opens.open(update, attr.inode, true).is_ok(), fresh)
     }
 
-    /// Leadership was lost: what is under way may or may not come to be.
-    pub(super) fn disappoint(&mut self) {
+    /// Fails all proposals in the log as uncertain: after a loss of leadership they may or may not commit.
+    pub(super) fn fail_in_flight(&mut self) {
         for (.., waiter) in std::mem::take(&mut self.waiting) {
             match waiter {
-                Waiter::Command(answer, _) => drop(answer.send(Err(Denied::Uncertain))),
-                Waiter::Wish(answer) => drop(answer.send(Err(Denied::Uncertain))),
+                Waiter::Command(sender, _) => drop(sender.send(Err(Denied::Uncertain))),
+                Waiter::Membership(sender) => drop(sender.send(Err(Denied::Uncertain))),
             }
         }
     }
 
-    /// A fenced replica serves nobody.
+    /// Fails all pending requests of a fenced replica.
     pub(super) fn refuse_all(&mut self) {
-        let denied = Denied::Unavailable("this replica takes part no more".into());
+        let denied = Denied::Unavailable("this replica is fenced".into());
         for proposal in std::mem::take(&mut self.proposals) {
             let _ = proposal.reply.send(Err(denied.clone()));
         }
         self.leasing.refuse(&denied);
         self.refuse_lock_waits(&denied);
         self.reads.refuse(&denied);
-        self.disappoint();
+        self.fail_in_flight();
     }
 }
 
-fn made(reply: &Reply) -> Option<InodeId> {
+fn created(reply: &Reply) -> Option<InodeId> {
     match reply {
         Reply::Outcome { outcome: Ok(Answer::Attr(attr)), .. } => Some(attr.inode),
         _ => None,
     }
 }
 
-/// The request that took effect at this very index, if one did.
+/// Returns the request that took effect at exactly this index, if any.
 fn took_effect(kind: &CommandKind, reply: &Reply, index: u64) -> Option<(SessionId, u64)> {
     match (kind, reply) {
         (CommandKind::Mutate { session, sequence, .. }, Reply::Outcome { index: at, .. }) if *at == index => {

@@ -1,4 +1,4 @@
-//! The limits of a group's task, and which of them make sense.
+//! Configuration of a group's task, and its validation.
 
 use crate::back_pressure::BackPressureConfig;
 use crate::group::config::GroupConfig;
@@ -9,41 +9,40 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Debug)]
 pub struct DriverConfig {
     pub group: GroupConfig,
-    /// The region whose changes these are.
+    /// The region recorded in each command.
     pub region: u8,
-    /// Inputs taken in before their outputs are carried out.
+    /// Max inputs handled before their outputs are executed.
     pub batch_inputs_max: usize,
     pub requests_max: usize,
     pub messages_max: usize,
-    /// Calls that may wait for file locks for a while.
+    /// Max calls that may block waiting for file locks.
     pub lock_calls_max: usize,
-    /// Outputs under way to the disk; beyond it nothing new is taken in.
+    /// Max outputs in flight to the disk. At this limit, new input no longer wakes the task.
     pub persisting_max: usize,
     pub session_lifetime: Duration,
-    /// The most extents that one entry of the log deletes: replicas do nothing else meanwhile.
+    /// Max extents that one log entry deletes. Replicas do nothing else meanwhile.
     pub deleted_max: u32,
-    /// The most memory that extents may take. Beyond it commits that add some are refused.
+    /// Memory limit for extents. Beyond it, commits that add extents are refused.
     pub extent_bytes_max: u64,
-    /// The most memory that inline slices may take. Beyond it data are stored on chunk servers before they are
-    /// committed.
+    /// Memory limit for inline slices. Beyond it, clients store data on chunk servers before they commit.
     pub inline_bytes_max: u64,
-    /// When clients are slowed down that overwrite data.
+    /// When to throttle clients that overwrite data.
     pub back_pressure: BackPressureConfig,
-    /// What clients may keep, and for how long.
+    /// Timing of client leases.
     pub leases: LeasesConfig,
     pub snapshot_every_entries: u64,
-    /// The journal may keep this much because of this group before it takes a snapshot.
+    /// The group takes a snapshot when it pins more journal bytes than this.
     pub journal_pinned_bytes_max: u64,
-    /// Entries kept in memory behind a snapshot, for replicas that are a little behind.
+    /// Entries before a snapshot that stay in memory, for replicas that lag slightly.
     pub log_trailing_entries: u64,
     pub image_chunk_bytes: usize,
     pub fetch_bytes: u32,
-    /// A snapshot that was offered and is not fetched for this long is offered anew.
-    pub fetch_patience: Duration,
+    /// An offered snapshot that is not fetched within this time is offered again.
+    pub fetch_timeout: Duration,
     pub inquiry_ticks: u64,
-    /// How often a leader looks after sessions, members and snapshots.
-    pub chores_ticks: u64,
-    /// How often a leader without proposals lets its state be compared.
+    /// Interval of the leader's periodic work on sessions, members and snapshots.
+    pub housekeeping_ticks: u64,
+    /// Interval at which an idle leader proposes a no-op, so that followers compare state hashes.
     pub compare_ticks: u64,
 }
 
@@ -68,16 +67,16 @@ impl Default for DriverConfig {
             log_trailing_entries: 1_000,
             image_chunk_bytes: crate::image::CHUNK_BYTES,
             fetch_bytes: 256 << 10,
-            fetch_patience: Duration::from_secs(2),
+            fetch_timeout: Duration::from_secs(2),
             inquiry_ticks: 4,
-            chores_ticks: 4,
+            housekeeping_ticks: 4,
             compare_ticks: 100,
         }
     }
 }
 
 impl DriverConfig {
-    /// One clear line that names the value that makes no sense.
+    /// Validates the configuration. The error names the invalid field.
     pub fn check(&self) -> Result<(), String> {
         let zero = [
             ("batch_inputs_max", self.batch_inputs_max as u64),
@@ -88,17 +87,17 @@ impl DriverConfig {
             ("snapshot_every_entries", self.snapshot_every_entries),
             ("fetch_bytes", u64::from(self.fetch_bytes)),
             ("inquiry_ticks", self.inquiry_ticks),
-            ("chores_ticks", self.chores_ticks),
+            ("housekeeping_ticks", self.housekeeping_ticks),
             ("compare_ticks", self.compare_ticks),
         ];
         if let Some((name, _)) = zero.iter().find(|(_, value)| *value == 0) {
-            return Err(format!("{name}: it must be at least 1"));
+            return Err(format!("{name}: must be at least 1"));
         }
         if self.image_chunk_bytes < crate::image::CHUNK_BYTES_MIN {
-            return Err(format!("image_chunk_bytes: at least {}", crate::image::CHUNK_BYTES_MIN));
+            return Err(format!("image_chunk_bytes: must be at least {}", crate::image::CHUNK_BYTES_MIN));
         }
         if self.region >= 64 {
-            return Err("region: it must be below 64".into());
+            return Err("region: must be below 64".into());
         }
         self.group.check()
     }

@@ -1,9 +1,9 @@
-//! Inquiries: a mute replica asks whom it must, and any replica asks around when somebody speaks
-//! to it whose address it does not know.
+//! Sends inquiries to other replicas: to resolve an uncertain log tail, or to learn the address of an unknown
+//! peer.
 
 use super::Driver;
 use crate::group::Members;
-use crate::group::ambiguity::{Answer, End, Standing};
+use crate::group::ambiguity::{Answer, LogEnd, ReplicaHealth};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use mooseng_core::env::{Clock, Env};
@@ -11,7 +11,7 @@ use mooseng_core::id::ReplicaId;
 use mooseng_net::proto::raft::{InquireReply, InquireRequest, ReplicaState};
 
 impl<E: Env> Driver<E> {
-    /// Asks, now and then, as long as there is something to ask.
+    /// Sends the pending inquiries every `inquiry_ticks`.
     pub(super) fn inquire(&mut self) {
         if !self.ticks.is_multiple_of(self.config.inquiry_ticks) {
             return;
@@ -19,47 +19,47 @@ impl<E: Env> Driver<E> {
         if let Some(members) = self.replica.inquired_members() {
             self.peers.learn(members);
         }
-        let mut ask = self.replica.inquiries();
-        if std::mem::take(&mut self.peers.stranger) {
-            ask.extend(self.peers.all());
-            ask.sort_unstable();
-            ask.dedup();
+        let mut targets = self.replica.inquiries();
+        if std::mem::take(&mut self.peers.saw_unknown) {
+            targets.extend(self.peers.all());
+            targets.sort_unstable();
+            targets.dedup();
         }
-        for asked in ask {
-            self.ask(asked);
+        for peer in targets {
+            self.send_inquiry(peer);
         }
     }
 
-    fn ask(&self, asked: ReplicaId) {
-        let Some(client) = self.peers.client(asked) else { return };
-        // Only who is mute says who it is: a leader then forgets what it thinks is held there.
-        let asker = if self.replica.is_mute() { self.replica.id().0 } else { 0 };
+    fn send_inquiry(&self, peer: ReplicaId) {
+        let Some(client) = self.peers.client(peer) else { return };
+        // Only a recovering replica identifies itself. That makes the leader reset its replication progress.
+        let asker = if self.replica.is_inquiring() { self.replica.id().0 } else { 0 };
         let request = InquireRequest { group: self.replica.group().0, replica: asker };
         let (env, inbox) = (self.env.clone(), self.inbox.clone());
-        let patience = self.config.group.tick * self.config.inquiry_ticks as u32 * 2;
+        let timeout = self.config.group.tick * self.config.inquiry_ticks as u32 * 2;
         self.env.spawn("inquiry", async move {
-            let deadline = env.clock().now() + patience;
-            let answer = client.inquire(&request, deadline).await.ok().and_then(|reply| answer(&reply));
-            let _ = inbox.put(Lane::Report, Input::Answered { asked, answer });
+            let deadline = env.clock().now() + timeout;
+            let answer = client.inquire(&request, deadline).await.ok().and_then(|reply| parse_reply(&reply));
+            let _ = inbox.put(Lane::Report, Input::Answered { peer, answer });
         });
     }
 
-    pub(super) fn answered(&mut self, asked: ReplicaId, answer: Option<Answer>) {
+    pub(super) fn answered(&mut self, peer: ReplicaId, answer: Option<Answer>) {
         let Some(answer) = answer else { return };
         self.peers.learn(&answer.members);
         let now = self.now();
-        self.replica.answered(asked, &answer, now);
+        self.replica.answered(peer, &answer, now);
     }
 }
 
-/// An answer as it travels.
-pub fn reply(answer: &Answer) -> InquireReply {
+/// Converts an answer to its wire form.
+pub fn to_reply(answer: &Answer) -> InquireReply {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
-    let state = match answer.standing {
-        Standing::Serving => ReplicaState::Serving,
-        Standing::Waiting => ReplicaState::Waiting,
-        Standing::Damaged => ReplicaState::Damaged,
-        Standing::Absent => ReplicaState::Absent,
+    let state = match answer.health {
+        ReplicaHealth::Serving => ReplicaState::Serving,
+        ReplicaHealth::Waiting => ReplicaState::Waiting,
+        ReplicaHealth::Damaged => ReplicaState::Damaged,
+        ReplicaHealth::Absent => ReplicaState::Absent,
     };
     InquireReply {
         term: answer.term,
@@ -75,13 +75,13 @@ pub fn reply(answer: &Answer) -> InquireReply {
     }
 }
 
-/// `None` for what nobody of ours would answer: then nothing was answered.
-pub fn answer(reply: &InquireReply) -> Option<Answer> {
-    let standing = match ReplicaState::try_from(reply.state).ok()? {
-        ReplicaState::Serving => Standing::Serving,
-        ReplicaState::Waiting => Standing::Waiting,
-        ReplicaState::Damaged => Standing::Damaged,
-        ReplicaState::Absent => Standing::Absent,
+/// Parses a reply. Returns `None` if it is malformed, which counts as no reply.
+pub fn parse_reply(reply: &InquireReply) -> Option<Answer> {
+    let health = match ReplicaState::try_from(reply.state).ok()? {
+        ReplicaState::Serving => ReplicaHealth::Serving,
+        ReplicaState::Waiting => ReplicaHealth::Waiting,
+        ReplicaState::Damaged => ReplicaHealth::Damaged,
+        ReplicaState::Absent => ReplicaHealth::Absent,
         ReplicaState::Unspecified => return None,
     };
     let members = if reply.members.is_empty() {
@@ -95,9 +95,9 @@ pub fn answer(reply: &InquireReply) -> Option<Answer> {
     }
     Some(Answer {
         replica: (reply.replica != 0).then_some(ReplicaId(reply.replica)),
-        standing,
+        health,
         term: reply.term,
-        end: End { term: reply.last_term, index: reply.last_index },
+        end: LogEnd { term: reply.last_term, index: reply.last_index },
         counted: !reply.uncounted,
         commit: reply.commit,
         members,

@@ -1,8 +1,8 @@
-//! What happens with time: ticks, and what a leader looks after without being asked.
+//! Ticks, the leader's periodic work, and membership changes.
 
-use super::{Driver, Passage, Proposal, Waiter};
+use super::{ChangeInfo, Driver, Proposal, Waiter};
 use crate::command::CommandKind;
-use crate::group::handle::{Answering, Denied, Dropped, Wish};
+use crate::group::handle::{ClientState, Denied, MemberRequest, Responder};
 use crate::group::members::Change;
 use crate::group::replica::Refusal;
 use bytes::Bytes;
@@ -15,97 +15,98 @@ use mooseng_core::{plant, probe};
 use raft::eraftpb::ConfChangeTransition;
 use std::cell::Cell;
 
-/// Sessions or inodes that one command is about.
-const NAMED_AT_ONCE_MAX: usize = 1_024;
-/// More than one takes in a command.
-const NAMED_BYTES: usize = 16;
-/// Sessions that leave more answers and slices than this are not ended together.
+/// Max session or inode ids in one command.
+const COMMAND_IDS_MAX: usize = 1_024;
+/// Upper bound on the encoded size of one id.
+const ID_BYTES_MAX: usize = 16;
+/// One command expires no further sessions once their cached replies and slices reach this count.
 const SESSION_RECORDS_MAX: usize = 4_096;
-/// How often what was proposed and is still there is proposed again.
-const PROPOSED_AGAIN_CHORES: u64 = 32;
-/// Of so many ticks one at most is left out on a whim.
-const LEFT_OUT_ONE_IN: u64 = 5;
-/// How often a leader may be made to step down for no reason.
-const WHIM_TICKS: u64 = 32;
+/// Housekeeping rounds after which orphans that still exist are proposed for collection again.
+const REPROPOSE_ROUNDS: u64 = 32;
+/// Buggify skips at most one in this many ticks.
+const SKIP_ONE_IN: u64 = 5;
+/// Interval at which buggify may force a leadership transfer.
+const TRANSFER_TICKS: u64 = 32;
 
 impl<E: Env> Driver<E> {
     pub(super) fn tick(&mut self) {
         self.ticks += 1;
-        if self.ticks.is_multiple_of(LEFT_OUT_ONE_IN) && self.env.buggify("tick left out") {
+        if self.ticks.is_multiple_of(SKIP_ONE_IN) && self.env.buggify("tick left out") {
             return;
         }
         let now = self.now();
-        if now > self.last_tick + self.config.group.absence() {
+        if now > self.last_tick + self.config.group.pause_threshold() {
             self.contacts.wake(now);
         }
         self.smooth = now.min(self.smooth + self.config.group.tick * 2);
         self.last_tick = now;
         self.replica.tick(now);
         self.inquire();
-        self.measure();
+        self.update_space();
         if self.replica.leads().is_none() {
             return;
         }
-        self.tell_lease();
-        self.wait_no_longer();
+        self.report_lease();
+        self.tick_leases();
         self.tick_lock_waits();
-        if self.ticks.is_multiple_of(self.config.chores_ticks) {
-            // Also of one that cannot commit yet: a majority may be waiting for a snapshot.
+        if self.ticks.is_multiple_of(self.config.housekeeping_ticks) {
+            // Also before the leader can commit: a majority may be waiting for a snapshot.
             self.offer_again();
-            // What was proposed may have been refused.
+            // A proposed deletion may have been refused.
             self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
-            if self.replica.knows_all() {
-                self.end_sessions();
-                self.rest_sessions();
+            if self.replica.is_ready_leader() {
+                self.expire_sessions();
+                self.disable_idle_caching();
                 self.collect_orphans();
-                self.change_members();
+                self.advance_membership();
             }
         }
         let compares = self.ticks.is_multiple_of(self.config.compare_ticks) && !self.is_full();
         if compares && self.compared < self.replica.applied() {
             self.propose_own(CommandKind::Noop);
         }
-        let whim =
-            self.ticks.is_multiple_of(WHIM_TICKS) && self.env.buggify("leader hands over for no reason");
-        // When it has not been heard of for a while it may be cut off already.
-        let fading =
-            self.replica.lease_fades(now) && self.env.buggify("leader hands over as its lease fades");
-        let restless = plant!("leader-hands-over-for-nothing", false, self.ticks.is_multiple_of(WHIM_TICKS));
-        if whim || fading || restless {
+        let random =
+            self.ticks.is_multiple_of(TRANSFER_TICKS) && self.env.buggify("leader hands over for no reason");
+        // A leader whose lease is about to expire may already be partitioned.
+        let expiring =
+            self.replica.lease_expires_soon(now) && self.env.buggify("leader hands over as its lease fades");
+        let planted = plant!("needless-leader-transfer", false, self.ticks.is_multiple_of(TRANSFER_TICKS));
+        if random || expiring || planted {
             self.hand_over();
         }
     }
 
-    /// Proposes something nobody waits for.
+    /// Queues an internal command, whose reply is discarded.
     pub(super) fn propose_own(&mut self, kind: CommandKind) {
         let (reply, _) = oneshot::channel();
-        let (dropped, change) = (Dropped::default(), Passage::UNTOLD);
-        self.proposals.push(Proposal { kind, dropped, change, reply, came: self.now() });
+        let (client, change) = (ClientState::default(), ChangeInfo::UNTRACKED);
+        self.proposals.push(Proposal { kind, client, change, reply, arrived: self.now() });
     }
 
-    /// Is as much under way as may be? What a journal that stands still has not taken leaves room for what
-    /// needs no journal.
+    /// Is the limit of changes in flight reached? Changes may fill only half of the disk queue, so that a
+    /// stalled journal does not block requests that need no journal.
     pub(super) fn is_full(&self) -> bool {
-        self.under_way() >= self.config.requests_max || self.persisting.len() > self.config.persisting_max / 2
+        self.in_flight() >= self.config.requests_max || self.persisting.len() > self.config.persisting_max / 2
     }
 
-    pub(super) fn under_way(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.waiting.len() + self.proposals.len() + self.leasing.parked()
     }
 
-    /// So many fit a command.
-    pub(super) fn named_at_once(&self) -> usize {
-        (self.config.group.entry_bytes_max() / NAMED_BYTES).clamp(1, NAMED_AT_ONCE_MAX)
+    /// Max ids that fit in one command.
+    pub(super) fn ids_per_command(&self) -> usize {
+        (self.config.group.entry_bytes_max() / ID_BYTES_MAX).clamp(1, COMMAND_IDS_MAX)
     }
 
-    fn end_sessions(&mut self) {
+    fn expire_sessions(&mut self) {
         if self.is_full() {
             return;
         }
         let now = self.now();
         let records = Cell::new(0);
-        let sessions = self.contacts.run_out(now, self.named_at_once(), |session| {
-            // Its client may still answer from what it was told. What sessions leave is deleted in one entry.
+        let sessions = self.contacts.expire(now, self.ids_per_command(), |session| {
+            // Skip sessions that may still serve from their cache. Also bound the records that one entry
+            // deletes.
             if self.leasing.table.is_alive(session, now) || records.get() >= SESSION_RECORDS_MAX {
                 return true;
             }
@@ -113,18 +114,18 @@ impl<E: Env> Driver<E> {
             false
         });
         if !sessions.is_empty() {
-            probe!("sessions run out");
+            probe!("sessions expire");
             self.propose_own(CommandKind::ExpireSessions { sessions });
         }
     }
 
-    fn rest_sessions(&mut self) {
+    fn disable_idle_caching(&mut self) {
         if self.is_full() {
             return;
         }
-        let sessions = self.leasing.table.rest(self.now(), self.named_at_once());
-        if plant!("sessions-never-rest", !sessions.is_empty(), false) {
-            probe!("sessions hold leases no more");
+        let sessions = self.leasing.table.begin_disable(self.now(), self.ids_per_command());
+        if plant!("caching-never-disabled", !sessions.is_empty(), false) {
+            probe!("caching disabled for idle sessions");
             self.propose_own(CommandKind::SetCaching { sessions, caches: false });
         }
     }
@@ -134,36 +135,36 @@ impl<E: Env> Driver<E> {
             return;
         }
         let now = self.now();
-        let at_once = self.named_at_once();
+        let ids_max = self.ids_per_command();
         let (state, leases) = (&self.state, &mut self.leasing.table);
         self.opens.forget_collected(|inode| state.is_orphan(inode));
         let orphans = plant!("orphan-kept-for-ever", state.orphans_from(None), {
             state.orphans_from(state.orphans_from(None).next())
         });
-        // Who was told of it may say so until it is recalled.
+        // Clients may serve an orphan from their cache until its leases are recalled.
         let orphans = orphans.filter(|orphan| leases.is_idle() || leases.is_free(*orphan, now));
-        let mut free = self.opens.condemn(orphans, at_once);
-        if free.is_empty() && self.ticks.is_multiple_of(self.config.chores_ticks * PROPOSED_AGAIN_CHORES) {
-            // A proposal may have been refused; one that is carried out twice does no harm.
-            free.extend(self.opens.condemned().take(at_once));
+        let mut free = self.opens.begin_collect(orphans, ids_max);
+        if free.is_empty() && self.ticks.is_multiple_of(self.config.housekeeping_ticks * REPROPOSE_ROUNDS) {
+            // The proposal may have been refused. Applying it twice is harmless.
+            free.extend(self.opens.collecting().take(ids_max));
         }
         if !free.is_empty() {
             self.propose_own(CommandKind::Collect { orphans: free });
         }
     }
 
-    fn change_members(&mut self) {
+    fn advance_membership(&mut self) {
         let Some(change) = self.replica.next_change() else { return };
         let now = self.now();
-        // Then another leader may have to leave it: what is rare otherwise.
-        let by_hand = change != Change::Settle && self.env.buggify("joint configuration left by hand");
-        let leave = if by_hand { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
-        let proposed = self.replica.propose_change_left(&change, leave, now).is_ok();
+        // Exercises the rare case in which another leader has to leave the joint configuration.
+        let explicit = change != Change::LeaveJoint && self.env.buggify("joint configuration left by hand");
+        let leave = if explicit { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
+        let proposed = self.replica.propose_change_with(&change, leave, now).is_ok();
         if proposed && matches!(change, Change::Promote { .. }) {
             probe!("learner promoted");
         }
-        if proposed && change == Change::Settle {
-            probe!("joint configuration settled");
+        if proposed && change == Change::LeaveJoint {
+            probe!("leaving the joint configuration proposed");
         }
     }
 
@@ -183,37 +184,37 @@ impl<E: Env> Driver<E> {
         Ok(())
     }
 
-    pub(super) fn wish(&mut self, wish: Wish, reply: Answering<u64>) {
+    pub(super) fn change_members(&mut self, request: MemberRequest, reply: Responder<u64>) {
         if self.is_full() {
             return drop(reply.send(Err(Denied::Overloaded)));
         }
-        let change = match wish {
-            Wish::Admit(newcomer) => match self.replica.members().admit(newcomer) {
+        let change = match request {
+            MemberRequest::Admit(newcomer) => match self.replica.members().admit(newcomer) {
                 Some(change) => change,
                 None => return self.confirm(reply),
             },
-            Wish::Remove(replica) if self.replica.members().get(replica).is_none() => {
+            MemberRequest::Remove(replica) if self.replica.members().get(replica).is_none() => {
                 return self.confirm(reply);
             }
-            Wish::Remove(replica) => Change::Remove(replica),
+            MemberRequest::Remove(replica) => Change::Remove(replica),
         };
         let (now, term) = (self.now(), self.replica.term());
-        if !self.replica.knows_all() && self.replica.leads().is_some() {
+        if !self.replica.is_ready_leader() && self.replica.leads().is_some() {
             return drop(reply.send(Err(Denied::Overloaded)));
         }
         match self.replica.propose_change(&change, now) {
-            Ok(index) => self.waiting.push_back((index, term, Waiter::Wish(reply))),
+            Ok(index) => self.waiting.push_back((index, term, Waiter::Membership(reply))),
             Err(refusal) => drop(reply.send(Err(self.denied(refusal)))),
         }
     }
 
-    /// Nothing is left to do; when an entry of this leader's is committed after it saw that, it is
-    /// known to be so.
-    fn confirm(&mut self, reply: Answering<u64>) {
+    /// Confirms that the membership is already as requested. Committing a no-op proves that this leader's
+    /// view was current.
+    fn confirm(&mut self, reply: Responder<u64>) {
         let entry = (Bytes::new(), self.stamp(CommandKind::Noop));
         let (now, term) = (self.now(), self.replica.term());
         match self.replica.propose(vec![entry], now) {
-            Ok(index) => self.waiting.push_back((index, term, Waiter::Wish(reply))),
+            Ok(index) => self.waiting.push_back((index, term, Waiter::Membership(reply))),
             Err(refusal) => drop(reply.send(Err(self.denied(refusal)))),
         }
     }

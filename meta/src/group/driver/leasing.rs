@@ -1,15 +1,15 @@
-//! Changes on their way past the leases that stand against them, and sessions that wait to be told
-//! which they have to give back.
+//! Parks changes until conflicting leases are returned, grants leases, and serves the sessions' polls for
+//! recalls.
 
-use super::reads::asked_to_attach;
+use super::reads::with_attach_request;
 use super::{Driver, Waiter};
 use crate::command::{CommandKind, Reply};
-use crate::group::handle::{Answering, Denied, Done, Dropped, Seen};
-use crate::group::leases::{Changer, Leases, Lent, Polled};
-use crate::group::opens::Saying;
+use crate::group::handle::{ChangeReply, ClientState, Denied, ReadReply, Responder};
+use crate::group::leases::{ClientChange, Grant, Leases, PollAction};
+use crate::group::opens::OpenUpdate;
 use crate::inline_budget::inline_memory;
 use crate::map_memory::added_max;
-use crate::sessions::{answered, is_given_up};
+use crate::sessions::{answered, is_abandoned};
 use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
@@ -18,42 +18,42 @@ use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 
-/// What is to become an entry of the log.
+/// A command that is not in the log yet.
 pub(super) struct Proposal {
     pub(super) kind: CommandKind,
-    pub(super) dropped: Dropped,
-    pub(super) change: Passage,
-    pub(super) reply: Answering<Done>,
-    pub(super) came: Instant,
+    pub(super) client: ClientState,
+    pub(super) change: ChangeInfo,
+    pub(super) reply: Responder<ChangeReply>,
+    pub(super) arrived: Instant,
 }
 
-/// What is to be done about a change when it is over.
+/// The leader's bookkeeping for a change in flight.
 #[derive(Clone, Copy)]
-pub(super) struct Passage {
-    /// What it makes is to be open.
-    pub(super) open: Option<Saying>,
-    /// What the leases know it by; 0 if they do not.
+pub(super) struct ChangeInfo {
+    /// If set, the inode that the change creates is also opened.
+    pub(super) open: Option<OpenUpdate>,
+    /// The change's number in the lease table; 0 if it is not tracked there.
     number: u64,
-    /// Who is given leases with the answer, under which epoch.
+    /// The session and epoch for the leases granted with the reply.
     session: SessionId,
     epoch: u64,
-    /// The most extents that it adds to files.
+    /// Max extents that the change adds to files.
     pub(super) extents: u64,
-    /// What it takes of the budget for inline slices.
+    /// Bytes that the change takes from the inline budget.
     pub(super) inline: u64,
     /// The session and sequence number of a client's change.
     pub(super) request: Option<(SessionId, u64)>,
 }
 
-impl Passage {
-    pub(super) const UNTOLD: Self = Self::opening(None);
+impl ChangeInfo {
+    pub(super) const UNTRACKED: Self = Self::new(None);
 
-    /// The leases know nothing of it.
-    pub(super) const fn opening(open: Option<Saying>) -> Self {
+    /// A change that the lease table does not track.
+    pub(super) const fn new(open: Option<OpenUpdate>) -> Self {
         Self { open, number: 0, session: SessionId(0), epoch: 0, extents: 0, inline: 0, request: None }
     }
 
-    pub(super) fn adding(self, kind: &CommandKind) -> Self {
+    pub(super) fn with_command(self, kind: &CommandKind) -> Self {
         let CommandKind::Mutate { op, session, sequence, .. } = kind else { return self };
         Self {
             extents: added_max(op),
@@ -66,23 +66,23 @@ impl Passage {
 
 pub(super) struct Leasing {
     pub(super) table: Leases,
-    /// Changes that wait, in the order in which they came.
+    /// Blocked changes, in arrival order.
     parked: VecDeque<Proposal>,
-    /// Some of them came before this leader knew everything.
+    /// Some parked changes arrived before this leader had applied all entries of earlier terms.
     early: bool,
-    waiting: BTreeMap<SessionId, Waiting>,
-    /// They wait until it is agreed on that they may hold leases, or until this leader knows whether it is.
-    sleeping: BTreeMap<SessionId, Sleeper>,
+    waiting: BTreeMap<SessionId, PendingPoll>,
+    /// Polls that wait until the log enables caching for their session, or until this leader is ready.
+    deferred: BTreeMap<SessionId, DeferredPoll>,
 }
 
-struct Sleeper {
-    waiting: Waiting,
+struct DeferredPoll {
+    waiting: PendingPoll,
     poll: Poll,
     proposed: bool,
 }
 
-struct Waiting {
-    reply: Answering<Seen>,
+struct PendingPoll {
+    reply: Responder<ReadReply>,
     until: Instant,
 }
 
@@ -93,7 +93,7 @@ impl Leasing {
             parked: VecDeque::new(),
             early: false,
             waiting: BTreeMap::new(),
-            sleeping: BTreeMap::new(),
+            deferred: BTreeMap::new(),
         }
     }
 
@@ -102,23 +102,23 @@ impl Leasing {
     }
 
     pub(super) fn polls(&self) -> usize {
-        self.waiting.len() + self.sleeping.len()
+        self.waiting.len() + self.deferred.len()
     }
 
-    /// It could not be proposed that these hold no leases any more.
-    pub(super) fn stay(&mut self, sessions: &[SessionId]) {
-        sessions.iter().for_each(|session| self.table.stays(*session));
+    /// Called when the command that disables caching for these sessions could not be proposed.
+    pub(super) fn cancel_disable(&mut self, sessions: &[SessionId]) {
+        sessions.iter().for_each(|session| self.table.cancel_disable(*session));
     }
 
-    /// Leadership is over: nothing of what waits was proposed.
+    /// Fails all parked changes and polls after a loss of leadership. None of the changes was proposed.
     pub(super) fn refuse(&mut self, denied: &Denied) {
-        self.table.forget();
+        self.table.clear();
         self.early = false;
         for proposal in std::mem::take(&mut self.parked) {
             let _ = proposal.reply.send(Err(denied.clone()));
         }
-        let sleeping = std::mem::take(&mut self.sleeping).into_values().map(|sleeper| sleeper.waiting);
-        for poll in std::mem::take(&mut self.waiting).into_values().chain(sleeping) {
+        let deferred = std::mem::take(&mut self.deferred).into_values().map(|entry| entry.waiting);
+        for poll in std::mem::take(&mut self.waiting).into_values().chain(deferred) {
             let _ = poll.reply.send(Err(denied.clone()));
         }
     }
@@ -126,73 +126,77 @@ impl Leasing {
 
 impl<E: Env> Driver<E> {
     /// The changes that this leader has accepted and not applied yet.
-    pub(super) fn changes_under_way(&self) -> impl Iterator<Item = &Passage> {
+    pub(super) fn changes_in_flight(&self) -> impl Iterator<Item = &ChangeInfo> {
         let in_log = self.waiting.iter().filter_map(|(.., waiter)| match waiter {
             Waiter::Command(_, change) => Some(change),
-            Waiter::Wish(_) => None,
+            Waiter::Membership(_) => None,
         });
         in_log.chain(self.proposals.iter().chain(&self.leasing.parked).map(|proposal| &proposal.change))
     }
 
-    /// Takes a change in: it is proposed when nobody holds a lease on what it touches. Where nobody may
-    /// hold any, nothing is looked at.
+    /// Accepts a change, and parks it until no other session holds a lease on an inode that it touches. The
+    /// check is skipped if no session caches.
     pub(super) fn admit(&mut self, proposal: Proposal) {
-        // Refused with the others.
+        // `flush_proposals` refuses it.
         if self.replica.leads().is_none() {
             return self.proposals.push(proposal);
         }
-        if self.leasing.early || (self.is_of_client(&proposal) && !self.replica.knows_all()) {
-            probe!("change waits until its leader knows everything");
+        if self.leasing.early || (self.is_client_change(&proposal) && !self.replica.is_ready_leader()) {
+            probe!("change waits until the leader is ready");
             self.leasing.early = true;
             return self.leasing.parked.push_back(proposal);
         }
-        if let Err(proposal) = self.consider(proposal) {
+        if let Err(proposal) = self.try_propose(proposal) {
             self.leasing.parked.push_back(*proposal);
         }
     }
 
-    fn is_of_client(&self, proposal: &Proposal) -> bool {
+    fn is_client_change(&self, proposal: &Proposal) -> bool {
         matches!(proposal.kind, CommandKind::Mutate { .. })
     }
 
-    /// Proposes it, unless it has to wait.
-    fn consider(&mut self, mut proposal: Proposal) -> Result<(), Box<Proposal>> {
+    /// Queues the proposal for the log, or returns it if it has to wait.
+    fn try_propose(&mut self, mut proposal: Proposal) -> Result<(), Box<Proposal>> {
         let CommandKind::Mutate { session, sequence, op, .. } = &proposal.kind else {
             self.proposals.push(proposal);
             return Ok(());
         };
         let (session, sequence) = (*session, *sequence);
-        // It was asked before and has waited, or was late: its client may well keep again what it dropped
-        // for it, and rightly, because nothing changes any more.
+        // A parked or delayed duplicate of an applied request changes nothing. So no recall is needed, even
+        // if its client has cached the inodes again.
         if let Some(Reply::Outcome { outcome, index }) = answered(&self.state, session, sequence) {
-            self.leasing.table.over(proposal.change.number);
-            let done = Done::told(Reply::Outcome { outcome, index }, index);
+            self.leasing.table.finish(proposal.change.number);
+            let done = ChangeReply::cached(Reply::Outcome { outcome, index }, index);
             let _ = proposal.reply.send(Ok(done));
             return Ok(());
         }
-        let given_up = is_given_up(&self.state, session, sequence);
+        let given_up = is_abandoned(&self.state, session, sequence);
         if let Op::Lock { inode, lock } = op
             && !given_up
-            && self.lock_waits.is_kept_free(*inode, session, lock)
+            && self.lock_waits.is_reserved(*inode, session, lock)
         {
-            probe!("a lock is kept free for the first who waits for it");
+            probe!("a lock is reserved for its first waiter");
             return Err(Box::new(proposal));
         }
         if self.leasing.table.is_idle() || given_up {
-            self.leasing.table.over(proposal.change.number);
-            proposal.change = Passage::opening(proposal.change.open).adding(&proposal.kind);
+            self.leasing.table.finish(proposal.change.number);
+            proposal.change = ChangeInfo::new(proposal.change.open).with_command(&proposal.kind);
             self.proposals.push(proposal);
             return Ok(());
         }
         if proposal.change.number == 0 {
-            let epoch = proposal.dropped.epoch;
-            let number = self.leasing.table.enter(op);
-            proposal.change = Passage { number, session, epoch, ..proposal.change };
+            let epoch = proposal.client.epoch;
+            let number = self.leasing.table.track(op);
+            proposal.change = ChangeInfo { number, session, epoch, ..proposal.change };
         }
         let now = self.now();
-        let changer =
-            Changer { session, op, given_up: proposal.dropped.given_up, dropped: &proposal.dropped.inodes };
-        if self.leasing.table.may_go(proposal.change.number, &changer, &self.state, now) {
+        let request = ClientChange {
+            session,
+            op,
+            given_up: proposal.client.given_up,
+            dropped: &proposal.client.inodes,
+        };
+        if self.leasing.table.may_propose(proposal.change.number, &request, &self.state, now) {
             if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind {
                 let since = terms.delegated_since;
                 if since != 0 && self.leasing.table.is_held_since(session, *inode, since, now) {
@@ -205,114 +209,116 @@ impl<E: Env> Driver<E> {
         Err(Box::new(proposal))
     }
 
-    /// Looks again at the changes that wait, if they may have less to wait for. True if some go.
-    pub(super) fn go_on(&mut self) -> bool {
-        let late = self.leasing.early && self.replica.knows_all();
-        if self.leasing.parked.is_empty() || !(self.leasing.table.take_stirred() || late) {
+    /// Retries the parked changes if any may be unblocked. Returns true if there is something to propose.
+    pub(super) fn retry_parked(&mut self) -> bool {
+        let late = self.leasing.early && self.replica.is_ready_leader();
+        if self.leasing.parked.is_empty() || !(self.leasing.table.take_retry_due() || late) {
             return false;
         }
-        if !self.replica.knows_all() {
+        if !self.replica.is_ready_leader() {
             return false;
         }
         self.leasing.early = false;
         for proposal in std::mem::take(&mut self.leasing.parked) {
-            // Its client has stopped waiting, and asks again.
+            // The client has stopped waiting and will retry.
             if proposal.reply.is_canceled() {
-                self.leasing.table.over(proposal.change.number);
+                self.leasing.table.finish(proposal.change.number);
                 continue;
             }
-            if let Err(proposal) = self.consider(proposal) {
+            if let Err(proposal) = self.try_propose(proposal) {
                 self.leasing.parked.push_back(*proposal);
             }
         }
         !self.proposals.is_empty()
     }
 
-    /// A change will not be applied.
-    pub(super) fn withdrawn(&mut self, change: Passage) {
-        self.leasing.table.over(change.number);
+    /// Stops tracking a change that will not be applied.
+    pub(super) fn withdraw(&mut self, change: ChangeInfo) {
+        self.leasing.table.finish(change.number);
     }
 
-    /// A change was applied at this index, and is answered with this. On what does its session hold leases from now on?
-    pub(super) fn lend_changed(&mut self, change: Passage, reply: &Reply, index: u64) -> Lent {
-        let touched = self.leasing.table.over(change.number);
+    /// Finishes the change applied at `index`, and grants its session leases on the inodes that it touched or
+    /// created.
+    pub(super) fn grant_for_change(&mut self, change: ChangeInfo, reply: &Reply, index: u64) -> Grant {
+        let touched = self.leasing.table.finish(change.number);
         let (Reply::Outcome { outcome: Ok(answer), .. }, false) = (reply, change.epoch == 0) else {
-            return Lent::default();
+            return Grant::default();
         };
         if change.epoch != self.leasing.table.epoch(change.session) {
-            return Lent::default();
+            return Grant::default();
         }
-        let told = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
-        let made = told.filter(|told| !touched.contains(told));
-        let mut inodes: Vec<InodeId> = touched.into_iter().chain(made).collect();
+        let replied = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
+        let created = replied.filter(|replied| !touched.contains(replied));
+        let mut inodes: Vec<InodeId> = touched.into_iter().chain(created).collect();
         inodes.retain(|inode| self.state.attr(*inode).is_some());
-        let mut lent = self.lend(change.session, inodes, index);
-        let untold = lent.inodes.iter().filter(|inode| told != Some(**inode));
-        lent.attrs = untold.filter_map(|inode| self.state.attr(*inode)).collect();
-        lent
+        let mut granted = self.grant_leases(change.session, inodes, index);
+        let others = granted.inodes.iter().filter(|inode| replied != Some(**inode));
+        granted.attrs = others.filter_map(|inode| self.state.attr(*inode)).collect();
+        granted
     }
 
-    /// Leases on what an answer tells of.
-    pub(super) fn lend_seen(
+    /// Grants leases on the inodes that a query's reply depends on.
+    pub(super) fn grant_for_query(
         &mut self,
         session: SessionId,
         inodes: [Option<InodeId>; 2],
         outcome: &Outcome,
-    ) -> Lent {
+    ) -> Grant {
         if self.leasing.table.is_idle() {
-            return Lent::default();
+            return Grant::default();
         }
-        let there = |inode: &InodeId| outcome.is_ok() || self.state.attr(*inode).is_some();
-        let inodes: Vec<InodeId> = inodes.into_iter().flatten().filter(there).collect();
-        self.lend(session, inodes, self.replica.applied())
+        let exists = |inode: &InodeId| outcome.is_ok() || self.state.attr(*inode).is_some();
+        let inodes: Vec<InodeId> = inodes.into_iter().flatten().filter(exists).collect();
+        self.grant_leases(session, inodes, self.replica.applied())
     }
 
-    /// Leases on a directory and on what was listed of it, and what that is like: mostly it is asked next.
-    pub(super) fn lend_listed(
+    /// Grants leases on a directory and its listed entries. Includes the entries' attributes, which clients
+    /// usually request next.
+    pub(super) fn grant_for_listing(
         &mut self,
         session: SessionId,
         directory: InodeId,
         entries: &[DirEntry],
-    ) -> Lent {
+    ) -> Grant {
         if self.leasing.table.is_idle() {
-            return Lent::default();
+            return Grant::default();
         }
         let inodes =
             entries.iter().map(|entry| entry.inode).filter(|inode| self.state.attr(*inode).is_some());
         let inodes = std::iter::once(directory).chain(inodes).collect();
-        let mut lent = self.lend(session, inodes, self.replica.applied());
-        let listed = lent.inodes.iter().filter(|inode| **inode != directory);
-        lent.attrs = listed.filter_map(|inode| self.state.attr(*inode)).collect();
-        assert!(lent.attrs.len() <= entries.len(), "what is told beside fits the answer");
-        lent
+        let mut granted = self.grant_leases(session, inodes, self.replica.applied());
+        let listed = granted.inodes.iter().filter(|inode| **inode != directory);
+        granted.attrs = listed.filter_map(|inode| self.state.attr(*inode)).collect();
+        assert!(granted.attrs.len() <= entries.len(), "more attributes than entries");
+        granted
     }
 
-    /// `index`: that of the answer with which the leases come.
-    fn lend(&mut self, session: SessionId, mut inodes: Vec<InodeId>, index: u64) -> Lent {
+    /// `index` is the log index of the reply that carries the leases.
+    fn grant_leases(&mut self, session: SessionId, mut inodes: Vec<InodeId>, index: u64) -> Grant {
         if inodes.is_empty() || self.env.buggify("lease kept back") {
-            return Lent::default();
+            return Grant::default();
         }
-        // What is being collected goes without a change of anybody.
-        inodes.retain(|inode| !self.opens.is_condemned(*inode));
+        // Collection deletes an inode without another recall, so it must not be leased.
+        inodes.retain(|inode| !self.opens.is_collecting(*inode));
         let now = self.now();
         self.leasing.table.grant(session, inodes, index, now)
     }
 
-    /// A session waits for recalls, and acknowledges those before.
-    pub(super) fn polled(&mut self, session: SessionId, poll: Poll, reply: Answering<Seen>) {
-        self.reads.look_at_parked();
+    /// Handles a session's poll, which acknowledges earlier recalls and waits for new ones.
+    pub(super) fn on_poll(&mut self, session: SessionId, poll: Poll, reply: Responder<ReadReply>) {
+        self.reads.unpark();
         let now = self.now();
         let until = now + self.leasing.table.config().hold();
-        // Before it knows everything, it may be in the log that the session holds no leases.
-        let polled = match self.replica.knows_all() {
+        // Until the leader is ready, an unapplied entry may disable caching for the session.
+        let polled = match self.replica.is_ready_leader() {
             true => self.leasing.table.poll(session, &poll, now),
-            false => Polled::Sleeps,
+            false => PollAction::Defer,
         };
-        if polled == Polled::Sleeps {
-            let sleeper = Sleeper { waiting: Waiting { reply, until }, poll, proposed: false };
-            return self.fall_asleep(session, sleeper);
+        if polled == PollAction::Defer {
+            let entry = DeferredPoll { waiting: PendingPoll { reply, until }, poll, proposed: false };
+            return self.defer_poll(session, entry);
         }
-        // It may have waited for that under several polls.
+        // Simulates several polls that each proposed to enable caching.
         if poll.epoch == 0
             && !self.is_full()
             && self.env.buggify("agreed twice that a session may hold leases")
@@ -320,46 +326,47 @@ impl<E: Env> Driver<E> {
             self.propose_own(CommandKind::SetCaching { sessions: vec![session], caches: true });
         }
         if let Some(older) = self.leasing.waiting.remove(&session) {
-            probe!("a session waits twice");
+            probe!("a poll replaces an earlier one");
             let nothing = self.leasing.table.answer(session, now).empty();
-            let _ = older.reply.send(Ok(asked_to_attach(&self.opens, session, Seen::Recalls(nothing))));
+            let _ =
+                older.reply.send(Ok(with_attach_request(&self.opens, session, ReadReply::Recalls(nothing))));
         }
-        self.leasing.waiting.insert(session, Waiting { reply, until });
-        if polled == Polled::Answer {
-            self.tell(session);
+        self.leasing.waiting.insert(session, PendingPoll { reply, until });
+        if polled == PollAction::Answer {
+            self.reply_to_poll(session);
         }
     }
 
-    fn fall_asleep(&mut self, session: SessionId, sleeper: Sleeper) {
-        let proposed = self.leasing.sleeping.get(&session).is_some_and(|older| older.proposed);
-        let older = self.leasing.sleeping.insert(session, Sleeper { proposed, ..sleeper });
+    fn defer_poll(&mut self, session: SessionId, entry: DeferredPoll) {
+        let proposed = self.leasing.deferred.get(&session).is_some_and(|older| older.proposed);
+        let older = self.leasing.deferred.insert(session, DeferredPoll { proposed, ..entry });
         if let Some(older) = older {
-            let _ = older.waiting.reply.send(Err(not_awake()));
+            let _ = older.waiting.reply.send(Err(caching_not_enabled()));
         }
     }
 
-    /// Has it agreed on that those who wait for leases may hold some, and goes on with those that may.
-    /// True if something is to be proposed.
-    pub(super) fn wake_up(&mut self) -> bool {
-        if self.leasing.sleeping.is_empty() || !self.replica.knows_all() {
+    /// Resumes deferred polls whose sessions may now cache, and proposes to enable caching for the others.
+    /// Returns true if there is something to propose.
+    pub(super) fn resume_polls(&mut self) -> bool {
+        if self.leasing.deferred.is_empty() || !self.replica.is_ready_leader() {
             return false;
         }
-        let (awake, asleep): (Vec<SessionId>, Vec<SessionId>) =
-            self.leasing.sleeping.keys().partition(|session| self.leasing.table.knows(**session));
-        for session in awake {
-            if let Some(Sleeper { waiting, poll, .. }) = self.leasing.sleeping.remove(&session) {
-                self.polled(session, poll, waiting.reply);
+        let (enabled, disabled): (Vec<SessionId>, Vec<SessionId>) =
+            self.leasing.deferred.keys().partition(|session| self.leasing.table.is_caching(**session));
+        for session in enabled {
+            if let Some(DeferredPoll { waiting, poll, .. }) = self.leasing.deferred.remove(&session) {
+                self.on_poll(session, poll, waiting.reply);
             }
         }
         if self.is_full() {
             return false;
         }
         let mut fresh = Vec::new();
-        let at_once = self.named_at_once();
-        for session in asleep {
-            if fresh.len() < at_once
-                && let Some(sleeper) = self.leasing.sleeping.get_mut(&session)
-                && !std::mem::replace(&mut sleeper.proposed, true)
+        let ids_max = self.ids_per_command();
+        for session in disabled {
+            if fresh.len() < ids_max
+                && let Some(entry) = self.leasing.deferred.get_mut(&session)
+                && !std::mem::replace(&mut entry.proposed, true)
             {
                 fresh.push(session);
             }
@@ -372,81 +379,81 @@ impl<E: Env> Driver<E> {
         true
     }
 
-    /// A session may hold leases, by an entry of the log.
-    pub(super) fn may_cache(&mut self, session: SessionId, here: bool, index: u64) {
+    /// Called when a log entry enables caching for a session.
+    pub(super) fn on_caching_enabled(&mut self, session: SessionId, here: bool, index: u64) {
         if self.replica.leads().is_some() {
             let (last, now) = (self.replica.last().max(index), self.now());
-            self.leasing.table.began(session, here, last, now);
+            self.leasing.table.enable_caching(session, here, last, now);
         }
     }
 
-    /// Tells sessions what was recalled from them.
-    pub(super) fn tell_recalls(&mut self) {
-        for session in self.leasing.table.take_called() {
-            // It is told when it has waited long enough.
+    /// Sends new recalls to their sessions.
+    pub(super) fn send_recalls(&mut self) {
+        for session in self.leasing.table.take_unnotified() {
+            // If skipped here, the recall is sent when the poll times out.
             if !self.env.buggify("recall told late") {
-                self.tell(session);
+                self.reply_to_poll(session);
             }
         }
     }
 
-    /// Those that have waited long enough are answered, and changes look whether leases have run out.
-    pub(super) fn wait_no_longer(&mut self) {
-        self.reads.look_at_parked();
+    /// Replies to polls that have timed out, and makes parked changes check for expired leases.
+    pub(super) fn tick_leases(&mut self) {
+        self.reads.unpark();
         let now = self.now();
-        self.send_back(now);
-        let Leasing { table, parked, waiting, sleeping, .. } = &mut self.leasing;
+        self.time_out_parked(now);
+        let Leasing { table, parked, waiting, deferred, .. } = &mut self.leasing;
         for (session, poll) in waiting.extract_if(.., |_, poll| poll.until <= now) {
-            let recalls = Seen::Recalls(table.answer(session, now));
-            let _ = poll.reply.send(Ok(asked_to_attach(&self.opens, session, recalls)));
+            let recalls = ReadReply::Recalls(table.answer(session, now));
+            let _ = poll.reply.send(Ok(with_attach_request(&self.opens, session, recalls)));
         }
-        for (_, sleeper) in sleeping.extract_if(.., |_, sleeper| sleeper.waiting.until <= now) {
-            let _ = sleeper.waiting.reply.send(Err(not_awake()));
+        for (_, entry) in deferred.extract_if(.., |_, entry| entry.waiting.until <= now) {
+            let _ = entry.waiting.reply.send(Err(caching_not_enabled()));
         }
         if !parked.is_empty() {
-            table.stir();
+            table.request_retry();
         }
     }
 
-    /// Refuses changes that have waited long for leases. Their clients ask again; meanwhile they can make the changes
-    /// for which this one waits, though only so many of a client may be under way.
-    fn send_back(&mut self, now: Instant) {
+    /// Refuses changes that have waited too long for leases; their clients retry. A client has a limited
+    /// window of changes in flight, and may need it for the changes that this one waits for.
+    fn time_out_parked(&mut self, now: Instant) {
         let Leasing { table, parked, .. } = &mut self.leasing;
         let hold = table.config().hold();
         let is_late = |proposal: &Proposal| {
-            matches!(proposal.kind, CommandKind::Mutate { .. }) && now >= proposal.came + hold
+            matches!(proposal.kind, CommandKind::Mutate { .. }) && now >= proposal.arrived + hold
         };
         if !parked.iter().any(is_late) {
             return;
         }
-        probe!("a change waits long for leases, and is sent back");
+        probe!("a change times out waiting for leases");
         let (late, rest) = std::mem::take(parked).into_iter().partition(is_late);
         *parked = rest;
         let late: VecDeque<Proposal> = late;
         for proposal in late {
-            table.sent_back(proposal.change.number);
+            table.timed_out(proposal.change.number);
             let _ = proposal.reply.send(Err(Denied::Overloaded));
         }
     }
 
-    fn tell(&mut self, session: SessionId) {
+    fn reply_to_poll(&mut self, session: SessionId) {
         let Some(poll) = self.leasing.waiting.remove(&session) else { return };
         let now = self.now();
         let recalls = self.leasing.table.answer(session, now);
-        let _ = poll.reply.send(Ok(asked_to_attach(&self.opens, session, Seen::Recalls(recalls))));
+        let _ = poll.reply.send(Ok(with_attach_request(&self.opens, session, ReadReply::Recalls(recalls))));
     }
 
-    /// A session is over, and with it what it waits for.
-    pub(super) fn lease_no_more(&mut self, session: SessionId) {
-        self.reads.look_at_parked();
+    /// Drops the leases of an ended session and fails its polls.
+    pub(super) fn end_leases(&mut self, session: SessionId) {
+        self.reads.unpark();
         self.leasing.table.ended(session);
-        let sleeper = self.leasing.sleeping.remove(&session).map(|sleeper| sleeper.waiting);
-        for poll in self.leasing.waiting.remove(&session).into_iter().chain(sleeper) {
-            let _ = poll.reply.send(Ok(Seen::UnknownSession));
+        let entry = self.leasing.deferred.remove(&session).map(|entry| entry.waiting);
+        for poll in self.leasing.waiting.remove(&session).into_iter().chain(entry) {
+            let _ = poll.reply.send(Ok(ReadReply::UnknownSession));
         }
     }
 }
 
-fn not_awake() -> Denied {
-    Denied::Unavailable("it is not agreed on yet that the session may hold leases".into())
+fn caching_not_enabled() -> Denied {
+    Denied::Unavailable("caching is not enabled for the session yet".into())
 }

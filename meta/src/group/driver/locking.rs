@@ -1,23 +1,23 @@
-//! Clients that wait for file locks: their calls on the way into the leader's queues and back.
+//! Connects calls that wait for file locks to the leader's wait queues.
 
 use super::Driver;
 use crate::command::{CommandKind, Effect, Reply};
-use crate::group::handle::{Answering, Denied, Seen};
-use crate::group::leases::Lent;
+use crate::group::handle::{Denied, ReadReply, Responder};
+use crate::group::leases::Grant;
 use crate::group::lock_waits::LockWait;
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Op, Outcome};
 
 impl<E: Env> Driver<E> {
-    pub(super) fn wait_for_lock(&mut self, wait: LockWait, reply: Answering<Seen>) {
+    pub(super) fn wait_for_lock(&mut self, wait: LockWait, reply: Responder<ReadReply>) {
         let now = self.now();
         let answers = self.lock_waits.wait(wait, reply, &self.state, now);
         self.answer_lock_waits(answers);
     }
 
-    /// A command was applied: some may have waited for what it released.
-    pub(super) fn look_at_lock_waits(&mut self, kind: &CommandKind, reply: &Reply, effects: &[Effect]) {
+    /// Wakes the waiters for locks that an applied command may have released.
+    pub(super) fn wake_lock_waiters(&mut self, kind: &CommandKind, reply: &Reply, effects: &[Effect]) {
         if self.lock_waits.is_empty() {
             return;
         }
@@ -25,17 +25,17 @@ impl<E: Env> Driver<E> {
         let answers = match kind {
             CommandKind::Mutate { session, op: Op::Lock { inode, lock }, .. } => {
                 let granted = matches!(reply, Reply::Outcome { outcome: Ok(_), .. });
-                self.lock_waits.asked(*inode, *session, lock, granted, now);
-                // Changes may have waited for the end of its turn.
-                self.leasing.table.stir();
-                self.lock_waits.look(*inode, &self.state, now)
+                self.lock_waits.on_lock_applied(*inode, *session, lock, granted, now);
+                // Parked changes may have waited for this waiter's turn to end.
+                self.leasing.table.request_retry();
+                self.lock_waits.wake(*inode, &self.state, now)
             }
             CommandKind::Mutate { op: Op::Unlock { inode, .. }, .. } => {
-                self.lock_waits.look(*inode, &self.state, now)
+                self.lock_waits.wake(*inode, &self.state, now)
             }
-            CommandKind::Collect { .. } => self.lock_waits.look_at_all(&self.state, now),
+            CommandKind::Collect { .. } => self.lock_waits.wake_all(&self.state, now),
             _ if effects.iter().any(|effect| matches!(effect, Effect::SessionEnded(_))) => {
-                self.lock_waits.look_at_all(&self.state, now)
+                self.lock_waits.wake_all(&self.state, now)
             }
             _ => return,
         };
@@ -48,17 +48,17 @@ impl<E: Env> Driver<E> {
         self.answer_lock_waits(answers);
     }
 
-    fn answer_lock_waits(&self, answers: Vec<(Answering<Seen>, Outcome)>) {
+    fn answer_lock_waits(&self, answers: Vec<(Responder<ReadReply>, Outcome)>) {
         let applied = self.replica.applied();
         for (reply, outcome) in answers {
-            let _ = reply.send(Ok(Seen::Outcome(outcome, applied, Lent::default())));
+            let _ = reply.send(Ok(ReadReply::Outcome(outcome, applied, Grant::default())));
         }
     }
 
-    /// A session is over, and with it what it waits for.
-    pub(super) fn wait_for_no_lock(&mut self, session: SessionId) {
+    /// Fails the lock waits of an ended session.
+    pub(super) fn end_lock_waits(&mut self, session: SessionId) {
         for reply in self.lock_waits.ended(session) {
-            let _ = reply.send(Ok(Seen::UnknownSession));
+            let _ = reply.send(Ok(ReadReply::UnknownSession));
         }
     }
 

@@ -1,11 +1,10 @@
-//! What the maps of files may cost a group: the memory of their extents, and the time it takes to delete
-//! them.
+//! Limits the cost of file maps: the memory of their extents, and the time spent deleting them.
 
 use super::Driver;
 use crate::apply::waits_for_deletion;
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
-use crate::map_memory::{EXTENT_BYTES, added_max, has_room, used};
+use crate::map_memory::{EXTENT_BYTES, added_max, fits_limit, used};
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
@@ -22,16 +21,16 @@ const URGENT_DELETIONS_MAX: u32 = 8;
 pub(super) struct Deletion {
     /// The entries that are proposed and not applied yet.
     pub(super) in_flight: u32,
-    /// The file to which a write was refused last because too many of its ranges are still to be deleted. It
-    /// comes first: before it may be millions of extents of files that were removed.
+    /// The last file whose write was refused because it has too many cuts. Its cuts are deleted first,
+    /// because millions of extents of removed files may be ahead of them.
     awaited: Option<InodeId>,
 }
 
 impl<E: Env> Driver<E> {
     /// Why the leader does not propose a change now. *Overloaded*: extents that it writes over are still being
-    /// deleted, or changes under way may fill the memory of extents. *No space*: that memory is full, and
+    /// deleted, or changes in flight may fill the memory of extents. *No space*: that memory is full, and
     /// neither deletion nor compaction frees any.
-    pub(super) fn obstacle(&mut self, kind: &CommandKind) -> Option<Denied> {
+    pub(super) fn map_refusal(&mut self, kind: &CommandKind) -> Option<Denied> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
         if waits_for_deletion(&self.state, self.config.deleted_max, (*session, *sequence), op) {
             probe!("a write waits until extents are deleted");
@@ -42,16 +41,16 @@ impl<E: Env> Driver<E> {
             return None;
         }
         let held = used(&self.state);
-        let fits = has_room(&self.state, op, held, self.extents_limit());
+        let fits = fits_limit(&self.state, op, held, self.extents_limit());
         if !fits {
             self.env.note(Event::MapsFull { session: *session, sequence: *sequence, extents: held });
         }
         let may_shrink = self.state.has_cuts() || self.back_pressure.is_compacting(self.now());
-        if may_shrink || !self.replica.knows_all() || fits {
+        if may_shrink || !self.replica.is_ready_leader() || fits {
             probe!("a commit waits for memory of extents");
             return Some(Denied::Overloaded);
         }
-        probe!("a commit refused for want of memory for extents");
+        probe!("a commit is refused for lack of map memory");
         Some(Denied::NoSpace)
     }
 
@@ -65,24 +64,24 @@ impl<E: Env> Driver<E> {
             return true;
         }
         let (held, limit) = (used(&self.state), self.extents_limit());
-        // Mostly there is so much room that it need not be counted.
-        let unapplied = self.replica.last().saturating_sub(self.replica.applied()) + self.under_way() as u64;
+        // Fast path: the memory suffices even if every change in flight has the maximum size.
+        let unapplied = self.replica.last().saturating_sub(self.replica.applied()) + self.in_flight() as u64;
         if held + (unapplied + 1) * 2 * COMMIT_EXTENTS_MAX as u64 <= limit / 2 {
             return true;
         }
-        // What a leader before this one has proposed is not known.
-        self.replica.knows_all() && has_room(&self.state, op, held + self.extents_under_way(), limit)
+        // The size of an earlier leader's unapplied proposals is unknown.
+        self.replica.is_ready_leader() && fits_limit(&self.state, op, held + self.extents_in_flight(), limit)
     }
 
-    /// The most extents that changes under way can add.
-    fn extents_under_way(&self) -> u64 {
-        self.changes_under_way().map(|change| change.extents).sum()
+    /// Max extents that the changes in flight can add.
+    fn extents_in_flight(&self) -> u64 {
+        self.changes_in_flight().map(|change| change.extents).sum()
     }
 
     /// Deletes the extents that were cut out of files. Unless a write waits for it, one entry is in flight at a
     /// time, so that other changes get their turn. True if something is to be proposed.
-    pub(super) fn go_on_deleting(&mut self) -> bool {
-        let leads = self.replica.leads().is_some() && self.replica.knows_all();
+    pub(super) fn propose_deletions(&mut self) -> bool {
+        let leads = self.replica.leads().is_some() && self.replica.is_ready_leader();
         let window = if self.deletion.awaited.is_some() { URGENT_DELETIONS_MAX } else { 1 };
         while leads && self.state.has_cuts() && self.deletion.in_flight < window && !self.is_full() {
             self.deletion.in_flight += 1;
@@ -91,7 +90,8 @@ impl<E: Env> Driver<E> {
         !self.proposals.is_empty()
     }
 
-    /// A command that deletes extents was applied, which may have left some.
+    /// Updates the deletion progress after a command was applied. Proposes orphans again that it did not get
+    /// to.
     pub(super) fn deleted(&mut self, kind: CommandKind) {
         match kind {
             CommandKind::DeleteCut { .. } => {

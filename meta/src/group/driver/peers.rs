@@ -1,5 +1,4 @@
-//! The other replicas: where they listen, and the connections to them, which all groups of a
-//! server share.
+//! Addresses of the other replicas, and the connections to them, which all groups of a server share.
 
 use super::Driver;
 use crate::group::Members;
@@ -17,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Of so many messages one at most is lost on a whim.
+/// Buggify drops at most one in this many messages.
 const LOST_ONE_IN: u64 = 7;
 
 /// One channel per address.
@@ -55,16 +54,16 @@ pub(super) struct Peers<E: Env> {
     channels: Channels<E>,
     group: GroupId,
     own: ReplicaId,
-    book: BTreeMap<ReplicaId, (Address, RaftClient<E>)>,
-    /// Somebody spoke whose address is not in the book.
-    pub(super) stranger: bool,
+    addresses: BTreeMap<ReplicaId, (Address, RaftClient<E>)>,
+    /// A message came from, or was addressed to, a replica whose address is unknown.
+    pub(super) saw_unknown: bool,
     unreachable: BTreeSet<ReplicaId>,
-    /// When each of them last said something.
+    /// When the last message of each replica arrived.
     heard: BTreeMap<ReplicaId, Instant>,
     sent: u64,
-    /// The own disk has no room for a tree that grows, and the disks of these.
+    /// The local disk is too full for the namespace to grow. `full_peers` have reported the same.
     pub(super) full: bool,
-    short: BTreeSet<ReplicaId>,
+    full_peers: BTreeSet<ReplicaId>,
 }
 
 impl<E: Env> Peers<E> {
@@ -74,21 +73,21 @@ impl<E: Env> Peers<E> {
             channels,
             group,
             own,
-            book: BTreeMap::new(),
-            stranger: false,
+            addresses: BTreeMap::new(),
+            saw_unknown: false,
             unreachable: BTreeSet::new(),
             heard: BTreeMap::new(),
             sent: 0,
             full: false,
-            short: BTreeSet::new(),
+            full_peers: BTreeSet::new(),
         }
     }
 
     fn note(&mut self, replica: ReplicaId, address: &Address) {
-        let known = self.book.get(&replica).is_some_and(|(known, _)| known == address);
+        let known = self.addresses.get(&replica).is_some_and(|(known, _)| known == address);
         if !known && replica != self.own {
             let client = RaftClient::new(self.channels.to(address));
-            self.book.insert(replica, (address.clone(), client));
+            self.addresses.insert(replica, (address.clone(), client));
         }
     }
 
@@ -99,56 +98,56 @@ impl<E: Env> Peers<E> {
     }
 
     pub(super) fn address(&self, replica: ReplicaId) -> Option<Address> {
-        self.book.get(&replica).map(|(address, _)| address.clone())
+        self.addresses.get(&replica).map(|(address, _)| address.clone())
     }
 
     pub(super) fn client(&self, replica: ReplicaId) -> Option<RaftClient<E>> {
-        self.book.get(&replica).map(|(_, client)| client.clone())
+        self.addresses.get(&replica).map(|(_, client)| client.clone())
     }
 
     pub(super) fn knows(&self, replica: ReplicaId) -> bool {
-        replica == self.own || self.book.contains_key(&replica)
+        replica == self.own || self.addresses.contains_key(&replica)
     }
 
-    /// A replica has said something, and whether its disk has room.
-    pub(super) fn told(&mut self, replica: ReplicaId, full: bool, now: Instant) {
+    /// Records the arrival of a message, and whether the sender's disk is full.
+    pub(super) fn on_message(&mut self, replica: ReplicaId, full: bool, now: Instant) {
         if self.knows(replica) {
             self.heard.insert(replica, now);
         }
         if !full {
-            self.short.remove(&replica);
+            self.full_peers.remove(&replica);
         } else if self.knows(replica) {
-            self.short.insert(replica);
+            self.full_peers.insert(replica);
         }
     }
 
-    /// Has it said something in the last `span`?
+    /// Did a message of this replica arrive within the last `span`?
     pub(super) fn heard_within(&self, replica: ReplicaId, span: Duration, now: Instant) -> bool {
         self.heard.get(&replica).is_some_and(|at| now < *at + span)
     }
 
-    /// Is it known to have no room?
+    /// Has this replica reported a full disk?
     pub(super) fn is_full(&self, replica: ReplicaId) -> bool {
-        self.short.contains(&replica)
+        self.full_peers.contains(&replica)
     }
 
-    /// Everybody in the book.
+    /// All replicas with a known address.
     pub(super) fn all(&self) -> Vec<ReplicaId> {
-        self.book.keys().copied().collect()
+        self.addresses.keys().copied().collect()
     }
 
     fn send(&mut self, envelope: Envelope) {
         let Envelope { target, message, sent, echo } = envelope;
-        let Some((_, client)) = self.book.get(&target) else {
-            self.stranger = true;
+        let Some((_, client)) = self.addresses.get(&target) else {
+            self.saw_unknown = true;
             return;
         };
-        // A few of them, not so many that nothing ever gets done.
+        // Drop only a few messages, so that the group still makes progress.
         self.sent += 1;
         if self.sent.is_multiple_of(LOST_ONE_IN) && self.env.buggify("raft message lost") {
             return;
         }
-        // A message of a few fields; raft-rs fails only on a broken buffer.
+        // Encoding fails only on a broken buffer.
         let Ok(payload) = message.write_to_bytes() else { return };
         let message = RaftMessage {
             group: self.group.0,
@@ -175,7 +174,8 @@ impl<E: Env> Driver<E> {
         }
     }
 
-    /// A leader learns that messages did not leave, and probes rather than streams.
+    /// Reports failed sends to the replica. A leader then probes those followers instead of streaming to
+    /// them.
     pub(super) fn report_unreachable(&mut self) {
         if self.peers.unreachable.is_empty() {
             return;
@@ -189,9 +189,9 @@ impl<E: Env> Driver<E> {
     }
 
     pub(super) fn step(&mut self, message: Message, sent: u64, echo: u64, now: Instant) {
-        self.peers.stranger |= !self.peers.knows(ReplicaId(message.from));
+        self.peers.saw_unknown |= !self.peers.knows(ReplicaId(message.from));
         match self.replica.step(message, sent, echo, now) {
-            Ok(Stepped::Taken) => {}
+            Ok(Stepped::Accepted) => {}
             Ok(Stepped::Fetch(fetch)) => self.fetch(fetch),
             Err(_) => {
                 probe!("raft message refused");

@@ -1,5 +1,5 @@
-//! What is under way to the disk, in order. The journal keeps the order of its appends, so only
-//! the oldest is ever looked at.
+//! The queue of journal writes in flight. The journal completes appends in order, so only the oldest is
+//! polled.
 
 use bytes::Bytes;
 use mooseng_core::env::{Env, sleep};
@@ -10,14 +10,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// What was written, and so what is to be done when it is durable.
+/// The kind of a write, which decides what happens once it is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Durable {
-    /// The records of an output of the replica's.
+    /// The records of a replica output.
     Output,
-    /// That a snapshot of this index is there.
+    /// The record that points to the snapshot at this index.
     Checkpoint { index: u64 },
-    /// That the replica takes part no more.
+    /// The record that fences the replica.
     Fence,
 }
 
@@ -33,8 +33,8 @@ impl Persisting {
         self.appends.len()
     }
 
-    /// Queues records, each an append of its own: together they may be longer than the journal
-    /// takes at once, and each makes sense without those after it.
+    /// Queues each record as a separate append. Together they may exceed the journal's append limit, and each
+    /// is valid without the later ones.
     pub(super) fn begin<E: Env>(
         &mut self,
         env: &E,
@@ -43,7 +43,7 @@ impl Persisting {
         records: Vec<Bytes>,
         durable: Durable,
     ) {
-        assert!(!records.is_empty(), "nothing is written");
+        assert!(!records.is_empty(), "no records to write");
         let mut appends: VecDeque<_> =
             records.into_iter().map(|record| journal.append(stream, vec![record])).collect();
         let late = env.buggify("journal acknowledged late").then(|| env.clone());
@@ -56,12 +56,12 @@ impl Persisting {
             if let Some(env) = late {
                 sleep(&env, Duration::from_millis(40)).await;
             }
-            Ok(first.expect("there was one record at least"))
+            Ok(first.expect("at least one record"))
         };
         self.appends.push_back((durable, Box::pin(append)));
     }
 
-    /// The oldest, when it is durable, and where it stands.
+    /// Returns the oldest write and its journal position, once it is durable.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(Durable, u64), String>> {
         let Some((durable, append)) = self.appends.front_mut() else { return Poll::Pending };
         let durable = *durable;

@@ -1,12 +1,12 @@
-//! Snapshots: taken beside the log from a clone of the state, offered to whoever is too far behind,
-//! fetched from a leader piece by piece, and put in the place of the state.
+//! Takes snapshots in the background from a clone of the state, offers them to lagging replicas, and fetches
+//! and installs the leader's snapshots.
 
 use super::{Driver, DriverConfig, Durable};
-use crate::group::handle::{self, Fetched, Input, Taken};
+use crate::group::handle::{self, FetchedSnapshot, Input, LocalSnapshot};
 use crate::group::inbox::{Inbox, Lane};
 use crate::group::log::Offer;
 use crate::group::replica::Fetch;
-use crate::group::stream::{self, Assembly};
+use crate::group::stream::{self, Assembler};
 use crate::image::Image;
 use crate::state::State;
 use bytes::Bytes;
@@ -21,30 +21,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a piece is asked for before the snapshot is given up.
+/// Max attempts per piece before the fetch fails.
 const PIECE_TRIES_MAX: u32 = 5;
-/// How long to wait after a snapshot that could not be taken: a full disk does not empty itself
-/// by being asked again at once.
-const FAILURE_REST: Duration = Duration::from_millis(500);
-/// So many times as much log as usual comes before the next snapshot if the last one is very large.
-const LOG_TIMES_MAX: u64 = 16;
+/// Delay after a failed snapshot. On a full disk an immediate retry would fail again.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Max factor by which a large snapshot extends the interval to the next one.
+const INTERVAL_FACTOR_MAX: u64 = 16;
 
 pub(super) struct Snapshots {
     directory: String,
-    /// The newest that is durable and that the journal points to.
+    /// The newest durable snapshot that the journal points to.
     newest: Option<Manifest>,
     taking: bool,
-    /// The newest is damaged where it lies: it can neither be passed on nor be started from.
-    spoiled: bool,
-    /// None is taken before: the last one failed.
-    rest_until: Instant,
+    /// The newest snapshot is damaged on disk, so it can serve neither a peer nor a restart.
+    damaged: bool,
+    /// After a failure, no snapshot is taken before this time.
+    retry_at: Instant,
     fetching: Option<u64>,
-    /// What is fetched next.
+    /// The offer to fetch after the current one.
     next: Option<Fetch>,
-    arrived: Option<Box<Fetched>>,
-    /// Since when offers are open.
+    arrived: Option<Box<FetchedSnapshot>>,
+    /// When each outstanding offer was made.
     offered: BTreeMap<ReplicaId, Instant>,
-    /// The snapshot somebody was last given a piece of.
+    /// Snapshot index and time of the last piece sent to a peer.
     served: Option<(u64, Instant)>,
 }
 
@@ -54,8 +53,8 @@ impl Snapshots {
             directory,
             newest,
             taking: false,
-            spoiled: false,
-            rest_until: Instant::ZERO,
+            damaged: false,
+            retry_at: Instant::ZERO,
             fetching: None,
             next: None,
             arrived: None,
@@ -64,12 +63,11 @@ impl Snapshots {
         }
     }
 
-    /// How large the newest is.
     pub(super) fn newest_bytes(&self) -> u64 {
         self.newest.as_ref().map_or(0, |newest| newest.bytes)
     }
 
-    /// Is one being written?
+    /// Is a snapshot being written to disk?
     pub(super) fn is_writing(&self) -> bool {
         self.taking || self.fetching.is_some()
     }
@@ -78,13 +76,13 @@ impl Snapshots {
         self.served = Some((index, now));
     }
 
-    pub(super) fn spoiled(&mut self, index: u64) {
-        self.spoiled |= self.newest.as_ref().is_some_and(|newest| newest.index == index);
+    pub(super) fn mark_damaged(&mut self, index: u64) {
+        self.damaged |= self.newest.as_ref().is_some_and(|newest| newest.index == index);
     }
 }
 
-/// What there is since the newest snapshot, and how large that is.
-struct Since {
+/// The growth of the log since the newest snapshot, and that snapshot's size.
+struct LogGrowth {
     entries: u64,
     journal_bytes: u64,
     snapshot_bytes: u64,
@@ -92,20 +90,19 @@ struct Since {
     spacious: bool,
 }
 
-impl Since {
-    /// Is it time for another one? The log grows fast, because small writes are in it with their data, and a large
-    /// snapshot would be written all the time. So the larger the last one was, the more log comes before the next, unless
-    /// that could fill the disk.
+impl LogGrowth {
+    /// Is another snapshot due? Inline data make the log grow fast, so a large snapshot would be rewritten
+    /// constantly. The interval therefore scales with the snapshot size, unless that could fill the disk.
     ///
-    /// While a replica fetches the newest, or catches up behind it, the next one would send it back to the start: it waits
-    /// until the journal is longer than the snapshot.
-    fn is_much(&self, config: &DriverConfig, is_awaited: impl Fn() -> bool) -> bool {
+    /// A new snapshot would force a replica that is fetching or catching up to start over. In that case it is
+    /// postponed until the journal is larger than the snapshot.
+    fn needs_snapshot(&self, config: &DriverConfig, is_awaited: impl Fn() -> bool) -> bool {
         let bytes_max = config.journal_pinned_bytes_max;
-        let times_max = if self.spacious { LOG_TIMES_MAX } else { 1 };
+        let times_max = if self.spacious { INTERVAL_FACTOR_MAX } else { 1 };
         let times = (self.snapshot_bytes / bytes_max.max(1)).clamp(1, times_max);
-        let much = self.entries >= config.snapshot_every_entries.saturating_mul(times)
+        let due = self.entries >= config.snapshot_every_entries.saturating_mul(times)
             || self.journal_bytes > bytes_max.saturating_mul(times);
-        much && (self.journal_bytes > bytes_max.max(self.snapshot_bytes) || !is_awaited())
+        due && (self.journal_bytes > bytes_max.max(self.snapshot_bytes) || !is_awaited())
     }
 }
 
@@ -121,42 +118,42 @@ impl<E: Env> Driver<E> {
         }
     }
 
-    /// The journal may forget what nobody needs any more.
+    /// Lets the journal discard the records that this group no longer needs.
     pub(super) fn release(&self) {
         self.journal.release(self.stream, Position(self.replica.releasable()));
     }
 
     pub(super) fn snapshot_if_due(&mut self) {
-        if self.snapshots.taking || self.env.clock().now() < self.snapshots.rest_until {
+        if self.snapshots.taking || self.env.clock().now() < self.snapshots.retry_at {
             return;
         }
-        if self.snapshots.spoiled {
-            // What is in memory is whole: it is written down again, in its place or as a newer one.
+        if self.snapshots.damaged {
+            // The state in memory is intact. Write it again, at the same or a newer index.
             return self.take_snapshot();
         }
         let behind = self.replica.applied() - self.replica.checkpoint();
         if behind == 0 {
             return;
         }
-        let since = Since {
+        let growth = LogGrowth {
             entries: behind,
             journal_bytes: self.journal.pinned_bytes(self.stream),
             snapshot_bytes: self.snapshots.newest_bytes(),
-            spacious: self.rooms.is_spacious(),
+            spacious: self.space.is_spacious(),
         };
-        let due = self.replica.snapshot_wanted() || since.is_much(&self.config, || self.is_awaited());
+        let due = self.replica.snapshot_wanted() || growth.needs_snapshot(&self.config, || self.is_awaited());
         if due || (behind > 8 && self.env.buggify("snapshot taken early")) {
             self.take_snapshot();
         }
     }
 
-    /// Does a replica that lives still need the log that the next snapshot would take away? On a full disk
-    /// that is no matter: the journal has to give room back.
+    /// Does a live replica still need entries that the next snapshot would discard? Always false on a full
+    /// disk, where freeing journal space comes first.
     fn is_awaited(&self) -> bool {
         let now = self.now();
         let kept = self.replica.applied().saturating_sub(self.config.log_trailing_entries);
-        let lives = |replica: &ReplicaId| self.peers.heard_within(*replica, self.config.fetch_patience, now);
-        !self.rooms.is_full() && self.replica.behind(kept).iter().any(lives)
+        let lives = |replica: &ReplicaId| self.peers.heard_within(*replica, self.config.fetch_timeout, now);
+        !self.space.is_full() && self.replica.behind(kept).iter().any(lives)
     }
 
     fn take_snapshot(&mut self) {
@@ -173,23 +170,23 @@ impl<E: Env> Driver<E> {
             if written.is_err() {
                 snapshot::discard(&env, &directory, index).await;
             }
-            let taken = written.map(|manifest| Taken { manifest, hash, members });
-            let _ = inbox.put(Lane::Report, Input::Taken(taken));
+            let taken = written.map(|manifest| LocalSnapshot { manifest, hash, members });
+            let _ = inbox.put(Lane::Report, Input::SnapshotTaken(taken));
         });
     }
 
-    pub(super) fn snapshot_taken(&mut self, result: Result<Taken, String>) {
-        let Taken { manifest, hash, members } = match result {
+    pub(super) fn snapshot_taken(&mut self, result: Result<LocalSnapshot, String>) {
+        let LocalSnapshot { manifest, hash, members } = match result {
             Ok(taken) => taken,
-            // A full disk is no reason to stop; a later attempt may find room.
+            // A full disk is not fatal: a later attempt may succeed.
             Err(why) => {
                 self.snapshots.taking = false;
-                let rest = plant!("snapshot-tried-again-at-once", FAILURE_REST, Duration::ZERO);
-                self.snapshots.rest_until = self.env.clock().now() + rest;
+                let delay = plant!("snapshot-tried-again-at-once", RETRY_DELAY, Duration::ZERO);
+                self.snapshots.retry_at = self.env.clock().now() + delay;
                 return self.env.note(Event::Note(format!("a snapshot could not be taken: {why}")));
             }
         };
-        self.snapshots.spoiled = false;
+        self.snapshots.damaged = false;
         let (group, replica, index) = (self.replica.group(), self.replica.id(), manifest.index);
         self.env.note(Event::SnapshotTaken { group, replica, index, hash });
         let Some(record) = self.replica.snapshot_taken(offer(&manifest, &members), &members) else {
@@ -197,35 +194,36 @@ impl<E: Env> Driver<E> {
             return self.sweep_snapshots();
         };
         self.snapshots.newest = Some(manifest);
-        // It counts as being taken until the journal points to it: the next one would be the same.
+        // `taking` stays set until the checkpoint is durable. Otherwise the same snapshot would be taken
+        // again.
         self.write(vec![record], Durable::Checkpoint { index });
     }
 
-    /// The journal points to it.
-    pub(super) fn snapshot_pointed_to(&mut self, index: u64, position: u64) {
+    /// Called when the journal record that points to the snapshot is durable.
+    pub(super) fn checkpoint_durable(&mut self, index: u64, position: u64) {
         self.snapshots.taking = false;
         self.replica.compacted(index, position, self.config.log_trailing_entries);
         self.release();
         self.sweep_snapshots();
     }
 
-    /// Removes snapshots that nothing points to, save one that is being fetched.
+    /// Removes obsolete snapshots, except one that a peer is fetching.
     pub(super) fn sweep_snapshots(&self) {
         let (env, directory) = (self.env.clone(), self.snapshots.directory.clone());
         let now = self.env.clock().now();
-        let patience = self.config.fetch_patience;
-        let served = self.snapshots.served.filter(|(_, at)| now < *at + patience).map(|(index, _)| index);
+        let timeout = self.config.fetch_timeout;
+        let served = self.snapshots.served.filter(|(_, at)| now < *at + timeout).map(|(index, _)| index);
         let newest = self.replica.checkpoint();
         self.env.spawn("snapshots swept", async move {
             let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
             for index in indexes.into_iter().filter(|index| *index < newest && Some(*index) != served) {
-                // What cannot be removed now is removed after the next one.
+                // A failed removal is retried after the next snapshot.
                 let _ = snapshot::remove(&env, &directory, index).await;
             }
         });
     }
 
-    /// Offers that nobody takes up are made again.
+    /// Repeats the offers that were not fetched in time.
     pub(super) fn offer_again(&mut self) {
         let now = self.now();
         let receivers = self.replica.snapshot_receivers();
@@ -233,7 +231,7 @@ impl<E: Env> Driver<E> {
         for receiver in receivers {
             let since = *self.snapshots.offered.entry(receiver).or_insert(now);
             let active = self.snapshots.served.map_or(since, |(_, at)| at.max(since));
-            if now >= active + self.config.fetch_patience {
+            if now >= active + self.config.fetch_timeout {
                 probe!("snapshot offered again");
                 self.snapshots.offered.remove(&receiver);
                 self.replica.snapshot_unfetched(receiver, now);
@@ -241,7 +239,7 @@ impl<E: Env> Driver<E> {
         }
     }
 
-    /// Begins to fetch what a leader offers, when nothing else is being fetched.
+    /// Starts fetching an offered snapshot, or queues the offer if another fetch is running.
     pub(super) fn fetch(&mut self, fetch: Fetch) {
         if self.snapshots.fetching.is_some() {
             probe!("snapshot offered while another is fetched");
@@ -264,7 +262,7 @@ impl<E: Env> Driver<E> {
             directory: self.snapshots.directory.clone(),
             manifest,
             piece_bytes: self.config.fetch_bytes,
-            patience: self.config.fetch_patience,
+            timeout: self.config.fetch_timeout,
             inbox: self.inbox.clone(),
         };
         self.env.spawn("snapshot fetched", async move {
@@ -276,7 +274,7 @@ impl<E: Env> Driver<E> {
         });
     }
 
-    pub(super) fn snapshot_fetched(&mut self, index: u64, result: Result<Fetched, String>) {
+    pub(super) fn snapshot_fetched(&mut self, index: u64, result: Result<FetchedSnapshot, String>) {
         self.snapshots.fetching = None;
         self.fetch_next();
         let fetched = match result {
@@ -288,14 +286,14 @@ impl<E: Env> Driver<E> {
         };
         let members = fetched.members.clone();
         let now = self.now();
-        // As if it had come too late to be of use: it is offered again.
+        // Simulates a snapshot that arrives too late. The leader offers it again.
         if self.env.buggify("fetched snapshot is of no use") {
             self.replica.snapshot_failed(index);
         }
         if self.replica.snapshot_ready(index, members, now) {
             self.snapshots.arrived = Some(Box::new(fetched));
         } else {
-            probe!("snapshot fetched in vain");
+            probe!("fetched snapshot discarded");
         }
     }
 
@@ -306,22 +304,22 @@ impl<E: Env> Driver<E> {
     }
 
     pub(super) fn installed(&mut self, index: u64) {
-        let fetched = self.snapshots.arrived.take().expect("what is installed has arrived");
-        let Fetched { manifest, hash, members, state } = *fetched;
+        let fetched = self.snapshots.arrived.take().expect("a snapshot is fetched before it is installed");
+        let FetchedSnapshot { manifest, hash, members, state } = *fetched;
         assert_eq!(manifest.index, index, "the snapshot that was announced is installed");
         self.state = state;
-        self.trail.begin(index, hash);
+        self.recent_hashes.begin(index, hash);
         self.contacts =
             crate::group::contacts::Contacts::new(self.config.session_lifetime, self.config.group.drift_ppm);
         let (group, replica) = (self.replica.group(), self.replica.id());
         self.env.note(Event::SnapshotInstalled { group, replica, index, hash });
         self.replica.offer(offer(&manifest, &members));
         self.snapshots.newest = Some(manifest);
-        self.disappoint();
+        self.fail_in_flight();
     }
 }
 
-/// Writes a state down under its index.
+/// Writes a state to disk as the snapshot at `index`.
 pub async fn write_image<E: Env>(
     env: &E,
     directory: &str,
@@ -349,13 +347,13 @@ struct FetchJob<E: Env> {
     directory: String,
     manifest: Manifest,
     piece_bytes: u32,
-    patience: Duration,
+    timeout: Duration,
     inbox: Arc<Inbox<Input>>,
 }
 
 impl<E: Env> FetchJob<E> {
     /// `None` if the result was reported already.
-    async fn run(self) -> Option<Result<Fetched, String>> {
+    async fn run(self) -> Option<Result<FetchedSnapshot, String>> {
         let (group, index, term) = (self.manifest.group, self.manifest.index, self.manifest.term);
         let (hash, members) = match handle::meta(&self.manifest) {
             Ok(meta) => meta,
@@ -374,9 +372,9 @@ impl<E: Env> FetchJob<E> {
                 return Some(Err(why));
             }
         };
-        let fetched = Fetched { manifest: self.manifest.clone(), hash, members, state };
-        let hasty = plant!("snapshot-installed-before-durable", false, true);
-        if hasty {
+        let fetched = FetchedSnapshot { manifest: self.manifest.clone(), hash, members, state };
+        let early = plant!("snapshot-installed-before-durable", false, true);
+        if early {
             let _ = self.inbox.put(Lane::Report, Input::Fetched { index, result: Box::new(Ok(fetched)) });
             let _ = writer.finish().await;
             return None;
@@ -385,7 +383,7 @@ impl<E: Env> FetchJob<E> {
             Ok(written) if written == self.manifest => Some(Ok(fetched)),
             Ok(_) => {
                 let _ = snapshot::remove(&self.env, &self.directory, index).await;
-                Some(Err("what arrived is not what was offered".into()))
+                Some(Err("the fetched snapshot does not match the offered manifest".into()))
             }
             Err(error) => {
                 snapshot::discard(&self.env, &self.directory, index).await;
@@ -395,7 +393,7 @@ impl<E: Env> FetchJob<E> {
     }
 
     async fn pieces(&self, writer: &mut SnapshotWriter<E>, hash: u128) -> Result<State, String> {
-        let mut assembly = Assembly::new();
+        let mut assembly = Assembler::new();
         let mut offset = 0;
         while offset < self.manifest.bytes {
             let piece = self.piece(offset).await?;
@@ -421,13 +419,13 @@ impl<E: Env> FetchJob<E> {
         let mut why = String::new();
         for attempt in 0..PIECE_TRIES_MAX {
             if attempt > 0 {
-                sleep(&self.env, self.patience / 8).await;
+                sleep(&self.env, self.timeout / 8).await;
             }
-            let deadline = self.env.clock().now() + self.patience;
+            let deadline = self.env.clock().now() + self.timeout;
             match self.client.fetch_snapshot(&request, deadline).await {
                 Ok((_, piece)) if piece.is_empty() => return Err("the snapshot ends too early".into()),
                 Ok((_, piece)) if piece.len() as u64 > self.manifest.bytes - offset => {
-                    return Err("the snapshot is longer than was said".into());
+                    return Err("the snapshot is longer than its manifest states".into());
                 }
                 Ok((_, piece)) => return Ok(piece),
                 Err(error) => why = error.to_string(),
@@ -447,15 +445,16 @@ mod tests {
             journal_pinned_bytes_max: 1_000,
             ..DriverConfig::default()
         };
-        Since { entries, journal_bytes, snapshot_bytes, spacious: true }.is_much(&config, || is_awaited)
+        LogGrowth { entries, journal_bytes, snapshot_bytes, spacious: true }
+            .needs_snapshot(&config, || is_awaited)
     }
 
     #[test]
-    fn no_snapshot_takes_the_place_of_one_that_is_being_fetched() {
+    fn a_snapshot_is_postponed_while_a_replica_catches_up() {
         let due = |entries, journal_bytes, awaited| is_due(1_900, (entries, journal_bytes), awaited);
         assert!(!due(9, 1_000, false) && due(10, 100, false) && due(1, 1_001, false));
         assert!(!due(10, 100, true) && !due(1_000, 1_900, true));
-        assert!(due(1_000, 1_901, true), "a journal as long as the snapshot is no help any more");
+        assert!(due(1_000, 1_901, true), "the journal is larger than the snapshot");
     }
 
     #[test]
@@ -471,7 +470,8 @@ mod tests {
     fn the_log_stays_short_on_a_disk_that_could_fill_up() {
         let config = DriverConfig::default();
         let is_due = |journal_bytes, spacious| {
-            Since { entries: 1, journal_bytes, snapshot_bytes: 1 << 30, spacious }.is_much(&config, || false)
+            LogGrowth { entries: 1, journal_bytes, snapshot_bytes: 1 << 30, spacious }
+                .needs_snapshot(&config, || false)
         };
         assert!(!is_due(65 << 20, true) && is_due(65 << 20, false) && !is_due(64 << 20, false));
     }

@@ -1,6 +1,6 @@
-//! Changes that are under way, and those that wait until nobody holds a lease on what they touch.
-//! Changes about one name go one after the other, in the order in which they came: what a name leads
-//! to is then known when a change goes its way, and stays so until it is applied.
+//! Tracks changes that are in flight or wait for leases. Changes to the same name run one at a time, in
+//! arrival order. So the inode behind a name is known when a change is proposed, and stays the same until it
+//! is applied.
 
 use super::Leases;
 use super::touched::{Key, keys, touched};
@@ -11,12 +11,12 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Whose change it is, and of what its client has dropped what the change may change.
+/// A change, its session, and the inodes that the client has invalidated for it.
 #[derive(Clone, Copy, Debug)]
-pub struct Changer<'a> {
+pub struct ClientChange<'a> {
     pub session: SessionId,
     pub op: &'a Op,
-    /// How many changes the client had given up when it sent this one.
+    /// How many changes the client had abandoned when it sent this one.
     pub given_up: u64,
     pub dropped: &'a [InodeId],
 }
@@ -27,49 +27,49 @@ struct Change {
     inodes: Vec<InodeId>,
 }
 
-/// By numbers, in the order in which they came.
+/// The tracked changes, numbered in arrival order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changes {
     last: u64,
-    under_way: BTreeMap<u64, Change>,
-    /// How many of them touch an inode.
+    in_flight: BTreeMap<u64, Change>,
+    /// The number of changes that touch each inode.
     touched: BTreeMap<InodeId, u32>,
-    /// Who is about a name: the first of them goes, the others wait.
+    /// The changes to each name. Only the first may proceed.
     names: BTreeMap<Key, BTreeSet<u64>>,
 }
 
 impl Changes {
-    pub(super) fn touch(&self, inode: InodeId) -> bool {
+    pub(super) fn is_touched(&self, inode: InodeId) -> bool {
         self.touched.contains_key(&inode)
     }
 
-    fn enter(&mut self, op: &Op) -> u64 {
+    fn track(&mut self, op: &Op) -> u64 {
         self.last += 1;
         let keys = keys(op);
         for key in &keys {
             self.names.entry(key.clone()).or_default().insert(self.last);
         }
-        self.under_way.insert(self.last, Change { keys, inodes: Vec::new() });
+        self.in_flight.insert(self.last, Change { keys, inodes: Vec::new() });
         self.last
     }
 
     fn is_first(&self, number: u64) -> bool {
-        let Some(change) = self.under_way.get(&number) else { return true };
+        let Some(change) = self.in_flight.get(&number) else { return true };
         let first = |key: &Key| self.names.get(key).and_then(BTreeSet::first) == Some(&number);
         change.keys.iter().all(first)
     }
 
-    /// From now on it touches these, and nothing else.
-    fn touches(&mut self, number: u64, inodes: Vec<InodeId>) {
+    /// Replaces the set of inodes that a change touches.
+    fn set_touched(&mut self, number: u64, inodes: Vec<InodeId>) {
         for inode in &inodes {
             *self.touched.entry(*inode).or_default() += 1;
         }
-        let Some(change) = self.under_way.get_mut(&number) else { return };
+        let Some(change) = self.in_flight.get_mut(&number) else { return };
         let before = std::mem::replace(&mut change.inodes, inodes);
-        self.touches_no_more(&before);
+        self.remove_touched(&before);
     }
 
-    fn touches_no_more(&mut self, inodes: &[InodeId]) {
+    fn remove_touched(&mut self, inodes: &[InodeId]) {
         for inode in inodes {
             if let Some(count) = self.touched.get_mut(inode) {
                 *count -= 1;
@@ -80,60 +80,66 @@ impl Changes {
         }
     }
 
-    /// Gives what it touched, and whether others waited for it.
-    fn over(&mut self, number: u64) -> (Vec<InodeId>, bool) {
-        let Some(change) = self.under_way.remove(&number) else { return (Vec::new(), false) };
+    /// Removes a change. Returns the inodes that it touched, and whether other changes waited for it.
+    fn finish(&mut self, number: u64) -> (Vec<InodeId>, bool) {
+        let Some(change) = self.in_flight.remove(&number) else { return (Vec::new(), false) };
         let mut waited_for = false;
         for key in &change.keys {
-            if let Some(about) = self.names.get_mut(key) {
-                about.remove(&number);
-                waited_for |= !about.is_empty();
-                if about.is_empty() {
+            if let Some(queue) = self.names.get_mut(key) {
+                queue.remove(&number);
+                waited_for |= !queue.is_empty();
+                if queue.is_empty() {
                     self.names.remove(key);
                 }
             }
         }
-        self.touches_no_more(&change.inodes);
+        self.remove_touched(&change.inodes);
         (change.inodes, waited_for)
     }
 }
 
 impl Leases {
-    /// A change came. It has this number until it is [`Self::over`].
-    pub fn enter(&mut self, op: &Op) -> u64 {
-        self.changes.enter(op)
+    /// Starts tracking a change. The returned number is valid until [`Self::finish`].
+    pub fn track(&mut self, op: &Op) -> u64 {
+        self.changes.track(op)
     }
 
-    /// May the change go its way? If not, whatever it waits for is under way. From when it may, until
-    /// it is over, nobody is given a lease on what it touches.
-    pub fn may_go(&mut self, number: u64, changer: &Changer<'_>, state: &State, now: Instant) -> bool {
-        if !plant!("change-overtakes-its-name", self.changes.is_first(number), true) {
-            probe!("change waits for another of its name");
+    /// Returns whether the change may be proposed, and starts the recalls that it needs. Once it may, the
+    /// inodes that it touches are not leased until it finishes.
+    pub fn may_propose(
+        &mut self,
+        number: u64,
+        request: &ClientChange<'_>,
+        state: &State,
+        now: Instant,
+    ) -> bool {
+        if !plant!("same-name-changes-reordered", self.changes.is_first(number), true) {
+            probe!("change waits for another change to the same name");
             return false;
         }
-        let inodes = touched(state, changer.op);
-        self.changes.touches(number, inodes.clone());
-        if plant!("new-leader-waits-for-nobody", self.is_suspecting(now), false) {
+        let inodes = touched(state, request.op);
+        self.changes.set_touched(number, inodes.clone());
+        if plant!("new-leader-ignores-old-leases", self.has_inherited_leases(now), false) {
             probe!("change waits for leases of an earlier leader");
             return false;
         }
-        // A change that was given up may come late: its client may keep again what it had dropped for it.
+        // An abandoned change may arrive late, after its client has cached the invalidated inodes again.
         let awaited =
-            self.sessions.get(&changer.session).is_some_and(|held| changer.given_up >= held.given_up);
-        let awaited = plant!("given-up-change-believed-awaited", awaited, true);
+            self.sessions.get(&request.session).is_some_and(|entry| request.given_up >= entry.given_up);
+        let awaited = plant!("abandoned-change-skips-recall", awaited, true);
         let mut free = true;
         for inode in inodes {
-            let dropped = awaited && changer.dropped.contains(&inode);
-            let own = plant!("own-lease-not-recalled", dropped, true).then_some(changer.session);
+            let dropped = awaited && request.dropped.contains(&inode);
+            let own = plant!("own-lease-not-recalled", dropped, true).then_some(request.session);
             free &= self.recall_all(inode, own, now);
         }
         free
     }
 
-    /// The change is applied, or will never be. Gives what it touched.
-    pub fn over(&mut self, number: u64) -> Vec<InodeId> {
-        let (inodes, waited_for) = self.changes.over(number);
-        self.stirred |= waited_for;
+    /// Stops tracking a change that was applied or never will be. Returns the inodes that it touched.
+    pub fn finish(&mut self, number: u64) -> Vec<InodeId> {
+        let (inodes, waited_for) = self.changes.finish(number);
+        self.retry_due |= waited_for;
         inodes
     }
 }

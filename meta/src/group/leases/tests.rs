@@ -1,8 +1,8 @@
-//! The table of leases by itself, told the time.
+//! Unit tests of the lease table.
 
 use super::super::opens::Opens;
 use super::touched::{covering, keys, touched};
-use super::{Changer, LEASES_MAX, Leases, LeasesConfig, Polled, RECALLS_MAX};
+use super::{ClientChange, LEASES_MAX, Leases, LeasesConfig, PollAction, RECALLS_MAX};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind};
 use crate::state::{State, StateConfig};
@@ -28,7 +28,7 @@ fn inode(raw: u64) -> InodeId {
     InodeId::from_raw(raw).unwrap()
 }
 
-/// Leases of 1,000 ms, and 100 ms of rest after a recall.
+/// Leases of 1,000 ms, and a cooldown of 100 ms after a recall.
 fn config() -> LeasesConfig {
     LeasesConfig {
         lease: Duration::from_millis(1_000),
@@ -37,27 +37,27 @@ fn config() -> LeasesConfig {
     }
 }
 
-/// Two sessions that have confirmed an epoch at the beginning.
-fn led() -> Leases {
+/// A table with two sessions that have confirmed their epochs at time 0.
+fn two_sessions() -> Leases {
     let mut leases = Leases::new(config(), 0);
     leases.lead(3, std::iter::empty(), at(0));
     for session in [ONE, TWO] {
-        leases.began(session, true, 0, at(0));
+        leases.enable_caching(session, true, 0, at(0));
         confirm(&mut leases, session, 0);
     }
     leases
 }
 
-fn poll(leases: &mut Leases, session: SessionId, epoch: u64, acknowledged: u64, now: Instant) -> Polled {
+fn poll(leases: &mut Leases, session: SessionId, epoch: u64, acknowledged: u64, now: Instant) -> PollAction {
     leases.poll(session, &Poll { epoch, acknowledged, ..Poll::default() }, now)
 }
 
-/// Asks for an epoch, takes it on, and waits.
+/// Requests an epoch and confirms it with a second poll.
 fn confirm(leases: &mut Leases, session: SessionId, now: u64) -> u64 {
-    assert_eq!(poll(leases, session, 0, 0, at(now)), Polled::Answer);
+    assert_eq!(poll(leases, session, 0, 0, at(now)), PollAction::Answer);
     let recalls = leases.answer(session, at(now));
     assert_eq!((recalls.inodes.len(), recalls.lease), (0, Duration::from_millis(1_000)));
-    assert_eq!(poll(leases, session, recalls.epoch, recalls.number, at(now)), Polled::Wait);
+    assert_eq!(poll(leases, session, recalls.epoch, recalls.number, at(now)), PollAction::Wait);
     recalls.epoch
 }
 
@@ -65,7 +65,7 @@ fn grant(leases: &mut Leases, session: SessionId, raw: u64, now: u64) -> bool {
     !leases.grant(session, [inode(raw)], 100, at(now)).inodes.is_empty()
 }
 
-/// `d/`, and in it the files `a` and `b`; what they are.
+/// A state with the directory `d` and the files `d/a` and `d/b`, and their inode ids.
 fn state() -> (State, InodeId, InodeId, InodeId) {
     let mut state = State::new(StateConfig::default());
     let mut last = 0;
@@ -103,184 +103,193 @@ fn set_xattr(inode: InodeId) -> Op {
     Op::SetXattr { inode, name, value, mode: XattrMode::Set }
 }
 
-/// Somebody's change, who has dropped nothing.
-fn of(session: SessionId, op: &Op) -> Changer<'_> {
-    Changer { session, op, given_up: 0, dropped: &[] }
+/// A change whose client has invalidated nothing.
+fn change_by(session: SessionId, op: &Op) -> ClientChange<'_> {
+    ClientChange { session, op, given_up: 0, dropped: &[] }
 }
 
 #[test]
-fn a_change_waits_until_the_lease_is_given_back() {
+fn a_change_waits_until_the_lease_is_returned() {
     let (state, directory, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert_eq!(leases.grant(TWO, [directory, a], 100, at(10)).inodes, [directory, a]);
     let op = Op::Unlink { parent: directory, name: name("a") };
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(20)));
-    assert_eq!(leases.take_called().into_iter().collect::<Vec<_>>(), [TWO]);
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(20)));
+    assert_eq!(leases.take_unnotified().into_iter().collect::<Vec<_>>(), [TWO]);
     let recalls = leases.answer(TWO, at(20));
-    assert_eq!((recalls.inodes, recalls.number), (touched_once(&[directory, a]), 2));
+    assert_eq!((recalls.inodes, recalls.number), (sorted(&[directory, a]), 2));
     assert_eq!(
         poll(&mut leases, TWO, recalls.epoch, 1, at(30)),
-        Polled::Answer,
-        "the answer was lost in part"
+        PollAction::Answer,
+        "one recall is unacknowledged"
     );
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(30)));
-    assert_eq!(poll(&mut leases, TWO, recalls.epoch, 2, at(40)), Polled::Wait);
-    assert!(leases.take_stirred());
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(40)));
-    assert_eq!(leases.over(change), touched_once(&[directory, a]));
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(30)));
+    assert_eq!(poll(&mut leases, TWO, recalls.epoch, 2, at(40)), PollAction::Wait);
+    assert!(leases.take_retry_due());
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(40)));
+    assert_eq!(leases.finish(change), sorted(&[directory, a]));
 }
 
 #[test]
 fn a_change_waits_no_longer_than_the_leases_last() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 10));
     let epoch = leases.epoch(TWO);
     let op = set_xattr(a);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(999)));
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(999)));
     assert!(leases.is_alive(TWO, at(999)) && !leases.is_alive(TWO, at(1_000)));
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(1_000)));
-    leases.over(change);
-    assert_eq!(poll(&mut leases, TWO, epoch, 9, at(1_001)), Polled::Answer);
-    assert_ne!(leases.answer(TWO, at(1_001)).epoch, epoch, "what it kept is not revived");
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(1_000)));
+    leases.finish(change);
+    assert_eq!(poll(&mut leases, TWO, epoch, 9, at(1_001)), PollAction::Answer);
+    assert_ne!(leases.answer(TWO, at(1_001)).epoch, epoch, "an expired epoch is not reused");
 }
 
 #[test]
 fn every_answer_renews_the_leases_and_the_drift_is_added() {
     let mut leases = Leases::new(config(), 10_000);
     leases.lead(3, std::iter::empty(), at(0));
-    leases.began(ONE, true, 0, at(0));
+    leases.enable_caching(ONE, true, 0, at(0));
     let epoch = confirm(&mut leases, ONE, 0);
-    assert_eq!(poll(&mut leases, ONE, epoch, 0, at(900)), Polled::Wait);
+    assert_eq!(poll(&mut leases, ONE, epoch, 0, at(900)), PollAction::Wait);
     leases.answer(ONE, at(950));
     assert!(leases.is_alive(ONE, at(950 + 1_020)), "1,000 ms of a client whose clock is slow");
     assert!(!leases.is_alive(ONE, at(950 + 1_021)));
 }
 
 #[test]
-fn nothing_is_granted_between_a_change_and_its_end() {
+fn inodes_are_not_leased_while_a_change_is_in_flight() {
     let (state, directory, a, b) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     let op = rename(directory, "a", "b");
-    let change = leases.enter(&op);
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(10)));
+    let change = leases.track(&op);
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(10)));
     for inode in [directory, a, b] {
         assert!(!grant(&mut leases, TWO, inode.raw(), 10));
     }
-    assert!(grant(&mut leases, TWO, 77, 10), "the rest is not its business");
-    assert_eq!(leases.over(change).len(), 3);
+    assert!(grant(&mut leases, TWO, 77, 10), "other inodes are unaffected");
+    assert_eq!(leases.finish(change).len(), 3);
     assert!(grant(&mut leases, TWO, b.raw(), 10));
 }
 
 #[test]
-fn what_was_recalled_is_left_alone_for_a_while() {
+fn a_recalled_inode_is_not_leased_during_the_cooldown() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 0));
     let op = set_xattr(a);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(10)));
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(10)));
     let recalls = leases.answer(TWO, at(10));
     poll(&mut leases, TWO, recalls.epoch, recalls.number, at(20));
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(20)));
-    leases.over(change);
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(20)));
+    leases.finish(change);
     assert!(!grant(&mut leases, ONE, a.raw(), 109));
     assert!(grant(&mut leases, ONE, a.raw(), 110));
 }
 
 #[test]
-fn who_has_dropped_what_it_changes_waits_for_nobody() {
+fn own_lease_is_not_recalled_if_the_client_invalidated_the_inode() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert!(grant(&mut leases, ONE, a.raw(), 0));
     let (op, dropped) = (set_xattr(a), [a]);
     let epoch = leases.epoch(ONE);
-    let change = leases.enter(&op);
-    let changer = Changer { session: ONE, op: &op, given_up: 0, dropped: &dropped };
-    assert!(leases.may_go(change, &changer, &state, at(10)));
-    leases.over(change);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(TWO, &op), &state, at(15)), "it has the lease all the same");
-    leases.over(change);
+    let change = leases.track(&op);
+    let request = ClientChange { session: ONE, op: &op, given_up: 0, dropped: &dropped };
+    assert!(leases.may_propose(change, &request, &state, at(10)));
+    leases.finish(change);
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(TWO, &op), &state, at(15)), "ONE still holds the lease");
+    leases.finish(change);
     let number = leases.answer(ONE, at(15)).number;
     poll(&mut leases, ONE, epoch, number, at(15));
     assert!(grant(&mut leases, ONE, a.raw(), 200));
 
-    // It has given up a change, which may be this one.
+    // The client has abandoned a change, possibly this one.
     leases.poll(ONE, &Poll { epoch, acknowledged: number, given_up: 1, ..Poll::default() }, at(200));
     for (given_up, dropped) in [(1, &[][..]), (0, &dropped[..])] {
-        let change = leases.enter(&op);
-        let changer = Changer { session: ONE, op: &op, given_up, dropped };
-        assert!(!leases.may_go(change, &changer, &state, at(200)), "{given_up} {dropped:?}");
-        leases.over(change);
+        let change = leases.track(&op);
+        let request = ClientChange { session: ONE, op: &op, given_up, dropped };
+        assert!(!leases.may_propose(change, &request, &state, at(200)), "{given_up} {dropped:?}");
+        leases.finish(change);
     }
-    assert_eq!(leases.answer(ONE, at(200)).inodes, [a], "told once");
-    let late = Changer { session: ONE, op: &op, given_up: 0, dropped: &dropped };
-    let change = leases.enter(&op);
-    mooseng_core::plant::activate(Some("given-up-change-believed-awaited"));
-    let goes = leases.may_go(change, &late, &state, at(200));
+    assert_eq!(leases.answer(ONE, at(200)).inodes, [a], "recalled only once");
+    let late = ClientChange { session: ONE, op: &op, given_up: 0, dropped: &dropped };
+    let change = leases.track(&op);
+    mooseng_core::plant::activate(Some("abandoned-change-skips-recall"));
+    let proceeds = leases.may_propose(change, &late, &state, at(200));
     mooseng_core::plant::activate(None);
-    assert!(goes, "the bug shows");
+    assert!(proceeds, "the planted bug takes effect");
 }
 
 #[test]
-fn what_a_session_dropped_is_believed_when_it_asks_under_its_new_epoch() {
+fn old_leases_end_when_the_new_epoch_is_confirmed() {
     let (state, _, a, b) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 0));
-    assert_eq!(poll(&mut leases, TWO, 0, 0, at(10)), Polled::Answer);
+    assert_eq!(poll(&mut leases, TWO, 0, 0, at(10)), PollAction::Answer);
     let fresh = leases.answer(TWO, at(10)).epoch;
-    assert!(grant(&mut leases, TWO, b.raw(), 10), "under the new one");
-    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| (leases.enter(&op), op));
-    assert!(!leases.may_go(first.0, &of(ONE, &first.1), &state, at(20)), "the answer may be under way");
-    assert!(!leases.may_go(second.0, &of(ONE, &second.1), &state, at(20)));
-    assert_eq!(poll(&mut leases, TWO, fresh, 0, at(30)), Polled::Answer);
-    assert_eq!(leases.answer(TWO, at(30)).inodes, [b], "of what was before it has nothing");
-    assert!(leases.may_go(first.0, &of(ONE, &first.1), &state, at(30)));
-    assert!(!leases.may_go(second.0, &of(ONE, &second.1), &state, at(30)));
+    assert!(grant(&mut leases, TWO, b.raw(), 10), "under the new epoch");
+    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| (leases.track(&op), op));
+    assert!(
+        !leases.may_propose(first.0, &change_by(ONE, &first.1), &state, at(20)),
+        "the reply may be in flight"
+    );
+    assert!(!leases.may_propose(second.0, &change_by(ONE, &second.1), &state, at(20)));
+    assert_eq!(poll(&mut leases, TWO, fresh, 0, at(30)), PollAction::Answer);
+    assert_eq!(leases.answer(TWO, at(30)).inodes, [b], "the old epoch's lease is gone");
+    assert!(leases.may_propose(first.0, &change_by(ONE, &first.1), &state, at(30)));
+    assert!(!leases.may_propose(second.0, &change_by(ONE, &second.1), &state, at(30)));
 }
 
 #[test]
-fn a_new_leader_waits_for_those_it_does_not_know() {
+fn a_new_leader_waits_for_unconfirmed_sessions() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     let before = leases.epoch(TWO);
     leases.lead(4, [ONE, TWO].into_iter(), at(2_000));
-    leases.began(SessionId(3), true, 0, at(0));
+    leases.enable_caching(SessionId(3), true, 0, at(0));
     let op = set_xattr(a);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(SessionId(3), &op), &state, at(2_010)));
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_010)));
     leases.ended(ONE);
-    assert!(!leases.may_go(change, &of(SessionId(3), &op), &state, at(2_010)));
-    assert_eq!(poll(&mut leases, TWO, before, 0, at(2_020)), Polled::Answer);
+    assert!(!leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_010)));
+    assert_eq!(poll(&mut leases, TWO, before, 0, at(2_020)), PollAction::Answer);
     let epoch = leases.answer(TWO, at(2_020)).epoch;
     assert_ne!(epoch, before);
-    assert!(!leases.may_go(change, &of(SessionId(3), &op), &state, at(2_030)), "it may not have heard");
+    assert!(
+        !leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_030)),
+        "epoch unconfirmed"
+    );
     assert!(leases.is_alive(TWO, at(2_030)));
     poll(&mut leases, TWO, epoch, 0, at(2_040));
-    assert!(leases.take_stirred());
-    assert!(leases.may_go(change, &of(SessionId(3), &op), &state, at(2_040)));
+    assert!(leases.take_retry_due());
+    assert!(leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_040)));
 }
 
-/// Data of one file take long to be stored; others are not held up by that.
+/// A slow write-back of one file does not delay the return of other leases.
 #[test]
 fn a_lease_is_returned_before_one_that_was_recalled_earlier() {
     let (state, directory, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     let epoch = leases.epoch(TWO);
     leases.grant(TWO, [directory, a], 100, at(0));
-    let [slow, quick] = [set_xattr(directory), set_xattr(a)].map(|op| (leases.enter(&op), op));
-    assert!(!leases.may_go(slow.0, &of(ONE, &slow.1), &state, at(10)));
-    assert!(!leases.may_go(quick.0, &of(ONE, &quick.1), &state, at(10)));
-    let told = leases.answer(TWO, at(20)).number;
-    let returning = |told| Poll { epoch, told, returned: vec![a], ..Poll::default() };
-    leases.poll(TWO, &returning(told - 1), at(30));
-    assert!(!leases.may_go(quick.0, &of(ONE, &quick.1), &state, at(30)), "it was recalled again since");
-    assert_eq!(leases.poll(TWO, &returning(told), at(40)), Polled::Answer, "one is left");
-    assert!(leases.may_go(quick.0, &of(ONE, &quick.1), &state, at(40)));
-    assert!(!leases.may_go(slow.0, &of(ONE, &slow.1), &state, at(40)));
+    let [slow, quick] = [set_xattr(directory), set_xattr(a)].map(|op| (leases.track(&op), op));
+    assert!(!leases.may_propose(slow.0, &change_by(ONE, &slow.1), &state, at(10)));
+    assert!(!leases.may_propose(quick.0, &change_by(ONE, &quick.1), &state, at(10)));
+    let last = leases.answer(TWO, at(20)).number;
+    let returning = |received| Poll { epoch, received, returned: vec![a], ..Poll::default() };
+    leases.poll(TWO, &returning(last - 1), at(30));
+    assert!(
+        !leases.may_propose(quick.0, &change_by(ONE, &quick.1), &state, at(30)),
+        "it was recalled again since"
+    );
+    assert_eq!(leases.poll(TWO, &returning(last), at(40)), PollAction::Answer, "one is left");
+    assert!(leases.may_propose(quick.0, &change_by(ONE, &quick.1), &state, at(40)));
+    assert!(!leases.may_propose(slow.0, &change_by(ONE, &slow.1), &state, at(40)));
     assert_eq!(leases.answer(TWO, at(40)).inodes, [directory]);
 }
 
@@ -292,19 +301,19 @@ fn claims(inodes: &[InodeId], since: u64) -> Option<BTreeMap<InodeId, u64>> {
 #[test]
 fn a_lease_is_held_since_it_was_granted_first() {
     let (_, _, a, b) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     leases.grant(TWO, [a], 100, at(0));
     leases.grant(TWO, [a], 200, at(0));
     let held = |leases: &Leases, inode, index, now| leases.is_held_since(TWO, inode, index, at(now));
     assert!(held(&leases, a, 100, 900) && held(&leases, a, 101, 900));
-    assert!(!held(&leases, b, 200, 900), "it has none on this");
+    assert!(!held(&leases, b, 200, 900), "no lease on this inode");
     assert!(!held(&leases, a, 99, 900), "others may have had it before");
     mooseng_core::plant::activate(Some("fence-not-logged"));
     let believed = held(&leases, a, 99, 900);
     mooseng_core::plant::activate(None);
-    assert!(believed, "the bug shows");
-    assert!(!held(&leases, a, 100, 2_000), "its time is up");
-    // The next leader believes claims.
+    assert!(believed, "the planted bug takes effect");
+    assert!(!held(&leases, a, 100, 2_000), "the leases have expired");
+    // The next leader trusts claims.
     let epoch = leases.epoch(TWO);
     leases.lead(4, [TWO].into_iter(), at(900));
     poll(&mut leases, TWO, epoch, 0, at(910));
@@ -314,33 +323,33 @@ fn a_lease_is_held_since_it_was_granted_first() {
     assert!(held(&leases, a, 100, 930) && !held(&leases, a, 99, 930));
 }
 
-/// A client has data of a file for which another one waits. Its commit may come while the lease is being recalled, or so
-/// late that the other client has changed the file, and this one has it again.
+/// A client has dirty data in a file that another client waits for. Its commit may arrive during the recall,
+/// or after the other client has changed the file and the lease was granted again.
 #[test]
 fn a_lease_that_was_returned_proves_nothing_when_it_is_granted_again() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     let epoch = leases.epoch(TWO);
     leases.grant(TWO, [a], 100, at(0));
     let op = set_xattr(a);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(10)));
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(10)));
     let number = leases.answer(TWO, at(10)).number;
     assert!(leases.is_held_since(TWO, a, 100, at(20)), "it is recalled, and not returned");
     poll(&mut leases, TWO, epoch, number, at(30));
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(30)));
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(30)));
     assert!(!leases.is_held_since(TWO, a, 100, at(30)));
-    leases.over(change);
+    leases.finish(change);
     leases.grant(TWO, [a], 101, at(200));
     assert!(leases.is_held_since(TWO, a, 101, at(210)) && !leases.is_held_since(TWO, a, 100, at(210)));
 }
 
-/// A poll that came late began a new epoch under the same leader. What that has granted itself it knows better.
+/// A delayed poll starts a new epoch under the same leader, which trusts its own records over the claims.
 #[test]
 fn a_leader_grants_claims_to_leases_that_it_knows_of() {
     let (_, _, a, b) = state();
     for (claimed, granted) in [(vec![a], true), (vec![a, b], false)] {
-        let mut leases = led();
+        let mut leases = two_sessions();
         let epoch = leases.epoch(TWO);
         leases.grant(TWO, [a], 100, at(0));
         poll(&mut leases, TWO, epoch - 1, 0, at(10));
@@ -352,9 +361,10 @@ fn a_leader_grants_claims_to_leases_that_it_knows_of() {
     }
 }
 
-/// A session that a new leader of term 4 waits for since 2,000, and its epoch there.
-fn claiming(claimed: &[InodeId], now: u64) -> (Leases, Polled, bool) {
-    let mut leases = led();
+/// Claims leases from a leader elected at 2,000 ms. Returns the table, the poll result, and whether the
+/// claims were granted.
+fn claiming(claimed: &[InodeId], now: u64) -> (Leases, PollAction, bool) {
+    let mut leases = two_sessions();
     leases.lead(4, [ONE].into_iter(), at(2_000));
     poll(&mut leases, ONE, 7, 0, at(2_010));
     let epoch = leases.answer(ONE, at(2_010)).epoch;
@@ -367,38 +377,44 @@ fn claiming(claimed: &[InodeId], now: u64) -> (Leases, Polled, bool) {
 fn a_session_keeps_its_leases_after_a_change_of_leader() {
     let (state, _, a, b) = state();
     let (mut leases, polled, granted) = claiming(&[a], 2_020);
-    assert_eq!((polled, granted), (Polled::Answer, true));
+    assert_eq!((polled, granted), (PollAction::Answer, true));
     let mut opens = Opens::default();
     opens.lead(4, [ONE, TWO].into_iter());
-    assert!(!leases.take_back(&opens, TWO, a, at(2_020)), "what it has written may not be stored");
-    assert!(leases.take_back(&opens, ONE, a, at(2_020)), "its own");
+    assert!(!leases.recall_for_open(&opens, TWO, a, at(2_020)), "ONE may have dirty data");
+    assert!(leases.recall_for_open(&opens, ONE, a, at(2_020)), "its own lease");
     mooseng_core::plant::activate(Some("open-overlooks-claimed-leases"));
-    let free = leases.take_back(&opens, TWO, a, at(2_020));
+    let free = leases.recall_for_open(&opens, TWO, a, at(2_020));
     mooseng_core::plant::activate(None);
-    assert!(free, "the bug shows");
-    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| (leases.enter(&op), op));
-    assert!(!leases.may_go(first.0, &of(TWO, &first.1), &state, at(2_030)), "it is recalled first");
-    assert!(leases.may_go(second.0, &of(TWO, &second.1), &state, at(2_030)), "nothing is left to wait for");
+    assert!(free, "the planted bug takes effect");
+    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| (leases.track(&op), op));
+    assert!(
+        !leases.may_propose(first.0, &change_by(TWO, &first.1), &state, at(2_030)),
+        "it is recalled first"
+    );
+    assert!(
+        leases.may_propose(second.0, &change_by(TWO, &second.1), &state, at(2_030)),
+        "nothing is left to wait for"
+    );
     let many: Vec<InodeId> = (1..=CLAIMS_MAX as u64 + 1).map(inode).collect();
     assert!(!claiming(&many, 2_020).2);
 }
 
 #[test]
-fn leases_are_not_claimed_from_a_leader_that_waits_no_longer() {
+fn late_claims_are_refused() {
     let late = || claiming(&[inode(50)], 3_001).2;
     assert!(!late());
     mooseng_core::plant::activate(Some("late-claims-granted"));
     let granted = late();
     mooseng_core::plant::activate(None);
-    assert!(granted, "the bug shows");
+    assert!(granted, "the planted bug takes effect");
 }
 
 /// Does a new leader answer an open while an earlier one's delegations may last, and when they have run out?
 fn opens_are_answered() -> [bool; 2] {
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert!(grant(&mut leases, ONE, 50, 0));
     leases.lead(4, [ONE].into_iter(), at(2_000));
-    [2_999, 3_000].map(|now| leases.take_back(&Opens::default(), TWO, inode(50), at(now)))
+    [2_999, 3_000].map(|now| leases.recall_for_open(&Opens::default(), TWO, inode(50), at(now)))
 }
 
 #[test]
@@ -407,33 +423,33 @@ fn an_open_waits_for_delegations_of_an_earlier_leader() {
     mooseng_core::plant::activate(Some("open-ignores-earlier-delegations"));
     let answered = opens_are_answered();
     mooseng_core::plant::activate(None);
-    assert_eq!(answered, [true, true], "the bug shows");
+    assert_eq!(answered, [true, true], "the planted bug takes effect");
 }
 
 #[test]
 fn a_new_leader_waits_no_longer_than_a_lease() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     leases.lead(4, [TWO].into_iter(), at(2_000));
-    leases.began(SessionId(9), false, 0, at(0));
+    leases.enable_caching(SessionId(9), false, 0, at(0));
     let op = set_xattr(a);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(2_999)));
-    assert!(leases.is_alive(SessionId(9), at(2_999)), "it is not to be ended yet");
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(2_999)));
+    assert!(leases.is_alive(SessionId(9), at(2_999)), "the session must not expire yet");
     assert!(!leases.is_free(a, at(2_999)));
     assert!(leases.is_free(a, at(3_000)));
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(3_000)));
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(3_000)));
 }
 
 #[test]
 fn changes_of_one_name_keep_their_order() {
     let (mut state, directory, a, b) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     let (first, second) = (rename(directory, "a", "b"), Op::Unlink { parent: directory, name: name("b") });
-    let numbers = [leases.enter(&first), leases.enter(&second)];
-    assert!(!leases.may_go(numbers[1], &of(TWO, &second), &state, at(0)));
-    assert!(leases.may_go(numbers[0], &of(ONE, &first), &state, at(0)));
-    assert!(!leases.may_go(numbers[1], &of(TWO, &second), &state, at(0)));
+    let numbers = [leases.track(&first), leases.track(&second)];
+    assert!(!leases.may_propose(numbers[1], &change_by(TWO, &second), &state, at(0)));
+    assert!(leases.may_propose(numbers[0], &change_by(ONE, &first), &state, at(0)));
+    assert!(!leases.may_propose(numbers[1], &change_by(TWO, &second), &state, at(0)));
     let (slot, caller) = (first.slot(), Caller::ROOT);
     let kind = CommandKind::Mutate { session: ONE, sequence: 50, low_water: 50, slot, op: first, caller };
     apply(
@@ -441,131 +457,135 @@ fn changes_of_one_name_keep_their_order() {
         50,
         &Command { time: WallTime(1), stamp: Stamp(50), region: 1, deleted_max: u32::MAX, kind },
     );
-    assert_eq!(leases.over(numbers[0]), touched_once(&[directory, a, b]));
-    assert!(leases.take_stirred());
-    assert!(leases.may_go(numbers[1], &of(TWO, &second), &state, at(0)));
-    assert_eq!(leases.over(numbers[1]), touched_once(&[directory, a]), "what the name led to by then");
+    assert_eq!(leases.finish(numbers[0]), sorted(&[directory, a, b]));
+    assert!(leases.take_retry_due());
+    assert!(leases.may_propose(numbers[1], &change_by(TWO, &second), &state, at(0)));
+    assert_eq!(leases.finish(numbers[1]), sorted(&[directory, a]), "resolved after the rename");
 }
 
-fn touched_once(inodes: &[InodeId]) -> Vec<InodeId> {
+fn sorted(inodes: &[InodeId]) -> Vec<InodeId> {
     let mut inodes = inodes.to_vec();
     inodes.sort_unstable();
     inodes
 }
 
 #[test]
-fn what_was_not_looked_at_is_waited_for_before_anything_is_granted() {
+fn no_lease_is_granted_before_untracked_changes_are_applied() {
     let mut leases = Leases::new(config(), 0);
     leases.lead(3, std::iter::empty(), at(0));
     assert!(leases.is_idle());
-    leases.began(ONE, true, 40, at(0));
-    leases.began(TWO, true, 50, at(0));
+    leases.enable_caching(ONE, true, 40, at(0));
+    leases.enable_caching(TWO, true, 50, at(0));
     confirm(&mut leases, ONE, 0);
     assert_eq!(leases.grant(ONE, [inode(7)], 39, at(1)).inodes, []);
     assert_eq!(leases.grant(ONE, [inode(7)], 40, at(1)).inodes, [inode(7)]);
 }
 
 #[test]
-fn nobody_is_given_a_lease_who_has_not_asked_or_is_not_known() {
+fn a_grant_requires_a_caching_session_with_a_valid_epoch() {
     let mut leases = Leases::new(config(), 0);
     leases.lead(3, std::iter::empty(), at(0));
-    leases.began(ONE, true, 0, at(0));
+    leases.enable_caching(ONE, true, 0, at(0));
     assert!(!grant(&mut leases, ONE, 7, 0), "it has no epoch");
     assert!(!grant(&mut leases, TWO, 7, 0));
-    assert_eq!(poll(&mut leases, TWO, 0, 0, at(0)), Polled::Sleeps);
+    assert_eq!(poll(&mut leases, TWO, 0, 0, at(0)), PollAction::Defer);
     confirm(&mut leases, ONE, 0);
     assert!(grant(&mut leases, ONE, 7, 999));
-    assert!(!grant(&mut leases, ONE, 8, 1_000), "its time is up");
+    assert!(!grant(&mut leases, ONE, 8, 1_000), "the leases have expired");
 }
 
 #[test]
-fn who_has_no_leases_any_more_is_waited_for_by_nobody() {
-    let mut leases = led();
-    leases.began(SessionId(3), true, 0, at(600));
-    assert_eq!(leases.rest(at(999), 9), [], "they were heard of");
+fn caching_is_disabled_once_after_leases_expire() {
+    let mut leases = two_sessions();
+    leases.enable_caching(SessionId(3), true, 0, at(600));
+    assert_eq!(leases.begin_disable(at(999), 9), [], "no lease has expired");
     let epoch = leases.epoch(ONE);
-    assert_eq!(poll(&mut leases, ONE, epoch, 0, at(999)), Polled::Wait);
+    assert_eq!(poll(&mut leases, ONE, epoch, 0, at(999)), PollAction::Wait);
     leases.answer(ONE, at(999));
-    assert_eq!(leases.rest(at(1_000), 9), [TWO], "one polls, and the other has hardly begun");
-    assert_eq!(leases.rest(at(1_000), 9), [], "it is proposed already");
-    assert!(!leases.knows(TWO) && leases.knows(ONE));
+    assert_eq!(leases.begin_disable(at(1_000), 9), [TWO], "ONE polls, and session 3 is new");
+    assert_eq!(leases.begin_disable(at(1_000), 9), [], "it is proposed already");
+    assert!(!leases.is_caching(TWO) && leases.is_caching(ONE));
     let epoch = leases.epoch(TWO);
-    assert_eq!(poll(&mut leases, TWO, epoch, 0, at(1_001)), Polled::Sleeps, "it has to be agreed on again");
-    assert_eq!(leases.rest(at(2_000), 9), [ONE, SessionId(3)], "it would rest when it is awake again");
-    leases.stays(ONE);
-    assert_eq!(leases.rest(at(2_000), 9), [ONE], "what was proposed was refused");
+    assert_eq!(poll(&mut leases, TWO, epoch, 0, at(1_001)), PollAction::Defer, "must be enabled again");
+    assert_eq!(leases.begin_disable(at(2_000), 9), [ONE, SessionId(3)], "TWO is not proposed twice");
+    leases.cancel_disable(ONE);
+    assert_eq!(leases.begin_disable(at(2_000), 9), [ONE], "the proposal was refused");
     leases.ended(TWO);
-    leases.began(TWO, true, 0, at(2_001));
+    leases.enable_caching(TWO, true, 0, at(2_001));
     confirm(&mut leases, TWO, 2_001);
     assert!(grant(&mut leases, TWO, 7, 2_001));
     leases.lead(4, [ONE].into_iter(), at(2_002));
-    assert_eq!(leases.rest(at(2_500), 9), [], "it may hold leases of an earlier leader");
-    assert_eq!(leases.rest(at(3_002), 9), [ONE]);
+    assert_eq!(leases.begin_disable(at(2_500), 9), [], "it may hold leases of an earlier leader");
+    assert_eq!(leases.begin_disable(at(3_002), 9), [ONE]);
 }
 
-/// Its polls may have had it agreed on twice.
+/// Several polls may each have proposed to enable caching.
 #[test]
-fn who_may_hold_leases_already_keeps_what_it_holds() {
+fn enabling_caching_twice_keeps_existing_leases() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 10));
     let epoch = leases.epoch(TWO);
-    leases.began(TWO, true, 0, at(20));
+    leases.enable_caching(TWO, true, 0, at(20));
     let op = set_xattr(a);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(30)), "it has not given its lease back");
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(30)), "the lease is still held");
     let recalls = leases.answer(TWO, at(30));
     assert_eq!((recalls.epoch, &recalls.inodes[..]), (epoch, &[a][..]));
-    assert_eq!(poll(&mut leases, TWO, epoch, recalls.number, at(40)), Polled::Wait);
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(40)));
+    assert_eq!(poll(&mut leases, TWO, epoch, recalls.number, at(40)), PollAction::Wait);
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(40)));
 }
 
 #[test]
 fn leases_and_recalls_are_bounded() {
-    let mut leases = led();
+    let mut leases = two_sessions();
     let many = (1..=LEASES_MAX as u64 + 5).map(inode);
     assert_eq!(leases.grant(TWO, many, 100, at(0)).inodes.len(), LEASES_MAX);
-    assert!(grant(&mut leases, TWO, 1, 0), "once more is no more");
+    assert!(grant(&mut leases, TWO, 1, 0), "a renewal does not count against the limit");
     for raw in 1..=RECALLS_MAX as u64 + 5 {
         assert!(!leases.is_free(inode(raw), at(0)));
         assert!(!leases.is_free(inode(raw), at(0)));
     }
     let recalls = leases.answer(TWO, at(0));
     assert_eq!((recalls.inodes.len(), recalls.number), (RECALLS_MAX, RECALLS_MAX as u64));
-    assert_eq!(poll(&mut leases, TWO, recalls.epoch, recalls.number, at(0)), Polled::Answer);
+    assert_eq!(poll(&mut leases, TWO, recalls.epoch, recalls.number, at(0)), PollAction::Answer);
     let recalls = leases.answer(TWO, at(0));
     assert_eq!((recalls.inodes.len(), recalls.number), (5, RECALLS_MAX as u64 + 5));
     assert!(leases.is_free(inode(1), at(0)) && !leases.is_free(inode(RECALLS_MAX as u64 + 1), at(0)));
-    assert_eq!(poll(&mut leases, TWO, recalls.epoch, u64::MAX, at(0)), Polled::Wait, "no more than there is");
+    assert_eq!(
+        poll(&mut leases, TWO, recalls.epoch, u64::MAX, at(0)),
+        PollAction::Wait,
+        "the number is clamped"
+    );
 }
 
 #[test]
-fn an_end_sets_free_what_was_held() {
+fn ending_a_session_releases_its_leases() {
     let (state, _, a, _) = state();
-    let mut leases = led();
+    let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 0));
     let op = set_xattr(a);
-    let change = leases.enter(&op);
-    assert!(!leases.may_go(change, &of(ONE, &op), &state, at(0)));
+    let change = leases.track(&op);
+    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(0)));
     leases.ended(TWO);
-    assert!(leases.take_stirred() && leases.take_called().is_empty());
-    assert!(leases.may_go(change, &of(ONE, &op), &state, at(0)));
+    assert!(leases.take_retry_due() && leases.take_unnotified().is_empty());
+    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(0)));
     leases.ended(ONE);
     assert!(leases.is_idle());
 }
 
 #[test]
-fn a_change_touches_what_it_names_and_what_its_names_lead_to() {
+fn a_change_touches_its_inodes_and_the_targets_of_its_names() {
     let (state, directory, a, b) = state();
     let unlink = |text: &str| Op::Unlink { parent: directory, name: name(text) };
-    assert_eq!(touched(&state, &unlink("a")), touched_once(&[directory, a]));
+    assert_eq!(touched(&state, &unlink("a")), sorted(&[directory, a]));
     assert_eq!(touched(&state, &unlink("none")), [directory]);
     let rmdir = Op::Rmdir { parent: InodeId::ROOT, name: name("d") };
-    assert_eq!(touched(&state, &rmdir), touched_once(&[InodeId::ROOT, directory]));
-    assert_eq!(touched(&state, &rename(directory, "a", "b")), touched_once(&[directory, a, b]));
-    assert_eq!(touched(&state, &rename(directory, "a", "c")), touched_once(&[directory, a]));
+    assert_eq!(touched(&state, &rmdir), sorted(&[InodeId::ROOT, directory]));
+    assert_eq!(touched(&state, &rename(directory, "a", "b")), sorted(&[directory, a, b]));
+    assert_eq!(touched(&state, &rename(directory, "a", "c")), sorted(&[directory, a]));
     let link = Op::Link { inode: a, parent: InodeId::ROOT, name: name("l") };
-    assert_eq!(touched(&state, &link), touched_once(&[InodeId::ROOT, a]));
+    assert_eq!(touched(&state, &link), sorted(&[InodeId::ROOT, a]));
     assert_eq!(touched(&state, &Op::GrantSlices { inode: a, count: 1 }), []);
     let copy = Op::CopyRange { source: a, source_offset: 0, inode: b, offset: 0, length: 1 };
     assert_eq!(touched(&state, &copy), [b], "the source does not change");
@@ -575,7 +595,7 @@ fn a_change_touches_what_it_names_and_what_its_names_lead_to() {
 }
 
 #[test]
-fn an_answer_is_covered_by_all_that_it_follows_from() {
+fn a_reply_needs_leases_on_all_inodes_that_it_depends_on() {
     let (state, directory, a, _) = state();
     let attr = state.attr(a).unwrap();
     let lookup = Query::Lookup { parent: directory, name: name("a") };

@@ -1,6 +1,6 @@
-//! The queues by themselves, told the time, beside a state that locks are applied to.
+//! Unit tests of the wait queues, with locks applied to a real state.
 
-use super::{HOLD, LockWait, LockWaits, PLACE, TURN};
+use super::{CALL_TIMEOUT, LockWait, LockWaits, RETRY_TIMEOUT, TURN_TIMEOUT};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Reply};
 use crate::state::{State, StateConfig};
@@ -13,14 +13,15 @@ use mooseng_core::plant;
 use mooseng_core::time::{Instant, Stamp, WallTime};
 use std::time::Duration;
 
-const YOURS: Outcome = Ok(Answer::Done);
+const YOUR_TURN: Outcome = Ok(Answer::Done);
 const NOT_YET: Outcome = Err(Refusal::Locked);
 
 fn at(ms: u64) -> Instant {
     Instant::ZERO + Duration::from_millis(ms)
 }
 
-/// Two files, and three sessions that are numbered from 1. A waiter is answered by its number.
+/// Two files, and three sessions numbered from 1. Numbers stand in for reply channels; 100 and above are
+/// canceled.
 struct Queue {
     state: State,
     files: [InodeId; 2],
@@ -72,14 +73,14 @@ impl Queue {
     fn lock(&mut self, session: u64, file: usize, lock: FileLock) -> bool {
         let inode = self.files[file];
         let granted = self.ask(session, Op::Lock { inode, lock }).is_ok();
-        self.waits.asked(inode, SessionId(session), &lock, granted, self.now);
+        self.waits.on_lock_applied(inode, SessionId(session), &lock, granted, self.now);
         granted
     }
 
     fn unlock(&mut self, session: u64, file: usize, lock: FileLock) -> Vec<(u64, Outcome)> {
         let (inode, owner, range) = (self.files[file], lock.owner, lock.held.range);
         assert!(self.ask(session, Op::Unlock { inode, owner, range }).is_ok());
-        self.waits.look(inode, &self.state, self.now)
+        self.waits.wake(inode, &self.state, self.now)
     }
 
     fn wait(&mut self, session: u64, file: usize, lock: FileLock, reply: u64) -> Vec<(u64, Outcome)> {
@@ -87,63 +88,63 @@ impl Queue {
         self.waits.wait(wait, reply, &self.state, self.now)
     }
 
-    fn pass(&mut self, time: Duration) -> Vec<(u64, Outcome)> {
+    fn advance(&mut self, time: Duration) -> Vec<(u64, Outcome)> {
         self.now = self.now + time;
         self.waits.tick(&self.state, self.now)
     }
 }
 
 #[test]
-fn the_first_who_waits_is_the_first_who_locks() {
+fn waiters_get_the_lock_in_arrival_order() {
     let mut queue = Queue::new();
-    let alone = lock(LockKind::Flock, 0, true);
-    assert!(queue.lock(1, 0, alone));
-    assert_eq!(queue.wait(2, 0, alone, 20), []);
-    assert_eq!(queue.wait(3, 0, alone, 30), []);
-    assert_eq!(queue.unlock(1, 0, alone), [(20, YOURS)]);
+    let exclusive = lock(LockKind::Flock, 0, true);
+    assert!(queue.lock(1, 0, exclusive));
+    assert_eq!(queue.wait(2, 0, exclusive, 20), []);
+    assert_eq!(queue.wait(3, 0, exclusive, 30), []);
+    assert_eq!(queue.unlock(1, 0, exclusive), [(20, YOUR_TURN)]);
     let inode = queue.files[0];
-    assert!(queue.waits.is_kept_free(inode, SessionId(1), &alone), "nobody overtakes whose turn it is");
-    assert!(!queue.waits.is_kept_free(inode, SessionId(2), &alone));
-    assert!(queue.lock(2, 0, alone));
-    assert!(!queue.waits.is_kept_free(inode, SessionId(1), &alone));
-    assert_eq!(queue.unlock(2, 0, alone), [(30, YOURS)]);
+    assert!(queue.waits.is_reserved(inode, SessionId(1), &exclusive), "reserved for session 2");
+    assert!(!queue.waits.is_reserved(inode, SessionId(2), &exclusive));
+    assert!(queue.lock(2, 0, exclusive));
+    assert!(!queue.waits.is_reserved(inode, SessionId(1), &exclusive));
+    assert_eq!(queue.unlock(2, 0, exclusive), [(30, YOUR_TURN)]);
 }
 
 #[test]
-fn who_share_a_lock_get_it_together() {
+fn shared_waiters_are_woken_together() {
     let mut queue = Queue::new();
-    let (alone, shared) = (lock(LockKind::Fcntl, 0, true), lock(LockKind::Fcntl, 0, false));
-    assert!(queue.lock(1, 0, alone));
+    let (exclusive, shared) = (lock(LockKind::Fcntl, 0, true), lock(LockKind::Fcntl, 0, false));
+    assert!(queue.lock(1, 0, exclusive));
     assert_eq!((queue.wait(2, 0, shared, 20), queue.wait(3, 0, shared, 30)), (vec![], vec![]));
-    assert_eq!(queue.unlock(1, 0, alone), [(20, YOURS), (30, YOURS)]);
+    assert_eq!(queue.unlock(1, 0, exclusive), [(20, YOUR_TURN), (30, YOUR_TURN)]);
 }
 
 #[test]
-fn a_place_is_kept_for_a_while() {
+fn a_retry_keeps_its_queue_position() {
     let mut queue = Queue::new();
-    let alone = lock(LockKind::Flock, 0, true);
-    assert!(queue.lock(1, 0, alone));
-    assert_eq!((queue.wait(2, 0, alone, 20), queue.wait(3, 0, alone, 30)), (vec![], vec![]));
-    assert_eq!(queue.pass(HOLD), [(20, NOT_YET), (30, NOT_YET)]);
-    assert_eq!((queue.wait(3, 0, alone, 31), queue.wait(2, 0, alone, 21)), (vec![], vec![]));
-    assert_eq!(queue.unlock(1, 0, alone), [(21, YOURS)], "it has kept its place");
-    assert_eq!(queue.pass(TURN), [(31, YOURS)], "it has not taken its turn");
-    assert_eq!((queue.pass(PLACE), queue.waits.len()), (vec![], 0));
+    let exclusive = lock(LockKind::Flock, 0, true);
+    assert!(queue.lock(1, 0, exclusive));
+    assert_eq!((queue.wait(2, 0, exclusive, 20), queue.wait(3, 0, exclusive, 30)), (vec![], vec![]));
+    assert_eq!(queue.advance(CALL_TIMEOUT), [(20, NOT_YET), (30, NOT_YET)]);
+    assert_eq!((queue.wait(3, 0, exclusive, 31), queue.wait(2, 0, exclusive, 21)), (vec![], vec![]));
+    assert_eq!(queue.unlock(1, 0, exclusive), [(21, YOUR_TURN)], "it has kept its place");
+    assert_eq!(queue.advance(TURN_TIMEOUT), [(31, YOUR_TURN)], "it has not taken its turn");
+    assert_eq!((queue.advance(RETRY_TIMEOUT), queue.waits.len()), (vec![], 0));
 }
 
 #[test]
-fn who_does_not_wait_any_more_is_passed_over() {
+fn canceled_waiters_are_skipped() {
     let mut queue = Queue::new();
-    let alone = lock(LockKind::Flock, 0, true);
-    assert!(queue.lock(1, 0, alone));
-    assert_eq!((queue.wait(2, 0, alone, 100), queue.wait(3, 0, alone, 30)), (vec![], vec![]));
-    assert_eq!(queue.unlock(1, 0, alone), [(30, YOURS)]);
+    let exclusive = lock(LockKind::Flock, 0, true);
+    assert!(queue.lock(1, 0, exclusive));
+    assert_eq!((queue.wait(2, 0, exclusive, 100), queue.wait(3, 0, exclusive, 30)), (vec![], vec![]));
+    assert_eq!(queue.unlock(1, 0, exclusive), [(30, YOUR_TURN)]);
     assert_eq!(queue.waits.ended(SessionId(3)), []);
     assert_eq!(queue.waits.len(), 0);
 }
 
-/// Does the last of three sessions that each wait for the next one's lock learn of it?
-fn sees_a_cycle(kind: LockKind) -> bool {
+/// Is a deadlock among three sessions detected?
+fn detects_deadlock(kind: LockKind) -> bool {
     let mut queue = Queue::new();
     let [one, two, three] = [0, 1, 2].map(|byte| lock(kind, byte, true));
     assert!(queue.lock(1, 0, one) && queue.lock(2, 1, two) && queue.lock(3, 0, three));
@@ -156,44 +157,44 @@ fn sees_a_cycle(kind: LockKind) -> bool {
 }
 
 #[test]
-fn a_cycle_is_seen_of_fcntl_locks() {
-    assert!(sees_a_cycle(LockKind::Fcntl));
-    assert!(!sees_a_cycle(LockKind::Flock));
+fn deadlocks_are_detected_only_for_fcntl_locks() {
+    assert!(detects_deadlock(LockKind::Fcntl));
+    assert!(!detects_deadlock(LockKind::Flock));
     plant::activate(Some("deadlock-not-seen"));
-    let seen = sees_a_cycle(LockKind::Fcntl);
+    let seen = detects_deadlock(LockKind::Fcntl);
     plant::activate(None);
     assert!(!seen, "the planted bug does nothing");
 }
 
 /// A waiter is killed while it waits for the lock of another process, which then asks for the lock of the killed one.
 #[test]
-fn who_gave_up_waiting_closes_no_cycle() {
+fn a_canceled_wait_causes_no_deadlock() {
     let mut queue = Queue::new();
     let [one, two] = [0, 1].map(|byte| lock(LockKind::Fcntl, byte, true));
     assert!(queue.lock(1, 0, one) && queue.lock(2, 1, two));
     let mut waits = LockWaits::new(oneshot::Sender::is_canceled, 1_000);
     let ask = |waits: &mut LockWaits<oneshot::Sender<()>>, session, file: usize, lock, now| {
-        let (reply, told) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let wait = LockWait { session: SessionId(session), number: 1, inode: queue.files[file], lock };
         let answers = waits.wait(wait, reply, &queue.state, now);
-        (told, answers.into_iter().map(|(_, outcome)| outcome).collect::<Vec<_>>())
+        (receiver, answers.into_iter().map(|(_, outcome)| outcome).collect::<Vec<_>>())
     };
     let (first, _) = ask(&mut waits, 1, 1, two, at(0));
     assert_eq!(ask(&mut waits, 2, 0, one, at(0)).1, [Err(Refusal::Deadlock)], "both wait");
     drop(first);
     let (second, answers) = ask(&mut waits, 2, 0, one, at(0));
     assert_eq!(answers, []);
-    assert_eq!(waits.tick(&queue.state, at(0) + HOLD).len(), 1, "only one is there to be answered");
+    assert_eq!(waits.tick(&queue.state, at(0) + CALL_TIMEOUT).len(), 1, "only one call is pending");
     drop(second);
-    assert_eq!(ask(&mut waits, 2, 0, one, at(0) + HOLD).1, [], "nothing is left of the first");
+    assert_eq!(ask(&mut waits, 2, 0, one, at(0) + CALL_TIMEOUT).1, [], "the first waiter was removed");
 }
 
 #[test]
-fn a_shared_lock_passes_one_that_waits_to_be_alone() {
+fn a_shared_lock_overtakes_an_exclusive_waiter() {
     let mut queue = Queue::new();
-    let (alone, shared) = (lock(LockKind::Fcntl, 0, true), lock(LockKind::Fcntl, 0, false));
+    let (exclusive, shared) = (lock(LockKind::Fcntl, 0, true), lock(LockKind::Fcntl, 0, false));
     assert!(queue.lock(1, 0, shared));
-    assert_eq!(queue.wait(2, 0, alone, 20), []);
-    assert_eq!(queue.wait(3, 0, shared, 30), [(30, YOURS)], "else they could wait for each other");
+    assert_eq!(queue.wait(2, 0, exclusive, 20), []);
+    assert_eq!(queue.wait(3, 0, shared, 30), [(30, YOUR_TURN)], "else they could wait for each other");
     assert_eq!(queue.waits.clear(), [20]);
 }

@@ -1,11 +1,11 @@
-//! Changes of who belongs to a group: which of them a leader may propose, and the configuration entry that each
-//! becomes. Its context names the newcomers:
+//! Membership changes that a leader may propose, and their encoding as configuration entries. An entry's
+//! context lists the new members:
 //!
 //! ```text
-//!  any number of: u64 replica | u64 server | u8 seat wanted | u32 length | address
+//!  any number of: u64 replica | u64 server | u8 auto_promote | u32 length | address
 //! ```
 
-use super::{MEMBERS_MAX, Members, SEAT_WANTED, decode_address};
+use super::{AUTO_PROMOTE, MEMBERS_MAX, Members, decode_address};
 use crate::group::wire::{Malformed, Reader, malformed, put_string};
 use bytes::Bytes;
 use mooseng_core::env::Address;
@@ -18,31 +18,31 @@ pub struct Newcomer {
     pub replica: ReplicaId,
     pub server: ServerId,
     pub address: Address,
-    /// To become a voter, in the place of any older replica of its server.
-    pub seat_wanted: bool,
+    /// Promote it once it has caught up, replacing any older replica on its server.
+    pub auto_promote: bool,
 }
 
 /// A change of the configuration that a leader may propose.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Add a learner, and drop the learners that its server left behind.
+    /// Add a learner and remove older learners on the same server.
     Admit {
         newcomer: Newcomer,
-        leftovers: Vec<ReplicaId>,
+        stale_learners: Vec<ReplicaId>,
     },
-    /// Make a learner a voter in the place of the older replicas of its server.
+    /// Promote a learner to voter, replacing the older replicas on its server.
     Promote {
         learner: ReplicaId,
         replaced: Vec<ReplicaId>,
     },
     Remove(ReplicaId),
-    /// Leave a joint configuration that is not left by itself, or whose leader was lost before.
-    Settle,
+    /// Leave a joint configuration that has no auto-leave, or whose leader was lost before leaving it.
+    LeaveJoint,
 }
 
 impl Change {
-    /// `leave`: whether a joint configuration is left by itself ([`ConfChangeTransition::Auto`]) or
-    /// waits for a [`Change::Settle`] (`Explicit`).
+    /// Builds the configuration entry. `leave`: whether a joint configuration is left automatically
+    /// ([`ConfChangeTransition::Auto`]) or by a [`Change::LeaveJoint`] (`Explicit`).
     pub fn conf_change(&self, leave: ConfChangeTransition) -> ConfChangeV2 {
         let single = |kind, replica: ReplicaId| {
             let mut change = ConfChangeSingle::default();
@@ -54,9 +54,9 @@ impl Change {
         let mut changes = Vec::new();
         let mut context = Vec::new();
         match self {
-            Change::Admit { newcomer, leftovers } => {
+            Change::Admit { newcomer, stale_learners } => {
                 changes.push(single(ConfChangeType::AddLearnerNode, newcomer.replica));
-                changes.extend(leftovers.iter().map(removal));
+                changes.extend(stale_learners.iter().map(removal));
                 context = encode_newcomers(std::slice::from_ref(newcomer));
             }
             Change::Promote { learner, replaced } => {
@@ -64,7 +64,7 @@ impl Change {
                 changes.extend(replaced.iter().map(removal));
             }
             Change::Remove(replica) => changes.push(removal(replica)),
-            Change::Settle => {}
+            Change::LeaveJoint => {}
         }
         let mut change = ConfChangeV2::default();
         change.set_transition(leave);
@@ -79,21 +79,21 @@ fn encode_newcomers(newcomers: &[Newcomer]) -> Vec<u8> {
     for newcomer in newcomers {
         out.extend_from_slice(&newcomer.replica.0.to_le_bytes());
         out.extend_from_slice(&newcomer.server.0.to_le_bytes());
-        out.push(u8::from(newcomer.seat_wanted));
+        out.push(u8::from(newcomer.auto_promote));
         put_string(&mut out, newcomer.address.as_str().as_bytes());
     }
     out
 }
 
-/// The newcomers that a configuration entry's context names.
+/// Decodes the new members from a configuration entry's context.
 pub fn decode_newcomers(bytes: Bytes) -> Result<Vec<Newcomer>, Malformed> {
     let mut reader = Reader::new(bytes);
     let mut newcomers = Vec::new();
     while !reader.is_empty() {
-        let replica = ReplicaId(reader.long("newcomer.replica")?);
-        let server = ServerId(reader.long("newcomer.server")?);
-        let seat_wanted = reader.byte("newcomer.seat_wanted")? == 1;
-        newcomers.push(Newcomer { replica, server, address: decode_address(&mut reader)?, seat_wanted });
+        let replica = ReplicaId(reader.read_u64("newcomer.replica")?);
+        let server = ServerId(reader.read_u64("newcomer.server")?);
+        let auto_promote = reader.read_u8("newcomer.auto_promote")? == 1;
+        newcomers.push(Newcomer { replica, server, address: decode_address(&mut reader)?, auto_promote });
         if newcomers.len() > MEMBERS_MAX {
             return malformed("newcomers", "too many");
         }
@@ -102,14 +102,14 @@ pub fn decode_newcomers(bytes: Bytes) -> Result<Vec<Newcomer>, Malformed> {
 }
 
 impl Members {
-    /// What the leader should change next without being asked, if anything: leave a joint
-    /// configuration, or give a learner that has caught up the seat it was admitted for.
+    /// The next change that the leader should propose on its own: leave a joint configuration, or promote an
+    /// `auto_promote` learner that has caught up.
     pub fn next_change(&self, leader: ReplicaId, caught_up: impl Fn(ReplicaId) -> bool) -> Option<Change> {
         if self.is_joint() {
-            return Some(Change::Settle);
+            return Some(Change::LeaveJoint);
         }
         let (learner, member) = self.iter().find(|(replica, member)| {
-            member.is_learner() && member.seats & SEAT_WANTED != 0 && caught_up(*replica)
+            member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*replica)
         })?;
         let replaced: Vec<ReplicaId> = self
             .iter()
@@ -126,11 +126,11 @@ impl Members {
         if self.get(newcomer.replica).is_some() {
             return None;
         }
-        let leftovers = self
+        let stale_learners = self
             .iter()
             .filter(|(_, member)| member.server == newcomer.server && member.is_learner())
             .map(|(replica, _)| replica)
             .collect();
-        Some(Change::Admit { newcomer, leftovers })
+        Some(Change::Admit { newcomer, stale_learners })
     }
 }

@@ -1,33 +1,33 @@
-//! What a replica wants of the world, and what it says of what came in: values, carried out elsewhere.
+//! A replica's outputs and results. They are plain values; the driver executes them.
 
 use bytes::Bytes;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use raft::eraftpb::{Message, MessageType};
 
-/// What leaves for another replica.
+/// An outgoing message to another replica.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Envelope {
     pub target: ReplicaId,
     pub message: Message,
     /// This replica's clock, nanoseconds.
     pub sent: u64,
-    /// The last `sent` that the target, as leader of this term, was heard with.
+    /// The last `sent` received from the target as leader of this term.
     pub echo: u64,
 }
 
-/// Something to apply. Configurations have taken effect here already.
+/// A committed entry to apply. Membership changes have already taken effect.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Committed {
     pub index: u64,
     pub term: u64,
     pub context: Bytes,
-    /// Empty for what raft commits for itself.
+    /// Empty for Raft's internal entries.
     pub data: Bytes,
 }
 
 impl Envelope {
-    /// What its sender must not forget once this has left it, as an event.
+    /// The vote or acknowledgement in this message, as an event. The sender must remember it across crashes.
     pub fn promise(&self, group: GroupId, replica: ReplicaId) -> Option<Event> {
         let Message { term, index, reject, .. } = self.message;
         match self.message.get_msg_type() {
@@ -35,7 +35,7 @@ impl Envelope {
             MessageType::MsgRequestVoteResponse if !reject => {
                 Some(Event::Voted { group, replica, term, candidate: self.target })
             }
-            // Index 0 only tells a leader of an earlier term that there is a later one.
+            // Index 0 only notifies a stale leader of a later term.
             MessageType::MsgAppendResponse if !reject && index > 0 => {
                 Some(Event::Acknowledged { group, replica, term, leader: self.target, index })
             }
@@ -44,7 +44,7 @@ impl Envelope {
     }
 }
 
-/// Something that came about.
+/// A state change reported to the driver.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Notice {
     Elected {
@@ -53,7 +53,7 @@ pub enum Notice {
     SteppedDown {
         term: u64,
     },
-    /// As leader of `term` it counted a majority up to `index`, an entry of the term `counted`.
+    /// As leader of `term`, it committed up to `index`, an entry of term `counted`.
     Committed {
         term: u64,
         index: u64,
@@ -66,18 +66,18 @@ pub enum Notice {
     Members,
 }
 
-/// What a replica wants of the world.
+/// Actions for the driver to execute.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// To be made durable, all or none, in the order of the outputs. When they are,
-    /// [`persisted`](super::Replica::persisted) is called once.
+    /// Records to persist atomically, in output order. Call [`persisted`](super::Replica::persisted) once
+    /// when they are durable.
     pub records: Vec<Bytes>,
     pub send: Vec<Envelope>,
-    /// The state is to be taken from the snapshot that [`snapshot_ready`](super::Replica::snapshot_ready) announced.
+    /// Replace the state with the snapshot passed to [`snapshot_ready`](super::Replica::snapshot_ready).
     pub installed: Option<u64>,
     /// To be applied before the replica is called again.
     pub committed: Vec<Committed>,
-    /// Reads that may be answered by a state that has applied this index: (ticket, index).
+    /// (Ticket, index): each read may be served once its index is applied.
     pub reads: Vec<(u64, u64)>,
     pub notices: Vec<Notice>,
 }
@@ -91,20 +91,20 @@ pub struct Fetch {
     pub manifest: Bytes,
 }
 
-/// What became of a message.
+/// The result of handling a message.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Stepped {
-    Taken,
-    /// Taken when the snapshot it speaks of is here and durable.
+    Accepted,
+    /// The message is deferred until its snapshot is fetched and durable.
     Fetch(Fetch),
 }
 
-/// Why a leader's service was refused.
+/// Why a leader-only operation was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     NotLeader,
-    /// Nothing was proposed: too much is under way, or leadership is being handed over.
+    /// Nothing was proposed: too much is in flight, or a leadership transfer is in progress.
     Busy,
-    /// The group has as many replicas as it may have.
+    /// The group is at its member limit.
     TooManyMembers,
 }

@@ -1,5 +1,5 @@
-//! From raft-rs's readies to wishes: what is written, what leaves now, what waits until it is
-//! durable, what is applied.
+//! Turns each raft-rs `Ready` into actions: records to write, messages to send now or once the records are
+//! durable, and entries to apply.
 
 use super::Mode;
 use super::{Committed, Envelope, Members, Notice, Output, Pending, Replica, ReplicaId, Span};
@@ -13,14 +13,14 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 use raft::{Changer, StateRole};
 
 impl Replica {
-    /// The next wishes, if there are any. To be called until there are none, after every input.
+    /// Returns the next actions. After every input, call this until it returns `None`.
     pub fn take(&mut self, now: Instant) -> Option<Output> {
-        if matches!(self.mode, Mode::Mute(_) | Mode::Fenced(_)) {
+        if matches!(self.mode, Mode::Inquiring(_) | Mode::Fenced(_)) {
             return None;
         }
         let mut output = Output { notices: std::mem::take(&mut self.notices), ..Output::default() };
-        let parting = self.parting.take();
-        self.seal(parting.into_iter().collect(), &mut output.send, now);
+        let timeout_now = self.timeout_now.take();
+        self.wrap_messages(timeout_now.into_iter().collect(), &mut output.send, now);
         if !self.node.has_ready() {
             return (!output.notices.is_empty() || !output.send.is_empty()).then_some(output);
         }
@@ -35,10 +35,10 @@ impl Replica {
         }
         let entries = ready.take_entries();
         let last = entries.last().map(|entry| entry.index);
-        let votes = (hard_state.term, hard_state.vote) != self.durable && entries.is_empty();
-        let forgets = votes && plant!("vote-not-persisted", false, true);
-        let bare = output.records.is_empty() && !forgets;
-        if ready.must_sync() && (bare || !entries.is_empty()) {
+        let vote_changed = (hard_state.term, hard_state.vote) != self.durable && entries.is_empty();
+        let skip_vote = vote_changed && plant!("vote-not-persisted", false, true);
+        let needs_record = output.records.is_empty() && !skip_vote;
+        if ready.must_sync() && (needs_record || !entries.is_empty()) {
             for run in records::runs(&entries, self.config.record_bytes_max) {
                 let mut written = hard_state.clone();
                 let end = run.last().or(entries.first()).map(|entry| entry.index);
@@ -55,23 +55,23 @@ impl Replica {
         let recorded = !output.records.is_empty();
         self.hold(Pending { ready: number, recorded, last, hard_state, held: messages }, &mut output, now);
         self.apply(committed, &mut output);
-        self.after(now);
+        self.after_step(now);
         output.notices.append(&mut self.notices);
         Some(output)
     }
 
-    /// Lets those messages go that promise nothing which is not durable; the others wait.
+    /// Sends the messages that do not depend on unsynced state and holds the rest.
     fn hold(&mut self, mut pending: Pending, output: &mut Output, now: Instant) {
         let all = std::mem::take(&mut pending.held);
-        let nods = |message: &&Message| {
+        let grants_pre_vote = |message: &&Message| {
             message.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !message.reject
         };
-        if let Some(nod) = all.iter().rfind(nods) {
-            self.nodded = Some((nod.term, now));
+        if let Some(grant) = all.iter().rfind(grants_pre_vote) {
+            self.last_pre_vote = Some((grant.term, now));
         }
-        // A leader whose own vote is not durable yet (it is alone) could lead this term twice.
-        let leads = self.led.is_some() && self.durable.0 == self.node.raft.term;
-        let mut free = Vec::new();
+        // A sole voter can lead before its own vote is durable, and so could lead this term twice.
+        let leads = self.leader_term.is_some() && self.durable.0 == self.node.raft.term;
+        let mut send_now = Vec::new();
         for message in all {
             let waits = match message.get_msg_type() {
                 MessageType::MsgHeartbeatResponse => false,
@@ -81,32 +81,32 @@ impl Replica {
                 MessageType::MsgAppendResponse => plant!("append-acked-before-persist", true, false),
                 _ => !leads,
             };
-            if waits { pending.held.push(message) } else { free.push(message) }
+            if waits { pending.held.push(message) } else { send_now.push(message) }
         }
-        self.seal(free, &mut output.send, now);
+        self.wrap_messages(send_now, &mut output.send, now);
         if pending.recorded || !self.pending.is_empty() {
             self.pending.push_back(pending);
             return;
         }
         self.node.on_persist_ready(pending.ready);
-        self.seal(pending.held, &mut output.send, now);
+        self.wrap_messages(pending.held, &mut output.send, now);
     }
 
-    fn seal(&mut self, messages: Vec<Message>, send: &mut Vec<Envelope>, now: Instant) {
+    fn wrap_messages(&mut self, messages: Vec<Message>, send: &mut Vec<Envelope>, now: Instant) {
         for message in messages {
             if message.get_msg_type() == MessageType::MsgRequestVote {
-                self.votes_asked = message.term;
+                self.campaign_term = message.term;
             }
             let target = ReplicaId(message.to);
             let (term, leader, sent) = self.echo;
-            // Who could forget this term by a crash could forget what the echo promises as well.
-            let kept = term == message.term && term <= self.durable.0;
-            let echo = if kept && leader == target { sent } else { 0 };
+            // Echo only in a durable term: a crash that loses the term could also lose the echo's promise.
+            let term_durable = term == message.term && term <= self.durable.0;
+            let echo = if term_durable && leader == target { sent } else { 0 };
             send.push(Envelope { target, message, sent: now.as_nanos(), echo });
         }
     }
 
-    /// The records of the oldest output that had any are durable, and stand at this position.
+    /// Reports that the oldest pending records are durable at `position`. Returns the messages held for them.
     pub fn persisted(&mut self, position: u64, now: Instant) -> Vec<Envelope> {
         let mut send = Vec::new();
         let mut upto = 0;
@@ -114,16 +114,16 @@ impl Replica {
             if pending.recorded && upto != 0 {
                 break;
             }
-            assert!(pending.recorded || upto != 0, "the oldest ready that waits has records");
-            let pending = self.pending.pop_front().expect("there is one in front");
+            assert!(pending.recorded || upto != 0, "the oldest pending ready has records");
+            let pending = self.pending.pop_front().expect("the queue is not empty");
             upto = pending.ready;
             if pending.recorded {
                 self.durable = (pending.hard_state.term, pending.hard_state.vote);
                 self.spans.extend(pending.last.map(|last| Span { last, position }));
             }
-            self.seal(pending.held, &mut send, now);
+            self.wrap_messages(pending.held, &mut send, now);
         }
-        assert!(upto != 0, "something waited to be durable");
+        assert!(upto != 0, "persisted() called with no pending write");
         self.node.on_persist_ready(upto);
         if let Some((ready, index)) = self.installing
             && ready <= upto
@@ -133,14 +133,14 @@ impl Replica {
             self.spans.retain(|span| span.position >= position);
             self.node.advance_apply_to(index);
         }
-        self.after(now);
+        self.after_step(now);
         send
     }
 
     fn apply(&mut self, entries: Vec<Entry>, output: &mut Output) {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
         for mut entry in entries {
-            assert_eq!(entry.index, self.applied + 1, "entries are applied one after another");
+            assert_eq!(entry.index, self.applied + 1, "entries are applied in order");
             self.applied = entry.index;
             let mut data = entry.take_data();
             if entry.get_entry_type() != EntryType::EntryNormal {
@@ -153,7 +153,7 @@ impl Replica {
         self.node.advance_apply_to(last);
     }
 
-    /// What a change would make of the members, if it can be made. raft-rs cannot take one back.
+    /// Dry-runs a membership change, because raft-rs cannot undo one. `None` if it is invalid.
     pub(super) fn members_after(&self, change: &ConfChangeV2, newcomers: &[Newcomer]) -> Option<Members> {
         let mut changer = Changer::new(self.node.raft.prs());
         let changed = if change.leave_joint() {
@@ -167,26 +167,26 @@ impl Replica {
         self.members.after(&conf.to_conf_state(), newcomers)
     }
 
-    /// A committed configuration takes effect, or, if it makes no sense, is ignored by everybody.
+    /// Applies a committed membership change. All replicas ignore an invalid one.
     fn change_members(&mut self, data: &Bytes, output: &mut Output) {
         let mut change = ConfChangeV2::default();
         if change.merge_from_bytes(data).is_err() {
             return;
         }
         let Ok(newcomers) = members::decode_newcomers(change.get_context().to_vec().into()) else { return };
-        let named = |replica: u64| {
+        let is_known = |replica: u64| {
             let replica = ReplicaId(replica);
             self.members.get(replica).is_some()
                 || newcomers.iter().any(|newcomer| newcomer.replica == replica)
         };
-        if !change.get_changes().iter().all(|change| named(change.node_id)) {
+        if !change.get_changes().iter().all(|change| is_known(change.node_id)) {
             return;
         }
         let Some(next) = self.members_after(&change, &newcomers) else { return };
         let Ok(conf) = self.node.apply_conf_change(&change) else { return };
         self.node.mut_store().set_conf_state(conf);
         self.set_members(next);
-        // raft-rs goes on leading, or standing, without a seat, and panics over it.
+        // raft-rs would keep leading or campaigning as a non-voter, and then panic.
         if !self.members.votes(self.own) && self.node.raft.state != StateRole::Follower {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);

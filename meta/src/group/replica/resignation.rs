@@ -1,9 +1,10 @@
-//! A leader that has heard of no quorum for an election timeout steps down. It may have been cut
-//! off for just that long: then the others have heard of it again, wait a whole timeout more, and
-//! nobody leads meanwhile. So its last word goes to the voter that knows most of the log: stand
-//! now. Where that word is late somebody else leads in a later term, and it is not heeded.
+//! Hands over leadership when a leader steps down after an election timeout without a quorum.
 //!
-//! The lease ends with the leadership, so a vote that does not wait for promises is safe.
+//! If the partition has just healed, the followers have heard from the leader again and would wait another
+//! full timeout with no leader. So it sends `MsgTimeoutNow` to the most up-to-date voter. If that arrives
+//! late, a later term has a leader and the message is ignored.
+//!
+//! The lease ends with the leadership, so it is safe for this election to override the voters' promises.
 
 use super::{Replica, ReplicaId};
 use mooseng_core::plant;
@@ -11,31 +12,32 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 impl Replica {
-    /// Who shall stand if this leader steps down at its next tick: whoever has most of the log,
-    /// of several whoever was heard last.
-    pub(super) fn heir(&self) -> Option<ReplicaId> {
+    /// The voter that should campaign if this leader steps down at its next tick: the most up-to-date one,
+    /// with ties broken by the latest echo.
+    pub(super) fn handover_target(&self) -> Option<ReplicaId> {
         let raft = &self.node.raft;
-        let asks = raft.state == StateRole::Leader && raft.election_elapsed + 1 >= raft.election_timeout();
-        if !asks {
+        let checks_quorum =
+            raft.state == StateRole::Leader && raft.election_elapsed + 1 >= raft.election_timeout();
+        if !checks_quorum {
             return None;
         }
         let voters = self.members.voters().into_iter().filter(|voter| *voter != self.own);
-        let known = voters.filter_map(|voter| Some((raft.prs().get(voter.0)?.matched, voter)));
-        known
+        let candidates = voters.filter_map(|voter| Some((raft.prs().get(voter.0)?.matched, voter)));
+        candidates
             .max_by_key(|(matched, voter)| (*matched, self.lease.echo(*voter), *voter))
             .map(|(_, voter)| voter)
     }
 
-    /// Leaves the last word, if the leadership was lost to nobody.
-    pub(super) fn resign(&mut self, heir: Option<ReplicaId>) {
+    /// Queues `MsgTimeoutNow` if this leader has stepped down without seeing a higher term.
+    pub(super) fn resign(&mut self, target: Option<ReplicaId>) {
         let raft = &self.node.raft;
-        let (Some(heir), Some(term)) = (heir, self.led) else { return };
+        let (Some(target), Some(term)) = (target, self.leader_term) else { return };
         if raft.state == StateRole::Leader || raft.term != term {
             return;
         }
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgTimeoutNow);
-        (message.to, message.from, message.term) = (heir.0, self.own.0, term);
-        plant!("leader-never-resigns", self.parting = Some(message), {});
+        (message.to, message.from, message.term) = (target.0, self.own.0, term);
+        plant!("leader-never-resigns", self.timeout_now = Some(message), {});
     }
 }

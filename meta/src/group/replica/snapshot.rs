@@ -1,45 +1,45 @@
-//! Snapshots as a replica sees them: taken of its own state, offered, fetched from a leader,
-//! installed. Where their bytes lie is for others to know.
+//! The Raft side of taking, offering, fetching and installing snapshots. Their storage is handled elsewhere.
 //!
-//! A snapshot that a leader offers enters raft only when it is durable here; from then on
-//! everything is one record: the checkpoint that puts the snapshot in the place of the log. A crash
-//! before that record leaves a file that nobody points to; a crash after it finds both.
+//! A leader's snapshot is passed to raft-rs only once it is durable locally. Installing it then takes one
+//! record: the checkpoint that replaces the log with the snapshot. A crash before that record leaves an
+//! unreferenced file; after it, recovery finds both.
 
-use super::{Fetch, Members, Offer, Output, Refused, Replica, Stepped};
+use super::{Fetch, Members, Offer, Output, RejectReason, Replica, Stepped};
 use crate::group::records::{self, Checkpoint};
 use bytes::Bytes;
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use raft::eraftpb::{HardState, Message};
 
-/// How much more than usual of the log is kept while somebody fetches a snapshot: so many times the
-/// trailing entries and these.
-const HELD_TIMES: u64 = 4;
-const HELD_MORE: u64 = 64;
+/// While a replica fetches a snapshot, up to `RETAIN_FACTOR * (trailing + RETAIN_EXTRA)` entries are
+/// retained.
+const RETAIN_FACTOR: u64 = 4;
+const RETAIN_EXTRA: u64 = 64;
 
 impl Replica {
-    /// Does this snapshot hold what the log has not?
-    pub(super) fn is_news(&self, message: &Message) -> bool {
+    /// Whether the offered snapshot covers entries that the log is missing.
+    pub(super) fn needs_snapshot(&self, message: &Message) -> bool {
         let metadata = message.get_snapshot().get_metadata();
         let log = &self.node.raft.raft_log;
         let held = log.match_term(metadata.index, metadata.term);
         metadata.index > log.committed && !held && message.term >= self.node.raft.term
     }
 
-    /// What is held already raft-rs only acknowledges; anything else it would install.
-    pub(super) fn admit_known_snapshot(&self, message: &Message) -> Result<(), Refused> {
+    /// Accepts only a snapshot that the log covers, which raft-rs just acknowledges. It would install any
+    /// other.
+    pub(super) fn admit_known_snapshot(&self, message: &Message) -> Result<(), RejectReason> {
         let metadata = message.get_snapshot().get_metadata();
         let log = &self.node.raft.raft_log;
         let known = metadata.index < log.committed || log.match_term(metadata.index, metadata.term);
-        if known { Ok(()) } else { Err("a snapshot against what is committed") }
+        if known { Ok(()) } else { Err("snapshot conflicts with the committed log") }
     }
 
-    pub(super) fn begin_fetch(&mut self, message: Message) -> Result<Stepped, Refused> {
+    pub(super) fn begin_fetch(&mut self, message: Message) -> Result<Stepped, RejectReason> {
         let metadata = message.get_snapshot().get_metadata();
         let index = metadata.index;
         if self.incoming.as_ref().is_some_and(|other| other.get_snapshot().get_metadata().index == index) {
             self.incoming = Some(message);
-            return Err("is being fetched");
+            return Err("snapshot is already being fetched");
         }
         let fetch = Fetch {
             source: mooseng_core::id::ReplicaId(message.from),
@@ -51,34 +51,34 @@ impl Replica {
         Ok(Stepped::Fetch(fetch))
     }
 
-    /// The snapshot of this index is here, whole and durable. Is it still wanted? If so an output
-    /// will say that it is installed.
+    /// Reports that the snapshot at `index` is fetched and durable. Returns whether it is still needed; if
+    /// so, a later output reports it as installed.
     pub fn snapshot_ready(&mut self, index: u64, members: Members, now: Instant) -> bool {
         let Some(mut message) = self.take_incoming(index) else { return false };
         let raft = &self.node.raft;
-        // What is in a snapshot is committed, so whoever leads by now holds it and may be answered.
+        // A snapshot holds only committed entries, so the current leader has them and can receive the reply.
         let follows = raft.state == raft::StateRole::Follower && raft.leader_id != raft::INVALID_ID;
         if message.term < raft.term && follows {
             message.term = raft.term;
             message.from = raft.leader_id;
         }
-        let of_members = members.conf_state();
+        let conf = members.conf_state();
         let metadata = message.get_snapshot().get_metadata();
-        let same = raft_conf_eq(&of_members, metadata.get_conf_state());
-        if !same || !self.is_news(&message) || self.installing.is_some() {
+        let same = raft_conf_eq(&conf, metadata.get_conf_state());
+        if !same || !self.needs_snapshot(&message) || self.installing.is_some() {
             return false;
         }
         self.announced = Some(members);
         let _ = self.node.step(message);
-        let taken = self.node.snap().is_some_and(|snapshot| snapshot.get_metadata().index == index);
-        if !taken {
+        let accepted = self.node.snap().is_some_and(|snapshot| snapshot.get_metadata().index == index);
+        if !accepted {
             self.announced = None;
         }
-        self.after(now);
-        taken
+        self.after_step(now);
+        accepted
     }
 
-    /// The snapshot could not be had.
+    /// Reports that the snapshot could not be fetched.
     pub fn snapshot_failed(&mut self, index: u64) {
         self.take_incoming(index);
     }
@@ -92,7 +92,7 @@ impl Replica {
         None
     }
 
-    /// raft-rs has gone over to a snapshot: log and members follow.
+    /// Updates the log and membership after raft-rs has switched to a snapshot.
     pub(super) fn install(
         &mut self,
         ready: u64,
@@ -102,13 +102,13 @@ impl Replica {
         output: &mut Output,
     ) {
         let members = self.announced.take().expect("only an announced snapshot is stepped");
-        assert!(index > self.applied, "a snapshot of what was applied is not news");
+        assert!(index > self.applied, "the snapshot must be ahead of the applied index");
         self.node.mut_store().install(index, term);
         self.node.mut_store().set_conf_state(members.conf_state());
         self.set_members(members);
         self.applied = index;
         self.installing = Some((ready, index));
-        // Entries behind the snapshot may be committed already. They follow in records of their own.
+        // Entries after the snapshot may be committed already. They follow in records of their own.
         let mut written = hard_state.clone();
         written.commit = written.commit.min(index);
         output.records.push(self.encode_checkpoint(index, term, written));
@@ -124,10 +124,9 @@ impl Replica {
         records::encode_checkpoint(&checkpoint)
     }
 
-    /// A snapshot of this replica's own state, as of what is applied now, is to be taken: its
-    /// index, its term and the members it speaks of. `None` while there is nothing new to take.
+    /// The index, term and membership for a snapshot of the applied state. `None` if none can be taken now.
     pub fn snapshot_point(&self) -> Option<(u64, u64, Members)> {
-        // One that is being installed overtakes any other.
+        // A snapshot that is being installed supersedes any other.
         if self.installing.is_some() {
             return None;
         }
@@ -135,14 +134,15 @@ impl Replica {
         Some((self.applied, term, self.members.clone()))
     }
 
-    /// The snapshot taken at (index, term) is durable. Gives the record that lets the journal
-    /// forget what came before, or `None` if a newer one has overtaken it.
+    /// Reports that a local snapshot is durable. Returns the checkpoint record that lets the journal release
+    /// earlier records, or `None` if a newer snapshot has superseded it.
     pub fn snapshot_taken(&mut self, offer: Offer, members: &Members) -> Option<Bytes> {
-        let overtaken = self.installing.is_some() || self.announced.is_some();
-        if offer.index <= self.checkpoint.0 || overtaken {
+        let superseded = self.installing.is_some() || self.announced.is_some();
+        if offer.index <= self.checkpoint.0 || superseded {
             return None;
         }
-        // Entries that raft-rs has not given out yet stand behind this record, or nowhere after a crash.
+        // Unstable entries are written after this record, so a crash may lose them. Do not mark them
+        // committed.
         let mut hard_state = self.node.raft.hard_state();
         hard_state.commit = hard_state.commit.min(self.node.raft.raft_log.unstable.offset - 1);
         let (group, replica) = (self.group, self.own);
@@ -153,13 +153,13 @@ impl Replica {
         Some(records::encode_checkpoint(&checkpoint))
     }
 
-    /// An installed or recovered snapshot may be passed on.
+    /// Makes an installed or recovered snapshot available to other replicas.
     pub fn offer(&mut self, offer: Offer) {
         self.node.mut_store().offer(offer);
     }
 
-    /// The record of [`Replica::snapshot_taken`] is durable. Entries before the snapshot are
-    /// forgotten but for the last `trailing`, kept for those who are a little behind.
+    /// Compacts the log once the record from [`Replica::snapshot_taken`] is durable. Keeps `trailing` entries
+    /// before the snapshot for followers that lag slightly.
     pub fn compacted(&mut self, index: u64, position: u64, trailing: u64) {
         if index <= self.checkpoint.0 {
             return;
@@ -175,20 +175,21 @@ impl Replica {
         }
     }
 
-    /// What follows a snapshot that somebody is fetching is kept a little longer, or it would be
-    /// of no use when it is there.
+    /// The compaction limit that retains the entries after a snapshot being fetched. Without them the
+    /// snapshot would be useless on arrival.
     fn held_for_receivers(&self, index: u64, trailing: u64) -> u64 {
         let progress = |replica| self.node.raft.prs().get(replica);
         let receivers = self.snapshot_receivers().into_iter();
         let oldest = receivers.filter_map(|replica| Some(progress(replica.0)?.pending_snapshot)).min();
-        oldest
-            .map_or(u64::MAX, |oldest| oldest.max(index.saturating_sub(HELD_TIMES * (trailing + HELD_MORE))))
+        oldest.map_or(u64::MAX, |oldest| {
+            oldest.max(index.saturating_sub(RETAIN_FACTOR * (trailing + RETAIN_EXTRA)))
+        })
     }
 
-    /// The replicas whose logs end before this index, as far as a leader knows: they fetch a snapshot, or
-    /// catch up behind one.
+    /// The replicas whose logs end before `index`, as far as the leader knows. They are fetching a snapshot
+    /// or catching up after one.
     pub fn behind(&self, index: u64) -> Vec<mooseng_core::id::ReplicaId> {
-        if self.led.is_none() {
+        if self.leader_term.is_none() {
             return Vec::new();
         }
         let matched = |replica: u64| self.node.raft.prs().get(replica).map_or(0, |progress| progress.matched);
@@ -202,18 +203,18 @@ impl Replica {
         first.map_or(self.checkpoint.1, |span| span.position.min(self.checkpoint.1))
     }
 
-    /// Did somebody need a snapshot that there is not?
+    /// Whether a follower needed a snapshot and none was usable.
     pub fn snapshot_wanted(&self) -> bool {
         self.node.store().take_wanted()
     }
 
-    /// To whom a snapshot was offered that is not acknowledged yet.
+    /// The replicas that have not yet acknowledged an offered snapshot.
     pub fn snapshot_receivers(&self) -> Vec<mooseng_core::id::ReplicaId> {
         let waits = |replica: &mooseng_core::id::ReplicaId| {
             let progress = self.node.raft.prs().get(replica.0);
             progress.is_some_and(|progress| progress.state == raft::ProgressState::Snapshot)
         };
-        if self.led.is_none() {
+        if self.leader_term.is_none() {
             return Vec::new();
         }
         self.members.iter().map(|(replica, _)| replica).filter(waits).collect()

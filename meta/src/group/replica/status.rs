@@ -1,4 +1,4 @@
-//! What can be asked of a replica without changing it.
+//! Read-only accessors of a replica.
 
 use super::{GroupId, Members, Mode, Replica, ReplicaId};
 use mooseng_core::time::Instant;
@@ -20,24 +20,24 @@ impl Replica {
         self.node.raft.term
     }
 
-    /// Whom it gave its vote in this term.
+    /// The replica it voted for in this term.
     pub fn vote(&self) -> Option<ReplicaId> {
         Some(self.node.raft.vote).filter(|id| *id != raft::INVALID_ID).map(ReplicaId)
     }
 
-    /// The term it leads, if it does.
+    /// The current term, if this replica is the leader.
     pub fn leads(&self) -> Option<u64> {
-        self.led
+        self.leader_term
     }
 
-    /// Whom it takes for the leader.
+    /// The leader, as far as this replica knows.
     pub fn leader(&self) -> Option<ReplicaId> {
         Some(self.node.raft.leader_id).filter(|id| *id != raft::INVALID_ID).map(ReplicaId)
     }
 
-    /// The leader, if it was heard of so lately that it is worth asking.
+    /// The leader, if it was heard from recently enough to be presumed alive.
     pub fn live_leader(&self, now: Instant) -> Option<ReplicaId> {
-        let live = self.promise.heard_within(self.config.silence(), now);
+        let live = self.promise.heard_within(self.config.leader_timeout(), now);
         self.leader().filter(|leader| *leader == self.own || live)
     }
 
@@ -58,21 +58,22 @@ impl Replica {
         self.checkpoint.0
     }
 
-    pub fn is_mute(&self) -> bool {
-        matches!(self.mode, Mode::Mute(_))
+    pub fn is_inquiring(&self) -> bool {
+        matches!(self.mode, Mode::Inquiring(_))
     }
 
-    /// A leader that has applied an entry of its own term knows all that was ever committed.
-    pub fn knows_all(&self) -> bool {
-        self.led.is_some() && self.node.raft.apply_to_current_term()
+    /// Whether this is a leader that has applied an entry of its own term, and so all commits of earlier
+    /// terms.
+    pub fn is_ready_leader(&self) -> bool {
+        self.leader_term.is_some() && self.node.raft.apply_to_current_term()
     }
 
-    /// Does the lease hold, and will it not hold in half its time unless somebody is heard?
-    pub fn lease_fades(&self, now: Instant) -> bool {
+    /// Whether the lease is valid but has less than half its length left.
+    pub fn lease_expires_soon(&self, now: Instant) -> bool {
         self.holds_lease(now) && !self.holds_lease(now + self.config.lease / 2)
     }
 
-    /// A voter that is not behind, to hand leadership to.
+    /// The most up-to-date active voter, as the target of a leadership transfer.
     pub fn successor(&self) -> Option<ReplicaId> {
         let raft = &self.node.raft;
         let matched = |replica: &ReplicaId| {

@@ -1,8 +1,8 @@
-//! Scripts: a small group driven by hand, message by message, without a machine.
+//! Scripted tests that drive a small group message by message, without the simulator.
 
+mod basic;
 mod checkpoints;
-mod conduct;
-mod doubt;
 mod group;
-mod rubbish;
+mod malformed;
+mod uncertain_tail;
 mod votes;

@@ -1,4 +1,4 @@
-//! What always holds of extents and slices.
+//! Checks the invariants of extents and slices.
 
 use super::super::{SliceState, State, Usage};
 use mooseng_core::id::{InodeId, SliceId};
@@ -10,7 +10,7 @@ pub(super) fn check_tables(state: &State) -> Result<(), String> {
     state.cuts.check()?;
     state.live.check()?;
     state.pending.check()?;
-    state.condemned.check()?;
+    state.garbage.check()?;
     state.inline.check()?;
     state.inline_extents.check()?;
     state.slice_counters.check()?;
@@ -18,20 +18,23 @@ pub(super) fn check_tables(state: &State) -> Result<(), String> {
     state.pending_of.check()
 }
 
-/// Cuts of a file do not overlap, not even where it is gone.
+/// Checks that the cuts of a file do not overlap, even if the file was removed.
 fn check_cuts(state: &State) -> Result<(), String> {
     let mut before = None;
     for (border, cut) in state.cuts.iter() {
         let overlaps = before.is_some_and(|(inode, end)| inode == border.inode && end > cut.from);
         if overlaps || cut.from >= border.end {
-            return Err(format!("{:?}: a cut from {} to {} cannot be", border.inode, cut.from, border.end));
+            return Err(format!(
+                "{:?}: a cut from {} to {} is empty or overlaps",
+                border.inode, cut.from, border.end
+            ));
         }
         before = Some((border.inode, border.end));
     }
     Ok(())
 }
 
-/// What the extents of one file come to.
+/// Totals over the extents of one file.
 #[derive(Default)]
 struct Covered {
     bytes: u64,
@@ -42,44 +45,44 @@ pub(super) fn check_extents(state: &State) -> Result<(), String> {
     check_cuts(state)?;
     let mut files: BTreeMap<InodeId, Covered> = BTreeMap::new();
     for (inode, extent) in state.extents() {
-        let wrong = |what: &str| Err(format!("{extent:?} of {inode:?}: {what}"));
-        let Some(held) = state.inodes.get(&inode) else { return wrong("the file does not exist") };
-        if held.kind != FileKind::Regular {
-            return wrong("not a file");
+        let error = |what: &str| Err(format!("{extent:?} of {inode:?}: {what}"));
+        let Some(record) = state.inodes.get(&inode) else { return error("the file does not exist") };
+        if record.kind != FileKind::Regular {
+            return error("not a file");
         }
-        if !extent.is_possible() {
-            return wrong("no such extent can be");
+        if !extent.is_valid() {
+            return error("invalid extent");
         }
-        if extent.end() > held.size() {
-            return wrong("it lies behind the end of the file");
+        if extent.end() > record.size() {
+            return error("extends past the end of the file");
         }
-        let Some(live) = state.live.get(&extent.slice) else { return wrong("the slice is not live") };
+        let Some(live) = state.live.get(&extent.slice) else { return error("the slice is not live") };
         if extent.slice_end() > u64::from(live.length) {
-            return wrong("it lies behind the end of the slice");
+            return error("extends past the end of the slice");
         }
         let file = files.entry(inode).or_default();
         if extent.offset < file.end {
-            return wrong("it lies over the one before");
+            return error("overlaps the previous extent");
         }
         file.end = extent.end();
         file.bytes += u64::from(extent.length);
     }
-    for (inode, held) in state.inodes.iter() {
+    for (inode, record) in state.inodes.iter() {
         let covered = files.get(inode).map_or(0, |file| file.bytes);
-        if held.covered() != covered {
-            return Err(format!("{inode:?}: extents cover {covered} bytes, not {}", held.covered()));
+        if record.covered() != covered {
+            return Err(format!("{inode:?}: extents cover {covered} bytes, not {}", record.covered()));
         }
     }
     Ok(())
 }
 
-/// Every inline slice has its bytes, nothing else has any, and its extents are found by its number.
+/// Checks that exactly the inline slices have data in the state, and that their extents are indexed.
 pub(super) fn check_inline(state: &State) -> Result<(), String> {
     let mut count = 0;
     for (slice, live) in state.live.iter().filter(|(_, live)| live.is_inline()) {
-        let held = state.inline.get(slice).map_or(0, |held| held.bytes.len());
-        if held != live.length as usize {
-            return Err(format!("{slice:?} has {} bytes in the state, and {held} are there", live.length));
+        let bytes = state.inline.get(slice).map_or(0, |record| record.bytes.len());
+        if bytes != live.length as usize {
+            return Err(format!("{slice:?} has length {}, but {bytes} inline bytes", live.length));
         }
         count += 1;
     }
@@ -90,14 +93,14 @@ pub(super) fn check_inline(state: &State) -> Result<(), String> {
     let referring: Vec<_> = referring.map(|(key, extent)| (extent.slice, key)).collect();
     let found = referring.iter().filter(|extent| state.inline_extents.contains(extent)).count();
     if found != referring.len() || found != state.inline_extents.len() {
-        return Err(format!("{} extents refer to inline slices, and {found} are found", referring.len()));
+        return Err(format!("{} extents refer to inline slices, but {found} are indexed", referring.len()));
     }
     Ok(())
 }
 
 pub(super) fn check_slices(state: &State) -> Result<(), String> {
     let mut extents: BTreeMap<SliceId, (u32, u64)> = BTreeMap::new();
-    for (_, extent) in state.held_extents() {
+    for (_, extent) in state.all_extents() {
         let (count, bytes) = extents.entry(extent.slice).or_default();
         *count += 1;
         *bytes += u64::from(extent.length);
@@ -107,23 +110,23 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         if slice.counter() < next {
             Ok(())
         } else {
-            Err(format!("{slice:?} exists, and will be given again"))
+            Err(format!("{slice:?} exists, and will be allocated again"))
         }
     };
     for (slice, live) in state.live.iter() {
         granted(*slice)?;
         let (referring, bytes) = extents.get(slice).copied().unwrap_or_default();
         if referring == 0 || referring != live.extents {
-            return Err(format!("{slice:?} counts {} extents, and there are {referring}", live.extents));
+            return Err(format!("{slice:?} counts {} extents, but there are {referring}", live.extents));
         }
         if live.referred != u32::MAX && u64::from(live.referred) != bytes {
-            return Err(format!("{slice:?} counts {} live bytes, and there are {bytes}", live.referred));
+            return Err(format!("{slice:?} counts {} live bytes, but there are {bytes}", live.referred));
         }
         let parts = live.servers.iter().count();
         if !live.is_inline() && parts != usize::from(live.class.parts()) {
-            return Err(format!("{slice:?} has another number of parts than its class"));
+            return Err(format!("{slice:?} has the wrong number of parts for its class"));
         }
-        if state.condemned.get(slice).is_some() || state.pending.get(slice).is_some() {
+        if state.garbage.get(slice).is_some() || state.pending.get(slice).is_some() {
             return Err(format!("{slice:?} is live, and {:?} too", state.slice_state(*slice)));
         }
     }
@@ -135,10 +138,10 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
     if usage != state.usage {
         return Err(format!("slices take {usage:?}, not {:?}", state.usage));
     }
-    for (slice, _) in state.condemned.iter() {
+    for (slice, _) in state.garbage.iter() {
         granted(*slice)?;
         if state.pending.get(slice).is_some() {
-            return Err(format!("{slice:?} is condemned and pending"));
+            return Err(format!("{slice:?} is both garbage and pending"));
         }
     }
     for (slice, pending) in state.pending.iter() {
@@ -147,12 +150,12 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
             return Err(format!("{slice:?} is pending for {:?}, which does not exist", pending.session));
         }
         if state.pending_of.get(&(pending.session, *slice)).is_none() {
-            return Err(format!("{slice:?} is not found by its session"));
+            return Err(format!("{slice:?} is missing from its session's pending index"));
         }
         assert_eq!(state.slice_state(*slice), SliceState::Pending(pending.session));
     }
     if state.pending.len() != state.pending_of.len() {
-        return Err("a session finds a slice that is not pending".into());
+        return Err("the pending index has a slice that is not pending".into());
     }
     Ok(())
 }

@@ -16,9 +16,9 @@ pub(super) type Row = [u64; COLUMNS];
 pub(super) type Key = u128;
 
 const COLUMNS: usize = 5;
-/// Bytes behind the last row, so that every value can be read as a `u64`.
+/// Bytes after the last row, so that every value can be read as a `u64`.
 const PADDING: usize = 8;
-/// The buffer grows by so many rows; doubling would waste a quarter of it.
+/// The buffer grows by this many rows; doubling would waste a quarter of it.
 const GROWTH_ROWS: usize = 8;
 
 #[derive(Clone, Default)]

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::map_memory::EXTENT_BYTES;
-use mooseng_core::chance::{Dice, stream};
 use mooseng_core::id::{IdKind, Slot};
+use mooseng_core::random::{Rng, stream};
 use std::collections::BTreeMap;
 
 fn file(number: u64) -> InodeId {

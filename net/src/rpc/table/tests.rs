@@ -1,12 +1,12 @@
-//! The table's promises: what ends how, what is sent when, and that nothing outgrows its limit.
+//! The call table's results, send order and limits.
 
 use super::*;
-use mooseng_core::chance::{Dice, stream};
+use mooseng_core::random::{Rng, stream};
 
 #[derive(Clone, Debug)]
-struct Sealed(u64);
+struct TestExtent(u64);
 
-impl Extent for Sealed {
+impl Extent for TestExtent {
     fn len(&self) -> u64 {
         self.0
     }
@@ -20,28 +20,28 @@ fn at(millis: u64) -> Instant {
     Instant::from_nanos(millis * 1_000_000)
 }
 
-fn table() -> Table<Sealed> {
-    Table::new(&config())
+fn table() -> CallTable<TestExtent> {
+    CallTable::new(&config())
 }
 
-fn begin(table: &mut Table<Sealed>, deadline: u64) -> (u64, oneshot::Receiver<Ending>) {
+fn begin(table: &mut CallTable<TestExtent>, deadline: u64) -> (u64, oneshot::Receiver<CallResult>) {
     table.begin(7, Payload::from_bytes(b"ask"), Body::Empty, at(deadline)).unwrap()
 }
 
-fn sent(table: &mut Table<Sealed>, now: u64) -> Option<Head> {
-    table.next_frame(at(now)).map(|frame| Head::decode(&frame.head).unwrap())
+fn sent(table: &mut CallTable<TestExtent>, now: u64) -> Option<Header> {
+    table.next_frame(at(now)).map(|frame| Header::decode(&frame.head).unwrap())
 }
 
-fn answer(bytes: &'static [u8]) -> Ending {
+fn reply(bytes: &'static [u8]) -> CallResult {
     Ok(Received { head: Bytes::from_static(bytes), body: Bytes::new() })
 }
 
-fn ended(receiver: &mut oneshot::Receiver<Ending>) -> Option<Ending> {
+fn ended(receiver: &mut oneshot::Receiver<CallResult>) -> Option<CallResult> {
     receiver.try_recv().unwrap()
 }
 
 #[test]
-fn answers_find_their_calls_in_any_order() {
+fn replies_match_their_calls_in_any_order() {
     let mut table = table();
     let (first, mut first_end) = begin(&mut table, 100);
     let (second, mut second_end) = begin(&mut table, 50);
@@ -49,16 +49,16 @@ fn answers_find_their_calls_in_any_order() {
     assert_eq!(sent(&mut table, 10).map(|head| (head.number, head.time_left_micros)), Some((first, 90_000)));
     assert_eq!(sent(&mut table, 10).map(|head| (head.number, head.time_left_micros)), Some((second, 40_000)));
     assert_eq!(sent(&mut table, 10), None);
-    assert!(table.end(second, answer(b"second")));
-    assert!(table.end(first, answer(b"first")));
-    assert_eq!(ended(&mut first_end), Some(answer(b"first")));
-    assert_eq!(ended(&mut second_end), Some(answer(b"second")));
-    assert!(!table.end(first, answer(b"again")));
+    assert!(table.end(second, reply(b"second")));
+    assert!(table.end(first, reply(b"first")));
+    assert_eq!(ended(&mut first_end), Some(reply(b"first")));
+    assert_eq!(ended(&mut second_end), Some(reply(b"second")));
+    assert!(!table.end(first, reply(b"again")));
     assert_eq!(table.due(), None);
 }
 
 #[test]
-fn a_deadline_counts_from_when_the_call_leaves() {
+fn remaining_time_is_computed_at_send_time() {
     let mut table = table();
     let _first = begin(&mut table, 100);
     assert_eq!(sent(&mut table, 99).map(|head| head.time_left_micros), Some(1_000));
@@ -85,19 +85,19 @@ fn deadlines_end_calls_sent_or_not() {
 }
 
 #[test]
-fn a_lost_connection_tells_what_was_sent_from_what_was_not() {
+fn a_lost_connection_distinguishes_sent_from_unsent_calls() {
     let mut table = table();
     let (_, mut sent_end) = begin(&mut table, 10);
     let (_, mut unsent_end) = begin(&mut table, 10);
     sent(&mut table, 0);
-    assert!(table.lose("gone"));
+    assert!(table.fail_all("gone"));
     assert_eq!(ended(&mut sent_end), Some(Err(CallError::Lost("gone".into()))));
     assert_eq!(ended(&mut unsent_end), Some(Err(CallError::Unreachable("gone".into()))));
-    assert_eq!((sent(&mut table, 0), table.due(), table.lose("again")), (None, None, false));
+    assert_eq!((sent(&mut table, 0), table.due(), table.fail_all("again")), (None, None, false));
 }
 
 #[test]
-fn a_cancel_is_sent_only_for_what_was_sent() {
+fn a_cancel_is_sent_only_for_sent_calls() {
     let mut table = table();
     let (first, _first_end) = begin(&mut table, 10);
     let (second, _second_end) = begin(&mut table, 10);
@@ -105,7 +105,7 @@ fn a_cancel_is_sent_only_for_what_was_sent() {
     assert!(!table.abandon(second, true));
     assert!(table.abandon(first, true));
     assert!(!table.abandon(first, true));
-    assert_eq!(sent(&mut table, 0), Some(Head::about(Kind::Cancel, first)));
+    assert_eq!(sent(&mut table, 0), Some(Header::for_call(Kind::Cancel, first)));
     assert_eq!(sent(&mut table, 0), None);
     let (third, _third_end) = begin(&mut table, 10);
     sent(&mut table, 0);
@@ -117,18 +117,18 @@ fn a_cancel_is_sent_only_for_what_was_sent() {
 fn calls_frames_and_bytes_are_limited() {
     let mut table = table();
     let ends: Vec<_> = (0..3).map(|_| begin(&mut table, 10)).collect();
-    let more = |table: &mut Table<Sealed>, bytes: u64| {
-        table.begin(7, Payload::empty(), Body::Extent(Sealed(bytes)), at(10)).map(|(number, _)| number)
+    let more = |table: &mut CallTable<TestExtent>, bytes: u64| {
+        table.begin(7, Payload::empty(), Body::Extent(TestExtent(bytes)), at(10)).map(|(number, _)| number)
     };
     assert_eq!(more(&mut table, 0), Err(CallError::Overloaded), "a fourth call");
     assert_eq!(table.notify(1, Payload::empty()), Ok(()));
     assert_eq!(table.notify(1, Payload::empty()), Err(CallError::Overloaded), "a fifth frame");
     while sent(&mut table, 0).is_some() {}
     table.abandon(ends[0].0, false);
-    assert_eq!(more(&mut table, 977), Err(CallError::Overloaded), "1,001 bytes with the head");
+    assert_eq!(more(&mut table, 977), Err(CallError::Overloaded), "1,001 bytes with the header");
     let number = more(&mut table, 976).unwrap();
     assert_eq!(table.notify(1, Payload::empty()), Err(CallError::Overloaded), "24 bytes more");
-    // Giving the call up before it is sent gives its room back.
+    // Abandoning an unsent call frees its queue capacity.
     table.abandon(number, true);
     assert!(more(&mut table, 976).is_ok());
 }
@@ -138,41 +138,41 @@ fn pings_go_first() {
     let mut table = table();
     let _call = begin(&mut table, 10);
     table.ping();
-    assert_eq!(sent(&mut table, 0), Some(Head::of(Kind::Ping)));
+    assert_eq!(sent(&mut table, 0), Some(Header::of(Kind::Ping)));
 }
 
-/// Whatever happens in whatever order, every call ends exactly once and nothing is left behind.
+/// For any order of events, every call ends exactly once and nothing leaks.
 #[test]
 fn every_call_ends_once() {
-    let mut dice = stream(1, "table", 0, 0);
+    let mut rng = stream(1, "table", 0, 0);
     for _ in 0..200 {
         let mut table = table();
-        let mut calls: Vec<(u64, oneshot::Receiver<Ending>)> = Vec::new();
+        let mut calls: Vec<(u64, oneshot::Receiver<CallResult>)> = Vec::new();
         for now in 0..60 {
-            match dice.below(6) {
+            match rng.below(6) {
                 0 | 1 => {
-                    let deadline = at(now + dice.between(1, 30));
+                    let deadline = at(now + rng.between(1, 30));
                     if let Ok(call) = table.begin(1, Payload::empty(), Body::Empty, deadline) {
                         calls.push(call);
                     }
                 }
                 2 => drop(table.next_frame(at(now))),
                 3 if !calls.is_empty() => {
-                    let number = calls[dice.below(calls.len() as u64) as usize].0;
+                    let number = calls[rng.below(calls.len() as u64) as usize].0;
                     if !table.was_never_sent(number) {
-                        table.end(number, answer(b""));
+                        table.end(number, reply(b""));
                     }
                 }
                 4 if !calls.is_empty() => {
-                    let (number, _) = calls.swap_remove(dice.below(calls.len() as u64) as usize);
+                    let (number, _) = calls.swap_remove(rng.below(calls.len() as u64) as usize);
                     table.abandon(number, true);
                 }
                 _ => drop(table.expire(at(now))),
             }
         }
-        table.lose("over");
-        for (number, mut ending) in calls {
-            assert!(ended(&mut ending).is_some(), "call {number} never ended");
+        table.fail_all("over");
+        for (number, mut result) in calls {
+            assert!(ended(&mut result).is_some(), "call {number} never ended");
         }
         assert!(table.waiting.is_empty() && table.deadlines.is_empty() && table.queue_bytes == 0);
     }

@@ -1,6 +1,6 @@
 //! The generated traits, handlers and clients, end to end.
 
-use super::lab::{ECHO, Lab};
+use super::fixture::{ECHO, Fixture};
 use crate::convert;
 use crate::proto::cluster::cluster_methods;
 use crate::proto::metadata::{
@@ -14,14 +14,14 @@ use crate::proto::raft::{
     RaftMessage, raft_methods,
 };
 use crate::rpc::{
-    BodyOf, Call, CallError, Channel, ChannelConfig, Code, Method, Rooms, ServerConfig, Status, serve,
+    Admission, BodyOf, Call, CallError, Channel, ChannelConfig, Code, Method, ServerConfig, Status, serve,
 };
 use crate::testing::TestEnv;
 use bytes::Bytes;
 use mooseng_core::env::{Body, Env, Net};
 use std::sync::{Arc, Mutex};
 
-/// Numbers are on the wire: a method keeps its own for good.
+/// Method numbers are part of the wire format and must never change.
 #[test]
 fn the_numbers_of_methods_are_pinned() {
     let all = [metadata_methods::ALL, raft_methods::ALL, cluster_methods::ALL].concat();
@@ -117,60 +117,66 @@ impl Raft<TestEnv> for Server {
     }
 }
 
-async fn open(lab: &Lab, server: &Server) -> Channel<TestEnv> {
-    let listener = lab.env.net().listen(&Lab::address()).await.unwrap();
+async fn open(fixture: &Fixture, server: &Server) -> Channel<TestEnv> {
+    let listener = fixture.env.net().listen(&Fixture::address()).await.unwrap();
     let metadata = MetadataHandler::<TestEnv, _>::new(server.clone());
     let raft = RaftHandler::<TestEnv, _>::new(server.clone());
-    let env = lab.env.clone();
-    lab.env.spawn(
+    let env = fixture.env.clone();
+    fixture.env.spawn(
         "server",
-        serve(env, listener, (metadata, raft), ServerConfig::default(), Rooms::new(&ServerConfig::default())),
+        serve(
+            env,
+            listener,
+            (metadata, raft),
+            ServerConfig::default(),
+            Admission::new(&ServerConfig::default()),
+        ),
     );
-    lab.channel(ChannelConfig::default())
+    fixture.channel(ChannelConfig::default())
 }
 
 #[test]
 fn two_services_share_a_server_and_a_connection() {
-    let lab = Lab::new();
-    lab.env.run(async {
+    let fixture = Fixture::new();
+    fixture.env.run(async {
         let server = Server::default();
-        let channel = open(&lab, &server).await;
+        let channel = open(&fixture, &server).await;
         let metadata = MetadataClient::new(channel.clone());
         let raft = RaftClient::new(channel.clone());
         let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), caches: false };
-        let opened = metadata.open_session(&request, lab.within(100)).await;
+        let opened = metadata.open_session(&request, fixture.within(100)).await;
         assert_eq!(opened, Ok(OpenSessionReply { session: 9, lifetime_ms: 60_000, index: 3 }));
         let request = FetchSnapshotRequest { bytes_max: 5, ..FetchSnapshotRequest::default() };
-        let (reply, body) = raft.fetch_snapshot(&request, lab.within(100)).await.unwrap();
+        let (reply, body) = raft.fetch_snapshot(&request, fixture.within(100)).await.unwrap();
         assert_eq!((reply.total, &reply.manifest[..], &body[..]), (10, &b"manifest"[..], &[7; 5][..]));
         let message =
             RaftMessage { group: 1, payload: Bytes::from_static(b"opaque"), ..RaftMessage::default() };
         assert_eq!(raft.step(&message), Ok(()));
-        lab.pause(1).await;
+        fixture.pause(1).await;
         assert_eq!(*server.steps.lock().unwrap(), [message]);
-        assert_eq!(lab.env.network().connected(), 1);
+        assert_eq!(fixture.env.network().connected(), 1);
     });
 }
 
 #[test]
-fn bad_fields_and_messages_are_refused_by_name() {
-    let lab = Lab::new();
-    lab.env.run(async {
-        let channel = open(&lab, &Server::default()).await;
+fn errors_name_the_malformed_field_or_method() {
+    let fixture = Fixture::new();
+    fixture.env.run(async {
+        let channel = open(&fixture, &Server::default()).await;
         let metadata = MetadataClient::new(channel.clone());
         let request = OpenSessionRequest { nonce: Bytes::from_static(b"short"), caches: false };
-        let refused = metadata.open_session(&request, lab.within(100)).await;
+        let refused = metadata.open_session(&request, fixture.within(100)).await;
         let why = "open_session.nonce: a nonce has 16 bytes, not 5";
         assert_eq!(refused, Err(CallError::Status(Status::new(Code::Invalid, why))));
-        let rubbish = Bytes::from_static(&[0xff; 9]);
+        let malformed = Bytes::from_static(&[0xff; 9]);
         let mutate = &metadata_methods::MUTATE;
-        let refused = channel.call(mutate, rubbish, Body::Empty, lab.within(100)).await.unwrap_err();
+        let refused = channel.call(mutate, malformed, Body::Empty, fixture.within(100)).await.unwrap_err();
         assert!(
             matches!(&refused, CallError::Status(status)
             if status.code == Code::Invalid && status.message.starts_with("Metadata.Mutate: ")),
             "{refused}"
         );
-        let unknown = channel.call(&ECHO, Bytes::new(), Body::Empty, lab.within(100)).await.unwrap_err();
+        let unknown = channel.call(&ECHO, Bytes::new(), Body::Empty, fixture.within(100)).await.unwrap_err();
         assert!(
             matches!(&unknown, CallError::Status(status) if status.code == Code::Unimplemented),
             "{unknown}"
@@ -178,20 +184,20 @@ fn bad_fields_and_messages_are_refused_by_name() {
     });
 }
 
-/// A reply that cannot be read does not undo what was done.
+/// The server executed the call even if its reply cannot be decoded.
 #[test]
-fn a_reply_that_does_not_decode_may_have_been_carried_out() {
-    let lab = Lab::new();
-    lab.env.run(async {
-        lab.open(ServerConfig::default()).await;
-        let channel = lab.channel(ChannelConfig::default());
-        // The echo of this request is no reply: its first field has another type.
+fn an_undecodable_reply_counts_as_maybe_executed() {
+    let fixture = Fixture::new();
+    fixture.env.run(async {
+        fixture.open(ServerConfig::default()).await;
+        let channel = fixture.channel(ChannelConfig::default());
+        // The echoed request does not decode as a reply: its first field has another type.
         static ECHOED: Method = Method { number: 1, name: "Lab.Echo", one_way: false };
         let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), caches: false };
         let error = channel
-            .call_message::<_, OpenSessionReply>(&ECHOED, &request, Body::Empty, lab.within(100))
+            .call_message::<_, OpenSessionReply>(&ECHOED, &request, Body::Empty, fixture.within(100))
             .await
             .unwrap_err();
-        assert!(error.maybe_carried_out() && matches!(error, CallError::Lost(_)));
+        assert!(error.maybe_executed() && matches!(error, CallError::Lost(_)));
     });
 }

@@ -1,20 +1,17 @@
-//! What a disk holds, twice: as its node sees it, and as a crash would leave it. Pure: the dice of a
-//! crash are an argument. Knows no process and no time.
+//! A disk's live and durable contents. Pure: a crash takes its rng as an argument.
 
 use bytes::Bytes;
-use mooseng_core::chance::Dice;
 use mooseng_core::env::{DiskError, OpenMode};
+use mooseng_core::random::Rng;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// What a crash keeps or loses of a file, whole.
+/// The unit that a crash keeps or loses atomically.
 const SECTOR_BYTES: u64 = 512;
-/// The longest file that fits.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Bytes of a disk.
 pub(super) const DISK_BYTES: u64 = 1 << 40;
 
-/// The number of a file or a directory; never reused, so what is open outlives its names.
+/// Identifies a file or directory. Ids are never reused, so an open file survives an unlink.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct NodeId(usize);
 
@@ -31,13 +28,13 @@ enum Node {
 struct FileImage {
     live: Vec<u8>,
     durable: Vec<u8>,
-    /// Sectors that no sync covers, and the number of the write that touched each last.
+    /// Maps each unsynced sector to the sequence number of its last write.
     unsynced: BTreeMap<u64, u64>,
     writes: u64,
 }
 
-/// What a sync has promised to make durable.
-pub(super) struct Sync {
+/// The writes that a sync in flight covers.
+pub(super) struct PendingSync {
     sectors: BTreeMap<u64, u64>,
 }
 
@@ -53,10 +50,10 @@ fn not_found(path: &str) -> DiskError {
     DiskError::NotFound { path: path.to_owned() }
 }
 
-/// Refuses what could lead out of the data directory or name a file in two ways.
-fn check(path: &str) -> Result<(), DiskError> {
+/// Rejects paths that could escape the data directory or are not canonical.
+fn validate_path(path: &str) -> Result<(), DiskError> {
     if path.contains('\0') || path.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        return Err(io(path, "a path is relative, without empty parts, `.`, `..` or NUL"));
+        return Err(io(path, "path must be relative, without empty components, `.`, `..` or NUL"));
     }
     Ok(())
 }
@@ -82,7 +79,7 @@ impl Image {
     fn names_mut(&mut self, id: NodeId) -> &mut Names {
         match &mut self.nodes[id.0] {
             Node::Directory { live, .. } => live,
-            Node::File(_) => unreachable!("it was found to be a directory"),
+            Node::File(_) => unreachable!("the caller checked that this is a directory"),
         }
     }
 
@@ -104,19 +101,19 @@ impl Image {
         matches!(self.nodes[id.0], Node::Directory { .. })
     }
 
-    /// The directory at a path; the empty one is the data directory.
-    fn directory(&self, path: &str, asked: &str) -> Result<NodeId, DiskError> {
+    /// Resolves a directory. The empty path is the data directory. Errors name `full_path`.
+    fn directory(&self, path: &str, full_path: &str) -> Result<NodeId, DiskError> {
         let mut at = ROOT;
         for part in path.split('/').filter(|part| !part.is_empty()) {
-            let names = self.names(at).ok_or_else(|| io(asked, "not a directory"))?;
-            at = *names.get(part).ok_or_else(|| not_found(asked))?;
+            let names = self.names(at).ok_or_else(|| io(full_path, "not a directory"))?;
+            at = *names.get(part).ok_or_else(|| not_found(full_path))?;
         }
-        if self.is_directory(at) { Ok(at) } else { Err(io(asked, "not a directory")) }
+        if self.is_directory(at) { Ok(at) } else { Err(io(full_path, "not a directory")) }
     }
 
-    /// The directory a name is in, and the name.
-    fn place<'a>(&self, path: &'a str) -> Result<(NodeId, &'a str), DiskError> {
-        check(path)?;
+    /// Returns the parent directory and the last component of `path`.
+    fn resolve_parent<'a>(&self, path: &'a str) -> Result<(NodeId, &'a str), DiskError> {
+        validate_path(path)?;
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         Ok((self.directory(parent, path)?, name))
     }
@@ -126,10 +123,10 @@ impl Image {
     }
 
     pub(super) fn open(&mut self, path: &str, mode: OpenMode) -> Result<NodeId, DiskError> {
-        let (directory, name) = self.place(path)?;
+        let (directory, name) = self.resolve_parent(path)?;
         match (self.lookup(directory, name), mode) {
             (Some(_), OpenMode::New) => Err(DiskError::Exists { path: path.to_owned() }),
-            (Some(id), OpenMode::Existing) if self.is_directory(id) => Err(io(path, "it is a directory")),
+            (Some(id), OpenMode::Existing) if self.is_directory(id) => Err(io(path, "is a directory")),
             (Some(id), OpenMode::Existing) => Ok(id),
             (None, OpenMode::Existing) => Err(not_found(path)),
             (None, OpenMode::New) => {
@@ -141,12 +138,12 @@ impl Image {
     }
 
     pub(super) fn rename(&mut self, source: &str, target: &str) -> Result<(), DiskError> {
-        let (source_directory, source_name) = self.place(source)?;
-        let (target_directory, target_name) = self.place(target)?;
+        let (source_directory, source_name) = self.resolve_parent(source)?;
+        let (target_directory, target_name) = self.resolve_parent(target)?;
         let id = self.lookup(source_directory, source_name).ok_or_else(|| not_found(source))?;
         let replaced = self.lookup(target_directory, target_name);
         if self.is_directory(id) || replaced.is_some_and(|id| self.is_directory(id)) {
-            return Err(io(target, "directories are not renamed here"));
+            return Err(io(target, "renaming directories is not supported"));
         }
         self.names_mut(source_directory).remove(source_name);
         self.names_mut(target_directory).insert(target_name.to_owned(), id);
@@ -154,10 +151,10 @@ impl Image {
     }
 
     pub(super) fn remove(&mut self, path: &str) -> Result<(), DiskError> {
-        let (directory, name) = self.place(path)?;
+        let (directory, name) = self.resolve_parent(path)?;
         let id = self.lookup(directory, name).ok_or_else(|| not_found(path))?;
         if self.is_directory(id) {
-            return Err(io(path, "it is a directory"));
+            return Err(io(path, "is a directory"));
         }
         self.names_mut(directory).remove(name);
         Ok(())
@@ -167,7 +164,7 @@ impl Image {
         if path.is_empty() {
             return Ok(());
         }
-        check(path)?;
+        validate_path(path)?;
         let mut at = ROOT;
         for part in path.split('/') {
             if !self.is_directory(at) {
@@ -187,12 +184,12 @@ impl Image {
 
     fn directory_at(&self, path: &str) -> Result<NodeId, DiskError> {
         if !path.is_empty() {
-            check(path)?;
+            validate_path(path)?;
         }
         self.directory(path, path)
     }
 
-    /// A map by name is sorted by its bytes.
+    /// Returns the names in byte order.
     pub(super) fn list(&self, path: &str) -> Result<Vec<String>, DiskError> {
         let directory = self.directory_at(path)?;
         Ok(self.names(directory).into_iter().flat_map(|names| names.keys().cloned()).collect())
@@ -214,7 +211,7 @@ impl Image {
         self.nodes.iter().map(bytes).sum()
     }
 
-    /// Sectors whose fate a crash would draw.
+    /// Counts the sectors that a crash could lose.
     pub(super) fn unsynced_sectors(&self) -> usize {
         let sectors = |node: &Node| match node {
             Node::File(file) => file.unsynced.len(),
@@ -236,7 +233,7 @@ impl Image {
 
     pub(super) fn write_at(&mut self, file: NodeId, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let end = offset.checked_add(bytes.len() as u64).filter(|end| *end <= FILE_BYTES_MAX);
-        let end = end.ok_or_else(|| io("", "no file here is as long as that"))?;
+        let end = end.ok_or_else(|| io("", "file too large"))?;
         if bytes.is_empty() {
             return Ok(());
         }
@@ -245,68 +242,68 @@ impl Image {
             image.live.resize(end as usize, 0);
         }
         image.live[offset as usize..end as usize].copy_from_slice(bytes);
-        image.touch(offset, end);
+        image.mark_unsynced(offset, end);
         Ok(())
     }
 
     pub(super) fn set_len(&mut self, file: NodeId, len: u64) -> Result<(), DiskError> {
         if len > FILE_BYTES_MAX {
-            return Err(io("", "no file here is as long as that"));
+            return Err(io("", "file too large"));
         }
         let image = self.file_mut(file);
         let old = image.live.len() as u64;
         image.live.resize(len as usize, 0);
         match old.cmp(&len) {
-            Ordering::Less => image.touch(len - 1, len),
+            Ordering::Less => image.mark_unsynced(len - 1, len),
             Ordering::Equal => {}
-            Ordering::Greater => image.touch(len, old),
+            Ordering::Greater => image.mark_unsynced(len, old),
         }
         Ok(())
     }
 
-    /// What has been written so far, for [`Self::finish_sync`] to make durable.
-    pub(super) fn start_sync(&self, file: NodeId) -> Sync {
-        Sync { sectors: self.file(file).unsynced.clone() }
+    /// Captures the writes so far, which [`Self::finish_sync`] makes durable.
+    pub(super) fn start_sync(&self, file: NodeId) -> PendingSync {
+        PendingSync { sectors: self.file(file).unsynced.clone() }
     }
 
-    pub(super) fn finish_sync(&mut self, file: NodeId, sync: &Sync) {
+    pub(super) fn finish_sync(&mut self, file: NodeId, sync: &PendingSync) {
         let image = self.file_mut(file);
         image.durable.resize(image.live.len(), 0);
         for (sector, write) in &sync.sectors {
-            image.keep(*sector);
+            image.persist(*sector);
             if image.unsynced.get(sector) == Some(write) {
                 image.unsynced.remove(sector);
             }
         }
     }
 
-    /// What is left when the power fails: of each directory its names as they were at its last sync
-    /// or as they are now, of each file any of the sectors that were not synced, and either length.
-    pub(super) fn crash(&mut self, dice: &mut impl Dice) {
+    /// Simulates a power failure. Each directory keeps its synced or its current entries. Each file keeps a
+    /// random subset of its unsynced sectors, and its old or new length.
+    pub(super) fn crash(&mut self, rng: &mut impl Rng) {
         for node in &mut self.nodes {
             match node {
                 Node::Directory { live, durable } => {
-                    if live != durable && dice.chance(500_000) {
+                    if live != durable && rng.chance(500_000) {
                         durable.clone_from(live);
                     }
                     live.clone_from(durable);
                 }
-                Node::File(file) => file.crash(dice),
+                Node::File(file) => file.crash(rng),
             }
         }
     }
 }
 
 impl FileImage {
-    fn touch(&mut self, start: u64, end: u64) {
+    fn mark_unsynced(&mut self, start: u64, end: u64) {
         self.writes += 1;
         for sector in start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES) {
             self.unsynced.insert(sector, self.writes);
         }
     }
 
-    /// Makes a sector durable as it is now.
-    fn keep(&mut self, sector: u64) {
+    /// Makes the current contents of a sector durable.
+    fn persist(&mut self, sector: u64) {
         let start = ((sector * SECTOR_BYTES) as usize).min(self.live.len());
         let end = (start + SECTOR_BYTES as usize).min(self.live.len());
         if self.durable.len() < end {
@@ -315,16 +312,16 @@ impl FileImage {
         self.durable[start..end].copy_from_slice(&self.live[start..end]);
     }
 
-    fn crash(&mut self, dice: &mut impl Dice) {
+    fn crash(&mut self, rng: &mut impl Rng) {
         if self.unsynced.is_empty() {
             return;
         }
         for sector in std::mem::take(&mut self.unsynced).into_keys() {
-            if dice.chance(500_000) {
-                self.keep(sector);
+            if rng.chance(500_000) {
+                self.persist(sector);
             }
         }
-        if dice.chance(500_000) {
+        if rng.chance(500_000) {
             self.durable.resize(self.live.len(), 0);
         }
         self.live.clone_from(&self.durable);
@@ -334,7 +331,7 @@ impl FileImage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::chance::stream;
+    use mooseng_core::random::stream;
 
     fn crashed(seed: u64, prepare: impl Fn(&mut Image)) -> Image {
         let mut image = Image::new();
@@ -344,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_survives_and_nothing_else_is_sure() {
+    fn only_synced_data_always_survive_a_crash() {
         let mut lengths = [0; 3];
         for seed in 0..200 {
             let mut image = crashed(seed, |image| {
@@ -364,7 +361,7 @@ mod tests {
             let names = image.list("").unwrap();
             assert!(names == ["file"] || names == ["file", "unsynced"], "{names:?}");
         }
-        assert!(lengths[0] > 50 && lengths[2] > 50, "both fates of a sector are met: {lengths:?}");
+        assert!(lengths[0] > 50 && lengths[2] > 50, "both outcomes occur: {lengths:?}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! A connection and its sending half: frames, as bytes, in segments that arrive one after the other.
+//! A connection and its sending half. Frames are encoded and sent as ordered segments.
 
-use super::link::{End, Segment, Window};
+use super::link::{ConnEnd, Segment, Window};
 use super::receiver::MadReceiver;
 use crate::disk::MadExtent;
 use bytes::{Buf, Bytes};
@@ -13,42 +13,42 @@ use std::io;
 use std::sync::Arc;
 use std::task::Poll;
 
-/// What travels at once. Frames longer than this arrive in pieces.
+/// Max segment size. Longer frames are split.
 const SEGMENT_BYTES: usize = 128 << 10;
 
-/// A pair of channels between two endpoints, over which nothing was said yet.
-pub(super) struct Knock {
+/// A pair of channels between two endpoints, before the handshake.
+pub(super) struct PendingConn {
     pub(super) sender: Sender,
     pub(super) receiver: Receiver,
 }
 
-/// The first thing that is said, by the end that was called: what both ends keep of each direction.
+/// The first message, sent by the server. It shares the flow control window of each direction.
 #[derive(Clone, Default)]
-pub(super) struct Welcome {
-    called_to_caller: Arc<Window>,
-    caller_to_called: Arc<Window>,
+pub(super) struct Handshake {
+    to_client: Arc<Window>,
+    to_server: Arc<Window>,
 }
 
-impl Knock {
-    pub(super) async fn wait_for_welcome(mut self) -> io::Result<MadConn> {
+impl PendingConn {
+    pub(super) async fn wait_for_handshake(mut self) -> io::Result<MadConn> {
         let refused = || io::Error::other("the connection was refused");
         let payload = self.receiver.recv().await.map_err(|_| refused())?;
-        let welcome = payload.downcast::<Welcome>().map_err(|_| refused())?;
-        let end = End::new(self.sender);
-        let (sending, receiving) = (welcome.caller_to_called, welcome.called_to_caller);
+        let handshake = payload.downcast::<Handshake>().map_err(|_| refused())?;
+        let end = ConnEnd::new(self.sender);
+        let (sending, receiving) = (handshake.to_server, handshake.to_client);
         Ok(MadConn { end, sending, receiving, receiver: self.receiver })
     }
 
-    pub(super) fn welcome(self, welcome: Welcome) -> MadConn {
-        let _ = self.sender.send(Box::new(welcome.clone())).now_or_never();
-        let end = End::new(self.sender);
-        let (sending, receiving) = (welcome.called_to_caller, welcome.caller_to_called);
+    pub(super) fn accept(self, handshake: Handshake) -> MadConn {
+        let _ = self.sender.send(Box::new(handshake.clone())).now_or_never();
+        let end = ConnEnd::new(self.sender);
+        let (sending, receiving) = (handshake.to_client, handshake.to_server);
         MadConn { end, sending, receiving, receiver: self.receiver }
     }
 }
 
 pub struct MadConn {
-    end: Arc<End>,
+    end: Arc<ConnEnd>,
     sending: Arc<Window>,
     receiving: Arc<Window>,
     receiver: Receiver,
@@ -66,7 +66,7 @@ impl Conn for MadConn {
 }
 
 pub struct MadSender {
-    end: Arc<End>,
+    end: Arc<ConnEnd>,
     window: Arc<Window>,
 }
 
@@ -74,7 +74,7 @@ impl MadSender {
     async fn send_segment(&self, bytes: Bytes) -> Result<(), NetError> {
         poll_fn(|context| {
             self.end.watch_as_sender(context);
-            if self.end.check().is_err() { Poll::Ready(()) } else { self.window.poll_room(context) }
+            if self.end.check().is_err() { Poll::Ready(()) } else { self.window.poll_capacity(context) }
         })
         .await;
         let len = bytes.len();
@@ -92,16 +92,16 @@ impl FrameSender for MadSender {
         self.end.check()?;
         let body = match frame.body {
             Body::Empty => Bytes::new(),
-            Body::Bytes(bytes) | Body::Summed(bytes) => bytes,
+            Body::Bytes(bytes) | Body::Checksummed(bytes) => bytes,
             Body::Extent(extent) => extent.read(),
         };
-        let mut midway = Midway { end: &self.end, under_way: true };
+        let mut guard = SendGuard { end: &self.end, in_flight: true };
         let mut rest = head.chain(body);
         while rest.has_remaining() {
             let segment = rest.copy_to_bytes(rest.remaining().min(SEGMENT_BYTES));
             self.send_segment(segment).await?;
         }
-        midway.under_way = false;
+        guard.in_flight = false;
         Ok(())
     }
 }
@@ -112,16 +112,16 @@ impl Drop for MadSender {
     }
 }
 
-/// A frame that has begun to go out: unless all of it does, the connection ends here.
-struct Midway<'a> {
-    end: &'a End,
-    under_way: bool,
+/// Fails the connection if a send is cancelled in the middle of a frame.
+struct SendGuard<'a> {
+    end: &'a ConnEnd,
+    in_flight: bool,
 }
 
-impl Drop for Midway<'_> {
+impl Drop for SendGuard<'_> {
     fn drop(&mut self) {
-        if self.under_way {
-            self.end.fail("a frame was given up midway");
+        if self.in_flight {
+            self.end.fail("send cancelled in the middle of a frame");
         }
     }
 }

@@ -1,5 +1,4 @@
-//! What the ends of a connection share: how much is under way in a direction, and, at each end,
-//! whether the connection is over. madsim's channels are boundless and do not say.
+//! Flow control and failure state of a connection. madsim's channels are unbounded and provide neither.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -10,72 +9,71 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
-/// Bytes that may be under way in one direction before its sender has to wait.
+/// Max bytes in flight per direction before the sender blocks.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// What travels through a channel once a connection stands.
+/// A message on an established connection.
 pub(super) enum Segment {
     Bytes(Bytes),
-    /// The sender has given up in the middle of something.
+    /// The sender aborted the connection.
     Reset,
 }
 
-/// One direction, seen from both ends. That news of it crosses the network in no time is a
-/// simplification.
+/// The flow control window of one direction, shared by both ends. For simplicity, updates take no time.
 #[derive(Default)]
 pub(super) struct Window {
-    under_way: AtomicUsize,
-    nobody_reads: AtomicBool,
+    in_flight: AtomicUsize,
+    receiver_closed: AtomicBool,
     sender: AtomicWaker,
 }
 
 impl Window {
-    pub(super) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_capacity(&self, context: &mut Context<'_>) -> Poll<()> {
         self.sender.register(context.waker());
-        let full = self.under_way.load(Ordering::Relaxed) >= WINDOW_BYTES;
-        if full && !self.nobody_reads.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+        let full = self.in_flight.load(Ordering::Relaxed) >= WINDOW_BYTES;
+        if full && !self.receiver_closed.load(Ordering::Relaxed) { Poll::Pending } else { Poll::Ready(()) }
     }
 
     pub(super) fn put(&self, bytes: usize) {
-        self.under_way.fetch_add(bytes, Ordering::Relaxed);
+        self.in_flight.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn take(&self, bytes: usize) {
-        let before = self.under_way.fetch_sub(bytes, Ordering::Relaxed);
-        assert!(before >= bytes, "more arrives than was sent");
+        let before = self.in_flight.fetch_sub(bytes, Ordering::Relaxed);
+        assert!(before >= bytes, "received more bytes than were sent");
         self.sender.wake();
     }
 
     pub(super) fn close(&self) {
-        self.nobody_reads.store(true, Ordering::Relaxed);
+        self.receiver_closed.store(true, Ordering::Relaxed);
         self.sender.wake();
     }
 }
 
 /// One end of a connection: its two halves fail together.
-pub(super) struct End {
-    state: Mutex<State>,
+pub(super) struct ConnEnd {
+    state: Mutex<EndState>,
     receiver: AtomicWaker,
     sender: AtomicWaker,
 }
 
-struct State {
-    /// Taken when nothing more will be sent: dropping it tells the far end so.
+struct EndState {
+    /// Dropped after the last send, which signals the end of the stream to the peer.
     channel: Option<Sender>,
     failed: Option<String>,
 }
 
-impl End {
+impl ConnEnd {
     pub(super) fn new(channel: Sender) -> Arc<Self> {
-        let state = Mutex::new(State { channel: Some(channel), failed: None });
+        let state = Mutex::new(EndState { channel: Some(channel), failed: None });
         Arc::new(Self { state, receiver: AtomicWaker::new(), sender: AtomicWaker::new() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, EndState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends both directions; the first reason stands.
+    /// Fails both directions. The first reason is kept.
     pub(super) fn fail(&self, what: &str) {
         let mut state = self.state();
         if let Some(channel) = state.channel.take() {
@@ -87,7 +85,7 @@ impl End {
         self.sender.wake();
     }
 
-    /// Ends the sending direction in good order.
+    /// Closes the sending direction gracefully.
     pub(super) fn finish(&self) {
         self.state().channel = None;
     }
@@ -107,7 +105,7 @@ impl End {
         self.sender.register(context.waker());
     }
 
-    /// Gives a segment to the network, which takes it at once or never.
+    /// Sends a segment without blocking.
     pub(super) fn send(&self, segment: Segment) -> Result<(), NetError> {
         self.check()?;
         let sent = match &self.state().channel {
@@ -115,7 +113,7 @@ impl End {
             None => false,
         };
         if !sent {
-            self.fail("the far end is gone");
+            self.fail("connection closed by peer");
         }
         self.check()
     }

@@ -1,9 +1,8 @@
-//! A node's network over madsim's: names, ports, connecting and listening. Connections are madsim's
-//! reliable channels between two endpoints; what travels in them is in [`conn`].
+//! `Net` for madsim: name resolution, connecting and listening. Connections are madsim's reliable channels;
+//! [`conn`] defines their messages.
 //!
-//! A port that was listened at stays bound while its process lives, since connections that came in
-//! through it hold it in madsim. Who knocks while nobody listens is turned away before
-//! anything is said.
+//! A port stays bound until its process dies, because accepted connections hold it in madsim. While it has no
+//! listener, connections are refused before the handshake.
 
 mod conn;
 mod link;
@@ -11,7 +10,7 @@ mod receiver;
 
 use crate::disk::MadExtent;
 use crate::env::MadEnv;
-use conn::{Knock, MadConn, Welcome};
+use conn::{Handshake, MadConn, PendingConn};
 use futures::StreamExt;
 use futures::channel::mpsc;
 use madsim::net::{Endpoint, lookup_host};
@@ -21,24 +20,24 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Connections that came in and were not accepted yet, per port.
+/// Max connections per port that wait to be accepted.
 const BACKLOG: usize = 128;
 
-/// The ports of a process. A door without a listener turns everybody away.
+/// The bound ports of a process. A port without a listener refuses connections.
 #[derive(Default)]
-pub(crate) struct Doors(Mutex<BTreeMap<SocketAddr, Arc<Door>>>);
+pub(crate) struct Ports(Mutex<BTreeMap<SocketAddr, Arc<Port>>>);
 
 type Incoming = Accepted<MadConn>;
 
-struct Door(Mutex<mpsc::Sender<Incoming>>);
+struct Port(Mutex<mpsc::Sender<Incoming>>);
 
-impl Doors {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Arc<Door>>> {
+impl Ports {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Arc<Port>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Door {
+impl Port {
     fn inbox(&self) -> MutexGuard<'_, mpsc::Sender<Incoming>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -54,18 +53,18 @@ impl MadEnv {
         let target = resolve(address).await?;
         let endpoint = Endpoint::bind("0.0.0.0:0").await?;
         let (sender, receiver) = endpoint.connect1(target).await?;
-        let knock = Knock { sender, receiver };
-        knock.wait_for_welcome().await
+        let pending = PendingConn { sender, receiver };
+        pending.wait_for_handshake().await
     }
 
-    /// Listens at a real port of this host, again if somebody did before.
-    async fn open_door(&self, at: SocketAddr) -> io::Result<(SocketAddr, mpsc::Receiver<Incoming>)> {
+    /// Listens on a port of this host, reusing the binding of an earlier listener.
+    async fn bind_port(&self, at: SocketAddr) -> io::Result<(SocketAddr, mpsc::Receiver<Incoming>)> {
         if at.ip() != self.host().ip() {
-            return Err(io::Error::other("it is no address of this host"));
+            return Err(io::Error::other("not an address of this host"));
         }
         let (sender, incoming) = mpsc::channel(BACKLOG);
-        if let Some(door) = self.process().doors().lock().get(&at) {
-            let mut inbox = door.inbox();
+        if let Some(port) = self.process().ports().lock().get(&at) {
+            let mut inbox = port.inbox();
             if !inbox.is_closed() {
                 return Err(io::Error::other("the port is in use"));
             }
@@ -74,23 +73,23 @@ impl MadEnv {
         }
         let endpoint = Endpoint::bind(at).await?;
         let at = endpoint.local_addr()?;
-        let door = Arc::new(Door(Mutex::new(sender)));
-        self.process().doors().lock().insert(at, door.clone());
-        self.spawn("door", answer(endpoint, door));
+        let port = Arc::new(Port(Mutex::new(sender)));
+        self.process().ports().lock().insert(at, port.clone());
+        self.spawn("accept", accept_loop(endpoint, port));
         Ok((at, incoming))
     }
 }
 
-/// Answers whoever knocks, as long as the process lives.
-async fn answer(endpoint: Endpoint, door: Arc<Door>) {
+/// Accepts connections until the process dies.
+async fn accept_loop(endpoint: Endpoint, port: Arc<Port>) {
     while let Ok((sender, receiver, peer)) = endpoint.accept1().await {
-        let mut inbox = door.inbox();
+        let mut inbox = port.inbox();
         if inbox.is_closed() {
             continue;
         }
-        let knock = Knock { sender, receiver };
-        let conn = knock.welcome(Welcome::default());
-        // A full backlog drops the connection, and its far end finds it closed.
+        let pending = PendingConn { sender, receiver };
+        let conn = pending.accept(Handshake::default());
+        // A full backlog drops the connection, so the peer sees it closed.
         let _ = inbox.try_send(Accepted { conn, peer: Address::new(peer.to_string()) });
     }
 }
@@ -101,28 +100,28 @@ impl Net for MadEnv {
     type Listener = MadListener;
 
     async fn connect(&self, address: &Address) -> Result<MadConn, NetError> {
-        self.while_alive().await;
-        self.assert_at_home();
+        self.hang_if_dead().await;
+        self.assert_on_own_host();
         let unreachable =
             |error: io::Error| NetError::Unreachable { address: address.clone(), what: error.to_string() };
         self.dial(address).await.map_err(unreachable)
     }
 
     async fn listen(&self, address: &Address) -> Result<MadListener, NetError> {
-        self.while_alive().await;
-        self.assert_at_home();
+        self.hang_if_dead().await;
+        self.assert_on_own_host();
         let refused =
             |error: io::Error| NetError::Listen { address: address.clone(), what: error.to_string() };
         let at = resolve(address).await.map_err(refused)?;
-        let (at, incoming) = self.open_door(at).await.map_err(refused)?;
+        let (at, incoming) = self.bind_port(at).await.map_err(refused)?;
         let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         Ok(MadListener { incoming, address: Address::new(format!("{host}:{}", at.port())) })
     }
 }
 
 impl MadEnv {
-    /// madsim takes the node of the task that asks for the one that is meant.
-    fn assert_at_home(&self) {
+    /// madsim attributes network calls to the node of the calling task.
+    fn assert_on_own_host(&self) {
         assert_eq!(madsim::plugin::node(), self.host().node(), "a handle is used on another host");
     }
 }
@@ -136,7 +135,8 @@ impl Listener for MadListener {
     type Conn = MadConn;
 
     async fn accept(&mut self) -> Result<Incoming, NetError> {
-        let gone = || NetError::Listen { address: self.address.clone(), what: "the port is gone".to_owned() };
+        let gone =
+            || NetError::Listen { address: self.address.clone(), what: "the port is closed".to_owned() };
         self.incoming.next().await.ok_or_else(gone)
     }
 

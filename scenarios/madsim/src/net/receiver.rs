@@ -1,6 +1,6 @@
-//! The receiving half of a connection: segments are collected until they are a frame.
+//! The receiving half of a connection, which reassembles frames from segments.
 
-use super::link::{End, Segment, Window};
+use super::link::{ConnEnd, Segment, Window};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
 use madsim::net::Receiver;
@@ -11,37 +11,37 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub struct MadReceiver {
-    end: Arc<End>,
+    end: Arc<ConnEnd>,
     window: Arc<Window>,
     receiver: Receiver,
-    collected: BytesMut,
-    /// The prefix of the frame whose head and body are being collected.
+    buffer: BytesMut,
+    /// The prefix of the partly received frame.
     prefix: Option<Prefix>,
 }
 
 impl MadReceiver {
-    pub(super) fn new(end: Arc<End>, window: Arc<Window>, receiver: Receiver) -> Self {
-        Self { end, window, receiver, collected: BytesMut::new(), prefix: None }
+    pub(super) fn new(end: Arc<ConnEnd>, window: Arc<Window>, receiver: Receiver) -> Self {
+        Self { end, window, receiver, buffer: BytesMut::new(), prefix: None }
     }
 
-    /// The next frame, if all of it is here.
+    /// Returns the next frame if it is complete.
     fn take(&mut self) -> Result<Option<Received>, FrameError> {
         let prefix = match self.prefix {
             Some(prefix) => prefix,
             None => {
-                let Some(bytes) = self.collected.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+                let Some(bytes) = self.buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
                 let prefix = frame::decode_prefix(bytes)?;
-                self.collected.advance(PREFIX_BYTES);
+                self.buffer.advance(PREFIX_BYTES);
                 *self.prefix.insert(prefix)
             }
         };
-        if self.collected.len() < prefix.head_bytes + prefix.body_bytes {
+        if self.buffer.len() < prefix.head_bytes + prefix.body_bytes {
             return Ok(None);
         }
-        let head = self.collected.split_to(prefix.head_bytes).freeze();
+        let head = self.buffer.split_to(prefix.head_bytes).freeze();
         let body = match prefix.body_bytes {
             0 => Bytes::new(),
-            bytes => self.collected.split_to(bytes).freeze(),
+            bytes => self.buffer.split_to(bytes).freeze(),
         };
         prefix.check_head(&head)?;
         prefix.check_body(&body)?;
@@ -70,26 +70,26 @@ impl MadReceiver {
                 Err(error) => return Poll::Ready(self.fail(error.into())),
             }
             let Poll::Ready(arrived) = self.receiver.poll_next_unpin(context) else { return Poll::Pending };
-            let between_frames = self.prefix.is_none() && self.collected.is_empty();
+            let between_frames = self.prefix.is_none() && self.buffer.is_empty();
             let segment = arrived.and_then(Result::ok).map(|payload| payload.downcast::<Segment>());
             match segment {
                 Some(Ok(segment)) => match *segment {
                     Segment::Bytes(bytes) => {
                         self.window.take(bytes.len());
-                        self.collected.extend_from_slice(&bytes);
+                        self.buffer.extend_from_slice(&bytes);
                     }
-                    Segment::Reset => return Poll::Ready(self.closed("the far end gave up")),
+                    Segment::Reset => return Poll::Ready(self.closed("connection reset by peer")),
                 },
-                Some(Err(_)) => return Poll::Ready(self.closed("the far end speaks out of turn")),
+                Some(Err(_)) => return Poll::Ready(self.closed("unexpected message from peer")),
                 None if between_frames => return Poll::Ready(Ok(None)),
-                None => return Poll::Ready(self.closed("the far end stopped in the middle of a frame")),
+                None => return Poll::Ready(self.closed("peer closed in the middle of a frame")),
             }
         }
     }
 }
 
 impl FrameReceiver for MadReceiver {
-    /// Cancel-safe: what arrived is collected, or has not been taken.
+    /// Cancel-safe: each segment is either buffered or still in the channel.
     async fn recv(&mut self) -> Result<Option<Received>, NetError> {
         poll_fn(|context| self.poll(context)).await
     }

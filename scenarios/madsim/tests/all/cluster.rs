@@ -1,11 +1,10 @@
-//! Three metadata servers on three hosts: made, started, killed and cut off. Knows nothing of what
-//! clients do with them.
+//! A cluster of three metadata servers on three hosts.
 
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
-use mooseng_madsim::{Host, MadEnv, World};
+use mooseng_madsim::{Host, MadEnv, MadWorld};
 use mooseng_meta::server::{self, FormatConfig, ServerConfig};
 use mooseng_meta::state::StateConfig;
 use mooseng_storage::JournalConfig;
@@ -13,8 +12,8 @@ use std::time::Duration;
 
 const SERVERS: u64 = 3;
 
-/// A sector is what this disk keeps or loses whole. Segments and snapshots are small, so that both
-/// come round within a story.
+/// The sector size matches the simulated disk. Segments and snapshots are small, so that a story rotates
+/// both.
 fn journal() -> JournalConfig {
     JournalConfig {
         segment_bytes: 64 << 10,
@@ -50,16 +49,15 @@ fn format_config(number: u64) -> FormatConfig {
     }
 }
 
-/// The servers of a story.
 #[derive(Clone)]
 pub(crate) struct Cluster {
-    pub(crate) world: World,
+    pub(crate) world: MadWorld,
     servers: Vec<Host>,
 }
 
 impl Cluster {
-    /// Formats three disks, cuts the power, and starts three servers on what that left.
-    pub(crate) async fn start(world: &World) -> Self {
+    /// Formats three disks, simulates a power failure, and starts the servers.
+    pub(crate) async fn start(world: &MadWorld) -> Self {
         let mut servers = Vec::new();
         for number in 1..=SERVERS {
             let host = world.host(&format!("meta-{number}"));
@@ -93,10 +91,10 @@ impl Cluster {
         self.servers.iter().all(Host::is_up)
     }
 
-    /// Who was elected last.
+    /// The server elected in the highest term.
     pub(crate) fn leader(&self) -> Option<u64> {
-        self.world.trail(|trail| {
-            let elected = trail.entries().iter().filter_map(|entry| match entry.event {
+        self.world.trace(|trace| {
+            let elected = trace.entries().iter().filter_map(|entry| match entry.event {
                 Event::Elected { term, .. } => Some((term, &entry.host)),
                 _ => None,
             });
@@ -105,8 +103,8 @@ impl Cluster {
         })
     }
 
-    /// The leader, as soon as there is one.
-    pub(crate) async fn some_leader(&self) -> u64 {
+    /// Waits for the first election, then returns the latest leader.
+    pub(crate) async fn wait_for_leader(&self) -> u64 {
         loop {
             if let Some(number) = self.leader() {
                 return number;
@@ -115,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// Patient, so that what a story breaks for a while costs time and no answers.
+    /// Uses a long timeout, so that temporary faults delay requests without failing them.
     pub(crate) fn session_config(&self) -> SessionConfig {
         SessionConfig {
             operation_timeout: Duration::from_secs(60),
@@ -126,6 +124,6 @@ impl Cluster {
 
 async fn serve(env: MadEnv, config: ServerConfig) {
     if let Err(error) = server::run(env.clone(), config).await {
-        env.halt(format!("the server does not start: {error}"));
+        env.halt(format!("the server failed to start: {error}"));
     }
 }

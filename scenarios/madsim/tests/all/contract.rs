@@ -1,21 +1,21 @@
-//! The suite that every machine passes, here in weather that is drawn.
+//! The `Env` contract suite, with random latency and packet loss.
 
 use mooseng_core::env::Address;
-use mooseng_madsim::{MadEnv, Surroundings, World, run};
+use mooseng_madsim::{Ambient, MadEnv, MadWorld, run};
 use std::future::Future;
 use std::time::Duration;
 
 const SEEDS: u64 = 8;
 const LIMIT: Duration = Duration::from_secs(600);
 
-fn under_seeds<F: Future<Output = ()> + 'static>(story: impl FnOnce(World) -> F + Copy + Send + 'static) {
+fn run_seeds<F: Future<Output = ()> + 'static>(story: impl FnOnce(MadWorld) -> F + Copy + Send + 'static) {
     for seed in 0..SEEDS {
-        run(seed, Surroundings::Seeded, LIMIT, story);
+        run(seed, Ambient::Seeded, LIMIT, story);
     }
 }
 
 fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(MadEnv) -> F + Copy + Send + 'static) {
-    under_seeds(move |world| async move {
+    run_seeds(move |world| async move {
         let one = world.host("one");
         let env = one.start();
         one.spawn(case(env)).await.expect("the case ends");
@@ -29,7 +29,7 @@ fn pair<F, G>(
     F: Future<Output = ()> + Send + 'static,
     G: Future<Output = ()> + Send + 'static,
 {
-    under_seeds(move |world| async move {
+    run_seeds(move |world| async move {
         let (one, two) = (world.host("one"), world.host("two"));
         let address = Address::new("one:9420");
         let listening = listen(one.start(), address.clone());

@@ -1,12 +1,11 @@
-//! What is run on madsim's machine: the contract of every machine, stories of the real logic, and
-//! the search for leaks.
+//! Tests on madsim: the `Env` contract suite, fault stories and determinism checks.
 
 mod cluster;
 mod contract;
-mod judge;
+mod fault;
 mod leaks;
-mod look;
-mod sight;
+mod oracle;
+mod planted;
 mod stories;
-mod trouble;
+mod verify;
 mod work;

@@ -1,12 +1,12 @@
-//! Stories of one group of three servers, each under a row of seeds: what breaks, and that nothing
-//! acknowledged was lost, doubled or changed by it.
+//! Fault stories for a group of three servers, each run with many seeds. No acknowledged change may be lost,
+//! duplicated or altered.
 
 use crate::cluster::Cluster;
-use crate::judge::{Seen, judge};
-use crate::trouble::Trouble;
-use crate::work::{Client, Known};
+use crate::fault::Fault;
+use crate::oracle::{EventCounts, check_trace};
+use crate::work::{Client, Model};
 use futures::future::{Either, select};
-use mooseng_madsim::{Surroundings, World, run, seeds};
+use mooseng_madsim::{Ambient, MadWorld, run, seeds};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,107 +17,104 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 const CLIENTS: u64 = 2;
 pub(crate) const ROUNDS: u32 = 60;
 
-/// A story and its judge, who looks at the trail every second: what is broken is named when it breaks,
-/// not when everything that waits for it has waited too long.
-pub(crate) async fn story(world: World, trouble: Trouble, rounds: u32) -> Seen {
-    let judged = async {
+/// Runs a story and checks its trace every second, so that a violation is reported before it causes a
+/// timeout.
+pub(crate) async fn story(world: MadWorld, fault: Fault, rounds: u32) -> EventCounts {
+    let checker = async {
         loop {
             world.sleep(Duration::from_secs(1)).await;
-            world.trail(judge);
+            world.trace(check_trace);
         }
     };
-    match select(pin!(act(&world, trouble, rounds)), pin!(judged)).await {
-        Either::Left(((), _)) => world.trail(judge),
+    match select(pin!(run_workload(&world, fault, rounds)), pin!(checker)).await {
+        Either::Left(((), _)) => world.trace(check_trace),
         Either::Right((never, _)) => never,
     }
 }
 
-/// Two clients work and a third looks on while there is trouble; then everything is checked.
-async fn act(world: &World, trouble: Trouble, rounds: u32) {
+/// Runs two writers and a reader during the fault, then verifies the namespace.
+async fn run_workload(world: &MadWorld, fault: Fault, rounds: u32) {
     let cluster = Cluster::start(world).await;
-    let known = Known::default();
+    let model = Model::default();
     let (mut hosts, mut clients) = (Vec::new(), Vec::new());
     for number in 1..=CLIENTS {
         let host = world.host(&format!("client-{number}"));
-        let (cluster, known, env) = (cluster.clone(), known.clone(), host.start());
+        let (cluster, model, env) = (cluster.clone(), model.clone(), host.start());
         clients.push(host.spawn(async move {
-            let client = Client::open(&cluster, env, known).await;
+            let client = Client::open(&cluster, env, model).await;
             client.work(&format!("own-{number}"), rounds).await;
         }));
         hosts.push(host);
     }
-    let over = Arc::new(AtomicBool::new(false));
+    let is_done = Arc::new(AtomicBool::new(false));
     let watcher = world.host("watcher");
-    let (watched, watching, env, end) = (cluster.clone(), known.clone(), watcher.start(), over.clone());
+    let (watched, watching, env, end) = (cluster.clone(), model.clone(), watcher.start(), is_done.clone());
     let watching = watcher.spawn(async move {
         let client = Client::open(&watched, env, watching).await;
         client.watch(|| end.load(Ordering::Relaxed)).await;
     });
     hosts.push(watcher);
-    trouble.happen(&cluster, &hosts).await;
+    fault.inject(&cluster, &hosts).await;
     for client in clients {
-        client.await.expect("a client comes to an end");
+        client.await.expect("a client finishes");
     }
-    over.store(true, Ordering::Relaxed);
-    watching.await.expect("the watcher comes to an end");
-    let acknowledged = known.acknowledged();
-    let least = (CLIENTS + 1) as usize * rounds as usize;
-    assert!(acknowledged > least, "only {acknowledged} entries were acknowledged");
-    assert!(cluster.all_up(), "a server is gone that nobody killed");
+    is_done.store(true, Ordering::Relaxed);
+    watching.await.expect("the watcher finishes");
+    let acknowledged = model.acknowledged();
+    let min = (CLIENTS + 1) as usize * rounds as usize;
+    assert!(acknowledged > min, "only {acknowledged} entries were acknowledged");
+    assert!(cluster.all_up(), "a server stopped unexpectedly");
     let host = world.host("witness");
     let env = host.start();
-    let witness = async move { Client::open(&cluster, env, known).await.check_everything().await };
-    host.spawn(witness).await.expect("the witness comes to an end");
+    let witness = async move { Client::open(&cluster, env, model).await.check_everything().await };
+    host.spawn(witness).await.expect("the witness finishes");
     world.note(format!("{acknowledged} entries were acknowledged"));
 }
 
-fn under_seeds(trouble: Trouble) -> Vec<Seen> {
-    let seen = seeds(SEEDS)
-        .map(|seed| run(seed, Surroundings::Seeded, LIMIT, move |world| story(world, trouble, ROUNDS)));
-    seen.collect()
+fn run_seeds(fault: Fault) -> Vec<EventCounts> {
+    let counts =
+        seeds(SEEDS).map(|seed| run(seed, Ambient::Seeded, LIMIT, move |world| story(world, fault, ROUNDS)));
+    counts.collect()
 }
 
 #[test]
 fn three_servers_elect_and_serve() {
-    let seen = under_seeds(Trouble::Nothing);
-    assert!(seen.iter().all(|seen| seen.elections == 1), "nobody had a reason to stand again: {seen:?}");
-    assert!(seen.iter().all(|seen| seen.snapshots >= 3), "every server takes snapshots: {seen:?}");
+    let counts = run_seeds(Fault::Nothing);
+    assert!(counts.iter().all(|counts| counts.elections == 1), "unexpected election: {counts:?}");
+    assert!(counts.iter().all(|counts| counts.snapshots >= 3), "every server takes snapshots: {counts:?}");
 }
 
 #[test]
-fn a_leader_that_dies_takes_nothing_with_it() {
-    let seen = under_seeds(Trouble::LeaderDies);
-    assert!(seen.iter().all(|seen| seen.elections >= 2), "{seen:?}");
+fn a_leader_crash_loses_nothing() {
+    let counts = run_seeds(Fault::LeaderDies);
+    assert!(counts.iter().all(|counts| counts.elections >= 2), "{counts:?}");
 }
 
 #[test]
-fn a_leader_that_is_cut_off_is_replaced_and_comes_back() {
-    let seen = under_seeds(Trouble::LeaderIsCutOff);
-    assert!(seen.iter().all(|seen| seen.elections >= 2), "{seen:?}");
+fn an_isolated_leader_is_replaced_and_rejoins() {
+    let counts = run_seeds(Fault::LeaderIsIsolated);
+    assert!(counts.iter().all(|counts| counts.elections >= 2), "{counts:?}");
 }
 
 #[test]
-fn a_leader_without_its_peers_says_nothing_stale() {
-    let seen = under_seeds(Trouble::LeaderLosesItsPeers);
-    assert!(seen.iter().all(|seen| seen.elections >= 3), "{seen:?}");
+fn a_leader_without_its_peers_serves_no_stale_reads() {
+    let counts = run_seeds(Fault::LeaderLosesItsPeers);
+    assert!(counts.iter().all(|counts| counts.elections >= 3), "{counts:?}");
 }
 
 #[test]
-fn a_change_whose_answer_was_lost_takes_effect_once() {
-    under_seeds(Trouble::AnswersAreLost);
+fn a_change_whose_reply_was_lost_takes_effect_once() {
+    run_seeds(Fault::RepliesAreLost);
 }
 
 #[test]
 fn a_power_cut_of_all_three_loses_nothing() {
-    let seen = under_seeds(Trouble::Blackout);
-    assert!(
-        seen.iter().any(|seen| seen.waits > 0),
-        "no power cut ever tore what was being written: {seen:?}"
-    );
-    assert!(seen.iter().all(|seen| seen.elections >= 2), "{seen:?}");
+    let counts = run_seeds(Fault::Blackout);
+    assert!(counts.iter().any(|counts| counts.waits > 0), "no power failure caused a torn write: {counts:?}");
+    assert!(counts.iter().all(|counts| counts.elections >= 2), "{counts:?}");
 }
 
 #[test]
-fn a_server_after_the_other_may_die() {
-    under_seeds(Trouble::RollingDeaths);
+fn rolling_crashes_lose_nothing() {
+    run_seeds(Fault::RollingCrashes);
 }

@@ -1,14 +1,14 @@
-//! The bytes of files through a mount.
+//! File data operations through a mount.
 
-use super::super::workload::Stop;
+use super::super::workload::StepError;
 use super::names::READ_AND_WRITE;
-use super::pages::Pages;
-use super::{Seat, Turn, UnderWay, is_silent};
+use super::pages::PageCache;
+use super::{Generation, InFlight, MountClient, is_uncertain};
 use crate::model::Expected;
-use crate::model::contents::{Change, Ledger, Moment, Origin, Read, Stamp, bytes_of};
-use crate::oracle::Sight;
+use crate::model::contents::{Change, ChangeId, ContentModel, Origin, Read, Tick, bytes_of};
+use crate::oracle::Fact;
 use crate::plan::Action;
-use mooseng_client::mount::{FsError, Handle, Reserve, Seek, WriteMode};
+use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, AttrChange, Caller, FileKind, Refusal};
@@ -16,25 +16,25 @@ use std::sync::{MutexGuard, PoisonError};
 
 static ROOT: Caller = Caller::ROOT;
 
-/// A file that is open. Each mount has one handle of a file at a time.
+/// An open file. A mount has one handle per file at a time.
 #[derive(Clone, Copy)]
 pub(super) struct Open {
-    pub(super) handle: Handle,
-    /// Tells it from whatever else was opened in the run.
+    pub(super) handle: HandleId,
+    /// Unique among all opens of the run.
     number: u64,
-    /// Under which leases it was opened: with others, the leader may have forgotten it.
-    pub(super) tenure: Option<u64>,
+    /// The lease generation at open. In a later one, the leader may have forgotten the open.
+    pub(super) lease_generation: Option<u64>,
 }
 
-impl Seat {
-    pub(super) fn moment(&self) -> (Moment, Turn) {
-        let moment = self.mounts.watch.record.ledger(Ledger::moment);
-        (moment, self.mounts.model(|model| model.turn()).unwrap_or_default())
+impl MountClient {
+    pub(super) fn model_time(&self) -> (Tick, Generation) {
+        let tick = self.mounts.monitor.record.contents(ContentModel::tick);
+        (tick, self.mounts.model(|model| model.generation()).unwrap_or_default())
     }
 
-    pub(super) fn keep_open(&self, inode: InodeId, handle: Handle) -> Open {
-        let (number, tenure) = (self.mounts.watch.record.handle(), self.mount.tenure());
-        let open = Open { handle, number, tenure };
+    pub(super) fn keep_open(&self, inode: InodeId, handle: HandleId) -> Open {
+        let (number, lease_generation) = (self.mounts.monitor.record.handle(), self.mount.lease_generation());
+        let open = Open { handle, number, lease_generation };
         self.followed.invalidate(|file| *file == inode);
         self.open.lock().unwrap_or_else(PoisonError::into_inner).insert(inode, open);
         open
@@ -48,49 +48,49 @@ impl Seat {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&inode)
     }
 
-    /// What is open already, or is opened now and stays so.
-    async fn opened_file(&self, inode: InodeId) -> Result<Open, Stop> {
+    /// Returns the open file, opening it first if needed. It stays open.
+    async fn ensure_open(&self, inode: InodeId) -> Result<Open, StepError> {
         match self.open_of(inode) {
             Some(open) => Ok(open),
-            None => self.open_anew(inode).await,
+            None => self.open_file(inode).await,
         }
     }
 
-    async fn open_anew(&self, inode: InodeId) -> Result<Open, Stop> {
-        // What is no file the kernel opens by itself, or never.
+    async fn open_file(&self, inode: InodeId) -> Result<Open, StepError> {
+        // The kernel passes only regular files to this open.
         let is_file = match self.mounts.model(|model| model.is_file(inode)) {
             Some(is_file) => is_file,
             None => self.mount.getattr(&ROOT, inode).await.is_ok_and(|attr| attr.kind == FileKind::Regular),
         };
         if !is_file {
-            return Err(Stop::Absent);
+            return Err(StepError::Absent);
         }
-        let moment = self.moment();
-        // What is cached may be read from now on.
-        self.reads(inode);
+        let start = self.model_time();
+        // Cached pages may be read from now on.
+        self.record_read(inode);
         let opened = self.mount.open_file(&ROOT, inode, READ_AND_WRITE).await;
-        self.opened(inode, Access::READ.and(Access::WRITE), &opened)?;
-        let opened = opened.map_err(|_| Stop::Absent)?;
+        self.check_open(inode, Access::READ.and(Access::WRITE), &opened)?;
+        let opened = opened.map_err(|_| StepError::Absent)?;
         let open = self.keep_open(inode, opened.handle);
-        let runs = self.pages().opened(inode, opened.keeps_bytes);
-        for (offset, bytes) in runs {
-            self.say(|| format!("keeps {} cached bytes at {offset} of {inode:?}", bytes.len()));
-            self.judge_read(inode, moment, (offset, bytes.len() as u64), &bytes)?;
+        let ranges = self.pages().opened(inode, opened.keep_cache);
+        for (offset, bytes) in ranges {
+            self.trace(|| format!("keeps {} cached bytes at {offset} of {inode:?}", bytes.len()));
+            self.judge_read(inode, start, (offset, bytes.len() as u64), &bytes)?;
         }
         Ok(open)
     }
 
-    pub(super) fn pages(&self) -> MutexGuard<'_, Pages> {
+    pub(super) fn pages(&self) -> MutexGuard<'_, PageCache> {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn act_on_file(&self, action: &Action) -> Result<(), Stop> {
+    pub(super) async fn act_on_file(&self, action: &Action) -> Result<(), StepError> {
         match action {
             Action::OpenFile { file } => {
                 let inode = self.find(file).await?;
-                // A program that opens it again closes the other one at last.
+                // Open a new handle first, then close the old one.
                 let before = self.open_of(inode);
-                self.open_anew(inode).await?;
+                self.open_file(inode).await?;
                 match before {
                     Some(before) => self.close(inode, before).await,
                     None => Ok(()),
@@ -102,29 +102,29 @@ impl Seat {
             }
             Action::Append { file, length } => {
                 let inode = self.find(file).await?;
-                self.opened_file(inode).await?;
+                self.ensure_open(inode).await?;
                 let size = self.getattr(inode).await?;
                 self.write_all(inode, size, *length, true).await
             }
             Action::Get { file, offset, length } => {
                 let inode = self.find(file).await?;
-                let open = self.opened_file(inode).await?;
-                self.get(inode, open, *offset, u64::from(*length), false).await
+                let open = self.ensure_open(inode).await?;
+                self.read(inode, open, *offset, u64::from(*length), false).await
             }
             Action::Follow { file } => self.follow(self.find(file).await?).await,
             Action::Fsync { file } | Action::Flush { file } => {
                 let inode = self.find(file).await?;
-                let open = self.open_of(inode).ok_or(Stop::Absent)?;
-                self.keep(inode, open, matches!(action, Action::Flush { .. })).await
+                let open = self.open_of(inode).ok_or(StepError::Absent)?;
+                self.sync(inode, open, matches!(action, Action::Flush { .. })).await
             }
             Action::CloseFile { file } => {
                 let inode = self.find(file).await?;
-                let open = self.take_open(inode).ok_or(Stop::Absent)?;
+                let open = self.take_open(inode).ok_or(StepError::Absent)?;
                 self.close(inode, open).await
             }
             Action::Cut { file, size } => {
                 let inode = self.find(file).await?;
-                self.opened_file(inode).await?;
+                self.ensure_open(inode).await?;
                 let change = AttrChange { size: Some(*size), by_handle: true, ..AttrChange::default() };
                 self.setattr(inode, change).await
             }
@@ -148,117 +148,123 @@ impl Seat {
         }
     }
 
-    fn doubt(&self, inode: InodeId) -> UnderWay<'_> {
-        UnderWay { mounts: &self.mounts, op: None, file: Some(inode) }
+    fn begin_io(&self, inode: InodeId) -> InFlight<'_> {
+        InFlight { mounts: &self.mounts, op: None, file: Some(inode) }
     }
 
-    /// A file that failed is closed; what is done with it next opens it again.
-    pub(super) fn failed(&self, inode: InodeId, verb: &str, error: &FsError) -> Stop {
-        self.say(|| format!("{verb} of {inode:?}: {error}"));
+    /// Traces an I/O error, and reports a violation if the error is not allowed here.
+    pub(super) fn failed(&self, inode: InodeId, verb: &str, error: &FsError) -> StepError {
+        self.trace(|| format!("{verb} of {inode:?}: {error}"));
         match error {
             FsError::BadHandle | FsError::TooManyHandles | FsError::Unsupported | FsError::TooLarge => {
-                self.surprise(&(verb, inode), error)
+                self.unexpected(&(verb, inode), error)
             }
             // Without faults, no call times out and no data are dropped.
-            _ if self.mounts.calm => self.surprise(&(verb, inode), error),
-            _ => Stop::Absent,
+            _ if self.mounts.calm => self.unexpected(&(verb, inode), error),
+            _ => StepError::Absent,
         }
     }
 
-    async fn give_up(&self, inode: InodeId) {
-        // What the kernel has of a write that failed it drops.
-        self.pages().forget(inode);
+    async fn force_close(&self, inode: InodeId) {
+        // The kernel drops the pages of a failed write.
+        self.pages().invalidate(inode);
         if let Some(open) = self.take_open(inode) {
             let _ = self.mount.release(open.handle).await;
         }
     }
 
-    async fn write_all(&self, inode: InodeId, offset: u64, length: u32, append: bool) -> Result<(), Stop> {
+    async fn write_all(
+        &self,
+        inode: InodeId,
+        offset: u64,
+        length: u32,
+        append: bool,
+    ) -> Result<(), StepError> {
         let mut done = 0;
         while done < length {
-            let most = if append { self.append_bytes_max } else { self.write_bytes_max };
-            let piece = (length - done).min(most);
+            let max = if append { self.append_bytes_max } else { self.write_bytes_max };
+            let piece = (length - done).min(max);
             self.write(inode, offset + u64::from(done), piece, append).await?;
             done += piece;
         }
         Ok(())
     }
 
-    async fn write(&self, inode: InodeId, offset: u64, length: u32, append: bool) -> Result<(), Stop> {
-        let open = self.opened_file(inode).await?;
-        let (record, begun) = (&self.mounts.watch.record, self.moment().0);
+    async fn write(&self, inode: InodeId, offset: u64, length: u32, append: bool) -> Result<(), StepError> {
+        let open = self.ensure_open(inode).await?;
+        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
         let change = match append {
             true => Change::Append { base: offset, length: u64::from(length) },
             false => Change::Write { offset, length: u64::from(length) },
         };
-        let stamp = record.ledger(|ledger| ledger.begin(inode, self.number, open.number, change, begun));
-        let bytes = bytes_of(stamp, offset, length as usize);
-        self.say(|| format!("change {stamp} writes {length} bytes at {offset} of {inode:?}"));
-        let under_way = self.doubt(inode);
+        let id = record.contents(|contents| contents.begin(inode, self.number, open.number, change, begun));
+        let bytes = bytes_of(id, offset, length as usize);
+        self.trace(|| format!("change {id} writes {length} bytes at {offset} of {inode:?}"));
+        let in_flight = self.begin_io(inode);
         let before = self.env.clock().wall();
         let shared = self.mounts.is_shared(inode, self.number);
         let mode = WriteMode { append, ..WriteMode::default() };
         let written = self.mount.write(open.handle, offset, &bytes, mode).await;
         let after = self.env.clock().wall();
         if let Err(error) = &written {
-            self.give_up(inode).await;
+            self.force_close(inode).await;
             return Err(self.failed(inode, "write", error));
         }
-        under_way.over();
-        record.judged();
-        let now = self.moment().0;
-        let place = written.unwrap_or(offset);
-        record.ledger(|ledger| {
-            ledger.placed(inode, stamp, place);
-            ledger.taken(inode, stamp, now);
+        in_flight.finish();
+        record.count_checked();
+        let now = self.model_time().0;
+        let actual = written.unwrap_or(offset);
+        record.contents(|contents| {
+            contents.placed(inode, id, actual);
+            contents.returned(inode, id, now);
         });
-        self.pages().write(inode, place, &bytes);
+        self.pages().write(inode, actual, &bytes);
         self.mounts.model(|model| model.wrote(self.number, inode, offset, &bytes, (before, after)));
-        if place != offset {
-            // Somebody else may have appended since the size was looked at, and nobody heard how that went.
-            self.mounts.model(|model| model.bytes_in_doubt(inode));
+        if actual != offset {
+            // Another append, with an unknown outcome, may have landed since the size was read.
+            self.mounts.model(|model| model.mark_data_uncertain(inode));
         }
         if self.mounts.calm || shared && self.mounts.is_shared(inode, self.number) {
-            let begun = self.moment().0;
-            self.kept(inode, open, begun, "a write to a shared file");
+            let begun = self.model_time().0;
+            self.record_synced(inode, open, begun, "a write to a shared file");
         }
         Ok(())
     }
 
-    pub(super) fn cut_begins(&self, inode: InodeId, size: u64) -> Stamp {
-        self.resize_begins(inode, Change::Cut { size })
+    pub(super) fn begin_truncate(&self, inode: InodeId, size: u64) -> ChangeId {
+        self.begin_resize(inode, Change::Truncate { size })
     }
 
-    fn resize_begins(&self, inode: InodeId, change: Change) -> Stamp {
-        let (record, begun) = (&self.mounts.watch.record, self.moment().0);
+    fn begin_resize(&self, inode: InodeId, change: Change) -> ChangeId {
+        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
         let number = self.open_of(inode).map_or_else(|| record.handle(), |open| open.number);
-        record.ledger(|ledger| ledger.begin(inode, self.number, number, change, begun))
+        record.contents(|contents| contents.begin(inode, self.number, number, change, begun))
     }
 
-    pub(super) fn cut_is_over(&self, inode: InodeId, stamp: Stamp) {
-        let now = self.moment().0;
-        self.mounts.watch.record.ledger(|ledger| ledger.cut(inode, stamp, now));
-        self.pages().forget(inode);
+    pub(super) fn finish_resize(&self, inode: InodeId, id: ChangeId) {
+        let now = self.model_time().0;
+        self.mounts.monitor.record.contents(|contents| contents.committed(inode, id, now));
+        self.pages().invalidate(inode);
     }
 
-    async fn punch(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), Stop> {
-        let open = self.opened_file(inode).await?;
-        let (record, begun) = (&self.mounts.watch.record, self.moment().0);
+    async fn punch(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), StepError> {
+        let open = self.ensure_open(inode).await?;
+        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
         let change = Change::Punch { offset, length };
-        let stamp = record.ledger(|ledger| ledger.begin(inode, self.number, open.number, change, begun));
-        let under_way = self.doubt(inode);
+        let id = record.contents(|contents| contents.begin(inode, self.number, open.number, change, begun));
+        let in_flight = self.begin_io(inode);
         if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Punch).await {
-            self.give_up(inode).await;
+            self.force_close(inode).await;
             return Err(self.failed(inode, "punch", &error));
         }
-        under_way.over();
-        let now = self.moment().0;
-        record.ledger(|ledger| {
-            ledger.kept(inode, open.number, begun, now);
-            ledger.cut(inode, stamp, now);
+        in_flight.finish();
+        let now = self.model_time().0;
+        record.contents(|contents| {
+            contents.synced(inode, open.number, begun, now);
+            contents.committed(inode, id, now);
         });
-        self.pages().forget(inode);
-        self.say(|| format!("change {stamp} punches {length} bytes at {offset} of {inode:?}"));
+        self.pages().invalidate(inode);
+        self.trace(|| format!("change {id} punches {length} bytes at {offset} of {inode:?}"));
         self.mounts.model(|model| model.punched(self.number, inode, offset, length));
         Ok(())
     }
@@ -268,104 +274,104 @@ impl Seat {
         (source, from): (InodeId, u64),
         (inode, offset): (InodeId, u64),
         length: u64,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StepError> {
         if source == inode && from.abs_diff(offset) < length {
-            // Two names of one file: the kernel refuses that by itself.
-            return Err(Stop::Absent);
+            // Overlapping ranges through two names of one file: the kernel rejects this itself.
+            return Err(StepError::Absent);
         }
-        let (read, open) = (self.opened_file(source).await?, self.opened_file(inode).await?);
-        let (record, begun) = (&self.mounts.watch.record, self.moment().0);
-        // As a read, it has what was committed before it began, whenever the source was opened.
+        let (read, open) = (self.ensure_open(source).await?, self.ensure_open(inode).await?);
+        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
+        // Like a read, a copy sees all earlier commits, regardless of when the source was opened.
         let origin = Origin { file: source, offset: from, opened: begun };
         let change = Change::Copy { offset, length, origin };
-        let stamp = record.ledger(|ledger| ledger.begin(inode, self.number, open.number, change, begun));
-        let under_way = self.doubt(inode);
+        let id = record.contents(|contents| contents.begin(inode, self.number, open.number, change, begun));
+        let in_flight = self.begin_io(inode);
         let (source_at, target_at) = ((read.handle, from), (open.handle, offset));
-        self.reads(source);
+        self.record_read(source);
         let copied = match self.mount.copy_range(&ROOT, source_at, target_at, length).await {
             Ok(copied) => copied,
-            // A program reads and writes the bytes then, as other steps do.
+            // A program would fall back to read and write, which other steps cover.
             Err(FsError::Refused(Refusal::Unsupported)) => {
-                under_way.over();
+                in_flight.finish();
                 return Ok(());
             }
             Err(error) => {
-                self.give_up(inode).await;
+                self.force_close(inode).await;
                 return Err(self.failed(inode, "copy", &error));
             }
         };
-        under_way.over();
-        let now = self.moment().0;
-        record.ledger(|ledger| ledger.copied(inode, stamp, copied, now));
-        self.pages().forget(inode);
-        self.say(|| format!("change {stamp} copies {copied} bytes at {from} of {source:?} to {inode:?}"));
-        let (range, place) = ((source, from, length), (inode, offset));
-        let verdict = self.mounts.model(|model| model.copied(self.number, range, place, copied));
-        self.hold(&("copy", range, place, copied), verdict)
+        in_flight.finish();
+        let now = self.model_time().0;
+        record.contents(|contents| contents.copied(inode, id, copied, now));
+        self.pages().invalidate(inode);
+        self.trace(|| format!("change {id} copies {copied} bytes at {from} of {source:?} to {inode:?}"));
+        let (range, target) = ((source, from, length), (inode, offset));
+        let verdict = self.mounts.model(|model| model.copied(self.number, range, target, copied));
+        self.check(&("copy", range, target, copied), verdict)
     }
 
-    async fn reserve(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), Stop> {
-        let open = self.opened_file(inode).await?;
+    async fn reserve(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), StepError> {
+        let open = self.ensure_open(inode).await?;
         let end = offset + length;
         let before = self.getattr(inode).await?;
-        // Another mount may cut it meanwhile.
-        let grows = before < end || self.mounts.together.is_none();
-        let stamp = grows.then(|| self.resize_begins(inode, Change::Lengthen { size: end }));
-        let under_way = self.doubt(inode);
+        // Another mount may truncate the file concurrently.
+        let grows = before < end || self.mounts.model.is_none();
+        let id = grows.then(|| self.begin_resize(inode, Change::Lengthen { size: end }));
+        let in_flight = self.begin_io(inode);
         if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Grow).await {
-            self.give_up(inode).await;
+            self.force_close(inode).await;
             return Err(self.failed(inode, "reserve", &error));
         }
-        under_way.over();
-        if let Some(stamp) = stamp.filter(|_| before >= end && !self.mounts.calm) {
+        in_flight.finish();
+        if let Some(id) = id.filter(|_| before >= end && !self.mounts.calm) {
             // Buffered writes may have made the file this long. Then the size becomes durable with them.
-            let now = self.moment().0;
-            self.mounts.watch.record.ledger(|ledger| ledger.taken(inode, stamp, now));
-            self.pages().forget(inode);
-        } else if let Some(stamp) = stamp {
-            self.cut_is_over(inode, stamp);
+            let now = self.model_time().0;
+            self.mounts.monitor.record.contents(|contents| contents.returned(inode, id, now));
+            self.pages().invalidate(inode);
+        } else if let Some(id) = id {
+            self.finish_resize(inode, id);
             self.mounts.model(|model| model.grown(self.number, inode, end));
         }
         Ok(())
     }
 
-    fn kept(&self, inode: InodeId, open: Open, begun: Moment, verb: &str) {
-        let now = self.moment().0;
-        self.mounts.watch.record.ledger(|ledger| ledger.kept(inode, open.number, begun, now));
-        self.mounts.model(|model| model.settled(self.number, inode));
-        self.say(|| format!("{verb} of {inode:?} is acknowledged"));
-        if let Err(expected) = self.mounts.watch.record.ledger(|contents| contents.check_appends(inode)) {
+    fn record_synced(&self, inode: InodeId, open: Open, begun: Tick, verb: &str) {
+        let now = self.model_time().0;
+        self.mounts.monitor.record.contents(|contents| contents.synced(inode, open.number, begun, now));
+        self.mounts.model(|model| model.flushed(self.number, inode));
+        self.trace(|| format!("{verb} of {inode:?} is acknowledged"));
+        if let Err(expected) = self.mounts.monitor.record.contents(|contents| contents.check_appends(inode)) {
             // The violation is recorded, and ends the run.
-            let _ = self.hold(&(verb, inode), Some(Err(Expected::Shown(expected))));
+            let _ = self.check(&(verb, inode), Some(Err(Expected::Reply(expected))));
         }
     }
 
-    async fn keep(&self, inode: InodeId, open: Open, as_close: bool) -> Result<(), Stop> {
-        let begun = self.moment().0;
+    async fn sync(&self, inode: InodeId, open: Open, as_close: bool) -> Result<(), StepError> {
+        let begun = self.model_time().0;
         let (verb, result) = match as_close {
             true => ("flush", self.mount.flush(open.handle).await),
             false => ("fsync", self.mount.fsync(open.handle).await),
         };
         if let Err(error) = &result {
-            drop(self.doubt(inode));
-            self.give_up(inode).await;
+            drop(self.begin_io(inode));
+            self.force_close(inode).await;
             return Err(self.failed(inode, verb, error));
         }
-        self.kept(inode, open, begun, verb);
+        self.record_synced(inode, open, begun, verb);
         Ok(())
     }
 
-    /// As close(2) is told of: what fails is said, and it is closed all the same.
-    async fn close(&self, inode: InodeId, open: Open) -> Result<(), Stop> {
-        let begun = self.moment().0;
-        let under_way = self.doubt(inode);
+    /// Like close(2): reports errors, but always closes the file.
+    async fn close(&self, inode: InodeId, open: Open) -> Result<(), StepError> {
+        let begun = self.model_time().0;
+        let in_flight = self.begin_io(inode);
         let flushed = self.mount.flush(open.handle).await;
         let released = self.mount.release(open.handle).await;
         if let Err(error) = flushed.and(released) {
             return Err(self.failed(inode, "close", &error));
         }
-        under_way.over();
-        self.kept(inode, open, begun, "close");
+        in_flight.finish();
+        self.record_synced(inode, open, begun, "close");
         Ok(())
     }
 
@@ -374,35 +380,35 @@ impl Seat {
         self.stop_following().await;
         let open = std::mem::take(&mut *self.open.lock().unwrap_or_else(PoisonError::into_inner));
         for (inode, open) in open {
-            // How that went is with the model.
+            // The model already has the result.
             let _ = self.close(inode, open).await;
         }
     }
 
-    async fn get(
+    async fn read(
         &self,
         inode: InodeId,
         open: Open,
         offset: u64,
         wanted: u64,
         last: bool,
-    ) -> Result<(), Stop> {
-        // It shows what was committed before it began, whenever the file was opened.
-        let start = self.moment();
-        self.reads(inode);
+    ) -> Result<(), StepError> {
+        // A read sees all earlier commits, regardless of when the file was opened.
+        let start = self.model_time();
+        self.record_read(inode);
         let result = self.mount.read(open.handle, offset, wanted as usize).await;
         let bytes = match result {
             Ok(bytes) => bytes,
             Err(error) => {
                 let stop = self.failed(inode, "read", &error);
-                // Whoever removed it may have done so.
+                // Other errors are allowed: the file may have been removed.
                 if last || matches!(error, FsError::Io { .. }) {
                     self.unreadable(inode, &error, last);
                 }
                 return Err(stop);
             }
         };
-        self.say(|| format!("reads {} bytes at {offset} of {inode:?}", bytes.len()));
+        self.trace(|| format!("reads {} bytes at {offset} of {inode:?}", bytes.len()));
         self.pages().read(inode, offset, &bytes);
         self.judge_bytes(inode, start, (offset, wanted), &bytes, last)
     }
@@ -410,10 +416,10 @@ impl Seat {
     pub(super) fn judge_read(
         &self,
         inode: InodeId,
-        start: (Moment, Turn),
+        start: (Tick, Generation),
         range: (u64, u64),
         bytes: &[u8],
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StepError> {
         self.judge_bytes(inode, start, range, bytes, false)
     }
 
@@ -421,62 +427,62 @@ impl Seat {
     fn judge_bytes(
         &self,
         inode: InodeId,
-        (began, turn): (Moment, Turn),
+        (began, generation): (Tick, Generation),
         (offset, wanted): (u64, u64),
         bytes: &[u8],
         last: bool,
-    ) -> Result<(), Stop> {
-        let (record, ended) = (&self.mounts.watch.record, self.moment().0);
+    ) -> Result<(), StepError> {
+        let (record, ended) = (&self.mounts.monitor.record, self.model_time().0);
         let (at, client, opened) = (record.now(), self.number, began);
         let read = Read { file: inode, client, opened, began, ended, offset, wanted, bytes };
         record.judge(|judge| ((), judge.read(at, client, &read, last)));
         let verdict =
-            self.mounts.model(|model| model.read(self.number, inode, turn, (offset, wanted), bytes));
-        self.hold(&("read", inode, offset, wanted), verdict)
+            self.mounts.model(|model| model.read(self.number, inode, generation, (offset, wanted), bytes));
+        self.check(&("read", inode, offset, wanted), verdict)
     }
 
     pub(super) fn unreadable(&self, inode: InodeId, error: &FsError, last: bool) {
-        let (record, client, what) = (&self.mounts.watch.record, self.number, error.to_string());
-        let promised = record.ledger(|ledger| ledger.is_promised(inode));
+        let (record, client, what) = (&self.mounts.monitor.record, self.number, error.to_string());
+        let promised = record.contents(|contents| contents.has_durable_change(inode));
         let lost = matches!(error, FsError::Io { .. });
-        let sight = Sight::Unreadable { client, file: inode, what: &what, promised, lost, last };
+        let fact = Fact::Unreadable { client, file: inode, what: &what, promised, lost, last };
         let at = record.now();
-        record.judge(|judge| ((), judge.tell(at, sight)));
+        record.judge(|judge| ((), judge.observe(at, fact)));
     }
 
-    async fn seek(&self, inode: InodeId, offset: u64, hole: bool) -> Result<(), Stop> {
-        let open = self.opened_file(inode).await?;
-        let begun = self.moment().0;
-        let what = if hole { Seek::Hole } else { Seek::Data };
-        let found = match self.mount.seek(open.handle, offset, what).await {
+    async fn seek(&self, inode: InodeId, offset: u64, hole: bool) -> Result<(), StepError> {
+        let open = self.ensure_open(inode).await?;
+        let begun = self.model_time().0;
+        let whence = if hole { Seek::Hole } else { Seek::Data };
+        let found = match self.mount.seek(open.handle, offset, whence).await {
             Ok(found) => found,
             Err(error) => {
-                drop(self.doubt(inode));
-                self.give_up(inode).await;
+                drop(self.begin_io(inode));
+                self.force_close(inode).await;
                 return Err(self.failed(inode, "seek", &error));
             }
         };
-        self.kept(inode, open, begun, "seek");
-        self.say(|| format!("{what:?} of {inode:?} from {offset}: {found:?}"));
-        let verdict = self.mounts.model(|model| model.sought(self.number, inode, offset, hole, found));
-        self.hold(&("seek", inode, offset, what, found), verdict)
+        self.record_synced(inode, open, begun, "seek");
+        self.trace(|| format!("{whence:?} of {inode:?} from {offset}: {found:?}"));
+        let verdict = self.mounts.model(|model| model.check_seek(self.number, inode, offset, hole, found));
+        self.check(&("seek", inode, offset, whence, found), verdict)
     }
 
-    /// All of every file that still is one. False if the cluster did not say.
-    pub(super) async fn look_into_all(&self) -> bool {
-        let record = &self.mounts.watch.record;
-        let files: Vec<InodeId> = record.ledger(|ledger| ledger.files().collect());
+    /// Reads every remaining file in full. Returns false on a timeout or a lost session.
+    pub(super) async fn read_all_files(&self) -> bool {
+        let record = &self.mounts.monitor.record;
+        let files: Vec<InodeId> = record.contents(|contents| contents.files().collect());
         for inode in files {
             match self.mount.getattr(&ROOT, inode).await {
                 Ok(_) => {}
-                Err(error) if is_silent(&error) => return false,
+                Err(error) if is_uncertain(&error) => return false,
                 Err(_) => continue,
             }
             let Ok(size) = self.getattr(inode).await else { continue };
-            let wanted = record.ledger(|ledger| ledger.length_max(inode)).max(size + 1);
-            let Ok(open) = self.open_anew(inode).await else { continue };
-            let _ = self.get(inode, open, 0, wanted, true).await;
-            self.give_up(inode).await;
+            let wanted = record.contents(|contents| contents.length_max(inode)).max(size + 1);
+            let Ok(open) = self.open_file(inode).await else { continue };
+            let _ = self.read(inode, open, 0, wanted, true).await;
+            self.force_close(inode).await;
         }
         true
     }

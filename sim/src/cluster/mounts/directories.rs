@@ -1,182 +1,182 @@
-//! Listings through a mount, at once or a few lines at a time.
+//! Directory listings through a mount, in full or a few entries per step.
 
-use super::super::workload::Stop;
-use super::{Seat, is_silent, refusal};
-use mooseng_client::mount::{FsError, Handle, Line};
+use super::super::workload::StepError;
+use super::{MountClient, is_uncertain, refusal};
+use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
 use std::sync::PoisonError;
 
 static ROOT: Caller = Caller::ROOT;
-/// How many pages of one directory are read before its listing is taken for endless.
+/// Max pages read from one directory before the listing counts as endless.
 const PAGES_MAX: usize = 10_000;
 
-/// A listing that goes on.
+/// A listing in progress.
 #[derive(Clone, Copy)]
-pub(super) struct Listed {
-    handle: Handle,
+pub(super) struct Listing {
+    handle: HandleId,
     offset: u64,
 }
 
-fn is_dot(line: &Line) -> bool {
-    [&b"."[..], b".."].contains(&&line.name[..])
+fn is_dot(entry: &ListEntry) -> bool {
+    [&b"."[..], b".."].contains(&&entry.name[..])
 }
 
-/// What lines stand for, without `.` and `..`.
-fn entries<'a>(lines: impl Iterator<Item = &'a Line>) -> Result<Vec<(Name, InodeId)>, Refusal> {
-    let entries = lines.filter(|line| !is_dot(line));
-    entries.map(|line| Ok((Name::new(line.name.clone())?, line.inode))).collect()
+/// The names and inodes in a page, without `.` and `..`.
+fn entries<'a>(page: impl Iterator<Item = &'a ListEntry>) -> Result<Vec<(Name, InodeId)>, Refusal> {
+    let entries = page.filter(|entry| !is_dot(entry));
+    entries.map(|entry| Ok((Name::new(entry.name.clone())?, entry.inode))).collect()
 }
 
-impl Seat {
-    /// A file or a directory was opened for that, or was not.
-    pub(super) fn opened<T>(
+impl MountClient {
+    /// Checks the result of opening a file or directory with `access`.
+    pub(super) fn check_open<T>(
         &self,
         inode: InodeId,
         access: Access,
         observed: &Result<T, FsError>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StepError> {
         let Some(answer) = refusal(observed) else {
             return match observed {
-                Err(error) if !is_silent(error) => Err(self.surprise(&inode, error)),
-                _ => Err(Stop::Absent),
+                Err(error) if !is_uncertain(error) => Err(self.unexpected(&inode, error)),
+                _ => Err(StepError::Absent),
             };
         };
-        self.say(|| format!("{inode:?} opened: {answer:?}"));
+        self.trace(|| format!("{inode:?} opened: {answer:?}"));
         let verdict = self.mounts.model(|model| model.opened(inode, access, answer));
-        self.hold(&("open", inode, answer), verdict)?;
-        answer.map_err(|_| Stop::Absent)
+        self.check(&("open", inode, answer), verdict)?;
+        answer.map_err(|_| StepError::Absent)
     }
 
-    async fn begin_listing(&self, directory: InodeId) -> Result<Handle, Stop> {
+    async fn begin_listing(&self, directory: InodeId) -> Result<HandleId, StepError> {
         let opened = self.mount.opendir(&ROOT, directory, false).await;
         // Anything can be opened for reading; only a directory is listed.
-        self.opened(directory, Access::READ, &opened)?;
-        let handle = opened.map_err(|_| Stop::Absent)?;
+        self.check_open(directory, Access::READ, &opened)?;
+        let handle = opened.map_err(|_| StepError::Absent)?;
         self.mounts.model(|model| model.listing_begins((self.number, handle.0), directory));
         Ok(handle)
     }
 
-    fn end_listing(&self, handle: Handle) {
+    fn end_listing(&self, handle: HandleId) {
         self.mounts.model(|model| model.listing_ends((self.number, handle.0)));
         let _ = self.mount.releasedir(handle);
     }
 
-    /// Lines were shown, or the listing failed.
-    fn shown<'a>(
+    /// Checks a page of a listing, or the error returned in its place.
+    fn check_page<'a>(
         &self,
-        (handle, directory): (Handle, InodeId),
-        lines: Result<impl Iterator<Item = &'a Line> + Clone, &FsError>,
+        (handle, directory): (HandleId, InodeId),
+        page: Result<impl Iterator<Item = &'a ListEntry> + Clone, &FsError>,
         first: bool,
-    ) -> Result<(), Stop> {
-        match lines {
-            Ok(lines) => {
-                self.parent_shown(directory, lines.clone())?;
-                let ends = lines.clone().next().is_none();
-                let entries = entries(lines).map_err(|_| Stop::Absent)?;
+    ) -> Result<(), StepError> {
+        match page {
+            Ok(page) => {
+                self.check_parent(directory, page.clone())?;
+                let ends = page.clone().next().is_none();
+                let entries = entries(page).map_err(|_| StepError::Absent)?;
                 if entries.is_empty() && !ends {
                     return Ok(());
                 }
-                self.say(|| format!("{directory:?} lists {entries:?}, first: {first}"));
+                self.trace(|| format!("{directory:?} lists {entries:?}, first: {first}"));
                 let verdict = self.mounts.model(|model| model.listed((self.number, handle.0), &entries));
-                self.hold(&("list", directory, &entries), verdict)
+                self.check(&("list", directory, &entries), verdict)
             }
             Err(FsError::Refused(reason)) => {
                 let query = Query::ReadDir { directory, cookie: 0, limit: 1 };
                 let verdict = self.mounts.model(|model| model.answered(self.number, &query, &Err(*reason)));
-                self.hold(&("list", directory, reason), verdict)?;
-                Err(Stop::Absent)
+                self.check(&("list", directory, reason), verdict)?;
+                Err(StepError::Absent)
             }
-            Err(error) if is_silent(error) => Err(Stop::Absent),
-            Err(error) => Err(self.surprise(&("list", directory), error)),
+            Err(error) if is_uncertain(error) => Err(StepError::Absent),
+            Err(error) => Err(self.unexpected(&("list", directory), error)),
         }
     }
 
-    /// `..` was shown, with the number of the parent.
-    fn parent_shown<'a>(
+    /// Checks that `..`, if present, has the parent's inode number.
+    fn check_parent<'a>(
         &self,
         directory: InodeId,
-        mut lines: impl Iterator<Item = &'a Line>,
-    ) -> Result<(), Stop> {
-        let Some(line) = lines.find(|line| &line.name[..] == b"..") else { return Ok(()) };
-        // A removed directory shows its own, and so does one whose parent could not be asked for.
-        if line.inode == directory && directory != InodeId::ROOT {
+        mut page: impl Iterator<Item = &'a ListEntry>,
+    ) -> Result<(), StepError> {
+        let Some(entry) = page.find(|entry| &entry.name[..] == b"..") else { return Ok(()) };
+        // `..` is the directory itself if it was removed or the parent query failed.
+        if entry.inode == directory && directory != InodeId::ROOT {
             return Ok(());
         }
-        let (query, outcome) = (Query::Parent { directory }, Ok(Answer::Parent(line.inode)));
+        let (query, outcome) = (Query::Parent { directory }, Ok(Answer::Parent(entry.inode)));
         let verdict = self.mounts.model(|model| model.answered(self.number, &query, &outcome));
-        self.hold(&(&query, &outcome), verdict)
+        self.check(&(&query, &outcome), verdict)
     }
 
-    /// The whole directory; gives what is in it.
+    /// Lists the whole directory and returns its entries.
     pub(super) async fn list_all(
         &self,
         directory: InodeId,
-        page: usize,
-    ) -> Result<Vec<(Name, InodeId)>, Stop> {
+        page_size: usize,
+    ) -> Result<Vec<(Name, InodeId)>, StepError> {
         let handle = self.begin_listing(directory).await?;
         let mut offset = 0;
         let mut all = Vec::new();
         for _ in 0..PAGES_MAX {
-            self.reads(directory);
-            let lines = self.mount.readdir(handle, offset, page).await;
-            let shown =
-                self.shown((handle, directory), lines.as_ref().map(|lines| lines.iter()), offset == 0);
-            if let Err(stop) = shown {
+            self.record_read(directory);
+            let page = self.mount.readdir(handle, offset, page_size).await;
+            let checked =
+                self.check_page((handle, directory), page.as_ref().map(|page| page.iter()), offset == 0);
+            if let Err(stop) = checked {
                 self.end_listing(handle);
                 return Err(stop);
             }
-            let Ok(lines) = lines else { break };
-            let Some(last) = lines.last() else { break };
+            let Ok(page) = page else { break };
+            let Some(last) = page.last() else { break };
             offset = last.offset;
-            all.extend(entries(lines.iter()).map_err(|_| Stop::Absent)?);
+            all.extend(entries(page.iter()).map_err(|_| StepError::Absent)?);
         }
         self.end_listing(handle);
         Ok(all)
     }
 
-    /// The next lines, with the attributes of what is shown.
-    pub(super) async fn list_on(&self, directory: InodeId, lines_max: usize) -> Result<(), Stop> {
-        let known = self.listed.lock().unwrap_or_else(PoisonError::into_inner).remove(&directory);
-        let Listed { handle, offset } = match known {
+    /// Continues a listing by one page, with attributes.
+    pub(super) async fn list_next(&self, directory: InodeId, entries_max: usize) -> Result<(), StepError> {
+        let existing = self.listed.lock().unwrap_or_else(PoisonError::into_inner).remove(&directory);
+        let Listing { handle, offset } = match existing {
             Some(listed) => listed,
-            None => Listed { handle: self.begin_listing(directory).await?, offset: 0 },
+            None => Listing { handle: self.begin_listing(directory).await?, offset: 0 },
         };
-        self.reads(directory);
-        let lines = self.mount.readdir_with_attributes(handle, offset, lines_max).await;
-        let shown = self.shown(
+        self.record_read(directory);
+        let page = self.mount.readdir_with_attributes(handle, offset, entries_max).await;
+        let checked = self.check_page(
             (handle, directory),
-            lines.as_ref().map(|lines| lines.iter().map(|(line, _)| line)),
+            page.as_ref().map(|page| page.iter().map(|(entry, _)| entry)),
             offset == 0,
         );
-        let Ok(lines) = lines else {
+        let Ok(page) = page else {
             self.end_listing(handle);
-            return shown;
+            return checked;
         };
-        shown?;
-        for (line, attr) in &lines {
-            self.attributes_shown(line, attr.as_ref())?;
+        checked?;
+        for (entry, attr) in &page {
+            self.check_attr(entry, attr.as_ref())?;
         }
-        match lines.last() {
+        match page.last() {
             None => self.end_listing(handle),
             Some((last, _)) => {
-                let listed = Listed { handle, offset: last.offset };
+                let listed = Listing { handle, offset: last.offset };
                 self.listed.lock().unwrap_or_else(PoisonError::into_inner).insert(directory, listed);
             }
         }
         Ok(())
     }
 
-    fn attributes_shown(&self, line: &Line, attr: Option<&Attr>) -> Result<(), Stop> {
+    fn check_attr(&self, entry: &ListEntry, attr: Option<&Attr>) -> Result<(), StepError> {
         let Some(attr) = attr else {
-            let told = mooseng_client::mount::FsError::Unsupported;
-            return if is_dot(line) { Ok(()) } else { Err(self.surprise(line, &told)) };
+            let error = mooseng_client::mount::FsError::Unsupported;
+            return if is_dot(entry) { Ok(()) } else { Err(self.unexpected(entry, &error)) };
         };
-        let query = Query::GetAttr { inode: line.inode };
+        let query = Query::GetAttr { inode: entry.inode };
         let outcome = Ok(Answer::Attr(*attr));
-        self.say(|| format!("{:?} is listed as {outcome:?}", line.name));
+        self.trace(|| format!("{:?} is listed as {outcome:?}", entry.name));
         let verdict = self.mounts.model(|model| model.answered(self.number, &query, &outcome));
-        self.hold(&(&query, &outcome), verdict)
+        self.check(&(&query, &outcome), verdict)
     }
 
     pub(super) fn end_listings(&self) {
@@ -184,11 +184,11 @@ impl Seat {
         listed.into_values().for_each(|listed| self.end_listing(listed.handle));
     }
 
-    /// Every name there is, and what it stands for.
-    pub(super) async fn look_at_all(&self) {
+    /// Lists, looks up and stats every entry in the tree.
+    pub(super) async fn check_tree(&self) {
         let mut open = vec![InodeId::ROOT];
         while let Some(directory) = open.pop() {
-            if self.mounts.model(|model| model.is_at_a_loss()) == Some(true) {
+            if self.mounts.model(|model| model.has_given_up()) == Some(true) {
                 return;
             }
             let Ok(entries) = self.list_all(directory, 64).await else { continue };

@@ -2,12 +2,12 @@
 //!
 //! As Linux does, it ends a read at the size that `getattr` reports, and keeps pages until the mount recalls them.
 
-use super::super::workload::Stop;
-use super::Seat;
+use super::super::workload::StepError;
+use super::MountClient;
 use crate::model::Expected;
 use futures::future::{BoxFuture, FutureExt, ready};
-use mooseng_client::cache::{Beyond, Dropped};
-use mooseng_client::mount::{FsError, Handle, OpenMode};
+use mooseng_client::cache::{CacheListener, Invalidation};
+use mooseng_client::mount::{FsError, HandleId, OpenMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Caller, FileKind};
 use std::collections::BTreeMap;
@@ -17,17 +17,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const READ_BYTES: u64 = 300_000;
 
 struct FollowedFile {
-    handle: Handle,
+    handle: HandleId,
     /// The leases that cover the pages, or the read in flight.
-    tenure: Option<u64>,
+    lease_generation: Option<u64>,
     pages: Option<Vec<u8>>,
 }
 
 /// The files that a mount follows.
 #[derive(Default)]
-pub(super) struct Followed(Mutex<BTreeMap<InodeId, FollowedFile>>);
+pub(super) struct FollowedFiles(Mutex<BTreeMap<InodeId, FollowedFile>>);
 
-impl Followed {
+impl FollowedFiles {
     fn files(&self) -> MutexGuard<'_, BTreeMap<InodeId, FollowedFile>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -38,94 +38,99 @@ impl Followed {
 
     pub(super) fn invalidate(&self, is_dropped: impl Fn(&InodeId) -> bool) {
         for (_, file) in self.files().iter_mut().filter(|(inode, _)| is_dropped(inode)) {
-            (file.tenure, file.pages) = (None, None);
+            (file.lease_generation, file.pages) = (None, None);
         }
     }
 }
 
-impl Beyond for Followed {
+impl CacheListener for FollowedFiles {
     /// A kernel applies its own changes to its pages. This one drops them.
-    fn doubt(&self, inodes: &[InodeId]) {
+    fn before_change(&self, inodes: &[InodeId]) {
         self.invalidate(|inode| inodes.contains(inode));
     }
 
-    fn forget(&self, dropped: Dropped) -> BoxFuture<'static, ()> {
+    fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
         self.invalidate(|inode| match &dropped {
-            Dropped::These(inodes) => inodes.contains(inode),
-            Dropped::Everything => true,
-            Dropped::AllBut(kept) => !kept.contains(inode),
+            Invalidation::Inodes(inodes) => inodes.contains(inode),
+            Invalidation::Everything => true,
+            Invalidation::AllBut(kept) => !kept.contains(inode),
         });
         ready(()).boxed()
     }
 }
 
-impl Seat {
+impl MountClient {
     /// Checks the cached pages, a direct read and a cached read. The direct one is often left out: it flushes the writer.
-    pub(super) async fn follow(&self, inode: InodeId) -> Result<(), Stop> {
+    pub(super) async fn follow(&self, inode: InodeId) -> Result<(), StepError> {
         let handle = self.followed_handle(inode).await?;
-        let start = self.moment();
+        let start = self.model_time();
         // A frozen mount cannot drop pages in time.
-        let tenure = self.mount.tenure();
-        let pages = self.followed.with(inode, |file| file.pages.take().filter(|_| file.tenure == tenure));
+        let lease_generation = self.mount.lease_generation();
+        let pages = self
+            .followed
+            .with(inode, |file| file.pages.take().filter(|_| file.lease_generation == lease_generation));
         if let Some(pages) = pages.flatten() {
             self.judge_read(inode, start, (0, READ_BYTES), &pages)?;
         }
-        if self.mounts.watch.record.handle().is_multiple_of(2) {
+        if self.mounts.monitor.record.handle().is_multiple_of(2) {
             let bytes = self.read_followed(inode, handle).await?;
             self.judge_read(inode, start, (0, READ_BYTES), &bytes)?;
         }
         let size = self.getattr(inode).await?;
         self.judge_read(inode, start, (size, 1), &[])?;
-        self.mount.lease_pages(handle).await.map_err(|_| Stop::Absent)?;
-        let tenure =
-            self.mount.tenure().filter(|_| self.mount.may_cache(inode) && self.open_of(inode).is_none());
-        self.followed.with(inode, |file| file.tenure = tenure);
+        self.mount.lease_pages(handle).await.map_err(|_| StepError::Absent)?;
+        let lease_generation = self
+            .mount
+            .lease_generation()
+            .filter(|_| self.mount.may_cache(inode) && self.open_of(inode).is_none());
+        self.followed.with(inode, |file| file.lease_generation = lease_generation);
         let bytes = self.read_followed(inode, handle).await?;
         self.judge_read(inode, start, (0, READ_BYTES), &bytes)?;
-        self.followed.with(inode, |file| file.pages = file.tenure.map(|_| bytes));
+        self.followed.with(inode, |file| file.pages = file.lease_generation.map(|_| bytes));
         Ok(())
     }
 
-    async fn read_followed(&self, inode: InodeId, handle: Handle) -> Result<Vec<u8>, Stop> {
-        self.reads(inode);
+    async fn read_followed(&self, inode: InodeId, handle: HandleId) -> Result<Vec<u8>, StepError> {
+        self.record_read(inode);
         let bytes = self.mount.read(handle, 0, READ_BYTES as usize).await;
         if let Err(error @ FsError::Io { .. }) = &bytes {
             self.unreadable(inode, error, false);
         }
         let bytes = bytes.map_err(|error| self.failed(inode, "read", &error))?;
-        self.say(|| format!("reads {} bytes of {inode:?}", bytes.len()));
+        self.trace(|| format!("reads {} bytes of {inode:?}", bytes.len()));
         self.check_no_writer_buffers(inode)?;
         Ok(bytes.to_vec())
     }
 
     /// A read lease excludes a writer's delegation, under any fault. If mounts take turns, so does a read just made.
-    fn check_no_writer_buffers(&self, inode: InodeId) -> Result<(), Stop> {
-        let is_in_turn = self.mounts.together.is_some() && self.mount.tenure().is_some();
-        let buffers =
-            |seat: &Seat| seat.open_of(inode).is_some_and(|open| seat.mount.is_delegated(open.handle));
+    fn check_no_writer_buffers(&self, inode: InodeId) -> Result<(), StepError> {
+        let is_in_turn = self.mounts.model.is_some() && self.mount.lease_generation().is_some();
+        let buffers = |client: &MountClient| {
+            client.open_of(inode).is_some_and(|open| client.mount.is_delegated(open.handle))
+        };
         if (is_in_turn || self.mount.may_cache(inode)) && self.mounts.any_other(self.number, buffers) {
-            let expected = Expected::Shown("that no other mount may buffer writes".to_owned());
-            return self.hold(&("read", inode), Some(Err(expected)));
+            let expected = Expected::Reply("that no other mount may buffer writes".to_owned());
+            return self.check(&("read", inode), Some(Err(expected)));
         }
         Ok(())
     }
 
-    async fn followed_handle(&self, inode: InodeId) -> Result<Handle, Stop> {
+    async fn followed_handle(&self, inode: InodeId) -> Result<HandleId, StepError> {
         if let Some(handle) = self.followed.with(inode, |file| file.handle) {
             return Ok(handle);
         }
         if !self.mount.getattr(&Caller::ROOT, inode).await.is_ok_and(|attr| attr.kind == FileKind::Regular) {
-            return Err(Stop::Absent);
+            return Err(StepError::Absent);
         }
-        self.reads(inode);
+        self.record_read(inode);
         let mode = OpenMode { read: true, ..OpenMode::default() };
         let opened = self.mount.open_file(&Caller::ROOT, inode, mode).await;
-        if opened.as_ref().is_ok_and(|opened| !opened.keeps_bytes) {
-            self.pages().forget(inode);
+        if opened.as_ref().is_ok_and(|opened| !opened.keep_cache) {
+            self.pages().invalidate(inode);
         }
-        self.opened(inode, Access::READ, &opened)?;
-        let handle = opened.map_err(|_| Stop::Absent)?.handle;
-        self.followed.files().insert(inode, FollowedFile { handle, tenure: None, pages: None });
+        self.check_open(inode, Access::READ, &opened)?;
+        let handle = opened.map_err(|_| StepError::Absent)?.handle;
+        self.followed.files().insert(inode, FollowedFile { handle, lease_generation: None, pages: None });
         Ok(handle)
     }
 

@@ -1,7 +1,8 @@
-//! Clients that are mounts: each does its steps through a [`Mount`] of its own. Where one of them does
-//! something at a time, a model in sequence says what every answer has to be; what waits to be written, leases
-//! and recalls go their way meanwhile. Where all of them work at once, the bytes of files are judged by what
-//! was acknowledged before, and no answer may be an error that a program cannot expect.
+//! Clients that run their steps through their own [`Mount`].
+//!
+//! If the mounts take turns, a sequential model checks every reply, while write-back, leases and recalls
+//! continue in the background. If they run concurrently, file data is checked against earlier
+//! acknowledgements, and errors must be ones that a program can expect.
 
 mod bytes;
 mod directories;
@@ -10,130 +11,131 @@ mod names;
 mod pages;
 
 use super::files::DataConfig;
-use super::watch::Watch;
-use super::workload::{Client, Stop};
+use super::monitor::Monitor;
+use super::workload::{Client, StepError};
 use crate::machine::SimEnv;
-use crate::model::together::{Together, Turn};
+use crate::model::multi_mount::{Generation, MountModel};
 use crate::model::{Expected, Limits};
-use crate::oracle::Sight;
+use crate::oracle::Fact;
 use crate::plan::{Knobs, Plan, Step};
 use bytes::Open;
-use directories::Listed;
-use follow::Followed;
+use directories::Listing;
+use follow::FollowedFiles;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Op, Outcome, Query, Refusal};
-use pages::Pages;
+use pages::PageCache;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-/// How long a mount that finds no cluster waits before it tries again.
+/// Delay between attempts to mount.
 const MOUNT_PAUSE: Duration = Duration::from_millis(100);
-/// The number of the mount that looks at everything in the end.
-const LOOKER: usize = 1_000;
+/// The client number of the mount that runs the final check.
+const CHECKER: usize = 1_000;
 
-/// What all mounts of a run share.
+/// State shared by all mounts of a run.
 pub(super) struct Mounts {
-    /// Whoever has it does something, if mounts take turns.
+    /// Held during each step if the mounts take turns.
     turn: Arc<futures::lock::Mutex<()>>,
-    /// What mounts that take turns have to show.
-    together: Option<Mutex<Together>>,
-    /// All mounts work at once, and nothing goes wrong: others see at once what a mount has written.
+    /// The sequential model. `None` if the mounts run concurrently.
+    model: Option<Mutex<MountModel>>,
+    /// The mounts run concurrently without faults, so each write must be visible to the others at once.
     calm: bool,
     /// The memory for maps is so small that write-back may wait for it.
     maps_may_fill: bool,
     /// Reads change access times.
-    notes_reads: bool,
-    /// By their numbers.
-    seats: Mutex<BTreeMap<usize, Weak<Seat>>>,
-    watch: Arc<Watch>,
+    tracks_atime: bool,
+    /// Keyed by client number.
+    clients: Mutex<BTreeMap<usize, Weak<MountClient>>>,
+    monitor: Arc<Monitor>,
 }
 
 impl Mounts {
-    pub(super) fn new(plan: &Plan, limits: Limits, watch: Arc<Watch>) -> Self {
-        let (turn, seats) = (Arc::default(), Mutex::default());
-        let together = (!plan.topology.concurrent).then(|| Mutex::new(Together::new(limits)));
+    pub(super) fn new(plan: &Plan, limits: Limits, monitor: Arc<Monitor>) -> Self {
+        let (turn, clients) = (Arc::default(), Mutex::default());
+        let model = (!plan.topology.concurrent).then(|| Mutex::new(MountModel::new(limits)));
         let calm = plan.topology.concurrent && plan.is_calm();
-        let notes_reads = plan.knobs.data.atime_ms > 0;
+        let tracks_atime = plan.knobs.data.atime_ms > 0;
         let maps_may_fill = plan.knobs.extent_bytes_max < Knobs::default().extent_bytes_max;
-        Self { turn, together, calm, maps_may_fill, notes_reads, seats, watch }
+        Self { turn, model, calm, maps_may_fill, tracks_atime, clients, monitor }
     }
 
     /// Does the leader know for certain that another mount has this file open for writing? Then no write is buffered.
     fn is_shared(&self, file: InodeId, number: usize) -> bool {
-        self.any_other(number, |seat| {
-            let tenure = seat.mount.tenure();
-            tenure.is_some() && seat.open_of(file).is_some_and(|open| open.tenure == tenure)
+        self.any_other(number, |client| {
+            let lease_generation = client.mount.lease_generation();
+            lease_generation.is_some()
+                && client.open_of(file).is_some_and(|open| open.lease_generation == lease_generation)
         })
     }
 
-    fn any_other(&self, number: usize, test: impl Fn(&Seat) -> bool) -> bool {
-        let seats = self.seats.lock().unwrap_or_else(PoisonError::into_inner);
-        let others = seats.iter().filter(|(other, _)| **other != number);
-        others.filter_map(|(_, seat)| seat.upgrade()).any(|seat| test(&seat))
+    fn any_other(&self, number: usize, test: impl Fn(&MountClient) -> bool) -> bool {
+        let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = clients.iter().filter(|(other, _)| **other != number);
+        others.filter_map(|(_, client)| client.upgrade()).any(|client| test(&client))
     }
 
-    /// Asks the model of mounts that take turns, if they do.
-    fn model<T>(&self, ask: impl FnOnce(&mut Together) -> T) -> Option<T> {
-        let unkept = self.watch.record.take_unkept();
-        let mut together = self.together.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
-        unkept.into_iter().for_each(|file| together.bytes_in_doubt(file));
-        Some(ask(&mut together))
+    /// Calls `f` with the sequential model, if there is one.
+    fn model<T>(&self, f: impl FnOnce(&mut MountModel) -> T) -> Option<T> {
+        let failed = self.monitor.record.take_failed_files();
+        let mut model = self.model.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        failed.into_iter().for_each(|file| model.mark_data_uncertain(file));
+        Some(f(&mut model))
     }
 }
 
-/// One life of a mount.
-pub(super) struct Seat {
-    /// Whoever has it does something: one of all mounts, or one of those who use this mount.
+/// One incarnation of a mount.
+pub(super) struct MountClient {
+    /// Held during each step. Shared by all mounts if they take turns, else private to this one.
     turn: Arc<futures::lock::Mutex<()>>,
     mounts: Arc<Mounts>,
     env: SimEnv,
-    /// Tells it from the others; whoever looks on in the end is beside them.
+    /// The client number, or `CHECKER` for the final check.
     number: usize,
-    /// A longer write may be seen in part: it is made in several.
+    /// A longer write is not atomic, so it is split.
     write_bytes_max: u32,
     /// A longer append may be torn by another one.
     append_bytes_max: u32,
     mount: Mount<SimEnv>,
     open: Mutex<BTreeMap<InodeId, Open>>,
-    listed: Mutex<BTreeMap<InodeId, Listed>>,
-    /// As a kernel caches what it has read.
-    pages: Mutex<Pages>,
-    followed: Arc<Followed>,
+    listed: Mutex<BTreeMap<InodeId, Listing>>,
+    /// Models the kernel's page cache.
+    pages: Mutex<PageCache>,
+    followed: Arc<FollowedFiles>,
 }
 
-/// Something is under way. If it ends in any other way than by an answer, it is in doubt.
-struct UnderWay<'a> {
+/// An operation in flight. Dropping it without `finish` marks its outcome as uncertain.
+struct InFlight<'a> {
     mounts: &'a Mounts,
     op: Option<Op>,
     file: Option<InodeId>,
 }
 
-impl UnderWay<'_> {
-    fn over(mut self) {
+impl InFlight<'_> {
+    fn finish(mut self) {
         (self.op, self.file) = (None, None);
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if let Some(op) = self.op.take() {
-            self.mounts.model(|model| model.in_doubt(&op));
+            self.mounts.model(|model| model.mark_op_uncertain(&op));
         }
         if let Some(file) = self.file.take() {
-            self.mounts.model(|model| model.bytes_in_doubt(file));
+            self.mounts.model(|model| model.mark_data_uncertain(file));
         }
     }
 }
 
-/// Without an answer that says anything.
-fn is_silent(error: &FsError) -> bool {
+/// Whether the error leaves the outcome unknown.
+fn is_uncertain(error: &FsError) -> bool {
     matches!(error, FsError::TimedOut { .. } | FsError::SessionLost)
 }
 
@@ -147,21 +149,21 @@ fn keeps_data(op: &Op) -> bool {
     matches!(op, Op::SetAttr { change, .. } if change.size.is_some_and(|size| size > 0))
 }
 
-impl Seat {
+impl MountClient {
     async fn mount(
         mounts: &Arc<Mounts>,
         env: &SimEnv,
         number: usize,
         (session, data): (&SessionConfig, &DataConfig),
     ) -> Self {
-        mounts.model(|model| model.begins(number));
+        mounts.model(|model| model.mount_started(number));
         let config = MountConfig {
             store: data.store.clone(),
             file: data.file.clone(),
             atime: data.atime,
             ..MountConfig::new(session.clone())
         };
-        // A mount may be told to keep nothing.
+        // The plan may disable this mount's cache.
         let cache = session.cache;
         let config = MountConfig { session: SessionConfig { cache, ..config.session }, ..config };
         let mount = loop {
@@ -175,10 +177,10 @@ impl Seat {
         let slice_bytes_max = u32::try_from(data.file.slice_bytes_max).unwrap_or(u32::MAX);
         let append_bytes_max = write_bytes_max.min(slice_bytes_max);
         let (mounts, env) = (mounts.clone(), env.clone());
-        let turn = if mounts.together.is_some() { mounts.turn.clone() } else { Arc::default() };
-        let followed = Arc::<Followed>::default();
+        let turn = if mounts.model.is_some() { mounts.turn.clone() } else { Arc::default() };
+        let followed = Arc::<FollowedFiles>::default();
         if let Some(cache) = mount.cache() {
-            cache.tell(followed.clone());
+            cache.set_listener(followed.clone());
         }
         Self {
             turn,
@@ -195,168 +197,168 @@ impl Seat {
         }
     }
 
-    fn say(&self, what: impl FnOnce() -> String) {
-        if self.mounts.watch.is_taped() {
+    fn trace(&self, what: impl FnOnce() -> String) {
+        if self.mounts.monitor.is_tracing() {
             self.env.note(Event::Note(what()));
         }
     }
 
-    /// Something was answered, as it had to be or not. `None`: nobody can say.
-    fn hold(&self, what: &dyn Debug, verdict: Option<Result<(), Expected>>) -> Result<(), Stop> {
-        let record = &self.mounts.watch.record;
-        record.judged();
+    /// Counts a checked reply and reports a violation if it was wrong. `None` means there is no model.
+    fn check(&self, what: &dyn Debug, verdict: Option<Result<(), Expected>>) -> Result<(), StepError> {
+        let record = &self.mounts.monitor.record;
+        record.count_checked();
         let Some(Err(expected)) = verdict else { return Ok(()) };
         let (what, expected) = (format!("{what:?}"), expected.to_string());
         let (at, client) = (record.now(), self.number);
-        let sight = Sight::Mounted { client, what: &what, expected: Some(&expected) };
-        record.judge(|judge| ((), judge.tell(at, sight)));
-        Err(Stop::Absent)
+        let fact = Fact::MountReply { client, what: &what, expected: Some(&expected) };
+        record.judge(|judge| ((), judge.observe(at, fact)));
+        Err(StepError::Absent)
     }
 
-    /// What cannot be, whatever the model holds for possible.
-    fn surprise(&self, what: &dyn Debug, error: &FsError) -> Stop {
-        let expected = Expected::Shown(format!("anything else than: {error}"));
-        self.hold(what, Some(Err(expected))).err().unwrap_or(Stop::Absent)
+    /// Reports an error that is a violation in any state of the model.
+    fn unexpected(&self, what: &dyn Debug, error: &FsError) -> StepError {
+        let expected = Expected::Reply(format!("any result except: {error}"));
+        self.check(what, Some(Err(expected))).err().unwrap_or(StepError::Absent)
     }
 
-    /// Something is about to be read, and may have this time as its access time from now on.
-    fn reads(&self, inode: InodeId) {
-        if self.mounts.notes_reads {
+    /// Records an upcoming read, which may set the access time to now.
+    fn record_read(&self, inode: InodeId) {
+        if self.mounts.tracks_atime {
             let at = self.env.clock().wall();
             self.mounts.model(|model| model.accessed(self.number, inode, at));
         }
     }
 
-    /// A change of names or attributes.
+    /// Runs a namespace or attribute change and checks its outcome.
     async fn change<T>(
         &self,
         op: Op,
         call: impl Future<Output = Result<T, FsError>>,
         answer: impl Fn(&T) -> Answer,
-    ) -> Result<T, Stop> {
-        let under_way = UnderWay { mounts: &self.mounts, op: Some(op.clone()), file: None };
+    ) -> Result<T, StepError> {
+        let in_flight = InFlight { mounts: &self.mounts, op: Some(op.clone()), file: None };
         let result = call.await;
         let outcome: Outcome = match &result {
             Ok(done) => Ok(answer(done)),
             Err(FsError::Refused(reason)) => Err(*reason),
-            Err(error) if is_silent(error) => {
-                self.say(|| format!("{op:?}: {error}"));
-                return Err(Stop::Absent);
+            Err(error) if is_uncertain(error) => {
+                self.trace(|| format!("{op:?}: {error}"));
+                return Err(StepError::Absent);
             }
             // A truncation fails if it would keep data that wait for space.
             Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && keeps_data(&op) => {
-                return Err(Stop::Absent);
+                return Err(StepError::Absent);
             }
             // So does setting the mtime, which then changes nothing.
             Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && sets_mtime(&op) => {
-                under_way.over();
-                return Err(Stop::Absent);
+                in_flight.finish();
+                return Err(StepError::Absent);
             }
-            Err(FsError::Overtaken) if self.is_fenced_truncation(&op) => {
-                under_way.over();
-                return Err(Stop::Absent);
+            Err(FsError::Fenced) if self.is_fenced_truncation(&op) => {
+                in_flight.finish();
+                return Err(StepError::Absent);
             }
-            Err(error) => return Err(self.surprise(&op, error)),
+            Err(error) => return Err(self.unexpected(&op, error)),
         };
-        under_way.over();
-        self.say(|| format!("{op:?}: {outcome:?}"));
+        in_flight.finish();
+        self.trace(|| format!("{op:?}: {outcome:?}"));
         let verdict = self.mounts.model(|model| model.changed(self.number, &op, &outcome));
-        self.hold(&(&op, &outcome), verdict)?;
-        self.mounts.watch.answered();
-        result.map_err(|_| Stop::Absent)
+        self.check(&(&op, &outcome), verdict)?;
+        self.mounts.monitor.answered();
+        result.map_err(|_| StepError::Absent)
     }
 
     /// Does `op` truncate, through a handle, a file of which data were dropped? It may fail then, as a write does.
     fn is_fenced_truncation(&self, op: &Op) -> bool {
         let Op::SetAttr { inode, change } = op else { return false };
         let is_truncation = change.by_handle && change.size.is_some();
-        is_truncation && !self.mounts.calm && self.mounts.watch.record.has_lost_data(*inode)
+        is_truncation && !self.mounts.calm && self.mounts.monitor.record.has_lost_data(*inode)
     }
 
-    /// A question; `None` is a refusal.
-    async fn ask(
+    /// Runs a query and checks its outcome. A refusal ends the step.
+    async fn query(
         &self,
         query: Query,
         call: impl Future<Output = Result<Answer, FsError>>,
-    ) -> Result<Answer, Stop> {
+    ) -> Result<Answer, StepError> {
         let outcome: Outcome = match call.await {
             Ok(answer) => Ok(answer),
             Err(FsError::Refused(reason)) => Err(reason),
-            Err(error) if is_silent(&error) => return Err(Stop::Absent),
-            Err(error) => return Err(self.surprise(&query, &error)),
+            Err(error) if is_uncertain(&error) => return Err(StepError::Absent),
+            Err(error) => return Err(self.unexpected(&query, &error)),
         };
-        self.say(|| format!("{query:?}: {outcome:?}"));
+        self.trace(|| format!("{query:?}: {outcome:?}"));
         let verdict = self.mounts.model(|model| model.answered(self.number, &query, &outcome));
-        self.hold(&(&query, &outcome), verdict)?;
-        outcome.map_err(|_| Stop::Absent)
+        self.check(&(&query, &outcome), verdict)?;
+        outcome.map_err(|_| StepError::Absent)
     }
 
-    async fn ask_attr(
+    async fn query_attr(
         &self,
         query: Query,
         call: impl Future<Output = Result<Attr, FsError>>,
-    ) -> Result<Attr, Stop> {
-        match self.ask(query, async { call.await.map(Answer::Attr) }).await? {
+    ) -> Result<Attr, StepError> {
+        match self.query(query, async { call.await.map(Answer::Attr) }).await? {
             Answer::Attr(attr) => Ok(attr),
-            _ => Err(Stop::Absent),
+            _ => Err(StepError::Absent),
         }
     }
 
-    async fn step(&self, step: &Step) -> Result<(), Stop> {
-        if self.mounts.model(|model| model.is_at_a_loss()) == Some(true) {
+    async fn step(&self, step: &Step) -> Result<(), StepError> {
+        if self.mounts.model(|model| model.has_given_up()) == Some(true) {
             return Ok(());
         }
-        self.say(|| step.to_string());
+        self.trace(|| step.to_string());
         let act = self.act(&step.action, step.label);
-        match step.within.filter(|_| !self.mounts.watch.is_closed()) {
+        match step.within.filter(|_| !self.mounts.monitor.is_healed()) {
             None => act.await,
-            // Dropped, it is interrupted.
+            // The timeout drops the future, which interrupts the call.
             Some(within) => timeout(&self.env, within, act).await.unwrap_or(Ok(())),
         }
     }
 }
 
 impl Client {
-    /// One life of a client that is a mount.
-    pub(super) async fn live_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) {
+    /// Runs one incarnation of a mount client.
+    pub(super) async fn run_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) {
         let Some(mounts) = &self.mounts else { return };
-        let seat = Seat::mount(mounts, env, self.number, (&self.config(env), data)).await;
-        let seat = Arc::new(seat);
-        self.sits(&seat);
+        let client = MountClient::mount(mounts, env, self.number, (&self.config(env), data)).await;
+        let client = Arc::new(client);
+        self.set_mount_client(&client);
         mounts
-            .seats
+            .clients
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(self.number, Arc::downgrade(&seat));
+            .insert(self.number, Arc::downgrade(&client));
         while let Some(step) = self.next_step() {
             if !step.wait.is_zero() {
                 sleep(env, step.wait).await;
             }
-            let _turn = seat.turn.lock().await;
-            // What it says of its answer is with the judge.
-            let _ = seat.step(step).await;
+            let _turn = client.turn.lock().await;
+            // The judge already has the result.
+            let _ = client.step(step).await;
         }
-        let _turn = seat.turn.lock().await;
-        seat.close_all().await;
+        let _turn = client.turn.lock().await;
+        client.close_all().await;
     }
 
-    /// After everything is healed: closes all that is open, and looks at the whole tree.
-    pub(super) async fn look_around_as_mount(self: &Arc<Self>) {
-        let Some(seat) = self.seat() else { return };
-        let _turn = seat.turn.lock().await;
-        seat.close_all().await;
-        seat.look_at_all().await;
+    /// After healing: closes all files and checks the whole tree.
+    pub(super) async fn final_check_as_mount(self: &Arc<Self>) {
+        let Some(client) = self.mount_client() else { return };
+        let _turn = client.turn.lock().await;
+        client.close_all().await;
+        client.check_tree().await;
     }
 
-    /// In the end, as a mount that has just begun: reads all of every file. True when it has.
-    pub(super) async fn look_into_files_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) -> bool {
+    /// Reads every file in full through a fresh mount. Returns true if it finished.
+    pub(super) async fn read_all_files_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) -> bool {
         let Some(mounts) = &self.mounts else { return true };
-        let number = LOOKER;
-        let seat = Seat::mount(mounts, env, number, (&self.config(env), data)).await;
-        seat.look_at_all().await;
-        let looked = seat.look_into_all().await;
-        let _ = seat.mount.close().await;
-        looked
+        let number = CHECKER;
+        let client = MountClient::mount(mounts, env, number, (&self.config(env), data)).await;
+        client.check_tree().await;
+        let finished = client.read_all_files().await;
+        let _ = client.mount.close().await;
+        finished
     }
 }
 

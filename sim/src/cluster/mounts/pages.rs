@@ -1,22 +1,21 @@
-//! What a kernel would have cached of files: what it has read and written through a mount, until the mount
-//! says, when a file is opened, that something else is there. Pure.
+//! Models the kernel's page cache: holds data read or written through a mount until an open invalidates it.
 
 use mooseng_core::id::InodeId;
 use std::collections::BTreeMap;
 
-/// So many runs are cached of a file.
-const RUNS_MAX: usize = 8;
+/// Max cached byte ranges per file.
+const RANGES_MAX: usize = 8;
 
-type Run = (u64, Vec<u8>);
+type CachedRange = (u64, Vec<u8>);
 
 #[derive(Default)]
-pub(super) struct Pages(BTreeMap<InodeId, Vec<Run>>);
+pub(super) struct PageCache(BTreeMap<InodeId, Vec<CachedRange>>);
 
-impl Pages {
-    /// The file is opened. Gives what is to be there still.
-    pub(super) fn opened(&mut self, file: InodeId, keeps_bytes: bool) -> Vec<Run> {
-        if !keeps_bytes {
-            self.forget(file);
+impl PageCache {
+    /// Handles an open. Returns the ranges that stay cached and so must still be valid.
+    pub(super) fn opened(&mut self, file: InodeId, keep_cache: bool) -> Vec<CachedRange> {
+        if !keep_cache {
+            self.invalidate(file);
         }
         self.0.get(&file).cloned().unwrap_or_default()
     }
@@ -29,21 +28,21 @@ impl Pages {
         self.add(file, offset, bytes);
     }
 
-    /// What lies under it is forgotten.
+    /// Caches a range and drops those that overlap it.
     fn add(&mut self, file: InodeId, offset: u64, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }
-        let runs = self.0.entry(file).or_default();
+        let ranges = self.0.entry(file).or_default();
         let end = offset + bytes.len() as u64;
-        runs.retain(|(from, old)| *from >= end || from + old.len() as u64 <= offset);
-        if runs.len() == RUNS_MAX {
-            runs.remove(0);
+        ranges.retain(|(from, old)| *from >= end || from + old.len() as u64 <= offset);
+        if ranges.len() == RANGES_MAX {
+            ranges.remove(0);
         }
-        runs.push((offset, bytes.to_vec()));
+        ranges.push((offset, bytes.to_vec()));
     }
 
-    pub(super) fn forget(&mut self, file: InodeId) {
+    pub(super) fn invalidate(&mut self, file: InodeId) {
         self.0.remove(&file);
     }
 }

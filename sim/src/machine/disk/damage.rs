@@ -1,19 +1,19 @@
-//! What a disk can do wrong: faults that wait for their occasion, and damage that is done at once.
+//! Disk faults: pending ones that hit a later operation, and immediate damage to stored data.
 
 use super::super::fault::Spot;
 use super::image::{PAGE_BYTES, SECTOR_BYTES};
 use super::{Disk, FileNode};
 use crate::machine::slab::Key;
-use mooseng_core::chance::Dice;
+use mooseng_core::random::Rng;
 
-/// The faults in force, and those that wait.
+/// A disk's active and pending faults.
 pub(crate) struct Damage {
-    /// No more pages than this may be used, however large the disk is.
+    /// Limit on used pages, regardless of the disk's capacity.
     pub(crate) used_pages_max: u64,
     pub(crate) slow_factor: u64,
-    /// No operation is done before this moment.
+    /// No operation completes before this time.
     pub(crate) stalled_until: u64,
-    /// How many faults make syncs lie.
+    /// Number of active `SyncLies` faults.
     pub(crate) lies: u32,
     pub(crate) failing_syncs: Vec<String>,
     pub(crate) misdirected_writes: Vec<String>,
@@ -35,19 +35,19 @@ impl Default for Damage {
 }
 
 impl Damage {
-    /// Everything that lasts or waits is over.
+    /// Clears all active and pending faults.
     pub(crate) fn heal(&mut self) {
         *self = Self::default();
     }
 
-    /// What was about to happen to an operation under way will not.
+    /// A power cut ends any stall.
     pub(crate) fn power_failed(&mut self) {
         self.stalled_until = 0;
     }
 }
 
-/// Takes the first of the waiting faults that aims at this path.
-pub(super) fn take_aimed(waiting: &mut Vec<String>, path: &str) -> bool {
+/// Consumes the first pending fault whose prefix matches `path`. Returns whether there was one.
+pub(super) fn take_matching(waiting: &mut Vec<String>, path: &str) -> bool {
     match waiting.iter().position(|prefix| path.starts_with(prefix.as_str())) {
         Some(index) => {
             waiting.remove(index);
@@ -66,80 +66,82 @@ impl FileNode {
 }
 
 impl Disk {
-    /// Leaves only so much space.
+    /// Limits the free space to `bytes`.
     pub(crate) fn limit_free(&mut self, bytes: u64) {
         self.sweep();
         self.damage.used_pages_max = self.used_pages.saturating_add(bytes / PAGE_BYTES);
     }
 
-    /// Draws up to `count` sectors that are durable and written and lie where the damage aims.
+    /// Picks up to `count` random durable, non-zero sectors within `spot`.
     fn draw_sectors(&mut self, spot: &Spot, count: u32, now: u64) -> Vec<(Key, u64)> {
         let (from, to) = (spot.from.unwrap_or(0), spot.to.unwrap_or(u64::MAX));
-        let aimed = |file: &FileNode| file.path.starts_with(spot.prefix.as_str());
-        let latest = self.files.iter().filter(|(_, file)| aimed(file)).map(|(_, file)| file.newest.0).max();
+        let targeted = |file: &FileNode| file.path.starts_with(spot.prefix.as_str());
+        let latest =
+            self.files.iter().filter(|(_, file)| targeted(file)).map(|(_, file)| file.newest.0).max();
         let mut found: Vec<(Key, u64)> = self
             .files
             .iter()
-            .filter(|(_, file)| aimed(file) && (!spot.newest || Some(file.newest.0) == latest))
+            .filter(|(_, file)| targeted(file) && (!spot.newest || Some(file.newest.0) == latest))
             .flat_map(|(key, file)| {
                 let written = file.durable.written_sectors(from, to).into_iter();
                 let wanted = written.filter(|offset| !spot.newest || file.is_newest(*offset));
                 wanted.map(move |offset| (key, offset)).collect::<Vec<_>>()
             })
             .collect();
-        let lane = self.lane.at(now);
+        let rng = self.rng.at(now);
         let count = found.len().min(count as usize);
         for index in 0..count {
-            let other = lane.between(index as u64, found.len() as u64 - 1);
+            let other = rng.between(index as u64, found.len() as u64 - 1);
             found.swap(index, other as usize);
         }
         found.truncate(count);
         found
     }
 
-    /// Some sectors cannot be read any more. Gives where.
-    pub(crate) fn spoil(&mut self, spot: &Spot, count: u32, now: u64) -> Vec<String> {
-        let mut told = Vec::new();
+    /// Makes up to `count` sectors unreadable. Returns their locations.
+    pub(crate) fn make_unreadable(&mut self, spot: &Spot, count: u32, now: u64) -> Vec<String> {
+        let mut locations = Vec::new();
         for (key, offset) in self.draw_sectors(spot, count, now) {
             let Some(file) = self.files.get_mut(key) else { continue };
             file.unreadable.insert(offset / SECTOR_BYTES);
-            told.push(format!("{} at {offset}", file.path));
+            locations.push(format!("{} at {offset}", file.path));
         }
-        told
+        locations
     }
 
-    /// A bit flips in each of some sectors, unless something newer waits to be written there.
-    pub(crate) fn rot(&mut self, spot: &Spot, count: u32, now: u64) -> Vec<String> {
-        let mut told = Vec::new();
+    /// Flips one bit in each of up to `count` durable sectors. Reads see the flip unless the sector has a
+    /// newer, unsynced write. Returns the locations.
+    pub(crate) fn flip_bits(&mut self, spot: &Spot, count: u32, now: u64) -> Vec<String> {
+        let mut locations = Vec::new();
         for (key, offset) in self.draw_sectors(spot, count, now) {
-            let draw = self.lane.at(now).word();
+            let draw = self.rng.at(now).word();
             let Some(file) = self.files.get_mut(key) else { continue };
-            // Within the file: what lies behind its end is nobody's data.
-            let room = SECTOR_BYTES.min(file.durable.length() - offset);
-            let (place, bit) = (offset + draw % room, (draw >> 32) as u8);
-            file.durable.flip_bit(place, bit);
+            // Stay within the file: bytes past its end are not data.
+            let len = SECTOR_BYTES.min(file.durable.length() - offset);
+            let (position, bit) = (offset + draw % len, (draw >> 32) as u8);
+            file.durable.flip_bit(position, bit);
             let sector = 1_u8 << (offset % PAGE_BYTES / SECTOR_BYTES);
             let newer = |sectors: &super::Sectors| {
                 sectors.get(offset / PAGE_BYTES).is_some_and(|mask| mask & sector != 0)
             };
             if !newer(&file.dirty) && !newer(&file.syncing) {
-                file.live.flip_bit(place, bit);
+                file.live.flip_bit(position, bit);
             }
-            told.push(format!("{} at {place}", file.path));
+            locations.push(format!("{} at {position}", file.path));
         }
-        told
+        locations
     }
 
-    /// Where a misdirected operation goes: some pages before or behind, within the file if it can;
-    /// often to its last page, which what is longer does not fit.
+    /// Picks the offset of a misdirected operation: another page, within the file if possible. Favors the
+    /// last page, so that long operations run past the end of the file.
     pub(super) fn misdirect(&mut self, key: Key, offset: u64, now: u64) -> u64 {
-        let lane = self.lane.at(now);
+        let rng = self.rng.at(now);
         let Some(file) = self.files.get(key) else { return offset };
         let pages = file.live.length().div_ceil(PAGE_BYTES).max(2);
-        let shift = lane.between(1, pages - 1);
-        let asked = offset / PAGE_BYTES % pages;
-        let last = asked != pages - 1 && lane.below(4) == 0;
-        let page = if last { pages - 1 } else { (asked + shift) % pages };
+        let shift = rng.between(1, pages - 1);
+        let requested = offset / PAGE_BYTES % pages;
+        let last = requested != pages - 1 && rng.below(4) == 0;
+        let page = if last { pages - 1 } else { (requested + shift) % pages };
         page * PAGE_BYTES + offset % PAGE_BYTES
     }
 }

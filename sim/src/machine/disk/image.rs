@@ -1,17 +1,17 @@
-//! The bytes of one file, sparse by pages of 4 KiB that images share until one of them changes.
+//! The contents of one file, stored sparsely in copy-on-write pages of 4 KiB.
 
 use super::pages::Pages;
 use std::sync::Arc;
 
 pub(crate) const PAGE_BYTES: u64 = 4096;
-/// What a disk writes whole or not at all.
+/// The unit of atomic writes.
 pub(crate) const SECTOR_BYTES: u64 = 512;
 pub(crate) const SECTORS_PER_PAGE: u64 = PAGE_BYTES / SECTOR_BYTES;
 
-/// A page that is there; `None` is all zeros.
+/// An allocated page; `None` is all zeros.
 type Page = Option<Arc<[u8; PAGE_BYTES as usize]>>;
 
-/// Which sectors of which pages.
+/// A set of sectors, as one bit mask per page.
 pub(super) type Sectors = Pages<u8>;
 
 #[derive(Clone, Default)]
@@ -29,7 +29,7 @@ impl Image {
         self.length = length;
     }
 
-    /// Where the last page ends, whatever the length says.
+    /// End offset of the last allocated page, regardless of the length.
     pub(crate) fn end_of_pages(&self) -> u64 {
         self.pages.last().map_or(0, |number| (number + 1) * PAGE_BYTES)
     }
@@ -47,7 +47,7 @@ impl Image {
         last - first + 1 - self.pages.count_between(first, last)
     }
 
-    /// Bytes from `offset`, as many as there are up to `len`.
+    /// Reads up to `len` bytes at `offset`.
     pub(crate) fn read(&self, offset: u64, len: usize) -> Vec<u8> {
         let end = self.length.min(offset.saturating_add(len as u64));
         let mut bytes = Vec::with_capacity(end.saturating_sub(offset) as usize);
@@ -97,8 +97,8 @@ impl Image {
         Arc::make_mut(page)[start..start + piece.len()].copy_from_slice(piece);
     }
 
-    /// Takes the sectors in `mask` of a page from another image, as they are there.
-    pub(crate) fn take_sectors(&mut self, source: &Image, number: u64, mask: u8) {
+    /// Copies the sectors in `mask` of one page from another image.
+    pub(crate) fn copy_sectors(&mut self, source: &Image, number: u64, mask: u8) {
         let from = source.pages.get(number);
         if mask == u8::MAX {
             match from {
@@ -121,16 +121,17 @@ impl Image {
         }
     }
 
-    /// Takes a whole page from another image; the caller knows that nothing else of it differs.
-    pub(crate) fn take_page(&mut self, source: &Image, number: u64) {
-        self.take_sectors(source, number, u8::MAX);
+    /// Copies a whole page from another image. The caller ensures that only the sectors it wants to copy
+    /// differ.
+    pub(crate) fn copy_page(&mut self, source: &Image, number: u64) {
+        self.copy_sectors(source, number, u8::MAX);
     }
 
-    /// Cuts or lengthens. What lies beyond a cut reads as zeros if the file grows again.
+    /// Truncates or extends. Truncated bytes read as zeros if the file grows again.
     pub(crate) fn resize(&mut self, length: u64, touched: &mut Sectors) {
         if length < self.length {
             let first_gone = length.div_ceil(PAGE_BYTES);
-            for number in self.pages.cut(first_gone) {
+            for number in self.pages.truncate(first_gone) {
                 *touched.entry(number) = u8::MAX;
             }
             self.zero_tail(length, touched);
@@ -153,7 +154,7 @@ impl Image {
         self.write_page(offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize, &[byte ^ (1 << (bit % 8))]);
     }
 
-    /// The offsets of the sectors between two offsets that hold anything but zeros.
+    /// Offsets of the non-zero sectors between `from` and `to`.
     pub(crate) fn written_sectors(&self, from: u64, to: u64) -> Vec<u64> {
         let mut offsets = Vec::new();
         for (number, page) in self.pages.iter() {
@@ -170,7 +171,7 @@ impl Image {
     }
 }
 
-/// At most a page of zeros? Comparing memory is many times faster than looking at each byte.
+/// Whether `bytes` (at most a page) are all zero. `memcmp` is many times faster than a byte loop.
 fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
     bytes == &ZEROS[..bytes.len()]
@@ -178,7 +179,7 @@ fn is_zero(bytes: &[u8]) -> bool {
 
 /// The sectors of a page that a range within it touches.
 pub(crate) fn mask(start: u64, len: u64) -> u8 {
-    assert!(len > 0 && start + len <= PAGE_BYTES, "{len} bytes at {start} do not lie in a page");
+    assert!(len > 0 && start + len <= PAGE_BYTES, "{len} bytes at {start} do not fit in a page");
     let (first, last) = (start / SECTOR_BYTES, (start + len - 1) / SECTOR_BYTES);
     let upto = |sector: u64| ((1_u16 << sector) - 1) as u8;
     upto(last + 1) & !upto(first)
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_come_back_across_pages_and_zeros_take_no_room() {
+    fn writes_span_pages_and_zero_pages_are_not_stored() {
         let mut image = Image::default();
         let mut touched = Sectors::default();
         image.write(4_000, &[7; 200], &mut touched);
@@ -207,13 +208,13 @@ mod tests {
         assert_eq!(image.read(3_999, 4), [0, 7, 7, 7]);
         assert_eq!((image.length(), image.read(4_199, 9)), (4_200, vec![7]));
         image.write(8_192, &[0; 8_192], &mut touched);
-        assert_eq!(image.page_count(), 4, "zeros are allotted");
-        assert_eq!(image.pages.get(2), Some(&None), "and not kept");
+        assert_eq!(image.page_count(), 4, "zero pages count as allocated");
+        assert_eq!(image.pages.get(2), Some(&None), "zero pages are not stored");
         assert!(image.read(1 << 40, 5).is_empty());
     }
 
     #[test]
-    fn what_was_cut_off_is_zero_when_the_file_grows_again() {
+    fn truncated_bytes_are_zero_when_the_file_grows_again() {
         let mut image = Image::default();
         let mut touched = Sectors::default();
         image.write(0, &[9; 10_000], &mut touched);
@@ -224,11 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn single_sectors_are_taken_and_the_rest_left() {
+    fn only_the_masked_sectors_are_copied() {
         let (mut old, mut new, mut touched) = (Image::default(), Image::default(), Sectors::default());
         old.write(0, &[1; 4_096], &mut touched);
         new.write(0, &[2; 4_096], &mut touched);
-        old.take_sectors(&new, 0, 0b10);
+        old.copy_sectors(&new, 0, 0b10);
         assert_eq!((old.read(511, 1), old.read(512, 1), old.read(1_024, 1)), (vec![1], vec![2], vec![1]));
         assert_eq!(old.written_sectors(600, 1_100), [512, 1_024]);
         old.flip_bit(512, 0);

@@ -1,6 +1,7 @@
-//! A node's disk: what was written and what is durable, kept apart per file and per directory.
-//! This is a state machine: it is told what is done and when the power fails; when things are
-//! done, and by whom, is the business of `operation`.
+//! A node's disk. Tracks written and durable state separately for each file and directory.
+//!
+//! This is a state machine driven by completed operations and power cuts. Timing and waiting tasks are
+//! handled in `operation`.
 
 mod damage;
 mod file;
@@ -12,42 +13,42 @@ mod pages;
 pub use file::{SimExtent, SimFile};
 pub(crate) use operation::Operation;
 
-use super::lane::Lane;
+use super::rng::TimedRng;
 use super::slab::{Key, Slab};
 use damage::Damage;
 use image::{Image, PAGE_BYTES, Sectors};
-use mooseng_core::chance::Dice;
-use mooseng_core::env::{DiskError, Space};
+use mooseng_core::env::{DiskError, DiskSpace};
+use mooseng_core::random::Rng;
 use names::{DurableNames, Entry, Tree, not_found};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What the largest offset of a file is counted in, less its sign.
+/// The largest file offset: offsets are signed 64-bit integers.
 const FILE_BYTES_MAX: u64 = i64::MAX as u64;
-const TOO_LARGE: &str = "no file can be that long";
+const TOO_LARGE: &str = "file too large";
 
-/// One file. Handles and extents share the pin; while any of them lives, so does the file.
+/// One file. Handles and extents share `pin`, which keeps the file alive.
 pub(crate) struct FileNode {
-    /// The last name it was given: what faults aim at.
+    /// The file's latest path, which faults match against.
     path: String,
     live: Image,
     durable: Image,
     /// Sectors written since they last became durable.
     dirty: Sectors,
-    /// Is the length of what is durable out of date?
+    /// Whether the durable length is out of date.
     length_dirty: bool,
-    /// Sectors that a sync is just making durable.
+    /// Sectors covered by an in-flight sync.
     syncing: Sectors,
-    /// What its last sync made durable, and which of the disk's syncs that was.
+    /// The disk-wide number of the file's last sync, and the sectors that it made durable.
     newest: (u64, Sectors),
-    /// No sync may be done before the one before it.
+    /// Completion time of the latest sync. Syncs complete in order.
     sync_done_at: u64,
-    /// A sync failed: sectors that are not dirty may differ from what is durable all the same.
-    mistrusted: bool,
+    /// After a failed sync, even clean sectors may differ from the durable image.
+    sync_failed: bool,
     /// Sectors, by number, that cannot be read.
     unreadable: BTreeSet<u64>,
     pin: Arc<()>,
-    /// Its pages count as used space.
+    /// Whether its pages count as used space.
     charged: bool,
 }
 
@@ -61,7 +62,7 @@ impl FileNode {
             length_dirty: false,
             syncing: Sectors::default(),
             newest: (0, Sectors::default()),
-            mistrusted: false,
+            sync_failed: false,
             sync_done_at: 0,
             unreadable: BTreeSet::new(),
             pin: Arc::new(()),
@@ -70,7 +71,7 @@ impl FileNode {
     }
 }
 
-/// An image of what was durable, to which the disk may be rolled back.
+/// A copy of the durable state, to which the disk can be rolled back.
 #[derive(Clone)]
 struct Checkpoint {
     root: Key,
@@ -81,15 +82,15 @@ struct Checkpoint {
 pub(crate) struct Disk {
     files: Slab<FileNode>,
     tree: Tree,
-    /// Files without a name that may still be held open.
-    nameless: BTreeSet<Key>,
+    /// Unlinked files that may still be open.
+    unlinked: BTreeSet<Key>,
     capacity_pages: u64,
     used_pages: u64,
     /// How many syncs made something durable.
     syncs: u64,
     pub(crate) damage: Damage,
     checkpoint: Option<Checkpoint>,
-    lane: Lane,
+    rng: TimedRng,
 }
 
 impl Disk {
@@ -97,13 +98,13 @@ impl Disk {
         Self {
             files: Slab::default(),
             tree: Tree::default(),
-            nameless: BTreeSet::new(),
+            unlinked: BTreeSet::new(),
             capacity_pages: capacity_bytes / PAGE_BYTES,
             used_pages: 0,
             syncs: 0,
             damage: Damage::default(),
             checkpoint: None,
-            lane: Lane::new(seed, &format!("disk/{node}"), 0, 0),
+            rng: TimedRng::new(seed, &format!("disk/{node}"), 0, 0),
         }
     }
 
@@ -129,7 +130,7 @@ impl Disk {
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
         let file = self.tree.remove(path)?;
-        self.nameless.insert(file);
+        self.unlinked.insert(file);
         self.sweep();
         Ok(())
     }
@@ -139,16 +140,16 @@ impl Disk {
         if let Some(file) = self.files.get_mut(moved) {
             file.path = target.into();
         }
-        self.nameless.extend(replaced);
+        self.unlinked.extend(replaced);
         self.sweep();
         Ok(())
     }
 
-    /// A sync of a directory fails: some of its changes became durable, the others never will.
+    /// Fails a directory sync: some of its changes become durable, the others never will.
     fn fail_sync_dir(&mut self, path: &str, now: u64) {
-        let lane = self.lane.at(now);
+        let rng = self.rng.at(now);
         if let Ok(directory) = self.tree.find_directory(path) {
-            self.tree.fail_sync(directory, || lane.below(2) == 0);
+            self.tree.fail_sync(directory, || rng.below(2) == 0);
         }
     }
 
@@ -159,49 +160,48 @@ impl Disk {
         Ok(())
     }
 
-    /// Gives back the space of files that have no name and that nobody holds, and forgets those
-    /// that no crash can bring back either.
+    /// Releases the space of unlinked files that are no longer open. Also drops them if no crash can bring
+    /// them back.
     fn sweep(&mut self) {
-        if self.nameless.is_empty() {
+        if self.unlinked.is_empty() {
             return;
         }
         let needed = self.tree.files_needed();
-        for key in std::mem::take(&mut self.nameless) {
+        for key in std::mem::take(&mut self.unlinked) {
             let Some(file) = self.files.get_mut(key) else { continue };
             if Arc::strong_count(&file.pin) > 1 {
-                self.nameless.insert(key);
+                self.unlinked.insert(key);
                 continue;
             }
             if std::mem::take(&mut file.charged) {
                 self.used_pages -= file.live.page_count();
             }
             if needed.contains(&key) {
-                self.nameless.insert(key);
+                self.unlinked.insert(key);
             } else {
                 self.files.remove(key);
             }
         }
     }
 
-    fn space(&mut self) -> Space {
+    fn space(&mut self) -> DiskSpace {
         self.sweep();
         let usable = self.capacity_pages.min(self.damage.used_pages_max);
         let free = usable.saturating_sub(self.used_pages);
-        Space { total: self.capacity_pages * PAGE_BYTES, free: free * PAGE_BYTES }
+        DiskSpace { total: self.capacity_pages * PAGE_BYTES, free: free * PAGE_BYTES }
     }
 
-    /// Is there room for so many more pages?
-    fn has_room(&mut self, pages: u64) -> bool {
+    fn has_free_pages(&mut self, pages: u64) -> bool {
         pages == 0 || self.space().free / PAGE_BYTES >= pages
     }
 
-    /// Lands a write. Where the disk is full, what fits before the end is written all the same.
+    /// Applies a write. Overwriting allocated pages succeeds even on a full disk.
     fn write(&mut self, key: Key, path: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
             return Err(names::io(path, TOO_LARGE));
         }
         let missing = self.file(key, path)?.live.pages_missing(offset, bytes.len() as u64);
-        if !self.has_room(missing) {
+        if !self.has_free_pages(missing) {
             return Err(DiskError::NoSpace { path: path.into() });
         }
         let Some(file) = self.files.get_mut(key) else { return Err(not_found(path)) };
@@ -242,7 +242,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A sync begins: from now on, what is written belongs to the next one.
+    /// Starts a sync. Later writes belong to the next one.
     fn begin_sync(&mut self, key: Key) {
         let Some(file) = self.files.get_mut(key) else { return };
         if file.syncing.is_empty() {
@@ -252,17 +252,17 @@ impl Disk {
         }
     }
 
-    /// A sync is done: what it began with is durable, in the state it has now.
+    /// Completes a sync: the sectors that it covers become durable, with their current contents.
     fn end_sync(&mut self, key: Key, path: &str) -> Result<(), DiskError> {
         let Some(file) = self.files.get_mut(key) else { return Err(not_found(path)) };
         let synced = std::mem::take(&mut file.syncing);
         for (page, mask) in synced.iter() {
             let others_dirty = file.dirty.get(page).is_some_and(|dirty| dirty & !mask != 0);
-            if *mask == u8::MAX || !(others_dirty || file.mistrusted) {
-                // Every sector that differs is one of ours.
-                file.durable.take_page(&file.live, page);
+            if *mask == u8::MAX || !(others_dirty || file.sync_failed) {
+                // This sync covers every sector of the page that differs.
+                file.durable.copy_page(&file.live, page);
             } else {
-                file.durable.take_sectors(&file.live, page, *mask);
+                file.durable.copy_sectors(&file.live, page, *mask);
             }
         }
         if !synced.is_empty() {
@@ -270,66 +270,65 @@ impl Disk {
             file.newest = (self.syncs, synced);
         }
         if std::mem::take(&mut file.length_dirty) {
-            cut(&mut file.durable, file.live.length());
+            truncate(&mut file.durable, file.live.length());
         }
         Ok(())
     }
 
-    /// A sync was acknowledged and nothing was done: all of it is still to become durable.
-    fn forget_sync(&mut self, key: Key) {
+    /// Ends a sync without effect: its sectors become dirty again.
+    fn cancel_sync(&mut self, key: Key) {
         let Some(file) = self.files.get_mut(key) else { return };
         merge(&mut file.dirty, std::mem::take(&mut file.syncing));
     }
 
-    /// A sync failed: some of what was written since the last good one became durable, the rest
-    /// is taken for written and will never be.
+    /// Fails a sync. Some of its sectors become durable. The rest are marked clean and never will.
     fn fail_sync(&mut self, key: Key, now: u64) {
-        let lane = self.lane.at(now);
+        let rng = self.rng.at(now);
         let Some(file) = self.files.get_mut(key) else { return };
-        let keep_none = lane.below(2) == 0;
-        file.mistrusted = true;
+        let keep_none = rng.below(2) == 0;
+        file.sync_failed = true;
         for (page, mask) in std::mem::take(&mut file.syncing).iter() {
-            let keep = if keep_none { 0 } else { lane.word() as u8 };
-            file.durable.take_sectors(&file.live, page, mask & keep);
+            let keep = if keep_none { 0 } else { rng.word() as u8 };
+            file.durable.copy_sectors(&file.live, page, mask & keep);
         }
-        if lane.below(2) == 0 {
+        if rng.below(2) == 0 {
             file.length_dirty = false;
         }
     }
 
-    /// The machine writes back, unasked, some of what is dirty in a file.
+    /// Background write-back: makes a random subset of a file's dirty sectors durable.
     fn write_back(&mut self, key: Key, now: u64) {
-        let lane = self.lane.at(now);
+        let rng = self.rng.at(now);
         let Some(file) = self.files.get_mut(key) else { return };
         for (page, mask) in file.dirty.iter() {
-            if lane.below(2) == 0 {
-                file.durable.take_sectors(&file.live, page, mask & lane.word() as u8);
+            if rng.below(2) == 0 {
+                file.durable.copy_sectors(&file.live, page, mask & rng.word() as u8);
             }
         }
     }
 
-    /// The power fails. Any subset of the sectors and names that were not synced is kept.
+    /// Simulates a power cut. A random subset of the unsynced sectors and names survives.
     pub(crate) fn crash(&mut self, now: u64) {
-        let lane = self.lane.at(now);
-        // All, none and a fair mixture are the corners worth visiting often.
-        let corner = lane.below(4);
-        let mut keep = |lane: &mut Lane| match corner {
+        let rng = self.rng.at(now);
+        // Cover three cases often: none survive, all survive, and an even mix.
+        let corner = rng.below(4);
+        let mut keep = |rng: &mut TimedRng| match corner {
             0 => 0,
             1 => u8::MAX,
-            _ => lane.word() as u8,
+            _ => rng.word() as u8,
         };
         for (_, file) in self.files.iter_mut() {
-            crash_file(file, lane, &mut keep);
+            crash_file(file, rng, &mut keep);
         }
-        self.tree.crash(|| keep(lane) & 1 == 1);
-        self.settle();
+        self.tree.crash(|| keep(rng) & 1 == 1);
+        self.remount();
         self.damage.power_failed();
     }
 
-    /// Nothing is open and nothing is pending: drops what no name leads to and counts anew.
-    fn settle(&mut self) {
+    /// Drops unreachable files and recounts used space. No file may be open and no change pending.
+    fn remount(&mut self) {
         let needed = self.tree.files_needed();
-        self.nameless.clear();
+        self.unlinked.clear();
         self.used_pages = 0;
         for key in self.files.keys() {
             if !needed.contains(&key) {
@@ -349,7 +348,7 @@ impl Disk {
             Some(Checkpoint { root: self.tree.root(), names: self.tree.durable(), files: files.collect() });
     }
 
-    /// The disk is again what it was at the last checkpoint. False if there was none.
+    /// Restores the last checkpoint. Returns false if there is none.
     pub(crate) fn roll_back(&mut self) -> bool {
         let Some(checkpoint) = self.checkpoint.clone() else { return false };
         self.files = Slab::default();
@@ -362,16 +361,16 @@ impl Disk {
         }
         self.tree = checkpoint.names.restore(checkpoint.root, |key| keys[&key]);
         self.checkpoint = None;
-        self.settle();
+        self.remount();
         true
     }
 
-    /// A new disk of the same size.
+    /// Replaces the disk with an empty one of the same size.
     pub(crate) fn empty(&mut self) {
         self.files = Slab::default();
         self.tree = Tree::default();
         self.checkpoint = None;
-        self.settle();
+        self.remount();
     }
 }
 
@@ -379,24 +378,24 @@ fn merge(target: &mut Sectors, source: Sectors) {
     source.iter().for_each(|(page, mask)| *target.entry(page) |= mask);
 }
 
-fn crash_file(file: &mut FileNode, lane: &mut Lane, keep: &mut impl FnMut(&mut Lane) -> u8) {
+fn crash_file(file: &mut FileNode, rng: &mut TimedRng, keep: &mut impl FnMut(&mut TimedRng) -> u8) {
     merge(&mut file.dirty, std::mem::take(&mut file.syncing));
     for (page, mask) in std::mem::take(&mut file.dirty).iter() {
-        file.durable.take_sectors(&file.live, page, mask & keep(lane));
+        file.durable.copy_sectors(&file.live, page, mask & keep(rng));
     }
-    if std::mem::take(&mut file.length_dirty) && keep(lane) & 1 == 1 {
+    if std::mem::take(&mut file.length_dirty) && keep(rng) & 1 == 1 {
         file.durable.set_length(file.live.length());
     }
     let length = file.durable.length();
-    cut(&mut file.durable, length);
+    truncate(&mut file.durable, length);
     file.live = file.durable.clone();
     file.sync_done_at = 0;
-    file.mistrusted = false;
+    file.sync_failed = false;
 }
 
-/// Gives an image a length and makes sure that nothing lies beyond it.
-fn cut(image: &mut Image, length: u64) {
-    // Sectors beyond the end may have been taken already; growing first makes cutting drop them.
+/// Sets an image's length and drops all data beyond it.
+fn truncate(image: &mut Image, length: u64) {
+    // Sectors past the end may have been copied already. Grow first, so that truncating drops them.
     image.set_length(image.end_of_pages().max(length));
     image.resize(length, &mut Sectors::default());
 }

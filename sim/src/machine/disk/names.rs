@@ -1,11 +1,11 @@
-//! Directories: the names that are there now, the names that a power cut would leave, and what
-//! was done in between, in order. Files are mere keys here.
+//! The directory tree: current entries, durable entries, and the ordered unsynced changes between the two.
+//! Files are opaque keys here.
 
 use super::super::slab::{Key, Slab};
 use mooseng_core::env::DiskError;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a name means.
+/// The target of a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Entry {
     File(Key),
@@ -15,17 +15,17 @@ pub(crate) enum Entry {
 type Names = BTreeMap<String, Entry>;
 
 #[derive(Clone, Default)]
-pub(crate) struct Directory {
+pub(crate) struct DirNode {
     live: Names,
     durable: Names,
 }
 
 /// A name in a directory.
-type Place = (Key, String);
+type Location = (Key, String);
 
-/// One change that is not durable yet: all of its names or none.
+/// An unsynced change. Its entries become durable atomically.
 #[derive(Clone)]
-struct Change(Vec<(Place, Option<Entry>)>);
+struct Change(Vec<(Location, Option<Entry>)>);
 
 impl Change {
     fn touches(&self, directory: Key) -> bool {
@@ -34,12 +34,12 @@ impl Change {
 }
 
 pub(crate) struct Tree {
-    directories: Slab<Directory>,
+    directories: Slab<DirNode>,
     root: Key,
     pending: Vec<Change>,
 }
 
-/// The names that are durable, as an image to go back to.
+/// A copy of the durable entries, for rollback.
 #[derive(Clone)]
 pub(crate) struct DurableNames(Vec<(Key, Names)>);
 
@@ -54,23 +54,23 @@ pub(crate) fn io(path: &str, what: &str) -> DiskError {
 impl Default for Tree {
     fn default() -> Self {
         let mut directories = Slab::default();
-        let root = directories.insert(Directory::default());
+        let root = directories.insert(DirNode::default());
         Self { directories, root, pending: Vec::new() }
     }
 }
 
 impl Tree {
-    fn directory(&self, key: Key) -> &Directory {
+    fn directory(&self, key: Key) -> &DirNode {
         match self.directories.get(key) {
             Some(directory) => directory,
-            None => unreachable!("directories that an entry names are kept"),
+            None => unreachable!("a directory with an entry is never dropped"),
         }
     }
 
-    fn directory_mut(&mut self, key: Key) -> &mut Directory {
+    fn directory_mut(&mut self, key: Key) -> &mut DirNode {
         match self.directories.get_mut(key) {
             Some(directory) => directory,
-            None => unreachable!("directories that an entry names are kept"),
+            None => unreachable!("a directory with an entry is never dropped"),
         }
     }
 
@@ -89,8 +89,8 @@ impl Tree {
         Ok(at)
     }
 
-    /// The directory that a path's last name is in, and that name.
-    fn place(&self, path: &str) -> Result<Place, DiskError> {
+    /// Splits a path into its parent directory and last component.
+    fn location(&self, path: &str) -> Result<Location, DiskError> {
         check_path(path)?;
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.find_directory(parent).map_err(|error| match error {
@@ -100,15 +100,15 @@ impl Tree {
         Ok((parent, name.to_string()))
     }
 
-    fn get(&self, place: &Place) -> Option<Entry> {
-        self.directory(place.0).live.get(&place.1).copied()
+    fn get(&self, location: &Location) -> Option<Entry> {
+        self.directory(location.0).live.get(&location.1).copied()
     }
 
     pub(crate) fn find(&self, path: &str) -> Result<Option<Entry>, DiskError> {
-        Ok(self.get(&self.place(path)?))
+        Ok(self.get(&self.location(path)?))
     }
 
-    fn change(&mut self, change: Vec<(Place, Option<Entry>)>) {
+    fn change(&mut self, change: Vec<(Location, Option<Entry>)>) {
         for ((directory, name), entry) in &change {
             let live = &mut self.directory_mut(*directory).live;
             match entry {
@@ -120,18 +120,18 @@ impl Tree {
     }
 
     pub(crate) fn add_file(&mut self, path: &str, file: Key) -> Result<(), DiskError> {
-        let place = self.place(path)?;
-        assert!(self.get(&place).is_none(), "{path} is there already");
-        self.change(vec![(place, Some(Entry::File(file)))]);
+        let location = self.location(path)?;
+        assert!(self.get(&location).is_none(), "{path} already exists");
+        self.change(vec![(location, Some(Entry::File(file)))]);
         Ok(())
     }
 
-    /// Gives the file whose name was removed.
+    /// Returns the unlinked file.
     pub(crate) fn remove(&mut self, path: &str) -> Result<Key, DiskError> {
-        let place = self.place(path)?;
-        match self.get(&place) {
+        let location = self.location(path)?;
+        match self.get(&location) {
             Some(Entry::File(file)) => {
-                self.change(vec![(place, None)]);
+                self.change(vec![(location, None)]);
                 Ok(file)
             }
             Some(Entry::Directory(_)) => Err(io(path, "it is a directory")),
@@ -139,9 +139,9 @@ impl Tree {
         }
     }
 
-    /// Gives the file that was moved, and the one whose place it took.
+    /// Returns the moved file and the file that it replaced, if any.
     pub(crate) fn rename(&mut self, source: &str, target: &str) -> Result<(Key, Option<Key>), DiskError> {
-        let (from, to) = (self.place(source)?, self.place(target)?);
+        let (from, to) = (self.location(source)?, self.location(target)?);
         let moved = match self.get(&from) {
             Some(Entry::File(file)) => file,
             Some(Entry::Directory(_)) => return Err(io(source, "it is a directory")),
@@ -167,9 +167,9 @@ impl Tree {
         for name in path.split('/').filter(|_| !path.is_empty()) {
             at = match self.directory(at).live.get(name) {
                 Some(Entry::Directory(key)) => *key,
-                Some(Entry::File(_)) => return Err(io(path, "a file is in the way")),
+                Some(Entry::File(_)) => return Err(io(path, "not a directory")),
                 None => {
-                    let key = self.directories.insert(Directory::default());
+                    let key = self.directories.insert(DirNode::default());
                     self.change(vec![((at, name.to_string()), Some(Entry::Directory(key)))]);
                     key
                 }
@@ -182,16 +182,14 @@ impl Tree {
         Ok(self.directory(self.find_directory(path)?).live.keys().cloned().collect())
     }
 
-    /// The changes that a sync of a directory, begun now, will make durable: those that touch it,
-    /// and before them those that they build upon.
+    /// Makes the changes that touch a directory durable, along with the earlier changes that they depend on.
     pub(crate) fn sync(&mut self, directory: Key) {
         for change in self.take_pending(directory) {
             self.make_durable(change);
         }
     }
 
-    /// As [`Tree::sync`], but of those changes only the ones that `keeps` says become durable, and
-    /// the others never will.
+    /// Like [`Tree::sync`], but only the changes that `keeps` selects become durable. The others never will.
     pub(crate) fn fail_sync(&mut self, directory: Key, mut keeps: impl FnMut() -> bool) {
         for change in self.take_pending(directory) {
             if keeps() {
@@ -201,12 +199,12 @@ impl Tree {
     }
 
     fn take_pending(&mut self, directory: Key) -> Vec<Change> {
-        let mut needed: BTreeSet<Place> = BTreeSet::new();
+        let mut needed: BTreeSet<Location> = BTreeSet::new();
         let mut keep = vec![false; self.pending.len()];
         for (index, change) in self.pending.iter().enumerate().rev() {
-            if change.touches(directory) || change.0.iter().any(|(place, _)| needed.contains(place)) {
+            if change.touches(directory) || change.0.iter().any(|(location, _)| needed.contains(location)) {
                 keep[index] = true;
-                needed.extend(change.0.iter().map(|(place, _)| place.clone()));
+                needed.extend(change.0.iter().map(|(location, _)| location.clone()));
             }
         }
         let (mut taken, mut kept) = (Vec::new(), keep.into_iter());
@@ -226,16 +224,16 @@ impl Tree {
         }
     }
 
-    /// The power fails: each change that is not durable is kept or lost as `keeps` says, but none
-    /// is kept that builds upon a lost one. What is durable is then what is there.
+    /// Simulates a power cut. An unsynced change survives if `keeps` selects it and it depends on no lost
+    /// change. The tree then reverts to its durable state.
     pub(crate) fn crash(&mut self, mut keeps: impl FnMut() -> bool) {
-        let mut lost: BTreeSet<Place> = BTreeSet::new();
+        let mut lost: BTreeSet<Location> = BTreeSet::new();
         for change in std::mem::take(&mut self.pending) {
-            let keep = keeps() && !change.0.iter().any(|(place, _)| lost.contains(place));
+            let keep = keeps() && !change.0.iter().any(|(location, _)| lost.contains(location));
             if keep {
                 self.make_durable(change);
             } else {
-                lost.extend(change.0.into_iter().map(|(place, _)| place));
+                lost.extend(change.0.into_iter().map(|(location, _)| location));
             }
         }
         self.revert();
@@ -253,8 +251,8 @@ impl Tree {
         }
     }
 
-    /// The files and the directories that can be reached over names of one sort.
-    fn reachable(&self, names: impl Fn(&Directory) -> &Names) -> (BTreeSet<Key>, BTreeSet<Key>) {
+    /// The files and directories reachable through the entries that `names` selects.
+    fn reachable(&self, names: impl Fn(&DirNode) -> &Names) -> (BTreeSet<Key>, BTreeSet<Key>) {
         let (mut files, mut directories) = (BTreeSet::new(), BTreeSet::from([self.root]));
         let mut left = vec![self.root];
         while let Some(key) = left.pop() {
@@ -272,7 +270,7 @@ impl Tree {
         (files, directories)
     }
 
-    /// Every file that a name, durable or not, or a change that is not durable yet leads to.
+    /// Every file that a live entry, a durable entry or an unsynced change refers to.
     pub(crate) fn files_needed(&self) -> BTreeSet<Key> {
         let mut files = BTreeSet::new();
         let mut add = |entry: &Entry| {
@@ -297,12 +295,12 @@ impl Tree {
 }
 
 impl DurableNames {
-    /// Builds the tree anew, with files under the keys that `file` gives them.
+    /// Rebuilds the tree. `file` maps old file keys to new ones.
     pub(crate) fn restore(&self, root: Key, mut file: impl FnMut(Key) -> Key) -> Tree {
         let mut tree = Tree::default();
         let mut keys: BTreeMap<Key, Key> = BTreeMap::from([(root, tree.root)]);
         for (key, _) in self.0.iter().filter(|(key, _)| *key != root) {
-            keys.insert(*key, tree.directories.insert(Directory::default()));
+            keys.insert(*key, tree.directories.insert(DirNode::default()));
         }
         for (key, names) in &self.0 {
             let durable: Names = names
@@ -331,7 +329,7 @@ impl Tree {
 fn check_path(path: &str) -> Result<(), DiskError> {
     let bad = |name: &str| name.is_empty() || name == "." || name == ".." || name.contains('\0');
     if path.split('/').any(bad) {
-        return Err(io(path, "no path: a part of it is empty, `.` or `..`, or holds a NUL"));
+        return Err(io(path, "invalid path: a component is empty, `.` or `..`, or contains a NUL"));
     }
     Ok(())
 }
@@ -344,10 +342,10 @@ mod tests {
         Key { index, generation: 0 }
     }
 
-    /// After every crash that keeps a subset of a create, a rename over it and a second create,
-    /// the old file or the new one is at the name, whole.
+    /// Replaces a file twice by create and rename. Whichever changes survive the crash, the name refers to
+    /// the old file or to a new one.
     #[test]
-    fn a_change_is_never_kept_without_those_it_builds_upon() {
+    fn a_change_never_survives_without_its_dependencies() {
         for choice in 0..16_u32 {
             let mut tree = Tree::default();
             tree.add_file("final", key(1)).unwrap();
@@ -363,7 +361,7 @@ mod tests {
             });
             let names = tree.list("").unwrap();
             assert!(names.contains(&"final".to_string()), "{choice:b}: {names:?}");
-            // Files that are lost can only be those that never were at the name.
+            // The name refers to the file of the last surviving rename.
             let Some(Entry::File(at)) = tree.find("final").unwrap() else { unreachable!() };
             let kept = (0..4).take_while(|bit| choice & (1 << bit) != 0).count();
             let expected = [1, 1, 2, 2, 3][kept];
@@ -382,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_whose_name_is_lost_takes_its_files_along() {
+    fn losing_a_directory_loses_its_files() {
         let mut tree = Tree::default();
         tree.create_directories("x/y").unwrap();
         tree.add_file("x/y/f", key(1)).unwrap();
@@ -394,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_are_none_are_refused() {
+    fn invalid_paths_are_refused() {
         let mut tree = Tree::default();
         for bad in ["", "/a", "a//b", "..", "a/./b", "a/"] {
             assert!(tree.add_file(bad, key(1)).is_err(), "{bad}");

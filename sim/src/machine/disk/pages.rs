@@ -1,5 +1,5 @@
-//! A sparse row of things, one per page of a file, kept in blocks: most files are short or are
-//! written in long runs, and finding a thing must cost little in both.
+//! A sparse array with one value per page of a file. Values are stored in blocks, which makes lookups cheap
+//! in both common cases: short files and long sequential writes.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ const BLOCK: u64 = 64;
 
 #[derive(Clone)]
 struct Block<T> {
-    /// Bit by bit: which of them are there.
+    /// Bitmap of the values that are present.
     present: u64,
-    things: [T; BLOCK as usize],
+    values: [T; BLOCK as usize],
 }
 
 #[derive(Clone)]
@@ -36,19 +36,19 @@ impl<T: Default> Pages<T> {
     pub(super) fn get(&self, number: u64) -> Option<&T> {
         let block = self.blocks.get(&(number / BLOCK))?;
         let index = number % BLOCK;
-        (block.present & (1 << index) != 0).then(|| &block.things[index as usize])
+        (block.present & (1 << index) != 0).then(|| &block.values[index as usize])
     }
 
-    /// The thing of this number, which is there from now on.
+    /// Returns the value for a page, inserting the default if absent.
     pub(super) fn entry(&mut self, number: u64) -> &mut T {
         let block = self
             .blocks
             .entry(number / BLOCK)
-            .or_insert_with(|| Box::new(Block { present: 0, things: std::array::from_fn(|_| T::default()) }));
+            .or_insert_with(|| Box::new(Block { present: 0, values: std::array::from_fn(|_| T::default()) }));
         let index = number % BLOCK;
         self.count += u64::from(block.present & (1 << index) == 0);
         block.present |= 1 << index;
-        &mut block.things[index as usize]
+        &mut block.values[index as usize]
     }
 
     pub(super) fn remove(&mut self, number: u64) {
@@ -56,7 +56,7 @@ impl<T: Default> Pages<T> {
         let bit = 1 << (number % BLOCK);
         if block.present & bit != 0 {
             block.present &= !bit;
-            block.things[(number % BLOCK) as usize] = T::default();
+            block.values[(number % BLOCK) as usize] = T::default();
             self.count -= 1;
         }
         if block.present == 0 {
@@ -67,11 +67,11 @@ impl<T: Default> Pages<T> {
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
         self.blocks.iter().flat_map(|(number, block)| {
             let present = (0..BLOCK).filter(|index| block.present & (1 << index) != 0);
-            present.map(move |index| (number * BLOCK + index, &block.things[index as usize]))
+            present.map(move |index| (number * BLOCK + index, &block.values[index as usize]))
         })
     }
 
-    /// How many of the numbers from `first` to `last` are there.
+    /// Counts the entries in `first..=last`.
     pub(super) fn count_between(&self, first: u64, last: u64) -> u64 {
         assert!(first <= last, "a range that ends before it begins");
         let blocks = self.blocks.range(first / BLOCK..=last / BLOCK);
@@ -89,8 +89,8 @@ impl<T: Default> Pages<T> {
         Some(number * BLOCK + (BLOCK - 1 - u64::from(block.present.leading_zeros())))
     }
 
-    /// Takes out everything from `first` on, and says which numbers that were.
-    pub(super) fn cut(&mut self, first: u64) -> Vec<u64> {
+    /// Removes all entries from `first` on and returns their page numbers.
+    pub(super) fn truncate(&mut self, first: u64) -> Vec<u64> {
         if self.last().is_none_or(|last| last < first) {
             return Vec::new();
         }
@@ -104,16 +104,15 @@ impl<T: Default> Pages<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::chance::{Dice, stream};
+    use mooseng_core::random::{Rng, stream};
 
-    /// Beside the ordinary map, which is slower and right.
     #[test]
-    fn it_is_a_map() {
-        let mut dice = stream(1, "pages", 0, 0);
+    fn behaves_like_a_btree_map() {
+        let mut rng = stream(1, "pages", 0, 0);
         let (mut pages, mut map) = (Pages::<u8>::default(), BTreeMap::new());
         for _ in 0..3_000 {
-            let number = dice.below(400);
-            match dice.below(40) {
+            let number = rng.below(400);
+            match rng.below(40) {
                 0..=24 => {
                     *pages.entry(number) |= 3;
                     *map.entry(number).or_insert(0) |= 3;
@@ -123,16 +122,16 @@ mod tests {
                     map.remove(&number);
                 }
                 _ => {
-                    let cut: Vec<u64> = map.split_off(&(number + 200)).into_keys().collect();
-                    assert_eq!(pages.cut(number + 200), cut);
+                    let removed: Vec<u64> = map.split_off(&(number + 200)).into_keys().collect();
+                    assert_eq!(pages.truncate(number + 200), removed);
                 }
             }
-            let other = number + dice.below(300);
+            let other = number + rng.below(300);
             assert_eq!(pages.count_between(number, other), map.range(number..=other).count() as u64);
             assert_eq!(pages.get(number), map.get(&number));
             assert_eq!((pages.len(), pages.is_empty()), (map.len() as u64, map.is_empty()));
             assert_eq!(pages.last(), map.last_key_value().map(|(number, _)| *number));
         }
-        assert!(pages.iter().eq(map.iter().map(|(number, thing)| (*number, thing))));
+        assert!(pages.iter().eq(map.iter().map(|(number, value)| (*number, value))));
     }
 }

@@ -1,14 +1,14 @@
-//! How connections come about: listening, dialling, and the kernels' exchange in between.
+//! Connection setup: listen, connect and the TCP handshake.
 
 use super::super::env::SimEnv;
 use super::super::node::NodeId;
-use super::super::queue::Happening;
+use super::super::queue::Scheduled;
 use super::super::slab::Key;
 use super::super::trigger::OperationKind;
-use super::super::world::World;
-use super::connection::{Connection, End, Pipe, Stage};
+use super::super::world::SimWorld;
+use super::connection::{Connection, Endpoint, Pipe, Stage};
 use super::stream::SimConn;
-use super::{Listening, PORT_ANY_FIRST};
+use super::{EPHEMERAL_PORT_FIRST, Listening};
 use crate::machine::disk::SimExtent;
 use mooseng_core::env::{Accepted, Address, Listener, Net, NetError};
 use std::collections::VecDeque;
@@ -47,7 +47,7 @@ impl Net for SimEnv {
         let mut world = self.shared.lock();
         let world = &mut *world;
         let name = world.node(self.node).name.clone();
-        let Some((host, port)) = parse(address) else { return Err(refuse("not host:port")) };
+        let Some((host, port)) = parse(address) else { return Err(refuse("the address must be host:port")) };
         if host != &*name && host != "0.0.0.0" {
             return Err(refuse(&format!("this host is called {name}")));
         }
@@ -56,11 +56,11 @@ impl Net for SimEnv {
             port => port,
         };
         if world.network.listeners.contains_key(&(self.node, port)) {
-            return Err(refuse("the port is taken"));
+            return Err(refuse("the port is in use"));
         }
         let serial = world.network.next_serial();
         let listening = Listening { epoch: self.epoch, serial, waiting: VecDeque::new(), waker: None };
-        if world.lives(self.node, self.epoch) {
+        if world.is_alive(self.node, self.epoch) {
             world.network.listeners.insert((self.node, port), listening);
         }
         let address = Address::new(format!("{host}:{port}"));
@@ -68,8 +68,8 @@ impl Net for SimEnv {
     }
 }
 
-/// An attempt to connect. Dropped before its end, it leaves a connection that the far end may have
-/// accepted and will find reset.
+/// A connection attempt. If it is dropped early, the peer may already have accepted the connection and will
+/// see a reset.
 struct Connecting<'a> {
     env: &'a SimEnv,
     address: &'a Address,
@@ -81,21 +81,21 @@ impl Connecting<'_> {
         let env = self.env;
         let mut guard = env.shared.lock();
         let world = &mut *guard;
-        if !world.lives(env.node, env.epoch) {
+        if !world.is_alive(env.node, env.epoch) {
             return Poll::Pending;
         }
         let Some(key) = self.key else {
             let target = parse(self.address).and_then(|(host, port)| Some((*world.names.get(host)?, port)));
             let Some((target, port)) = target else {
-                return Poll::Ready(Err(unreachable_at(self.address, "no host of that name")));
+                return Poll::Ready(Err(unreachable_at(self.address, "unknown host")));
             };
             self.key = world.begin_connecting(env, target, port, context.waker());
             return Poll::Pending;
         };
         let Some(connection) = world.network.connections.get_mut(key) else { return Poll::Pending };
         match connection.stage {
-            Stage::Connecting | Stage::Answered => {
-                world.chores.park(&mut connection.connector, context.waker());
+            Stage::Connecting | Stage::SynReceived => {
+                world.actions.park(&mut connection.connector, context.waker());
                 Poll::Pending
             }
             Stage::Open => {
@@ -112,7 +112,7 @@ impl Drop for Connecting<'_> {
     fn drop(&mut self) {
         let Some(key) = self.key else { return };
         let mut world = self.env.shared.lock();
-        if !world.lives(self.env.node, self.env.epoch) {
+        if !world.is_alive(self.env.node, self.env.epoch) {
             return;
         }
         let Some(connection) = world.network.connections.get_mut(key) else { return };
@@ -120,40 +120,41 @@ impl Drop for Connecting<'_> {
         let waker = connection.connector.take();
         connection.ends[0].alive = false;
         (connection.ends[0].sender_held, connection.ends[0].receiver_held) = (false, false);
-        // A kernel that was not answered yet knows nobody to tell.
+        // Before the SYN-ACK arrives, the kernel has no peer to reset.
         if open {
             world.send_reset(key, 1);
         }
-        world.bury(key);
+        world.remove_if_unused(key);
         drop(world);
         drop(waker);
     }
 }
 
-impl World {
+impl SimWorld {
     fn begin_connecting(&mut self, env: &SimEnv, target: NodeId, port: u16, waker: &Waker) -> Option<Key> {
-        let after = self.meet_peer(env.node, OperationKind::Connect, target)?;
-        let near_port = self.network.free_port(env.node).unwrap_or(PORT_ANY_FIRST);
-        let end = |node, alive| End { node, alive, sender_held: alive, receiver_held: alive, failure: None };
+        let after = self.on_peer_operation(env.node, OperationKind::Connect, target)?;
+        let local_port = self.network.free_port(env.node).unwrap_or(EPHEMERAL_PORT_FIRST);
+        let end =
+            |node, alive| Endpoint { node, alive, sender_held: alive, receiver_held: alive, failure: None };
         let key = self.network.connections.insert(Connection {
             ends: [end(env.node, true), end(target, false)],
             pipes: [Pipe::default(), Pipe::default()],
             stage: Stage::Connecting,
             silent: false,
             port,
-            near_port,
+            local_port,
             connector: Some(waker.clone()),
         });
         self.stats.connections += 1;
-        self.connection_line(env.node, target, "connects", key);
+        self.trace_connection(env.node, target, "connects", key);
         let arrival = self.arrival(env.node, target);
-        self.queue.push(arrival, Happening::Syn(key));
-        self.queue.push(self.now + self.config.network.connect_timeout_ns, Happening::ConnectTimeout(key));
+        self.queue.push(arrival, Scheduled::Syn(key));
+        self.queue.push(self.now + self.config.network.connect_timeout_ns, Scheduled::ConnectTimeout(key));
         self.fire_all(after);
         Some(key)
     }
 
-    /// A request to connect reaches its target, or what is left of it.
+    /// Handles a SYN reaching its target, which may be down.
     pub(crate) fn syn(&mut self, key: Key) {
         let backlog = self.config.network.backlog as usize;
         let retry = self.now + self.config.network.connect_retry_ns;
@@ -164,84 +165,84 @@ impl World {
         }
         let passes = self.network.link(source, target).is_open() && self.node(target).awake();
         if !passes {
-            return self.queue.push(retry, Happening::Syn(key));
+            return self.queue.push(retry, Scheduled::Syn(key));
         }
         let port = connection.port;
         let refused = match self.network.listeners.get_mut(&(target, port)) {
             None => true,
             Some(listening) if listening.waiting.len() >= backlog => {
-                return self.queue.push(retry, Happening::Syn(key));
+                return self.queue.push(retry, Scheduled::Syn(key));
             }
             Some(listening) => {
                 listening.waiting.push_back(key);
-                self.chores.wake(&mut listening.waker);
+                self.actions.wake(&mut listening.waker);
                 false
             }
         };
         if let Some(connection) = self.network.connections.get_mut(key)
             && !refused
         {
-            connection.stage = Stage::Answered;
+            connection.stage = Stage::SynReceived;
             let end = &mut connection.ends[1];
             (end.alive, end.sender_held, end.receiver_held) = (true, true, true);
         }
-        self.connection_line(target, source, if refused { "refuses" } else { "answers" }, key);
+        self.trace_connection(target, source, if refused { "refuses" } else { "accepts" }, key);
         let arrival = self.arrival(target, source);
-        self.queue.push(arrival, Happening::SynAck { connection: key, refused });
+        self.queue.push(arrival, Scheduled::SynAck { connection: key, refused });
     }
 
     pub(crate) fn syn_ack(&mut self, key: Key, refused: bool) {
         let retry = self.now + self.config.network.connect_retry_ns;
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let (source, target) = (connection.ends[0].node, connection.ends[1].node);
-        let answered = connection.ends[1].alive;
+        let accepted = connection.ends[1].alive;
         let waited_for =
-            matches!(connection.stage, Stage::Connecting | Stage::Answered) && connection.ends[0].alive;
+            matches!(connection.stage, Stage::Connecting | Stage::SynReceived) && connection.ends[0].alive;
         if !self.network.link(target, source).is_open() || !self.node(source).awake() {
             if waited_for {
-                self.queue.push(retry, Happening::SynAck { connection: key, refused });
+                self.queue.push(retry, Scheduled::SynAck { connection: key, refused });
             }
             return;
         }
         if !waited_for {
-            if answered {
+            if accepted {
                 self.send_reset(key, 1);
             }
             return;
         }
         let Some(connection) = self.network.connections.get_mut(key) else { return };
-        if refused || !answered {
+        if refused || !accepted {
             connection.stage = Stage::Refused("connection refused");
             connection.ends[0].alive = false;
         } else {
             connection.stage = Stage::Open;
         }
-        self.chores.wake(&mut connection.connector);
-        self.connection_line(source, target, "is answered", key);
+        self.actions.wake(&mut connection.connector);
+        self.trace_connection(source, target, "handshake done", key);
     }
 
     pub(crate) fn connect_timeout(&mut self, key: Key) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
-        if matches!(connection.stage, Stage::Connecting | Stage::Answered) {
+        if matches!(connection.stage, Stage::Connecting | Stage::SynReceived) {
             connection.stage = Stage::Refused("timed out");
             connection.ends[0].alive = false;
-            self.chores.wake(&mut connection.connector);
+            self.actions.wake(&mut connection.connector);
         }
     }
 
-    pub(super) fn stop_listening(&mut self, place: (NodeId, u16)) {
-        let Some(listening) = self.network.listeners.remove(&place) else { return };
+    pub(super) fn stop_listening(&mut self, socket: (NodeId, u16)) {
+        let Some(listening) = self.network.listeners.remove(&socket) else { return };
         for key in listening.waiting {
             let Some(connection) = self.network.connections.get_mut(key) else { continue };
             let end = &mut connection.ends[1];
             (end.sender_held, end.receiver_held) = (false, false);
-            if std::mem::replace(&mut end.alive, false) && self.node(place.0).awake() {
+            if std::mem::replace(&mut end.alive, false) && self.node(socket.0).awake() {
                 self.send_reset(key, 0);
             }
-            self.bury(key);
+            self.remove_if_unused(key);
         }
         if let Some(waker) = listening.waker {
-            self.chores.retire(waker);
+            self.actions.retire(waker);
         }
     }
 }
@@ -270,12 +271,12 @@ impl SimListener {
         }
         while let Some(key) = listening.waiting.pop_front() {
             let Some(connection) = world.network.connections.get(key) else { continue };
-            let (source, port) = (connection.ends[0].node, connection.near_port);
+            let (source, port) = (connection.ends[0].node, connection.local_port);
             let peer = Address::new(format!("{}:{port}", world.node(source).name));
             drop(guard);
             return Poll::Ready(Ok(Accepted { conn: SimConn::new(&self.env, key, 1), peer }));
         }
-        world.chores.park(&mut listening.waker, context.waker());
+        world.actions.park(&mut listening.waker, context.waker());
         Poll::Pending
     }
 }
@@ -283,9 +284,9 @@ impl SimListener {
 impl Drop for SimListener {
     fn drop(&mut self) {
         let mut world = self.env.shared.lock();
-        let place = (self.env.node, self.port);
-        if world.network.listeners.get(&place).is_some_and(|listening| listening.serial == self.serial) {
-            world.stop_listening(place);
+        let socket = (self.env.node, self.port);
+        if world.network.listeners.get(&socket).is_some_and(|listening| listening.serial == self.serial) {
+            world.stop_listening(socket);
         }
     }
 }

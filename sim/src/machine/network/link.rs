@@ -1,51 +1,51 @@
-//! One direction between two hosts: how long things take on it, and what is wrong with it.
+//! One direction between two hosts: its latency, bandwidth and active faults.
 
 use super::super::config::NetworkConfig;
-use super::super::lane::Lane;
-use mooseng_core::chance::Dice;
+use super::super::rng::TimedRng;
+use mooseng_core::random::Rng;
 
-/// What the link costs on the host itself.
+/// Latency from a host to itself.
 const LOOPBACK_NS: u64 = 15_000;
 
 pub(crate) struct Link {
     base_ns: u64,
     jitter_ns: u64,
     picoseconds_per_byte: u64,
-    /// When the last byte that was put on it has left.
+    /// When the last queued byte will have been transmitted.
     busy_until: u64,
-    lane: Lane,
-    /// Frames put on it so far.
+    rng: TimedRng,
+    /// Frames sent so far.
     sent: u64,
-    /// How many faults cut it, and how many clog it.
+    /// Numbers of active faults that cut and that clog the link.
     pub(crate) cuts: u32,
     pub(crate) clogs: u32,
     pub(crate) extra_ns: u64,
     pub(crate) slow_bytes_per_second: Option<u64>,
-    /// So many frames to come will have a bit flipped.
+    /// Number of upcoming frames that get a bit flipped.
     pub(crate) corrupt_frames: u32,
-    /// So many frames to come will be rubbish.
-    pub(crate) rubbish_frames: u32,
+    /// Number of upcoming frames that get a malformed header.
+    pub(crate) malformed_frames: u32,
 }
 
 impl Link {
-    /// Keyed by the hosts' names: other hosts do not change it.
+    /// The RNG is keyed by the two host names, so other hosts do not affect it.
     pub(crate) fn new(seed: u64, source: &str, target: &str, config: &NetworkConfig) -> Self {
-        let mut lane = Lane::new(seed, &format!("link/{source}/{target}"), 0, 0);
-        let drawn = config.latency_base_ns.draw(&mut lane);
-        let near = source == target;
+        let mut rng = TimedRng::new(seed, &format!("link/{source}/{target}"), 0, 0);
+        let drawn = config.latency_base_ns.draw(&mut rng);
+        let loopback = source == target;
         Self {
-            base_ns: if near { LOOPBACK_NS } else { drawn },
-            jitter_ns: if near { LOOPBACK_NS } else { config.latency_jitter_ns },
+            base_ns: if loopback { LOOPBACK_NS } else { drawn },
+            jitter_ns: if loopback { LOOPBACK_NS } else { config.latency_jitter_ns },
             picoseconds_per_byte: picoseconds_per_byte(config.bytes_per_second),
             busy_until: 0,
-            lane,
+            rng,
             sent: 0,
             cuts: 0,
             clogs: 0,
             extra_ns: 0,
             slow_bytes_per_second: None,
             corrupt_frames: 0,
-            rubbish_frames: 0,
+            malformed_frames: 0,
         }
     }
 
@@ -63,21 +63,21 @@ impl Link {
         self.extra_ns = 0;
         self.slow_bytes_per_second = None;
         self.corrupt_frames = 0;
-        self.rubbish_frames = 0;
+        self.malformed_frames = 0;
     }
 
-    /// When something small that leaves now arrives.
+    /// Arrival time of a small packet sent now.
     pub(super) fn arrival(&mut self, now: u64, config: &NetworkConfig) -> u64 {
-        let lane = self.lane.at(now);
-        let mut wait = self.base_ns + self.extra_ns + lane.below(self.jitter_ns + 1);
-        if config.spike_ppm > 0 && lane.chance(config.spike_ppm) {
-            wait += config.spike_ns.draw(lane);
+        let rng = self.rng.at(now);
+        let mut wait = self.base_ns + self.extra_ns + rng.below(self.jitter_ns + 1);
+        if config.spike_ppm > 0 && rng.chance(config.spike_ppm) {
+            wait += config.spike_ns.draw(rng);
         }
         now + wait
     }
 
-    /// When so many bytes that are put on the link now have arrived.
-    pub(super) fn carry(&mut self, now: u64, bytes: u64, config: &NetworkConfig) -> u64 {
+    /// Queues `bytes` for transmission and returns the arrival time of the last byte.
+    pub(super) fn transmit(&mut self, now: u64, bytes: u64, config: &NetworkConfig) -> u64 {
         let rate = match self.slow_bytes_per_second {
             Some(bytes_per_second) => picoseconds_per_byte(bytes_per_second).max(self.picoseconds_per_byte),
             None => self.picoseconds_per_byte,
@@ -93,11 +93,11 @@ impl Link {
         self.sent
     }
 
-    pub(super) fn dice(&mut self, now: u64) -> &mut Lane {
-        self.lane.at(now)
+    pub(super) fn rng(&mut self, now: u64) -> &mut TimedRng {
+        self.rng.at(now)
     }
 
-    pub(crate) fn lift_slowness(&mut self) {
+    pub(crate) fn restore_speed(&mut self) {
         self.extra_ns = 0;
         self.slow_bytes_per_second = None;
         self.busy_until = 0;

@@ -1,6 +1,6 @@
-//! The network: every ordered pair of hosts is a link, and connections carry frames over the two
-//! links between their ends, as TCP would. What is cut off falls silent; who then never sends
-//! never learns.
+//! The simulated network. Every ordered pair of hosts has a link, and connections carry frames over the two
+//! links between their endpoints, like TCP. A cut link drops packets silently, so an endpoint that never
+//! sends never notices.
 
 mod connect;
 mod connection;
@@ -20,13 +20,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
-/// Ports that are given to whoever asks for any: listeners, and the near ends of connections.
-const PORT_ANY_FIRST: u16 = 32_768;
+/// First port assigned to outgoing connections and to listeners on port 0.
+const EPHEMERAL_PORT_FIRST: u16 = 32_768;
 
-/// A process listens at a port.
+/// A listening socket.
 pub(crate) struct Listening {
     epoch: u32,
-    /// Tells this listener from one that had the port before.
+    /// Distinguishes this listener from earlier ones on the same port.
     serial: u64,
     /// Connections that came in and wait to be accepted.
     waiting: VecDeque<Key>,
@@ -52,11 +52,11 @@ impl Network {
             connections: Slab::default(),
             listeners: BTreeMap::new(),
             serial: 0,
-            port: PORT_ANY_FIRST,
+            port: EPHEMERAL_PORT_FIRST,
         }
     }
 
-    /// A host joins, the last of `names`: links to and from all others.
+    /// Adds links to and from a new host, which is the last of `names`.
     pub(crate) fn add_host(&mut self, names: &[Arc<str>], config: &NetworkConfig) {
         let newest = names.len() - 1;
         let seed = self.seed;
@@ -88,11 +88,11 @@ impl Network {
         self.serial
     }
 
-    /// A port nobody on the host listens at.
+    /// An ephemeral port that has no listener on this host.
     fn free_port(&mut self, node: NodeId) -> Option<u16> {
         for _ in 0..=u16::MAX {
             let port = self.port;
-            self.port = self.port.checked_add(1).unwrap_or(PORT_ANY_FIRST);
+            self.port = self.port.checked_add(1).unwrap_or(EPHEMERAL_PORT_FIRST);
             if !self.listeners.contains_key(&(node, port)) {
                 return Some(port);
             }

@@ -12,7 +12,7 @@ fn a() -> String {
 }
 
 #[test]
-fn clocks_run_apart_within_their_bound() {
+fn clocks_drift_apart_within_their_bound() {
     let mut config = MachineConfig::calm();
     config.clock.drift_ppm_max = 10_000;
     let mut sim = Sim::new(1, config);
@@ -31,7 +31,7 @@ fn clocks_run_apart_within_their_bound() {
 }
 
 #[test]
-fn a_sleep_follows_its_nodes_clock_when_that_changes_its_pace() {
+fn a_sleep_follows_a_change_in_clock_drift() {
     for (ppm, after_ms) in [(100_000, 1_000 + 8_181), (-100_000, 1_000 + 10_000)] {
         let (mut sim, nodes) = world(1, &["a"]);
         let env = sim.env(nodes[0]);
@@ -68,7 +68,7 @@ fn a_jump_ends_sleeps_at_once() {
 }
 
 #[test]
-fn wall_time_steps_and_freezes_and_monotonic_time_does_not_care() {
+fn wall_time_faults_do_not_affect_monotonic_time() {
     let (mut sim, nodes) = world(1, &["a"]);
     let env = sim.env(nodes[0]);
     let (begin, wall) = (env.clock().now(), env.clock().wall().0);
@@ -110,5 +110,5 @@ fn a_power_cut_restarts_the_clock_and_a_kill_does_not() {
     sim.apply(&Fault::Crash { node: a(), restart_ms: Some(1) }).unwrap();
     sim.run_for(millis(10));
     assert!(sim.env(nodes[0]).clock().now() < before);
-    assert!((sim.env(nodes[0]).clock().wall().0 - wall).abs() < 20_000_000, "wall time goes on");
+    assert!((sim.env(nodes[0]).clock().wall().0 - wall).abs() < 20_000_000, "wall time is unaffected");
 }

@@ -1,9 +1,9 @@
-//! The suite that every machine passes, on calm days and on drawn ones.
+//! Runs the `Env` contract suite on calm and random configurations.
 
 use super::super::{MachineConfig, SimEnv};
 use super::{LIMIT, world_of};
-use mooseng_core::chance::stream;
 use mooseng_core::env::Address;
+use mooseng_core::random::stream;
 use std::future::Future;
 
 const SEEDS: u64 = 7;
@@ -11,8 +11,7 @@ const SEEDS: u64 = 7;
 /// On every fourth seed both sides of a pair are one node.
 const ALONE_EVERY: u64 = 4;
 
-/// A calm machine for the first seeds; for the others one whose pace is drawn, but which loses
-/// nothing: losing is no part of the contract.
+/// Calm for the first seeds, random for the others. Never lossy, because the contract does not cover loss.
 fn config(seed: u64) -> MachineConfig {
     if seed < 3 {
         return MachineConfig::calm();
@@ -28,7 +27,7 @@ fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(SimEnv) -> F) {
     for seed in 0..SEEDS {
         let (mut sim, nodes) = world_of(seed, config(seed), &["one"]);
         let env = sim.env(nodes[0]);
-        assert!(sim.run(nodes[0], LIMIT, case(env)).is_some(), "seed {seed}: it does not end");
+        assert!(sim.run(nodes[0], LIMIT, case(env)).is_some(), "seed {seed}: the case did not finish");
     }
 }
 
@@ -52,7 +51,7 @@ where
             dialling.await;
             ended.await
         });
-        assert_eq!(both, Some(Ok(())), "seed {seed}: it does not end");
+        assert_eq!(both, Some(Ok(())), "seed {seed}: the case did not finish");
     }
 }
 

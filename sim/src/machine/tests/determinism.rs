@@ -1,14 +1,14 @@
-//! The same seed is the same run, wherever it runs; another seed is another.
+//! The same seed produces the same run on any thread, and different seeds produce different runs.
 
 use super::super::{Fault, MachineConfig, NodeConfig, Sim, SimEnv};
 use super::{frame, millis};
 use bytes::Bytes;
-use mooseng_core::chance::{Dice, stream};
 use mooseng_core::env::{
     Address, Conn, Disk, Env, File, FrameReceiver, FrameSender, Listener, Net, OpenMode, sleep, timeout,
 };
+use mooseng_core::random::{Rng, stream};
 
-/// Serves every connection: writes what it gets to its disk, syncs, and answers.
+/// Appends each received frame to a file, syncs, and replies.
 async fn serve(env: SimEnv) {
     let address = Address::new(format!("{}:1", env.name()));
     let Ok(mut listener) = env.net().listen(&address).await else { return };
@@ -37,23 +37,23 @@ async fn serve(env: SimEnv) {
     }
 }
 
-/// Asks whoever comes up, with a deadline, for ever.
-async fn ask(env: SimEnv, servers: u64) {
-    let mut dice = env.rng("ask", 0);
+/// Sends requests to random servers forever, with a timeout.
+async fn run_client(env: SimEnv, servers: u64) {
+    let mut rng = env.rng("ask", 0);
     loop {
-        let target = Address::new(format!("server-{}:1", dice.below(servers)));
-        let talk = async {
+        let target = Address::new(format!("server-{}:1", rng.below(servers)));
+        let exchange = async {
             let (mut sender, mut receiver) = env.net().connect(&target).await?.split();
-            for _ in 0..dice.below(20) {
-                let bytes = Bytes::from(vec![7; dice.below(3_000) as usize]);
+            for _ in 0..rng.below(20) {
+                let bytes = Bytes::from(vec![7; rng.below(3_000) as usize]);
                 sender.send(super::Frame { head: bytes, body: super::Body::Empty }).await?;
                 receiver.recv().await?;
             }
             Ok::<(), mooseng_core::env::NetError>(())
         };
-        // Errors and time-outs are what this run is about.
-        let _ = timeout(&env, millis(400), talk).await;
-        sleep(&env, millis(dice.below(30))).await;
+        // Errors and timeouts are expected.
+        let _ = timeout(&env, millis(400), exchange).await;
+        sleep(&env, millis(rng.below(30))).await;
     }
 }
 
@@ -65,19 +65,19 @@ fn build(seed: u64) -> Sim {
     }
     for index in 0..3 {
         let node = sim.add_node(&format!("client-{index}"), NodeConfig::default());
-        sim.boot(node, |env| ask(env, 3));
+        sim.boot(node, |env| run_client(env, 3));
     }
     sim
 }
 
 fn run(seed: u64) -> Sim {
     let mut sim = build(seed);
-    let mut dice = stream(seed, "faults", 0, 0);
+    let mut rng = stream(seed, "faults", 0, 0);
     for _ in 0..10 {
         sim.run_for(millis(200));
-        let node = format!("server-{}", dice.below(3));
-        let other = format!("client-{}", dice.below(3));
-        let fault = match dice.below(5) {
+        let node = format!("server-{}", rng.below(3));
+        let other = format!("client-{}", rng.below(3));
+        let fault = match rng.below(5) {
             0 => Fault::Crash { node, restart_ms: Some(100) },
             1 => Fault::Kill { node, restart_ms: Some(10) },
             2 => Fault::Isolate { node, for_ms: Some(300) },
@@ -114,23 +114,23 @@ fn the_same_seed_is_the_same_run_on_every_thread() {
 }
 
 #[test]
-fn keeping_lines_changes_nothing_and_tells_everything() {
-    let silent = run(1);
-    let mut told = build(1);
-    told.record();
-    told.run_for(millis(50));
-    let lines = told.take_lines();
+fn recording_is_complete_and_does_not_change_the_run() {
+    let unrecorded = run(1);
+    let mut recorded = build(1);
+    recorded.record();
+    recorded.run_for(millis(50));
+    let lines = recorded.take_lines();
     assert!(lines.windows(2).all(|pair| pair[0].time <= pair[1].time));
-    assert_eq!(lines.last().map(|line| line.hash), Some(told.trace_hash()));
+    assert_eq!(lines.last().map(|line| line.hash), Some(recorded.trace_hash()));
     let mut again = build(1);
     again.run_for(millis(50));
-    assert_eq!(again.trace_hash(), told.trace_hash());
-    assert_ne!(again.trace_hash(), silent.trace_hash());
+    assert_eq!(again.trace_hash(), recorded.trace_hash());
+    assert_ne!(again.trace_hash(), unrecorded.trace_hash());
 }
 
-/// A fault on one node's disk shifts nothing that another, unconcerned pair of nodes does.
+/// Crashing one node does not change the trace of an unrelated pair of nodes.
 #[test]
-fn a_fault_shifts_no_draw_of_those_it_does_not_touch() {
+fn a_fault_does_not_affect_unrelated_nodes() {
     let lines = |crash: bool| {
         let mut sim = Sim::new(5, MachineConfig::calm());
         for (server, client) in [("server-0", "near"), ("other", "far")] {
@@ -138,7 +138,7 @@ fn a_fault_shifts_no_draw_of_those_it_does_not_touch() {
             sim.boot(node, serve);
             let node = sim.add_node(client, NodeConfig::default());
             if client == "near" {
-                sim.boot(node, |env| ask(env, 1));
+                sim.boot(node, |env| run_client(env, 1));
             }
         }
         sim.record();

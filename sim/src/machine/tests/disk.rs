@@ -1,4 +1,4 @@
-//! What a power cut leaves on a disk, and that it leaves nothing else.
+//! Which disk states a power cut can and cannot leave behind.
 
 use super::super::{Fault, SimEnv, SimFile};
 use super::{LIMIT, world};
@@ -30,7 +30,7 @@ pub(super) async fn read_all(env: &SimEnv, path: &str) -> Result<Vec<u8>, DiskEr
 }
 
 /// Runs `before` on a node, injects a fault that restarts it, and runs `after`.
-pub(super) fn around<F, G, T>(
+pub(super) fn around_fault<F, G, T>(
     seed: u64,
     before: impl FnOnce(SimEnv) -> F,
     fault: Fault,
@@ -47,7 +47,7 @@ where
     sim.apply(&fault).unwrap();
     sim.run_for(Duration::from_millis(100));
     let second = after(sim.env(nodes[0]));
-    sim.run(nodes[0], LIMIT, second).expect("it runs again")
+    sim.run(nodes[0], LIMIT, second).expect("the node restarted")
 }
 
 pub(super) fn crash() -> Fault {
@@ -55,9 +55,9 @@ pub(super) fn crash() -> Fault {
 }
 
 #[test]
-fn what_was_synced_is_kept_by_every_crash() {
+fn synced_data_survives_every_crash() {
     for seed in 0..SEEDS {
-        let kept = around(
+        let kept = around_fault(
             seed,
             |env| async move { drop(create_durable(&env, "f", 3, 10_000).await) },
             crash(),
@@ -74,7 +74,7 @@ fn a_name_that_was_not_synced_may_be_lost() {
             let before = |env: SimEnv| async move {
                 create(&env, "f", 3, 100).await.sync().await.unwrap();
             };
-            let found = around(seed, before, crash(), |env| async move { read_all(&env, "f").await });
+            let found = around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await });
             if let Ok(bytes) = &found {
                 assert_eq!(bytes, &[3; 100], "the file itself was synced");
             }
@@ -85,7 +85,7 @@ fn a_name_that_was_not_synced_may_be_lost() {
 }
 
 #[test]
-fn a_removed_name_may_come_back_and_a_renamed_one_is_whole() {
+fn an_unsynced_removal_may_be_lost_and_a_rename_is_atomic() {
     let mut seen = BTreeSet::new();
     for seed in 0..SEEDS {
         let before = |env: SimEnv| async move {
@@ -98,48 +98,49 @@ fn a_removed_name_may_come_back_and_a_renamed_one_is_whole() {
         let after = |env: SimEnv| async move {
             (env.disk().list("").await.unwrap(), read_all(&env, "final").await.unwrap())
         };
-        let (names, bytes) = around(seed, before, crash(), after);
+        let (names, bytes) = around_fault(seed, before, crash(), after);
         assert!(bytes == [2; 600] || bytes == [3; 600], "seed {seed}: neither the old file nor the new one");
         seen.insert((names, bytes[0]));
     }
     let names = |list: &[&str]| list.iter().map(|name| name.to_string()).collect::<Vec<_>>();
-    assert!(seen.contains(&(names(&["final", "removed"]), 2)), "nothing may be kept: {seen:?}");
-    assert!(seen.contains(&(names(&["final"]), 3)), "all may be kept: {seen:?}");
-    assert!(seen.contains(&(names(&["final"]), 2)), "the later may be kept without the earlier: {seen:?}");
+    assert!(seen.contains(&(names(&["final", "removed"]), 2)), "all changes can be lost: {seen:?}");
+    assert!(seen.contains(&(names(&["final"]), 3)), "all changes can survive: {seen:?}");
+    assert!(seen.contains(&(names(&["final"]), 2)), "the removal can survive alone: {seen:?}");
 }
 
 #[test]
-fn unsynced_sectors_are_kept_or_lost_each_by_itself() {
+fn unsynced_sectors_survive_independently() {
     let (mut mixtures, mut corners) = (0, BTreeSet::new());
     for seed in 0..SEEDS {
         let before = |env: SimEnv| async move {
             let file = create_durable(&env, "f", 1, 8_192).await;
             file.write_at(0, Bytes::from(vec![2; 8_192])).await.unwrap();
         };
-        let bytes = around(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
+        let bytes =
+            around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
         assert_eq!(bytes.len(), 8_192);
         let sectors: Vec<u8> = bytes.chunks(512).map(|sector| sector[0]).collect();
-        assert!(bytes.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])), "torn within");
+        assert!(bytes.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])), "torn sector");
         let new = sectors.iter().filter(|sector| **sector == 2).count();
         corners.insert(new);
         mixtures += usize::from(sectors.windows(2).filter(|pair| pair[0] < pair[1]).count() > 1);
     }
-    assert!(corners.contains(&0) && corners.contains(&16), "none and all are subsets: {corners:?}");
+    assert!(corners.contains(&0) && corners.contains(&16), "both extremes must occur: {corners:?}");
     assert!(mixtures > 10, "only {mixtures} of {SEEDS} crashes tore the write in several places");
 }
 
 #[test]
-fn a_killed_process_leaves_what_it_wrote() {
+fn unsynced_writes_survive_a_kill() {
     for seed in 0..10 {
         let before = |env: SimEnv| async move { drop(create(&env, "f", 4, 5_000).await) };
         let kill = Fault::Kill { node: "a".into(), restart_ms: Some(1) };
-        let kept = around(seed, before, kill, |env| async move { read_all(&env, "f").await });
-        assert_eq!(kept, Ok(vec![4; 5_000]), "seed {seed}: its kernel lives");
+        let kept = around_fault(seed, before, kill, |env| async move { read_all(&env, "f").await });
+        assert_eq!(kept, Ok(vec![4; 5_000]), "seed {seed}: the page cache survives a kill");
     }
 }
 
 #[test]
-fn a_write_under_way_may_land_in_part() {
+fn an_in_flight_write_may_be_torn() {
     let mut lengths = BTreeSet::new();
     for seed in 0..SEEDS {
         let before = |env: SimEnv| async move {
@@ -147,9 +148,9 @@ fn a_write_under_way_may_land_in_part() {
             let env = env.clone();
             env.clone().spawn("writes", async move {
                 let _ = file.write_at(0, Bytes::from(vec![2; 4_096])).await;
-                env.halt("the write came back before the crash".into());
+                env.halt("the write returned before the crash".into());
             });
-            // One poll of the write, and the node is gone.
+            // The node crashes after the first poll of the write.
             futures::pending!();
         };
         let (mut sim, nodes) = world(seed, &["a"]);
@@ -177,7 +178,7 @@ fn a_dropped_write_may_land_after_a_newer_one_or_never() {
         let end = sim.run(nodes[0], LIMIT, async move {
             let file = create_durable(&env, "f", 1, 512).await;
             let dropped = file.write_at(0, Bytes::from(vec![2; 512])).now_or_never();
-            assert!(dropped.is_none(), "it takes its time");
+            assert!(dropped.is_none(), "the write is still in flight");
             file.write_at(0, Bytes::from(vec![3; 512])).await.unwrap();
             file.sync().await.unwrap();
             let soon = file.read_at(0, 1).await.unwrap()[0];
@@ -187,11 +188,11 @@ fn a_dropped_write_may_land_after_a_newer_one_or_never() {
         ends.extend(end);
     }
     assert!(ends.contains(&(3, 3)), "{ends:?}");
-    assert!(ends.contains(&(3, 2)), "it came back after the newer one was durable: {ends:?}");
+    assert!(ends.contains(&(3, 2)), "a dropped write can overwrite a newer, synced one: {ends:?}");
 }
 
 #[test]
-fn growth_that_was_not_synced_may_be_lost_and_holds_no_rubbish() {
+fn unsynced_growth_may_be_lost_but_exposes_no_foreign_bytes() {
     let mut lengths = BTreeSet::new();
     for seed in 0..SEEDS {
         let before = |env: SimEnv| async move {
@@ -199,10 +200,11 @@ fn growth_that_was_not_synced_may_be_lost_and_holds_no_rubbish() {
             file.set_len(100).await.unwrap();
             file.write_at(900, Bytes::from(vec![2; 300])).await.unwrap();
         };
-        let bytes = around(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
+        let bytes =
+            around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
         lengths.insert(bytes.len());
         assert!(bytes.iter().all(|byte| matches!(byte, 0..=2)), "seed {seed}");
-        assert!(bytes.iter().take(100).all(|byte| *byte == 1), "seed {seed}: nobody touched these");
+        assert!(bytes.iter().take(100).all(|byte| *byte == 1), "seed {seed}: untouched bytes changed");
     }
     assert_eq!(lengths, BTreeSet::from([700, 1_200]));
 }

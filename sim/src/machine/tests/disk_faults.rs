@@ -1,7 +1,7 @@
-//! Each fault of a disk does what it says, and a plan can aim it.
+//! The effect and targeting of each disk fault.
 
 use super::super::{Fault, NodeId, Sim, SimEnv, Spot};
-use super::disk::{SEEDS, around, crash, create, create_durable, read_all};
+use super::disk::{SEEDS, around_fault, crash, create, create_durable, read_all};
 use super::{LIMIT, millis, world};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Disk, DiskError, Env, File, OpenMode};
@@ -15,10 +15,10 @@ fn is_io<T>(result: &Result<T, DiskError>) -> bool {
     matches!(result, Err(DiskError::Io { .. }))
 }
 
-/// After the failure the file reads as written, a second sync is content, and still the data may
-/// be gone: only those who stop at the first failure are safe.
+/// After the failure, reads return the new data and a second sync succeeds, yet the data may be lost. The
+/// only safe response is to stop at the first failure.
 #[test]
-fn a_failed_sync_is_told_once_and_its_data_cannot_be_trusted() {
+fn a_failed_sync_is_reported_once_and_its_data_may_be_lost() {
     let mut kept = BTreeSet::new();
     for seed in 0..SEEDS {
         let (mut sim, nodes) = world(seed, &["a"]);
@@ -29,7 +29,7 @@ fn a_failed_sync_is_told_once_and_its_data_cannot_be_trusted() {
             let other = create_durable(&env, "other", 1, 512).await;
             control.apply(&Fault::SyncFails { node: a(), prefix: "f".into() }).unwrap();
             file.write_at(0, Bytes::from(vec![2; 512])).await.unwrap();
-            assert_eq!(other.sync().await, Ok(()), "it is aimed elsewhere");
+            assert_eq!(other.sync().await, Ok(()), "the fault targets another file");
             assert!(is_io(&file.sync().await));
             assert_eq!(file.read_at(0, 1).await.unwrap()[0], 2);
             assert_eq!(file.sync().await, Ok(()));
@@ -45,7 +45,7 @@ fn a_failed_sync_is_told_once_and_its_data_cannot_be_trusted() {
 }
 
 #[test]
-fn a_lying_sync_is_believed_and_its_data_may_be_lost() {
+fn a_lying_sync_succeeds_and_its_data_may_be_lost() {
     let kept: BTreeSet<u8> = (0..SEEDS)
         .map(|seed| {
             let (mut sim, nodes) = world(seed, &["a"]);
@@ -102,10 +102,10 @@ fn a_full_disk_refuses_and_recovers() {
         assert_eq!(refused, Err(DiskError::NoSpace { path: "f".into() }));
         assert_eq!(file.length().await, Ok(4_096), "nothing was written");
         assert_eq!(file.write_at(0, Bytes::from(vec![2; 4_096])).await, Ok(()), "overwriting needs no space");
-        assert_eq!(file.write_at(4_096, Bytes::from(vec![1; 8_192])).await, Ok(()), "what fits, fits");
+        assert_eq!(file.write_at(4_096, Bytes::from(vec![1; 8_192])).await, Ok(()), "this write fits");
         assert_eq!(env.disk().space().await.unwrap().free, 0);
         file.set_len(8_192).await.unwrap();
-        assert_eq!(env.disk().space().await.unwrap().free, 4_096, "what is given back can be used");
+        assert_eq!(env.disk().space().await.unwrap().free, 4_096, "truncation frees space");
         control.heal();
         assert_eq!(file.write_at(12_288, Bytes::from(vec![1; 12_288])).await, Ok(()));
     })
@@ -135,7 +135,7 @@ fn a_sector_that_cannot_be_read_is_repaired_by_writing_it() {
 }
 
 #[test]
-fn rot_flips_one_bit_for_good() {
+fn bit_rot_flips_one_bit_permanently() {
     for seed in 0..10 {
         let (mut sim, nodes) = world(seed, &["a"]);
         let (env, control) = (sim.env(nodes[0]), sim.control().clone());
@@ -148,7 +148,7 @@ fn rot_flips_one_bit_for_good() {
         let rotten = rotten.unwrap();
         let flipped: u32 = rotten.iter().map(|byte| (byte ^ 1).count_ones()).sum();
         assert_eq!((flipped, rotten.len()), (1, 5_000), "seed {seed}");
-        assert!(rotten[..4_096].iter().all(|byte| *byte == 1), "it was aimed behind");
+        assert!(rotten[..4_096].iter().all(|byte| *byte == 1), "the fault targets offsets from 4096");
         sim.apply(&crash()).unwrap();
         sim.run_for(millis(20));
         let env = sim.env(nodes[0]);
@@ -158,7 +158,7 @@ fn rot_flips_one_bit_for_good() {
 }
 
 #[test]
-fn damage_can_be_aimed_at_what_was_synced_last() {
+fn damage_can_target_the_last_synced_sectors() {
     let (mut sim, nodes) = world(1, &["a"]);
     let (env, control) = (sim.env(nodes[0]), sim.control().clone());
     sim.run(nodes[0], LIMIT, async move {
@@ -188,7 +188,7 @@ fn misdirected_operations_go_elsewhere_once() {
         control.apply(&Fault::MisdirectedWrite { node: a(), prefix: "f".into() }).unwrap();
         file.write_at(8_192, Bytes::from(vec![6; 4_096])).await.unwrap();
         let bytes = file.read_at(0, 16_384).await.unwrap();
-        assert_eq!(bytes[8_192], 5, "the right place was not written");
+        assert_eq!(bytes[8_192], 5, "the intended offset was not written");
         assert_eq!(bytes.iter().filter(|byte| **byte == 6).count(), 4_096, "another one was");
     })
     .unwrap();
@@ -197,7 +197,7 @@ fn misdirected_operations_go_elsewhere_once() {
 }
 
 #[test]
-fn a_disk_comes_back_as_it_was() {
+fn rollback_restores_the_checkpoint() {
     for seed in 0..10 {
         let (mut sim, nodes) = world(seed, &["a"]);
         let (env, control) = (sim.env(nodes[0]), sim.control().clone());
@@ -218,7 +218,7 @@ fn a_disk_comes_back_as_it_was() {
             assert_eq!(env.disk().list("").await.unwrap(), ["d", "f"]);
             assert!(env.disk().open("g", OpenMode::New).await.is_ok());
             let space = env.disk().space().await.unwrap();
-            assert_eq!(space.total - space.free, 4_096, "only what is there is counted");
+            assert_eq!(space.total - space.free, 4_096, "only restored files use space");
         })
         .unwrap();
     }
@@ -228,13 +228,13 @@ fn first_bytes(sim: &mut Sim, nodes: &[NodeId]) -> Vec<u8> {
     let read = |node: &NodeId| {
         let env = sim.env(*node);
         let bytes = sim.run(*node, LIMIT, async move { read_all(&env, "f").await });
-        bytes.expect("in time").expect("it can be read")[0]
+        bytes.expect("the read finishes").expect("it can be read")[0]
     };
     nodes.iter().map(read).collect()
 }
 
 #[test]
-fn disks_come_back_to_whom_they_belong() {
+fn temporarily_swapped_disks_return_to_their_owners() {
     let (mut sim, nodes) = world(1, &["a", "b", "c"]);
     for (node, byte) in nodes.iter().zip([1, 2, 3]) {
         let env = sim.env(*node);
@@ -249,7 +249,7 @@ fn disks_come_back_to_whom_they_belong() {
     sim.apply(&swap("b", "c", 1_000)).unwrap();
     sim.run_for(millis(10));
     assert_eq!(first_bytes(&mut sim, &nodes), [2, 3, 1]);
-    // The first two have their own again, and so has whoever is left.
+    // Restoring the disks of `a` and `b` also restores that of `c`.
     sim.run_for(millis(100));
     assert_eq!(first_bytes(&mut sim, &nodes), [1, 2, 3]);
     sim.apply(&swap("a", "c", 1_000)).unwrap();
@@ -302,10 +302,9 @@ fn a_disk_is_slow_or_stalls() {
     assert!(stalled >= millis(199) && stalled < millis(210), "{stalled:?}");
 }
 
-/// What was half written when the power failed is read back as old or new, sector by sector, also
-/// through the pages that the machine wrote back by itself.
+/// Background write-back lets a sector survive a power cut with any unsynced version.
 #[test]
-fn the_machine_may_write_back_by_itself() {
+fn background_write_back_persists_unsynced_data() {
     let mut versions = BTreeSet::new();
     for seed in 0..SEEDS {
         let before = |env: SimEnv| async move {
@@ -314,14 +313,15 @@ fn the_machine_may_write_back_by_itself() {
                 file.write_at(0, Bytes::from(vec![version; 4_096])).await.unwrap();
             }
         };
-        let bytes = around(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
+        let bytes =
+            around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
         versions.extend(bytes.chunks(512).map(|sector| sector[0]));
     }
-    assert!(versions.contains(&199) && versions.len() > 5, "versions in between are kept: {versions:?}");
+    assert!(versions.contains(&199) && versions.len() > 5, "older versions can survive: {versions:?}");
 }
 
 #[test]
-fn a_failed_sync_of_a_directory_may_lose_names_for_good() {
+fn a_failed_directory_sync_may_lose_names_permanently() {
     let mut kept = BTreeSet::new();
     for seed in 0..SEEDS {
         let (mut sim, nodes) = world(seed, &["a"]);

@@ -1,12 +1,12 @@
-//! Tasks, time and the life of processes.
+//! Task scheduling, virtual time and the process lifecycle.
 
-use super::super::{Fault, MachineConfig, MachineEvent, NodeConfig, Seen, Sim};
+use super::super::{Fault, MachineConfig, MachineEvent, NodeConfig, Observed, Sim};
 use super::{LIMIT, millis, world};
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
-use mooseng_core::chance::Dice;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 #[test]
-fn the_seed_picks_who_runs_next() {
+fn the_seed_picks_the_next_task() {
     let order = |seed| {
         let (mut sim, nodes) = world(seed, &["a"]);
         let order = Arc::new(Mutex::new(Vec::new()));
@@ -26,7 +26,7 @@ fn the_seed_picks_who_runs_next() {
         order.lock().unwrap().clone()
     };
     assert_eq!(order(1), order(1));
-    assert!((2..20).any(|seed| order(seed) != order(1)), "first come, first served explores nothing");
+    assert!((2..20).any(|seed| order(seed) != order(1)), "the order must depend on the seed");
 }
 
 #[test]
@@ -37,11 +37,11 @@ fn time_jumps_to_the_next_event() {
         sleep(&env, 500_000 * millis(1_000)).await;
     });
     assert_eq!(slept, Some(()));
-    assert!(sim.stats().happenings < 10, "a week costs nothing: {:?}", sim.stats());
+    assert!(sim.stats().events < 10, "a long sleep takes few events: {:?}", sim.stats());
 }
 
 #[test]
-fn a_crash_drops_all_tasks_of_a_node_and_nobody_elses() {
+fn a_crash_drops_all_tasks_of_that_node_only() {
     let (mut sim, nodes) = world(1, &["a", "b"]);
     let alive = Arc::new(());
     for node in &nodes {
@@ -80,44 +80,44 @@ fn wakers_of_dead_tasks_are_inert() {
     let waker = kept.lock().unwrap().take().unwrap();
     waker.wake_by_ref();
     sim.run_for(millis(1));
-    assert_eq!(polls.load(Ordering::Relaxed), 2, "it wakes a task that lives");
+    assert_eq!(polls.load(Ordering::Relaxed), 2, "a live task is woken");
     let again = kept.lock().unwrap().take().unwrap();
     sim.apply(&Fault::Crash { node: "a".into(), restart_ms: Some(1) }).unwrap();
     sim.run_for(millis(5));
     waker.wake();
     again.wake();
     sim.run_for(millis(5));
-    assert_eq!(polls.load(Ordering::Relaxed), 2, "and no other");
+    assert_eq!(polls.load(Ordering::Relaxed), 2, "a dead task is not woken");
 }
 
-/// What the dying process still does in its last poll has no effect.
+/// After `halt`, the rest of the process's last poll has no effect.
 #[test]
 fn a_halted_server_does_nothing_more() {
     let mut sim = Sim::new(1, MachineConfig::calm());
     let node = sim.add_node("a", NodeConfig::default());
-    let beyond = Arc::new(AtomicU32::new(0));
-    let (seen, count) = (Arc::new(Mutex::new(Vec::new())), beyond.clone());
+    let ran_after_halt = Arc::new(AtomicU32::new(0));
+    let (seen, count) = (Arc::new(Mutex::new(Vec::new())), ran_after_halt.clone());
     let keep = seen.clone();
-    sim.on_event(Box::new(move |observation, _| keep.lock().unwrap().push(observation.seen.clone())));
+    sim.on_event(Box::new(move |observation, _| keep.lock().unwrap().push(observation.event.clone())));
     sim.boot(node, move |env| {
         let count = count.clone();
         async move {
             let inner = count.clone();
-            env.spawn("stillborn", async move { inner.store(1, Ordering::Relaxed) });
+            env.spawn("before halt", async move { inner.store(1, Ordering::Relaxed) });
             env.halt("a sync failed".into());
-            env.note(Event::Note("from the grave".into()));
+            env.note(Event::Note("after halt".into()));
             let inner = count.clone();
-            env.spawn("ghost", async move { inner.store(1, Ordering::Relaxed) });
+            env.spawn("after halt", async move { inner.store(1, Ordering::Relaxed) });
             sleep(&env, millis(1)).await;
             count.store(1, Ordering::Relaxed);
         }
     });
     sim.run_for(millis(100));
-    assert_eq!(beyond.load(Ordering::Relaxed), 0);
+    assert_eq!(ran_after_halt.load(Ordering::Relaxed), 0);
     assert_eq!(sim.halted(node).as_deref(), Some("a sync failed"));
     let seen = seen.lock().unwrap().clone();
-    let halted = Seen::Machine(MachineEvent::Halted { reason: "a sync failed".into() });
-    assert_eq!(seen, [Seen::Machine(MachineEvent::Booted { life: 1 }), halted]);
+    let halted = Observed::Machine(MachineEvent::Halted { reason: "a sync failed".into() });
+    assert_eq!(seen, [Observed::Machine(MachineEvent::Booted { incarnation: 1 }), halted]);
     sim.apply(&Fault::Restart { node: "a".into() }).unwrap();
     sim.run_for(millis(1));
     assert_eq!(sim.stats().faults["restart"].struck, 1);
@@ -127,8 +127,8 @@ fn a_halted_server_does_nothing_more() {
 fn a_restart_runs_the_same_process_again() {
     let mut sim = Sim::new(1, MachineConfig::calm());
     let node = sim.add_node("a", NodeConfig::default());
-    let lives = Arc::new(AtomicU32::new(0));
-    let count = lives.clone();
+    let boots = Arc::new(AtomicU32::new(0));
+    let count = boots.clone();
     sim.boot(node, move |env| {
         count.fetch_add(1, Ordering::Relaxed);
         async move { sleep(&env, LIMIT).await }
@@ -140,12 +140,12 @@ fn a_restart_runs_the_same_process_again() {
         sim.run_for(millis(2));
         assert!(sim.is_up(node));
     }
-    assert_eq!(lives.load(Ordering::Relaxed), 4);
+    assert_eq!(boots.load(Ordering::Relaxed), 4);
 }
 
-/// The second fault's restart counts, not the one that the first had promised.
+/// The second fault's restart delay replaces the first one's.
 #[test]
-fn a_fault_that_strikes_a_node_again_puts_its_restart_off() {
+fn a_second_fault_postpones_the_restart() {
     let (mut sim, nodes) = world(1, &["a"]);
     sim.apply(&Fault::Kill { node: "a".into(), restart_ms: Some(100) }).unwrap();
     sim.run_for(millis(50));
@@ -157,7 +157,7 @@ fn a_fault_that_strikes_a_node_again_puts_its_restart_off() {
 }
 
 #[test]
-fn a_paused_node_runs_nothing_while_its_clock_goes_on() {
+fn a_paused_node_runs_nothing_while_its_clock_advances() {
     let (mut sim, nodes) = world(1, &["a"]);
     let env = sim.env(nodes[0]);
     let (note, mut notes) = mpsc::unbounded();
@@ -177,7 +177,7 @@ fn a_paused_node_runs_nothing_while_its_clock_goes_on() {
 }
 
 #[test]
-fn who_spins_is_named() {
+fn a_spinning_task_is_named_in_the_panic() {
     let (mut sim, nodes) = world(1, &["a"]);
     sim.spawn(
         nodes[0],
@@ -194,7 +194,7 @@ fn who_spins_is_named() {
 }
 
 #[test]
-fn who_sleeps_without_waiting_is_stopped() {
+fn a_loop_of_expired_sleeps_panics() {
     let (mut sim, nodes) = world(1, &["a"]);
     let env = sim.env(nodes[0]);
     sim.spawn(nodes[0], "restless", async move {
@@ -207,15 +207,15 @@ fn who_sleeps_without_waiting_is_stopped() {
     assert_eq!(sim.polling(), Some((nodes[0], "restless")));
 }
 
-/// Foreign wakers and destructors run in the middle of everything; none may find the lock held.
+/// Third-party wakers and destructors can run at any point and must never find the lock held.
 #[test]
-fn tasks_may_be_dropped_with_whatever_they_hold() {
+fn dropping_tasks_does_not_deadlock() {
     let (mut sim, nodes) = world(1, &["a"]);
     let env = sim.env(nodes[0]);
     sim.spawn(nodes[0], "crowd", async move {
-        let mut crowd: futures::stream::FuturesUnordered<_> =
+        let mut sleeps: futures::stream::FuturesUnordered<_> =
             (1..50_u64).map(|index| sleep_boxed(env.clone(), index)).collect();
-        while crowd.next().await.is_some() {}
+        while sleeps.next().await.is_some() {}
     });
     sim.run_for(millis(20));
     sim.apply(&Fault::Crash { node: "a".into(), restart_ms: None }).unwrap();
@@ -228,7 +228,7 @@ fn sleep_boxed(env: super::super::SimEnv, index: u64) -> futures::future::BoxFut
 }
 
 #[test]
-fn heavy_work_is_charged_and_a_slow_processor_takes_longer() {
+fn compute_takes_time_and_longer_on_a_slow_cpu() {
     let took = |slow: bool| {
         let (mut sim, nodes) = world(1, &["a"]);
         if slow {
@@ -248,7 +248,7 @@ fn heavy_work_is_charged_and_a_slow_processor_takes_longer() {
 }
 
 #[test]
-fn a_process_comes_back_with_another_version_and_fresh_dice() {
+fn a_process_restarts_with_another_version_and_a_fresh_rng() {
     let mut sim = Sim::new(1, MachineConfig::calm());
     let node = sim.add_node("a", NodeConfig { wire_version: 3, ..NodeConfig::default() });
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -265,14 +265,13 @@ fn a_process_comes_back_with_another_version_and_fresh_dice() {
     assert_ne!(seen[0].1, seen[1].1);
 }
 
-/// Simulations are handed to threads whole.
 #[test]
 fn a_simulation_can_be_moved_to_another_thread() {
     fn assert_send<T: Send>() {}
     assert_send::<Sim>();
 }
 
-/// The value of a channel that must have it by now.
+/// Takes the value from a channel that should already have one.
 trait NowOrNever<T> {
     fn now_or_never_value(self) -> Option<T>;
 }

@@ -1,14 +1,14 @@
-//! Everything at once: drawn machines under drawn faults, and what must hold all the same.
+//! Invariants that must hold under random configurations and random faults.
 
-use super::super::{Fault, Load, MachineConfig, NodeConfig, Sim, SimEnv, SimFile, Spot};
+use super::super::{Fault, MachineConfig, NodeConfig, ResourceUsage, Sim, SimEnv, SimFile, Spot};
 use super::{LIMIT, frame, millis};
 use bytes::Bytes;
 use futures::FutureExt;
-use mooseng_core::chance::{Dice, stream};
 use mooseng_core::env::{
     Address, Conn, Disk, Env, File, FrameReceiver, FrameSender, Listener, Net, NetError, OpenMode, sleep,
     timeout,
 };
+use mooseng_core::random::{Rng, stream};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,13 +20,13 @@ const SECTOR: u64 = 512;
 /// What one sector of a file may hold after a crash.
 #[derive(Clone, Default)]
 struct Sector {
-    /// Values since the last sync, and its, each with when it was last written.
+    /// The last synced value and all later ones, each with the time of its latest write.
     values: BTreeMap<u8, u64>,
     /// Values of writes that have begun and not returned.
-    under_way: Vec<u8>,
+    in_flight: Vec<u8>,
     /// Values of dropped writes, which may land until the next crash.
-    haunting: BTreeSet<u8>,
-    /// What a reader sees now, but for ghosts.
+    dropped: BTreeSet<u8>,
+    /// The value that a read returns now, ignoring dropped writes.
     current: u8,
 }
 
@@ -42,7 +42,7 @@ impl Allowed {
         self.now += 1;
         for sector in &mut self.sectors[range] {
             sector.values.insert(value, self.now);
-            sector.under_way.push(value);
+            sector.in_flight.push(value);
         }
     }
 
@@ -50,17 +50,18 @@ impl Allowed {
         self.now += 1;
         for sector in &mut self.sectors[range] {
             sector.values.insert(value, self.now);
-            sector.under_way.retain(|other| *other != value);
+            sector.in_flight.retain(|other| *other != value);
             sector.current = value;
         }
     }
 
-    /// A sync that began at `begin`, when the sectors were `before`, has returned: what else they
-    /// held then is gone, but for what was under way.
+    /// Records a completed sync that started at `begin` in state `before`. Values overwritten by then are no
+    /// longer allowed, unless their writes were still in flight.
     fn synced(&mut self, begin: u64, before: &[Sector]) {
         for (sector, before) in self.sectors.iter_mut().zip(before) {
-            let flew = |value: &u8| before.under_way.contains(value);
-            let kept = |value: &u8, time: u64| *value == before.current || time > begin || flew(value);
+            let was_in_flight = |value: &u8| before.in_flight.contains(value);
+            let kept =
+                |value: &u8, time: u64| *value == before.current || time > begin || was_in_flight(value);
             sector.values.retain(|value, time| kept(value, *time));
         }
     }
@@ -68,15 +69,15 @@ impl Allowed {
 
 /// Writes and drops writes at random in its own part of the file, syncs all of it, and keeps
 /// `allowed` up to date.
-async fn scribble(env: SimEnv, mut dice: ChaCha8Rng, part: Range<u64>, allowed: Arc<Mutex<Allowed>>) {
+async fn write_randomly(env: SimEnv, mut rng: ChaCha8Rng, part: Range<u64>, allowed: Arc<Mutex<Allowed>>) {
     let file: SimFile = env.disk().open("f", OpenMode::Existing).await.unwrap();
     loop {
-        let first = dice.between(part.start, part.end - 1);
-        let count = dice.between(1, 12).min(part.end - first);
-        let value = dice.between(1, 255) as u8;
+        let first = rng.between(part.start, part.end - 1);
+        let count = rng.between(1, 12).min(part.end - first);
+        let value = rng.between(1, 255) as u8;
         let range = first as usize..(first + count) as usize;
         let write = file.write_at(first * SECTOR, Bytes::from(vec![value; (count * SECTOR) as usize]));
-        match dice.below(8) {
+        match rng.below(8) {
             0..=4 => {
                 allowed.lock().unwrap().write_begins(range.clone(), value);
                 write.await.unwrap();
@@ -84,7 +85,7 @@ async fn scribble(env: SimEnv, mut dice: ChaCha8Rng, part: Range<u64>, allowed: 
             }
             5 => {
                 for sector in &mut allowed.lock().unwrap().sectors[range] {
-                    sector.haunting.insert(value);
+                    sector.dropped.insert(value);
                 }
                 assert!(write.now_or_never().is_none());
             }
@@ -101,8 +102,8 @@ async fn scribble(env: SimEnv, mut dice: ChaCha8Rng, part: Range<u64>, allowed: 
 }
 
 #[test]
-fn a_crash_keeps_only_what_it_may() {
-    let (mut lost, mut kept, mut ghosts) = (0, 0, 0);
+fn a_crash_leaves_only_allowed_sector_values() {
+    let (mut lost, mut kept, mut late) = (0, 0, 0);
     for seed in 0..30 {
         let mut config = MachineConfig::draw(&mut stream(seed, "machine", 0, 0));
         config.disk.stall_ppm = 0;
@@ -122,8 +123,8 @@ fn a_crash_keeps_only_what_it_may() {
         let allowed = Arc::new(Mutex::new(Allowed { sectors, now: 0 }));
         for round in 0..12 {
             for (key, part) in [0..SECTORS / 3, SECTORS / 3..SECTORS].into_iter().enumerate() {
-                let dice = stream(seed, "scribble", round, key as u64);
-                sim.spawn(node, "scribble", scribble(sim.env(node), dice, part, allowed.clone()));
+                let rng = stream(seed, "scribble", round, key as u64);
+                sim.spawn(node, "scribble", write_randomly(sim.env(node), rng, part, allowed.clone()));
             }
             sim.run_for(millis(stream(seed, "round", round, 0).between(1, 40)));
             sim.apply(&Fault::Crash { node: "a".into(), restart_ms: Some(1) }).unwrap();
@@ -139,24 +140,24 @@ fn a_crash_keeps_only_what_it_may() {
             for (index, found) in bytes.chunks(SECTOR as usize).enumerate() {
                 assert!(
                     found.iter().all(|byte| *byte == found[0]),
-                    "seed {seed}, round {round}: torn within"
+                    "seed {seed}, round {round}: torn sector"
                 );
                 let (value, sector) = (found[0], &mut allowed.sectors[index]);
-                let (regular, haunted) =
-                    (sector.values.contains_key(&value), sector.haunting.contains(&value));
-                assert!(regular || haunted, "seed {seed}, round {round}, sector {index}: {value}");
+                let (regular, from_dropped) =
+                    (sector.values.contains_key(&value), sector.dropped.contains(&value));
+                assert!(regular || from_dropped, "seed {seed}, round {round}, sector {index}: {value}");
                 lost += usize::from(regular && value != sector.current);
                 kept += usize::from(value == sector.current && sector.values.len() > 1);
-                ghosts += usize::from(haunted && !regular);
+                late += usize::from(from_dropped && !regular);
                 *sector = Sector { values: BTreeMap::from([(value, 0)]), ..Sector::default() };
                 sector.current = value;
             }
         }
     }
-    assert!(lost > 100 && kept > 100 && ghosts > 20, "lost {lost}, kept {kept}, ghosts {ghosts}");
+    assert!(lost > 100 && kept > 100 && late > 20, "lost {lost}, kept {kept}, late {late}");
 }
 
-/// Takes connections and checks that each brings 0, 1, 2 … and then ends.
+/// Accepts connections and checks that each delivers 0, 1, 2, … until it ends.
 async fn check(env: SimEnv, arrived: Arc<Mutex<u64>>) {
     let address = Address::new(format!("{}:1", env.name()));
     let Ok(mut listener) = env.net().listen(&address).await else { return };
@@ -178,11 +179,11 @@ async fn check(env: SimEnv, arrived: Arc<Mutex<u64>>) {
     }
 }
 
-async fn count_to(env: &SimEnv, target: &Address, dice: &mut ChaCha8Rng) -> Result<(), NetError> {
+async fn count_to(env: &SimEnv, target: &Address, rng: &mut ChaCha8Rng) -> Result<(), NetError> {
     let (mut sender, mut receiver) = env.net().connect(target).await?.split();
-    for number in 0..dice.below(40) {
+    for number in 0..rng.below(40) {
         let mut head = number.to_le_bytes().to_vec();
-        head.resize(8 + dice.below(2_000) as usize, 0);
+        head.resize(8 + rng.below(2_000) as usize, 0);
         sender.send(super::Frame { head: head.into(), body: super::Body::Empty }).await?;
         if number % 3 == 0 {
             receiver.recv().await?;
@@ -192,23 +193,23 @@ async fn count_to(env: &SimEnv, target: &Address, dice: &mut ChaCha8Rng) -> Resu
 }
 
 async fn count(env: SimEnv) {
-    let mut dice = env.rng("count", 0);
+    let mut rng = env.rng("count", 0);
     loop {
-        let target = Address::new(format!("n{}:1", dice.below(4)));
-        let wait = millis(dice.between(1, 3_000));
-        // Errors and time-outs are what faults are for.
-        let _ = timeout(&env, wait, count_to(&env, &target, &mut dice)).await;
-        sleep(&env, millis(dice.below(150))).await;
+        let target = Address::new(format!("n{}:1", rng.below(4)));
+        let wait = millis(rng.between(1, 3_000));
+        // Errors and timeouts are expected under faults.
+        let _ = timeout(&env, wait, count_to(&env, &target, &mut rng)).await;
+        sleep(&env, millis(rng.below(150))).await;
     }
 }
 
-fn draw_fault(dice: &mut ChaCha8Rng) -> Fault {
-    let mut name = || format!("n{}", dice.below(4));
+fn draw_fault(rng: &mut ChaCha8Rng) -> Fault {
+    let mut name = || format!("n{}", rng.below(4));
     let (node, other) = (name(), name());
-    let for_ms = Some(dice.between(1, 4_000));
-    let restart_ms = Some(dice.between(1, 2_000));
+    let for_ms = Some(rng.between(1, 4_000));
+    let restart_ms = Some(rng.between(1, 2_000));
     let spot = Spot { prefix: String::new(), ..Spot::default() };
-    match dice.below(23) {
+    match rng.below(23) {
         0 => Fault::Crash { node, restart_ms },
         1 => Fault::Kill { node, restart_ms },
         2 => Fault::Pause { node, for_ms },
@@ -218,13 +219,13 @@ fn draw_fault(dice: &mut ChaCha8Rng) -> Fault {
         6 => Fault::Isolate { node, for_ms },
         7 => Fault::Clog { source: node, target: other, for_ms },
         8 => {
-            let bytes_per_second = Some(dice.between(1_000, 100_000));
+            let bytes_per_second = Some(rng.between(1_000, 100_000));
             Fault::SlowLink { source: node, target: other, extra_us: 50_000, bytes_per_second, for_ms }
         }
         9 => Fault::Reset { left: node, right: other },
         10 => Fault::Corrupt { source: node, target: other, frames: 2 },
-        11 => Fault::Drift { node, ppm: dice.below(400_000) as i32 - 200_000 },
-        12 => Fault::ClockJump { node, by_ms: dice.below(5_000) },
+        11 => Fault::Drift { node, ppm: rng.below(400_000) as i32 - 200_000 },
+        12 => Fault::ClockJump { node, by_ms: rng.below(5_000) },
         13 => Fault::WallStep { node, by_ms: -7 },
         14 => Fault::DiskSlow { node, factor: 20, for_ms },
         15 => Fault::DiskStall { node, for_ms: 300 },
@@ -232,21 +233,21 @@ fn draw_fault(dice: &mut ChaCha8Rng) -> Fault {
             left: node,
             right: other,
             restart_ms,
-            for_ms: for_ms.filter(|_| dice.chance(500_000)),
+            for_ms: for_ms.filter(|_| rng.chance(500_000)),
         },
         17 => Fault::Empty { node, restart_ms },
         18 => Fault::Rollback { node, restart_ms },
         19 => Fault::BitRot { node, spot, sectors: 3 },
         20 => Fault::SlowCpu { node, factor: 10, for_ms },
-        21 => Fault::HalfOpen { source: node, target: other, silent: dice.chance(500_000) },
+        21 => Fault::HalfOpen { source: node, target: other, silent: rng.chance(500_000) },
         _ => Fault::Restart { node },
     }
 }
 
-/// Under whatever faults, connections are queues; and when all is healed, they work again, and
-/// nothing is left of what is over.
+/// Under any faults, connections deliver frames in order and at most once. After healing they work again, and
+/// stopped processes leak no resources.
 #[test]
-fn connections_stay_queues_and_leave_nothing_behind() {
+fn connections_stay_fifo_and_leak_nothing() {
     for seed in 0..6 {
         let mut sim = Sim::new(seed, MachineConfig::draw(&mut stream(seed, "machine", 0, 0)));
         let arrived = Arc::new(Mutex::new(0));
@@ -261,10 +262,10 @@ fn connections_stay_queues_and_leave_nothing_behind() {
                 }
             });
         }
-        let mut dice = stream(seed, "faults", 0, 0);
+        let mut rng = stream(seed, "faults", 0, 0);
         for _ in 0..40 {
-            sim.run_for(millis(dice.below(600)));
-            sim.apply(&draw_fault(&mut dice)).unwrap();
+            sim.run_for(millis(rng.below(600)));
+            sim.apply(&draw_fault(&mut rng)).unwrap();
         }
         sim.run_for(millis(5_000));
         sim.heal();
@@ -278,6 +279,6 @@ fn connections_stay_queues_and_leave_nothing_behind() {
             sim.apply(&Fault::Kill { node: format!("n{index}"), restart_ms: None }).unwrap();
         }
         sim.run_for(millis(1));
-        assert_eq!(sim.load(), Load::default(), "seed {seed}");
+        assert_eq!(sim.load(), ResourceUsage::default(), "seed {seed}");
     }
 }

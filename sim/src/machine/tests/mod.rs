@@ -1,4 +1,4 @@
-//! Each fault does what it says, and the same seed is the same run.
+//! Tests of the simulator's faults and determinism.
 
 mod clock;
 mod contract;
@@ -18,8 +18,7 @@ use std::time::Duration;
 /// Nothing in these tests takes this long.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// A calm world of as many nodes as there are names, each with a process whose tasks come from
-/// the test.
+/// A calm simulation with one idle process per name. The test spawns the tasks.
 fn world(seed: u64, names: &[&str]) -> (Sim, Vec<NodeId>) {
     world_of(seed, MachineConfig::calm(), names)
 }

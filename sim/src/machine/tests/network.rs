@@ -1,4 +1,4 @@
-//! What a network does to connections, and what each end learns of it, and when.
+//! How network faults affect connections, and when each side notices.
 
 use super::super::{Fault, MachineConfig, NodeId, Sim, SimConn, SimEnv, SimReceiver, SimSender, Span};
 use super::disk::create_durable;
@@ -37,12 +37,12 @@ struct Pair {
 
 fn pair_of(seed: u64, config: MachineConfig) -> Pair {
     let (mut sim, nodes) = world_of(seed, config, &["a", "b", "c"]);
-    let (env, far) = (sim.env(nodes[0]), sim.env(nodes[1]));
-    let (give, mut take) = futures::channel::oneshot::channel();
-    sim.spawn(nodes[1], "accept", async move { drop(give.send(accept(&far).await)) });
+    let (env, peer) = (sim.env(nodes[0]), sim.env(nodes[1]));
+    let (tx, mut rx) = futures::channel::oneshot::channel();
+    sim.spawn(nodes[1], "accept", async move { drop(tx.send(accept(&peer).await)) });
     let a = sim.run(nodes[0], LIMIT, async move { dial(&env).await }).unwrap();
     sim.run_for(millis(5));
-    let b = take.try_recv().unwrap().unwrap();
+    let b = rx.try_recv().unwrap().unwrap();
     Pair { sim, nodes, a, b }
 }
 
@@ -63,10 +63,10 @@ fn cut(source: &str, target: &str, for_ms: Option<u64>) -> Fault {
 }
 
 #[test]
-fn a_one_way_cut_is_silent_one_way_and_what_was_sent_arrives_after_it() {
+fn a_cut_blocks_one_direction_and_frames_arrive_after_it_ends() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     sim.apply(&cut("a", "b", Some(2_000))).unwrap();
-    let (env, far) = (sim.env(nodes[0]), sim.env(nodes[1]));
+    let (env, peer) = (sim.env(nodes[0]), sim.env(nodes[1]));
     sim.spawn(nodes[0], "a", async move {
         for word in ["one", "two", "three"] {
             a.0.send(frame(word)).await.unwrap();
@@ -77,19 +77,19 @@ fn a_one_way_cut_is_silent_one_way_and_what_was_sent_arrives_after_it() {
     });
     let words = sim.run(nodes[1], LIMIT, async move {
         b.0.send(frame("passes")).await.unwrap();
-        assert!(timeout(&far, millis(1_500), b.1.recv()).await.is_err(), "nothing comes through");
+        assert!(timeout(&peer, millis(1_500), b.1.recv()).await.is_err(), "nothing comes through");
         let mut words = Vec::new();
         for _ in 0..3 {
             words.push(text(b.1.recv().await).unwrap().unwrap());
         }
-        assert!(far.true_time().as_nanos() > 2_000_000_000);
+        assert!(peer.true_time().as_nanos() > 2_000_000_000);
         words
     });
     assert_eq!(words, Some(vec!["one".into(), "two".into(), "three".into()]));
 }
 
 #[test]
-fn a_sender_gives_up_after_long_silence_and_the_other_end_learns_when_it_sends() {
+fn a_sender_times_out_and_the_peer_notices_when_it_sends() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     sim.apply(&cut("a", "b", None)).unwrap();
     let env = sim.env(nodes[0]);
@@ -101,12 +101,12 @@ fn a_sender_gives_up_after_long_silence_and_the_other_end_learns_when_it_sends()
         env.true_time()
     });
     let seconds = gave_up.unwrap().as_nanos() / 1_000_000_000;
-    assert_eq!(seconds, 8, "the configured silence");
+    assert_eq!(seconds, 8, "the configured silence timeout");
     sim.heal();
-    let far = sim.env(nodes[1]);
+    let peer = sim.env(nodes[1]);
     sim.run(nodes[1], LIMIT, async move {
-        let waited = timeout(&far, Duration::from_secs(60), b.1.recv()).await;
-        assert!(waited.is_err(), "who only listens never learns");
+        let waited = timeout(&peer, Duration::from_secs(60), b.1.recv()).await;
+        assert!(waited.is_err(), "a side that only receives does not notice");
         b.0.send(frame("are you there?")).await.unwrap();
         assert!(is_closed(&b.1.recv().await));
         assert!(is_closed(&b.0.send(frame("hello?")).await));
@@ -114,9 +114,9 @@ fn a_sender_gives_up_after_long_silence_and_the_other_end_learns_when_it_sends()
     .unwrap();
 }
 
-/// What is sent arrives, but no acknowledgement comes back: to the sender that is silence too.
+/// The sender also times out if its data arrives but the acknowledgements are lost.
 #[test]
-fn a_sender_that_is_heard_and_not_answered_gives_up() {
+fn a_sender_times_out_without_acknowledgements() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     sim.apply(&cut("b", "a", None)).unwrap();
     let heard = sim.env(nodes[1]);
@@ -140,25 +140,25 @@ fn a_crash_leaves_the_other_end_half_open() {
         let Pair { mut sim, nodes, a, mut b } = pair(1);
         sim.apply(&Fault::Crash { node: "a".into(), restart_ms }).unwrap();
         drop(a);
-        let far = sim.env(nodes[1]);
+        let peer = sim.env(nodes[1]);
         let heard = sim.run(nodes[1], LIMIT, async move {
-            let waited = timeout(&far, Duration::from_secs(30), b.1.recv()).await;
-            assert!(waited.is_err(), "a crash says nothing");
-            let begin = far.clock().now();
+            let waited = timeout(&peer, Duration::from_secs(30), b.1.recv()).await;
+            assert!(waited.is_err(), "a crash sends no reset");
+            let begin = peer.clock().now();
             b.0.send(frame("are you there?")).await.unwrap();
             assert!(is_closed(&b.1.recv().await));
-            far.clock().now().since(begin)
+            peer.clock().now().since(begin)
         });
         let heard = heard.unwrap();
         match restart_ms {
-            Some(_) => assert!(heard < millis(5), "a new kernel answers at once: {heard:?}"),
-            None => assert!(heard >= Duration::from_secs(7), "nobody answers: {heard:?}"),
+            Some(_) => assert!(heard < millis(5), "the rebooted host resets at once: {heard:?}"),
+            None => assert!(heard >= Duration::from_secs(7), "the host is down: {heard:?}"),
         }
     }
 }
 
 #[test]
-fn a_killed_process_is_heard_of_at_once() {
+fn a_kill_resets_connections_at_once() {
     let Pair { mut sim, nodes, a, mut b } = pair(1);
     sim.apply(&Fault::Kill { node: "a".into(), restart_ms: None }).unwrap();
     drop(a);
@@ -179,29 +179,29 @@ fn connecting_is_refused_or_times_out() {
         });
         found.unwrap().since(begin)
     };
-    assert!(tries(&mut sim) < millis(2), "nobody listens");
+    assert!(tries(&mut sim) < millis(2), "no listener");
     sim.apply(&Fault::Kill { node: "b".into(), restart_ms: None }).unwrap();
-    assert!(tries(&mut sim) < millis(2), "its kernel answers");
+    assert!(tries(&mut sim) < millis(2), "the kernel refuses at once");
     sim.apply(&Fault::Crash { node: "b".into(), restart_ms: None }).unwrap();
     let waited = tries(&mut sim);
-    assert!((millis(2_990)..millis(3_010)).contains(&waited), "nobody answers: {waited:?}");
+    assert!((millis(2_990)..millis(3_010)).contains(&waited), "the host is down: {waited:?}");
     sim.apply(&Fault::Restart { node: "b".into() }).unwrap();
     sim.apply(&cut("b", "a", None)).unwrap();
-    assert!(tries(&mut sim) > millis(2_900), "the answer is lost");
+    assert!(tries(&mut sim) > millis(2_900), "the reply is lost");
 }
 
 #[test]
 fn an_attempt_that_timed_out_leaves_the_acceptor_half_open() {
     let (mut sim, nodes) = world(1, &["a", "b"]);
     sim.apply(&cut("b", "a", None)).unwrap();
-    let (env, far) = (sim.env(nodes[0]), sim.env(nodes[1]));
+    let (env, peer) = (sim.env(nodes[0]), sim.env(nodes[1]));
     sim.spawn(nodes[0], "dial", async move {
         assert!(env.net().connect(&Address::new(PORT)).await.is_err());
     });
     let control = sim.control().clone();
     let end = sim.run(nodes[1], LIMIT, async move {
-        let mut halves = accept(&far).await;
-        sleep(&far, Duration::from_secs(5)).await;
+        let mut halves = accept(&peer).await;
+        sleep(&peer, Duration::from_secs(5)).await;
         control.heal();
         halves.0.send(frame("welcome")).await.unwrap();
         halves.1.recv().await
@@ -210,7 +210,7 @@ fn an_attempt_that_timed_out_leaves_the_acceptor_half_open() {
 }
 
 #[test]
-fn a_clog_delays_and_breaks_nothing() {
+fn a_clog_delays_frames_without_breaking_the_connection() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     let clog = Fault::Clog { source: "a".into(), target: "b".into(), for_ms: Some(60_000) };
     sim.apply(&clog).unwrap();
@@ -220,20 +220,20 @@ fn a_clog_delays_and_breaks_nothing() {
         }
         assert_eq!(text(a.1.recv().await), Ok(Some("all".into())));
     });
-    let far = sim.env(nodes[1]);
+    let peer = sim.env(nodes[1]);
     let when = sim.run(nodes[1], LIMIT, async move {
         for index in 0..20 {
             assert_eq!(text(b.1.recv().await), Ok(Some(index.to_string())));
         }
         b.0.send(frame("all")).await.unwrap();
-        far.true_time()
+        peer.true_time()
     });
     let seconds = when.unwrap().as_nanos() / 1_000_000_000;
-    assert_eq!(seconds, 60, "longer than any silence would have been borne");
+    assert_eq!(seconds, 60, "a clog can outlast the silence timeout");
 }
 
 #[test]
-fn a_slow_link_takes_its_time_for_every_byte() {
+fn a_slow_link_adds_latency_and_limits_bandwidth() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     let slow = Fault::SlowLink {
         source: "a".into(),
@@ -249,21 +249,21 @@ fn a_slow_link_takes_its_time_for_every_byte() {
         let _ = a.1.recv().await;
     });
     let begin = sim.now();
-    let far = sim.env(nodes[1]);
+    let peer = sim.env(nodes[1]);
     let when = sim.run(nodes[1], LIMIT, async move {
         assert_eq!(b.1.recv().await.unwrap().unwrap().body.len(), 500_000);
-        far.true_time()
+        peer.true_time()
     });
     let took = when.unwrap().since(begin);
     assert!((millis(600)..millis(605)).contains(&took), "{took:?}");
 }
 
 #[test]
-fn connections_overtake_one_another_and_none_itself() {
+fn frames_are_reordered_only_across_connections() {
     let mut config = MachineConfig::calm();
     config.network.latency_jitter_ns = 5_000_000;
     let (mut sim, nodes) = world_of(1, config, &["a", "b"]);
-    let (env, far) = (sim.env(nodes[0]), sim.env(nodes[1]));
+    let (env, peer) = (sim.env(nodes[0]), sim.env(nodes[1]));
     sim.spawn(nodes[0], "dials", async move {
         let mut all = Vec::new();
         for _ in 0..5 {
@@ -278,20 +278,20 @@ fn connections_overtake_one_another_and_none_itself() {
         futures::future::pending::<()>().await;
     });
     let order = sim.run(nodes[1], LIMIT, async move {
-        let (give, take) = futures::channel::mpsc::unbounded();
-        let mut listener = far.net().listen(&Address::new(PORT)).await.unwrap();
+        let (tx, rx) = futures::channel::mpsc::unbounded();
+        let mut listener = peer.net().listen(&Address::new(PORT)).await.unwrap();
         for number in 0..5 {
             let (_sender, mut receiver) = listener.accept().await.unwrap().conn.split();
-            let give = give.clone();
-            far.spawn("receive", async move {
+            let tx = tx.clone();
+            peer.spawn("receive", async move {
                 for _ in 0..20 {
                     let word = text(receiver.recv().await).unwrap().unwrap();
-                    give.unbounded_send((number, word.parse::<u32>().unwrap())).unwrap();
+                    tx.unbounded_send((number, word.parse::<u32>().unwrap())).unwrap();
                 }
             });
         }
-        drop(give);
-        futures::StreamExt::collect::<Vec<_>>(take).await
+        drop(tx);
+        futures::StreamExt::collect::<Vec<_>>(rx).await
     });
     let order = order.unwrap();
     for number in 0..5 {
@@ -303,14 +303,14 @@ fn connections_overtake_one_another_and_none_itself() {
 }
 
 #[test]
-fn a_damaged_frame_is_rubbish_and_ends_the_connection() {
+fn a_corrupt_frame_is_rejected_and_closes_the_connection() {
     for seed in 0..20 {
         let Pair { mut sim, nodes, mut a, mut b } = pair(seed);
         let fault = Fault::Corrupt { source: "a".into(), target: "b".into(), frames: 1 };
         sim.apply(&fault).unwrap();
         sim.spawn(nodes[1], "b", async move {
             let found = b.1.recv().await;
-            assert!(matches!(found, Err(NetError::Rubbish { .. })), "{found:?}");
+            assert!(matches!(found, Err(NetError::Malformed { .. })), "{found:?}");
             assert!(is_closed(&b.1.recv().await));
             assert!(is_closed(&b.0.send(frame("more")).await));
         });
@@ -323,9 +323,9 @@ fn a_damaged_frame_is_rubbish_and_ends_the_connection() {
     }
 }
 
-/// Nobody looks at the bytes of an extent before their reader does, so damage to them arrives.
+/// The frame checksum does not cover an extent body, so corruption reaches the reader.
 #[test]
-fn damage_to_an_extent_is_for_its_reader_to_find() {
+fn a_corrupt_extent_body_reaches_the_reader() {
     let mut arrived = 0;
     for seed in 0..20 {
         let Pair { mut sim, nodes, mut a, mut b } = pair(seed);
@@ -345,7 +345,7 @@ fn damage_to_an_extent_is_for_its_reader_to_find() {
                 assert_eq!(flipped, 1, "seed {seed}");
                 arrived += 1;
             }
-            Err(error) => assert!(matches!(error, NetError::Rubbish { .. }), "{error}"),
+            Err(error) => assert!(matches!(error, NetError::Malformed { .. }), "{error}"),
         }
     }
     assert!(arrived > 10, "{arrived} of 20 arrived");
@@ -371,24 +371,24 @@ fn some_frames_are_really_encoded() {
 }
 
 #[test]
-fn a_lost_connection_is_lost_for_both() {
+fn a_reset_closes_both_sides() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     sim.apply(&Fault::Reset { left: "a".into(), right: "b".into() }).unwrap();
     assert!(is_closed(&sim.run(nodes[0], LIMIT, async move { a.1.recv().await }).unwrap()));
     assert!(is_closed(&sim.run(nodes[1], LIMIT, async move { b.0.send(frame("x")).await }).unwrap()));
 }
 
-/// One end has forgotten the connection and hears so at once; the other believes in it until it
-/// sends, and then for as long as nothing tells it otherwise. New ones come about all the while.
+/// The side that lost the connection fails at once. The other side notices only after it sends, by a reset or
+/// a timeout. The path stays open for new connections.
 #[test]
-fn a_half_open_connection_is_found_out_by_whoever_sends() {
+fn a_half_open_connection_is_detected_on_send() {
     for (silent, found_ms) in [(false, 0..10), (true, 8_000..8_010)] {
         let Pair { mut sim, nodes, mut a, mut b } = pair(1);
         sim.apply(&Fault::HalfOpen { source: "b".into(), target: "a".into(), silent }).unwrap();
         sim.run(nodes[1], millis(1), async move { assert!(is_closed(&b.1.recv().await)) }).unwrap();
         let env = sim.env(nodes[0]);
         let found = sim.run(nodes[0], LIMIT, async move {
-            assert!(timeout(&env, millis(20_000), a.1.recv()).await.is_err(), "it hears nothing of it");
+            assert!(timeout(&env, millis(20_000), a.1.recv()).await.is_err(), "no reset arrives");
             let refused = env.net().connect(&Address::new(PORT)).await.err().unwrap();
             assert!(refused.to_string().contains("refused"), "the path is open: {refused}");
             let sent = env.clock().now();
@@ -402,9 +402,8 @@ fn a_half_open_connection_is_found_out_by_whoever_sends() {
     }
 }
 
-/// What was under way when it was forgotten is answered by a reset like anything later.
 #[test]
-fn what_meets_a_forgotten_connection_is_answered() {
+fn a_frame_in_flight_on_a_half_open_connection_gets_a_reset() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     let sent = async move { a.0.send(frame("under way")).await.map(|()| a) };
     let mut a = sim.run(nodes[0], LIMIT, sent).unwrap().unwrap();
@@ -447,21 +446,21 @@ fn partitions_separate_groups_and_isolation_one_from_all() {
     let partition = Fault::Partition { left: names(&["a"]), right: names(&["b"]), for_ms: None };
     assert_eq!(reach(partition), "aa ac bb bc ca cb cc");
     assert_eq!(reach(Fault::Isolate { node: "b".into(), for_ms: None }), "aa ac bb ca cc");
-    assert_eq!(reach(cut("a", "b", None)), "aa ac bb bc ca cb cc", "the answer goes the other way");
+    assert_eq!(reach(cut("a", "b", None)), "aa ac bb bc ca cb cc", "connecting needs both directions");
 }
 
 #[test]
-fn a_sleeping_machine_hears_everything_when_it_wakes() {
+fn a_suspended_node_receives_its_frames_when_it_wakes() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     sim.apply(&Fault::Suspend { node: "b".into(), for_ms: Some(3_000) }).unwrap();
     sim.spawn(nodes[0], "a", async move {
         a.0.send(frame("wake up")).await.unwrap();
         let _ = a.1.recv().await;
     });
-    let far = sim.env(nodes[1]);
-    let begin = far.clock().now();
+    let peer = sim.env(nodes[1]);
+    let begin = peer.clock().now();
     let seen = sim.run(nodes[1], LIMIT, async move {
-        let first = far.clock().now();
+        let first = peer.clock().now();
         let word = text(b.1.recv().await);
         (first, word)
     });
@@ -472,7 +471,7 @@ fn a_sleeping_machine_hears_everything_when_it_wakes() {
 }
 
 #[test]
-fn a_frame_lost_to_chance_costs_the_connection_only() {
+fn a_random_reset_closes_the_connection() {
     let mut config = MachineConfig::calm();
     config.network.reset_ppm = 20_000;
     config.network.latency_base_ns = Span::new(1_000, 1_000);

@@ -1,7 +1,7 @@
-//! Faults that wait for an operation, observers that arm them, and buggify points.
+//! Triggers, observers that arm them, and buggify points.
 
 use super::super::{
-    Fault, MachineConfig, MachineEvent, Moment, NodeConfig, OperationKind, Seen, Sim, Trigger,
+    Fault, MachineConfig, MachineEvent, NodeConfig, Observed, OperationKind, Sim, Timing, Trigger,
 };
 use super::disk::{SEEDS, create_durable, read_all};
 use super::{LIMIT, millis, world, world_of};
@@ -11,28 +11,28 @@ use mooseng_core::event::Event;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-fn trigger(kind: OperationKind, count: u32, moment: Moment, prefix: &str) -> Trigger {
+fn trigger(kind: OperationKind, count: u32, timing: Timing, prefix: &str) -> Trigger {
     let faults = vec![Fault::Crash { node: "a".into(), restart_ms: Some(10) }];
-    Trigger { node: "a".into(), kind, count, moment, prefix: prefix.into(), faults }
+    Trigger { node: "a".into(), kind, count, timing, prefix: prefix.into(), faults }
 }
 
-/// Writes versions 2, 3, 4 … of a file, each synced; crashes at the second of these syncs; gives
-/// the version that was last acknowledged and the one found afterwards.
-fn crash_at_second_sync(seed: u64, moment: Moment) -> (u8, u8) {
+/// Writes and syncs versions 2, 3, 4, … of a file and crashes at the second sync. Returns the last
+/// acknowledged version and the version found after the restart.
+fn crash_at_second_sync(seed: u64, timing: Timing) -> (u8, u8) {
     let (mut sim, nodes) = world(seed, &["a"]);
     let acknowledged = Arc::new(Mutex::new(0));
     let (env, control, last) = (sim.env(nodes[0]), sim.control().clone(), acknowledged.clone());
     let done = sim.run(nodes[0], LIMIT, async move {
         let file = create_durable(&env, "log", 1, 512).await;
         create_durable(&env, "other", 1, 512).await;
-        control.arm(trigger(OperationKind::Sync, 2, moment, "log")).unwrap();
+        control.arm(trigger(OperationKind::Sync, 2, timing, "log")).unwrap();
         for version in 2..9 {
             file.write_at(0, Bytes::from(vec![version; 512])).await.unwrap();
             file.sync().await.unwrap();
             *last.lock().unwrap() = version;
         }
     });
-    assert_eq!(done, None, "the node is gone");
+    assert_eq!(done, None, "the node crashed");
     let env = sim.env(nodes[0]);
     let found = sim.run(nodes[0], LIMIT, async move { read_all(&env, "log").await.unwrap()[0] });
     let acknowledged = *acknowledged.lock().unwrap();
@@ -40,28 +40,28 @@ fn crash_at_second_sync(seed: u64, moment: Moment) -> (u8, u8) {
 }
 
 #[test]
-fn a_crash_comes_at_the_operation_it_waits_for() {
-    for (moment, expected) in
-        [(Moment::Before, vec![2, 3]), (Moment::During, vec![2, 3]), (Moment::After, vec![3])]
+fn a_trigger_crashes_the_node_at_the_chosen_operation() {
+    for (timing, expected) in
+        [(Timing::Before, vec![2, 3]), (Timing::During, vec![2, 3]), (Timing::After, vec![3])]
     {
-        let ends: BTreeSet<(u8, u8)> = (0..SEEDS).map(|seed| crash_at_second_sync(seed, moment)).collect();
+        let ends: BTreeSet<(u8, u8)> = (0..SEEDS).map(|seed| crash_at_second_sync(seed, timing)).collect();
         let acknowledged: BTreeSet<u8> = ends.iter().map(|(acknowledged, _)| *acknowledged).collect();
-        assert_eq!(acknowledged, BTreeSet::from([2]), "{moment:?}: nobody heard of the second sync");
+        assert_eq!(acknowledged, BTreeSet::from([2]), "{timing:?}: the second sync must not return");
         let found: Vec<u8> = ends.iter().map(|(_, found)| *found).collect();
-        assert_eq!(found, expected, "{moment:?}");
+        assert_eq!(found, expected, "{timing:?}");
     }
 }
 
 #[test]
-fn an_observer_arms_a_trigger_in_the_midst_of_a_poll() {
+fn an_observer_arms_a_trigger_during_a_poll() {
     let mut sim = Sim::new(1, MachineConfig::calm());
     let node = sim.add_node("a", NodeConfig::default());
     let seen = Arc::new(Mutex::new(Vec::new()));
     let keep = seen.clone();
     sim.on_event(Box::new(move |observation, control| {
-        keep.lock().unwrap().push(observation.seen.clone());
-        if observation.seen == Seen::Logic(Event::Note("elected".into())) {
-            control.arm(trigger(OperationKind::Write, 1, Moment::Before, "")).unwrap();
+        keep.lock().unwrap().push(observation.event.clone());
+        if observation.event == Observed::Logic(Event::Note("elected".into())) {
+            control.arm(trigger(OperationKind::Write, 1, Timing::Before, "")).unwrap();
         }
     }));
     sim.boot(node, |env| async move {
@@ -74,8 +74,8 @@ fn an_observer_arms_a_trigger_in_the_midst_of_a_poll() {
     });
     sim.run_for(millis(5));
     let seen = seen.lock().unwrap().clone();
-    assert!(seen.contains(&Seen::Machine(MachineEvent::Crashed)), "{seen:?}");
-    assert!(!seen.contains(&Seen::Logic(Event::Note("unreachable".into()))));
+    assert!(seen.contains(&Observed::Machine(MachineEvent::Crashed)), "{seen:?}");
+    assert!(!seen.contains(&Observed::Logic(Event::Note("unreachable".into()))));
     assert!(!sim.is_up(node));
     assert_eq!(sim.counts(node).of(OperationKind::Write), 2);
 }
@@ -88,10 +88,10 @@ fn operations_are_counted_and_unknown_names_refused() {
     let counts = sim.counts(nodes[0]);
     let kinds = [OperationKind::Names, OperationKind::Write, OperationKind::Sync, OperationKind::SyncDir];
     assert_eq!(kinds.map(|kind| counts.of(kind)), [1, 1, 1, 1]);
-    let mut wrong = trigger(OperationKind::Sync, 1, Moment::Before, "");
-    wrong.node = "nobody".into();
+    let mut wrong = trigger(OperationKind::Sync, 1, Timing::Before, "");
+    wrong.node = "unknown".into();
     let refused = sim.arm(wrong).map_err(|error| error.to_string());
-    assert_eq!(refused, Err("no node is called \"nobody\"".into()));
+    assert_eq!(refused, Err("no node is called \"unknown\"".into()));
     assert!(sim.apply(&Fault::Isolate { node: "none".into(), for_ms: None }).is_err());
 }
 
@@ -117,7 +117,7 @@ fn buggified(seed: u64, points: &'static [&'static str]) -> Vec<(&'static str, V
     for (point, fires) in &fired {
         let count = sim.stats().points[point];
         let count_fired = fires.iter().filter(|fires| **fires).count() as u64;
-        assert_eq!((count.asked, count.fired), (200, count_fired), "{point}");
+        assert_eq!((count.calls, count.fired), (200, count_fired), "{point}");
     }
     fired
 }
@@ -147,7 +147,7 @@ fn points_are_independent() {
 }
 
 #[test]
-fn nothing_is_buggified_on_a_calm_day() {
+fn the_calm_configuration_disables_buggify() {
     let (sim, nodes) = world(1, &["a"]);
     let env = sim.env(nodes[0]);
     assert!((0..1_000).all(|_| !env.buggify("p0")));

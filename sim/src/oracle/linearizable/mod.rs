@@ -1,11 +1,10 @@
-//! G1: operations are linearizable: each takes effect at one moment between call and answer.
+//! G1: operations are linearizable: each takes effect at one instant between its call and its reply.
 //!
-//! Two ways to judge. The **witness** is the system's own order: changes at the log index where
-//! they were committed, questions behind the index they saw. In linear time it is held against the
-//! clock and replayed on the model. It is checked, never trusted: an order that the answers do not
-//! bear out is a violation, also if some other order would explain them, for it is not the order
-//! that the replicas carried out. The **search** asks nobody: it looks for any order at all that
-//! explains what the clients saw, and is for small histories.
+//! There are two checks. The **witness** is the order that the system reports: each change at its log index,
+//! each query after the index that it saw. It is checked against real-time order and replayed on the model,
+//! in linear time. If the replies contradict the witness, that is a violation even if another order would
+//! explain them, because the replicas did not execute that order. The **search** ignores the log and looks
+//! for any order that explains the replies. It runs only on small histories.
 
 mod partition;
 mod search;
@@ -16,9 +15,9 @@ mod random;
 #[cfg(test)]
 mod tests;
 
-pub use search::{Verdict, search};
+pub use search::{SearchResult, search};
 
-use super::{End, Oracle, Promise, Violation};
+use super::{FinalState, Oracle, Promise, Violation};
 use crate::model::Limits;
 
 /// How many steps a search may take before it gives up without a verdict.
@@ -44,21 +43,21 @@ impl Oracle for Linearizable {
         Promise(1)
     }
 
-    fn finish(&mut self, end: &End<'_>) -> Result<(), Violation> {
-        witness::check(end.history, end.log, self.limits).map_err(|wrong| Violation {
-            operation: wrong.operation,
-            expected: wrong.expected,
-            ..self.violation(wrong.at.unwrap_or(end.at), wrong.what)
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
+        witness::check(end.history, end.log, self.limits).map_err(|error| Violation {
+            operation: error.operation,
+            expected: error.expected,
+            ..self.violation(error.at.unwrap_or(end.at), error.what)
         })?;
         if end.history.operations().len() > self.search_max {
             return Ok(());
         }
         match search(end.history, self.limits, SEARCH_STEPS_MAX) {
-            Verdict::Explained | Verdict::GaveUp => Ok(()),
-            Verdict::Unexplained { operation } => {
+            SearchResult::Explained | SearchResult::GaveUp => Ok(()),
+            SearchResult::Unexplained { operation } => {
                 let about = &end.history.operations()[operation];
                 let at = about.ended().unwrap_or(end.at);
-                let what = format!("no order of the operations explains the answers; stuck at {about}");
+                let what = format!("no order of the operations explains the replies; stuck at {about}");
                 Err(Violation { operation: Some(operation), ..self.violation(at, what) })
             }
         }

@@ -1,40 +1,40 @@
-//! Cuts a history into parts that know nothing of each other, so that each is searched alone.
+//! Splits a history into independent partitions that can be searched separately.
 //!
-//! Operations belong together when they touch one inode, and renames, links and lookups join what
-//! they touch. A directory would join its parent too, and with that everything to the root. But
-//! one that was made before anybody used it, is never looked up, moved or removed, and whose parent nobody asks
-//! for, is just there for all who work in it: it is **settled**, given to their part as it was made, and only
-//! its making belongs to the part of its parent. Slices belong to the file that they were granted for.
+//! Operations on the same inode share a partition, and renames, links and lookups join the inodes that they
+//! touch. Joining every directory to its parent would leave only one partition, so **stable** directories are
+//! exempt. A directory is stable if its creation finished before its first use, it is never looked up, moved
+//! or removed, and its parent is never queried. It is part of the initial state of its own partition, and
+//! only its mkdir belongs to the parent's. Slices belong to the file that they were granted for.
 
-use crate::history::{Asked, Ending, History, Operation};
+use crate::history::{CallInput, Ending, History, Operation};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, Name, Op, Outcome, Query};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Operations that can be put in order without looking at any other part.
-pub(super) struct Part<'a> {
-    /// Settled directories that they work in: the maker's number, its operation and its answer.
-    pub(super) given: Vec<(u64, &'a Op, &'a Outcome)>,
+/// Operations that can be ordered independently of all other partitions.
+pub(super) struct Partition<'a> {
+    /// The stable directories that the operations use: the model key, operation and outcome of each mkdir.
+    pub(super) initial: Vec<(u64, &'a Op, &'a Outcome)>,
     pub(super) operations: Vec<&'a Operation>,
 }
 
-/// The making of a directory, as its answer tells.
-struct Made<'a> {
+/// A successful mkdir.
+struct Creation<'a> {
     operation: &'a Operation,
     outcome: &'a Outcome,
     parent: InodeId,
 }
 
-/// Sets of inodes that belong together.
+/// Disjoint sets of inodes, one per partition.
 #[derive(Default)]
-struct Together {
-    leads_to: BTreeMap<InodeId, InodeId>,
+struct UnionFind {
+    parents: BTreeMap<InodeId, InodeId>,
 }
 
-impl Together {
+impl UnionFind {
     fn find(&self, id: InodeId) -> InodeId {
         let mut at = id;
-        while let Some(next) = self.leads_to.get(&at) {
+        while let Some(next) = self.parents.get(&at) {
             at = *next;
         }
         at
@@ -43,53 +43,54 @@ impl Together {
     fn join(&mut self, one: InodeId, other: InodeId) {
         let (one, other) = (self.find(one), self.find(other));
         if one != other {
-            self.leads_to.insert(other, one);
+            self.parents.insert(other, one);
         }
     }
 }
 
-pub(super) fn partition(history: &History) -> Vec<Part<'_>> {
+pub(super) fn partition(history: &History) -> Vec<Partition<'_>> {
     let counted = |operation: &&Operation| {
-        !matches!(operation.ending, Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. })
+        !matches!(operation.ending, Ending::NotExecuted { .. } | Ending::StoreFirst { .. })
     };
     let operations: Vec<&Operation> = history.operations().iter().filter(counted).collect();
-    let made = made_directories(&operations);
+    let created = created_directories(&operations);
     let granted = granted(&operations);
     let touched = |operation: &Operation| touched(operation, &granted);
-    let settled = settled(&operations, &made, &touched);
+    let stable = stable_directories(&operations, &created, &touched);
 
-    let mut together = Together::default();
+    let mut sets = UnionFind::default();
     for operation in &operations {
         let touched = touched(operation);
         for id in &touched[1..] {
-            if !settled.contains(id) {
-                together.join(touched[0], *id);
+            if !stable.contains(id) {
+                sets.join(touched[0], *id);
             }
         }
         if let Some(Op::Rename { source_parent, target_parent, .. }) = operation.change() {
-            together.join(*source_parent, *target_parent);
+            sets.join(*source_parent, *target_parent);
         }
     }
 
-    let mut parts: BTreeMap<InodeId, Part<'_>> = BTreeMap::new();
+    let mut parts: BTreeMap<InodeId, Partition<'_>> = BTreeMap::new();
     for operation in &operations {
-        let root = together.find(touched(operation)[0]);
-        let part = parts.entry(root).or_insert_with(|| Part { given: Vec::new(), operations: Vec::new() });
+        let root = sets.find(touched(operation)[0]);
+        let part =
+            parts.entry(root).or_insert_with(|| Partition { initial: Vec::new(), operations: Vec::new() });
         part.operations.push(operation);
     }
-    for id in &settled {
-        let made = &made[id];
-        if together.find(*id) != together.find(made.parent)
-            && let Some(part) = parts.get_mut(&together.find(*id))
-            && let Asked::Change(change) = &made.operation.asked
+    for id in &stable {
+        let created = &created[id];
+        if sets.find(*id) != sets.find(created.parent)
+            && let Some(part) = parts.get_mut(&sets.find(*id))
+            && let CallInput::Change(change) = &created.operation.input
         {
-            part.given.push((made.operation.maker(), change, made.outcome));
+            part.initial.push((created.operation.model_key(), change, created.outcome));
         }
     }
     parts.into_values().collect()
 }
 
-/// For which file each slice was granted, as answers tell.
+/// Maps each slice to the file that it was granted for, according to the replies.
 fn granted(operations: &[&Operation]) -> BTreeMap<SliceId, InodeId> {
     let mut granted = BTreeMap::new();
     for operation in operations {
@@ -103,92 +104,97 @@ fn granted(operations: &[&Operation]) -> BTreeMap<SliceId, InodeId> {
     granted
 }
 
-fn made_directories<'a>(operations: &[&'a Operation]) -> BTreeMap<InodeId, Made<'a>> {
-    let mut made = BTreeMap::new();
+fn created_directories<'a>(operations: &[&'a Operation]) -> BTreeMap<InodeId, Creation<'a>> {
+    let mut created = BTreeMap::new();
     for operation in operations.iter().copied() {
         if let (Some(Op::Mkdir { parent, .. }), Some((_, outcome, _))) =
             (operation.change(), operation.answered())
             && let Ok(Answer::Attr(attr)) = outcome
         {
-            made.insert(attr.inode, Made { operation, outcome, parent: *parent });
+            created.insert(attr.inode, Creation { operation, outcome, parent: *parent });
         }
     }
-    made
+    created
 }
 
-/// The directories that are just there for all who work in them.
-fn settled(
+/// Finds the stable directories, as defined in the module documentation.
+fn stable_directories(
     operations: &[&Operation],
-    made: &BTreeMap<InodeId, Made<'_>>,
+    created: &BTreeMap<InodeId, Creation<'_>>,
     touched: &dyn Fn(&Operation) -> Vec<InodeId>,
 ) -> BTreeSet<InodeId> {
     let mut by_name: BTreeMap<(InodeId, &Name), Vec<InodeId>> = BTreeMap::new();
-    for (id, making) in made {
-        if let Some(Op::Mkdir { parent, name, .. }) = making.operation.change() {
+    for (id, creation) in created {
+        if let Some(Op::Mkdir { parent, name, .. }) = creation.operation.change() {
             by_name.entry((*parent, name)).or_default().push(*id);
         }
     }
-    let mut settled: BTreeSet<InodeId> = made.keys().copied().collect();
+    let mut stable: BTreeSet<InodeId> = created.keys().copied().collect();
     for operation in operations {
-        for name in names_at_stake(operation) {
+        for name in affected_names(operation) {
             for id in by_name.get(&name).map_or(&[][..], Vec::as_slice) {
-                settled.remove(id);
+                stable.remove(id);
             }
         }
-        // Where a directory is depends on all that moves it.
-        if let Asked::Question(Query::Parent { directory }) = &operation.asked {
-            settled.remove(directory);
+        // The parent of a directory depends on every operation that moves it.
+        if let CallInput::Query(Query::Parent { directory }) = &operation.input {
+            stable.remove(directory);
         }
         let first = touched(operation)[0];
-        let after_making =
-            |making: &Made<'_>| making.operation.ended().is_some_and(|ended| ended < operation.called);
-        if made.get(&first).is_some_and(|making| !after_making(making)) {
-            settled.remove(&first);
+        let after_creation = |creation: &Creation<'_>| {
+            creation.operation.ended().is_some_and(|ended| ended < operation.called)
+        };
+        if created.get(&first).is_some_and(|creation| !after_creation(creation)) {
+            stable.remove(&first);
         }
-        // All that is reported together belongs together.
+        // All inodes of one batch share a partition.
         if let Some(Op::SetAccessTimes { times }) = operation.change() {
-            settled.retain(|id| times.iter().all(|time| time.inode != *id));
+            stable.retain(|id| times.iter().all(|time| time.inode != *id));
         }
-        // Whether a directory may move depends on all that lies above the place it moves to.
+        // Whether a directory may move depends on all ancestors of the destination.
         if let Some(Op::Rename { source_parent, target_parent, .. }) = operation.change()
             && source_parent != target_parent
         {
             for start in [*source_parent, *target_parent] {
-                unsettle_upwards(start, made, &mut settled);
+                mark_ancestors_unstable(start, created, &mut stable);
             }
         }
     }
-    settled
+    stable
 }
 
-fn unsettle_upwards(start: InodeId, made: &BTreeMap<InodeId, Made<'_>>, settled: &mut BTreeSet<InodeId>) {
+fn mark_ancestors_unstable(
+    start: InodeId,
+    created: &BTreeMap<InodeId, Creation<'_>>,
+    stable: &mut BTreeSet<InodeId>,
+) {
     let mut seen = BTreeSet::new();
     let mut at = start;
-    while let Some(making) = made.get(&at)
+    while let Some(creation) = created.get(&at)
         && seen.insert(at)
     {
-        settled.remove(&at);
-        at = making.parent;
+        stable.remove(&at);
+        at = creation.parent;
     }
 }
 
-/// The names that an operation may remove or give to something else, or whose inode it shows.
-fn names_at_stake(operation: &Operation) -> Vec<(InodeId, &Name)> {
-    match &operation.asked {
-        Asked::Change(Op::Rmdir { parent, name } | Op::Unlink { parent, name })
-        | Asked::Question(Query::Lookup { parent, name }) => vec![(*parent, name)],
-        Asked::Change(Op::Rename { source_parent, source_name, target_parent, target_name, .. }) => {
+/// The names that an operation may remove, rebind or look up.
+fn affected_names(operation: &Operation) -> Vec<(InodeId, &Name)> {
+    match &operation.input {
+        CallInput::Change(Op::Rmdir { parent, name } | Op::Unlink { parent, name })
+        | CallInput::Query(Query::Lookup { parent, name }) => vec![(*parent, name)],
+        CallInput::Change(Op::Rename { source_parent, source_name, target_parent, target_name, .. }) => {
             vec![(*source_parent, source_name), (*target_parent, target_name)]
         }
-        Asked::Change(_) | Asked::Question(_) => vec![],
+        CallInput::Change(_) | CallInput::Query(_) => vec![],
     }
 }
 
-/// The inodes an operation touches, the one it is asked of first.
+/// The inodes that an operation touches, its main target first.
 fn touched(operation: &Operation, granted: &BTreeMap<SliceId, InodeId>) -> Vec<InodeId> {
     let file_of = |slice: &SliceId| granted.get(slice).copied().unwrap_or(InodeId::ROOT);
-    let mut touched = match &operation.asked {
-        Asked::Change(change) => match change {
+    let mut touched = match &operation.input {
+        CallInput::Change(change) => match change {
             Op::Rename { source_parent, .. } => vec![*source_parent],
             Op::Commit { inode, slices, .. } | Op::Compact { inode, slices, .. } => {
                 [*inode].into_iter().chain(slices.iter().map(|info| file_of(&info.slice))).collect()
@@ -203,7 +209,7 @@ fn touched(operation: &Operation, granted: &BTreeMap<SliceId, InodeId>) -> Vec<I
             Op::SetAccessTimes { times } => times.iter().map(|time| time.inode).collect(),
             other => other.inodes().into_iter().flatten().collect(),
         },
-        Asked::Question(query) => vec![query.inode()],
+        CallInput::Query(query) => vec![query.inode()],
     };
     match operation.answered() {
         Some((_, Ok(Answer::Attr(attr)), _)) => touched.push(attr.inode),

@@ -1,31 +1,31 @@
-//! Wing and Gong's search, with Lowe's memory of what was tried: depth first through the orders
-//! that the clock allows, carrying the model along, never twice into the same set of operations
-//! with the same state.
+//! Wing and Gong's linearizability search with Lowe's memoization. It applies operations to the model depth
+//! first, in every order that real time allows, and never revisits the same set of operations with the same
+//! state.
 
-use super::partition::{Part, partition};
-use crate::history::{Asked, Ending, History, Operation};
+use super::partition::{Partition, partition};
+use crate::history::{CallInput, Ending, History, Operation};
 use crate::model::{Limits, Model};
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
-    /// There is an order that explains every answer.
+pub enum SearchResult {
+    /// Some order explains every reply.
     Explained,
-    /// There is none. The operation is the one at which the longest attempt got stuck.
+    /// No order explains the replies. The longest attempt got stuck at `operation`.
     Unexplained { operation: usize },
     /// The search ran out of steps.
     GaveUp,
 }
 
-/// Looks for an order that explains the history, part by part.
-pub fn search(history: &History, limits: Limits, steps_max: usize) -> Verdict {
+/// Searches each partition for an order that explains its replies.
+pub fn search(history: &History, limits: Limits, steps_max: usize) -> SearchResult {
     let mut steps = steps_max;
-    let mut verdict = Verdict::Explained;
+    let mut verdict = SearchResult::Explained;
     for part in partition(history) {
-        match search_part(&part, limits, &mut steps) {
-            Verdict::Explained => {}
-            Verdict::GaveUp => verdict = Verdict::GaveUp,
+        match search_partition(&part, limits, &mut steps) {
+            SearchResult::Explained => {}
+            SearchResult::GaveUp => verdict = SearchResult::GaveUp,
             unexplained => return unexplained,
         }
     }
@@ -36,44 +36,44 @@ pub fn search(history: &History, limits: Limits, steps_max: usize) -> Verdict {
 struct Candidate<'a> {
     operation: &'a Operation,
     called: Instant,
-    /// The end of time for what was never answered: it may take effect at any later moment.
+    /// `Instant::MAX` if there was no reply: the operation may take effect at any later time.
     answered: Instant,
     /// Whether it has to be part of the order.
-    certain: bool,
+    required: bool,
 }
 
 struct Level {
     /// The state before the choice at this level.
     model: Model,
-    /// The candidate chosen here, to go on behind it.
+    /// The candidate chosen at this level. Backtracking resumes after it.
     chosen: usize,
 }
 
-fn candidates<'a>(part: &Part<'a>) -> Vec<Candidate<'a>> {
+fn candidates<'a>(part: &Partition<'a>) -> Vec<Candidate<'a>> {
     let mut candidates: Vec<Candidate<'a>> = part
         .operations
         .iter()
         .filter_map(|operation| {
-            let (answered, certain) = match &operation.ending {
+            let (answered, required) = match &operation.ending {
                 Ending::Answered { at, .. } => (*at, true),
-                Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. } => return None,
-                // A question that nobody heard the answer of tells nothing.
+                Ending::NotExecuted { .. } | Ending::StoreFirst { .. } => return None,
+                // A query without a reply constrains nothing.
                 Ending::Never | Ending::Unknown { .. } if operation.change().is_none() => return None,
                 Ending::Never | Ending::Unknown { .. } => (Instant::MAX, false),
             };
-            Some(Candidate { operation, called: operation.called, answered, certain })
+            Some(Candidate { operation, called: operation.called, answered, required })
         })
         .collect();
     candidates.sort_by_key(|candidate| (candidate.called, candidate.answered));
     candidates
 }
 
-pub(super) fn search_part(part: &Part<'_>, limits: Limits, steps: &mut usize) -> Verdict {
+pub(super) fn search_partition(part: &Partition<'_>, limits: Limits, steps: &mut usize) -> SearchResult {
     let candidates = candidates(part);
     let mut model = Model::new(limits);
-    for (maker, operation, outcome) in &part.given {
-        if model.adopt(*maker, operation, outcome).is_err() {
-            return Verdict::Unexplained { operation: *maker as usize - 1 };
+    for (model_key, operation, outcome) in &part.initial {
+        if model.adopt(*model_key, operation, outcome).is_err() {
+            return SearchResult::Unexplained { operation: *model_key as usize - 1 };
         }
     }
     let mut placed = vec![false; candidates.len()];
@@ -82,8 +82,8 @@ pub(super) fn search_part(part: &Part<'_>, limits: Limits, steps: &mut usize) ->
     let mut from = 0;
     let mut furthest = (0, 0);
     loop {
-        let Some(limit) = earliest_answer(&candidates, &placed) else { return Verdict::Explained };
-        let stuck_at = first_left(&candidates, &placed);
+        let Some(limit) = earliest_reply(&candidates, &placed) else { return SearchResult::Explained };
+        let stuck_at = first_unplaced(&candidates, &placed);
         let mut stepped = None;
         for choice in from..candidates.len() {
             let candidate = &candidates[choice];
@@ -94,11 +94,11 @@ pub(super) fn search_part(part: &Part<'_>, limits: Limits, steps: &mut usize) ->
                 continue;
             }
             if *steps == 0 {
-                return Verdict::GaveUp;
+                return SearchResult::GaveUp;
             }
             *steps -= 1;
             let mut next = model.clone();
-            if !takes_effect(&mut next, candidate.operation) {
+            if !try_apply(&mut next, candidate.operation) {
                 continue;
             }
             placed[choice] = true;
@@ -116,35 +116,37 @@ pub(super) fn search_part(part: &Part<'_>, limits: Limits, steps: &mut usize) ->
         if path.len() >= furthest.0 {
             furthest = (path.len(), stuck_at);
         }
-        let Some(back) = path.pop() else { return Verdict::Unexplained { operation: furthest.1 } };
+        let Some(back) = path.pop() else { return SearchResult::Unexplained { operation: furthest.1 } };
         placed[back.chosen] = false;
         model = back.model;
         from = back.chosen + 1;
     }
 }
 
-/// Nothing may be put in front of an operation that was answered before it was called, so nothing
-/// called after this moment is a choice now. `None`: everything certain has its place.
-fn earliest_answer(candidates: &[Candidate<'_>], placed: &[bool]) -> Option<Instant> {
-    let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.certain && !**placed);
+/// The earliest reply time among the required operations not yet placed. An operation called after that time
+/// cannot come next. `None` if all required operations are placed.
+fn earliest_reply(candidates: &[Candidate<'_>], placed: &[bool]) -> Option<Instant> {
+    let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.required && !**placed);
     left.map(|(candidate, _)| candidate.answered).min()
 }
 
-fn first_left(candidates: &[Candidate<'_>], placed: &[bool]) -> usize {
-    let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.certain && !**placed);
+fn first_unplaced(candidates: &[Candidate<'_>], placed: &[bool]) -> usize {
+    let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.required && !**placed);
     let first = left.min_by_key(|(candidate, _)| candidate.answered);
     first.map_or(0, |(candidate, _)| candidate.operation.number)
 }
 
-fn takes_effect(model: &mut Model, operation: &Operation) -> bool {
-    let heard = operation.answered().map(|(_, outcome, _)| outcome);
+fn try_apply(model: &mut Model, operation: &Operation) -> bool {
+    let reply = operation.answered().map(|(_, outcome, _)| outcome);
     let session = operation.request.map(|request| request.session);
-    match (&operation.asked, heard) {
-        (Asked::Change(change), heard) => {
+    match (&operation.input, reply) {
+        (CallInput::Change(change), reply) => {
             let caller = &operation.caller;
-            model.carry_out_of(session, caller, operation.maker(), change, heard).is_ok()
+            model.apply_as(session, caller, operation.model_key(), change, reply).is_ok()
         }
-        (Asked::Question(query), Some(heard)) => model.answer_as(&operation.caller, query, heard).is_ok(),
-        (Asked::Question(_), None) => unreachable!("unanswered questions are no candidates"),
+        (CallInput::Query(query), Some(reply)) => {
+            model.check_query_as(&operation.caller, query, reply).is_ok()
+        }
+        (CallInput::Query(_), None) => unreachable!("queries without a reply are skipped"),
     }
 }

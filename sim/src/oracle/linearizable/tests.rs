@@ -1,8 +1,8 @@
-//! Answers that no order explains, and answers that only one order does.
+//! Hand-written histories that are not linearizable, or linearizable in only one order.
 
 use super::super::testing::*;
 use super::*;
-use crate::history::{Asked, Ending};
+use crate::history::{CallInput, Ending};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Op, Query, Refusal, RenameMode};
 
@@ -12,8 +12,8 @@ fn oracle() -> Linearizable {
     Linearizable::new(100, 64)
 }
 
-fn lookup(parent: InodeId, child: &str) -> Asked {
-    Asked::Question(Query::Lookup { parent, name: name(child) })
+fn lookup(parent: InodeId, child: &str) -> CallInput {
+    CallInput::Query(Query::Lookup { parent, name: name(child) })
 }
 
 fn rename(source: &str, target: &str) -> Op {
@@ -26,145 +26,145 @@ fn rename(source: &str, target: &str) -> Op {
     }
 }
 
-fn searched(script: &Script) -> Verdict {
+fn run_search(script: &Script) -> SearchResult {
     search(&script.history, 100.into(), 10_000)
 }
 
-/// Both ways to judge must find it; gives what the witness says.
-fn broken(script: &Script) -> Violation {
-    assert!(matches!(searched(script), Verdict::Unexplained { .. }), "the search is blind here");
-    verdict(oracle(), script, &[]).expect("the witness is blind here")
+/// Asserts that both checks reject the history. Returns the violation from the witness check.
+fn expect_violation(script: &Script) -> Violation {
+    assert!(matches!(run_search(script), SearchResult::Unexplained { .. }), "the search missed the bug");
+    verdict(oracle(), script, &[]).expect("the witness missed the bug")
 }
 
-fn sound(script: &Script) {
+fn assert_linearizable(script: &Script) {
     assert_eq!(verdict(oracle(), script, &[]), None);
-    assert_eq!(searched(script), Verdict::Explained);
+    assert_eq!(run_search(script), SearchResult::Explained);
 }
 
 #[test]
-fn a_plain_history_is_explained() {
+fn a_sequential_history_passes() {
     let mut script = Script::new();
-    script.change(0, create_in(ROOT, "a"), shows(file(1), 1, 1));
+    script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
     script.change(1, create_in(ROOT, "a"), Err(Refusal::Exists));
     script.change(0, rename("a", "b"), Ok(Answer::Done));
-    let look = script.call(1, lookup(ROOT, "b"));
-    script.answer(look, shows(file(1), 1, 2), 3);
-    sound(&script);
+    let query = script.call(1, lookup(ROOT, "b"));
+    script.answer(query, attr_reply(file(1), 1, 2), 3);
+    assert_linearizable(&script);
 }
 
 #[test]
 fn a_lost_update_is_found() {
     let mut script = Script::new();
-    script.change(0, create_in(ROOT, "a"), shows(file(1), 1, 1));
-    script.change(1, create_in(ROOT, "a"), shows(file(2), 1, 1));
-    let violation = broken(&script);
+    script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
+    script.change(1, create_in(ROOT, "a"), attr_reply(file(2), 1, 1));
+    let violation = expect_violation(&script);
     assert_eq!((violation.oracle, violation.promise), ("linearizable", Promise(1)));
     assert_eq!(violation.operation, Some(1));
-    assert_eq!(violation.expected.unwrap(), "a refusal (the name is taken)");
+    assert_eq!(violation.expected.unwrap(), "a refusal (already exists)");
 }
 
 #[test]
 fn a_stale_read_is_found() {
     let mut script = Script::new();
-    script.change(0, create_in(ROOT, "a"), shows(file(1), 1, 1));
-    let look = script.call(1, lookup(ROOT, "a"));
-    script.answer(look, Err(Refusal::NotFound), 0);
-    let violation = broken(&script);
+    script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
+    let query = script.call(1, lookup(ROOT, "a"));
+    script.answer(query, Err(Refusal::NotFound), 0);
+    let violation = expect_violation(&script);
     assert!(violation.what.contains("but was called after operation 0"), "{violation}");
 }
 
 #[test]
-fn what_a_client_knows_is_true_as_long_as_nobody_changes_it() {
+fn a_cached_reply_is_valid_until_the_entry_changes() {
     let mut script = Script::new();
-    script.change(0, create_in(ROOT, "a"), shows(file(1), 1, 1));
-    script.change(1, create_in(ROOT, "b"), shows(file(2), 1, 1));
-    let look = script.call(0, lookup(ROOT, "a"));
-    script.answer_from_cache(look, shows(file(1), 1, 1), 1);
-    let look = script.call(0, lookup(ROOT, "b"));
-    script.answer(look, shows(file(2), 1, 1), 2);
-    sound(&script);
+    script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
+    script.change(1, create_in(ROOT, "b"), attr_reply(file(2), 1, 1));
+    let query = script.call(0, lookup(ROOT, "a"));
+    script.answer_from_cache(query, attr_reply(file(1), 1, 1), 1);
+    let query = script.call(0, lookup(ROOT, "b"));
+    script.answer(query, attr_reply(file(2), 1, 1), 2);
+    assert_linearizable(&script);
     script.change(1, rename("a", "c"), Ok(Answer::Done));
-    let look = script.call(0, lookup(ROOT, "a"));
-    script.answer_from_cache(look, shows(file(1), 1, 1), 1);
-    assert_eq!(broken(&script).operation, Some(look));
+    let query = script.call(0, lookup(ROOT, "a"));
+    script.answer_from_cache(query, attr_reply(file(1), 1, 1), 1);
+    assert_eq!(expect_violation(&script).operation, Some(query));
 }
 
 #[test]
-fn a_read_beside_a_change_may_miss_it() {
+fn a_read_may_miss_a_concurrent_change() {
     let mut script = Script::new();
-    let create = script.call(0, Asked::Change(create_in(ROOT, "a")));
-    let look = script.call(1, lookup(ROOT, "a"));
-    script.answer(look, Err(Refusal::NotFound), 0);
+    let create = script.call(0, CallInput::Change(create_in(ROOT, "a")));
+    let query = script.call(1, lookup(ROOT, "a"));
+    script.answer(query, Err(Refusal::NotFound), 0);
     let index = script.commit(create);
-    script.answer(create, shows(file(1), 1, 1), index);
-    sound(&script);
+    script.answer(create, attr_reply(file(1), 1, 1), index);
+    assert_linearizable(&script);
 }
 
 #[test]
 fn a_rename_seen_half_done_is_found() {
     for (first, second) in [("b", "a"), ("a", "b")] {
         let mut script = Script::new();
-        script.change(0, create_in(ROOT, "a"), shows(file(1), 1, 1));
-        let renaming = script.call(0, Asked::Change(rename("a", "b")));
+        script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
+        let renaming = script.call(0, CallInput::Change(rename("a", "b")));
         let index = script.commit(renaming);
-        // Both looks happen while the rename is under way: at both names, or at neither.
+        // Both lookups run during the rename, and find the file under both names or under neither.
         let both = first == "b";
-        let seen = |there: bool| if there { shows(file(1), 1, 1) } else { Err(Refusal::NotFound) };
+        let seen = |there: bool| if there { attr_reply(file(1), 1, 1) } else { Err(Refusal::NotFound) };
         let one = script.call(1, lookup(ROOT, first));
         script.answer(one, seen(both), index);
         let other = script.call(1, lookup(ROOT, second));
         script.answer(other, seen(both), index);
         script.answer(renaming, Ok(Answer::Done), index);
-        broken(&script);
+        expect_violation(&script);
     }
 }
 
 #[test]
-fn what_timed_out_may_have_happened_or_not() {
+fn a_timed_out_change_may_or_may_not_take_effect() {
     for happened in [false, true] {
         let mut script = Script::new();
-        let create = script.call(0, Asked::Change(create_in(ROOT, "a")));
+        let create = script.call(0, CallInput::Change(create_in(ROOT, "a")));
         script.give_up(create);
         let mut index = 0;
         if happened {
             index = script.commit(create);
         }
-        let look = script.call(1, lookup(ROOT, "a"));
-        let seen = if happened { shows(file(1), 1, 1) } else { Err(Refusal::NotFound) };
-        script.answer(look, seen, index);
-        sound(&script);
+        let query = script.call(1, lookup(ROOT, "a"));
+        let seen = if happened { attr_reply(file(1), 1, 1) } else { Err(Refusal::NotFound) };
+        script.answer(query, seen, index);
+        assert_linearizable(&script);
     }
 }
 
 #[test]
-fn what_timed_out_cannot_happen_and_then_not() {
+fn a_timed_out_change_cannot_appear_and_then_vanish() {
     let mut script = Script::new();
-    let create = script.call(0, Asked::Change(create_in(ROOT, "a")));
+    let create = script.call(0, CallInput::Change(create_in(ROOT, "a")));
     script.give_up(create);
     let index = script.commit(create);
     let first = script.call(1, lookup(ROOT, "a"));
-    script.answer(first, shows(file(1), 1, 1), index);
+    script.answer(first, attr_reply(file(1), 1, 1), index);
     let second = script.call(1, lookup(ROOT, "a"));
     script.answer(second, Err(Refusal::NotFound), index);
-    assert_eq!(broken(&script).operation, Some(2));
+    assert_eq!(expect_violation(&script).operation, Some(2));
 }
 
 #[test]
 fn an_id_used_twice_is_found() {
     let mut script = Script::new();
-    script.change(0, create_in(ROOT, "a"), shows(file(1), 1, 1));
+    script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
     script.change(0, Op::Unlink { parent: ROOT, name: name("a") }, Ok(Answer::Done));
-    script.change(0, create_in(ROOT, "b"), shows(file(1), 1, 1));
-    assert_eq!(broken(&script).expected.unwrap(), "an inode id never used before, not f1");
+    script.change(0, create_in(ROOT, "b"), attr_reply(file(1), 1, 1));
+    assert_eq!(expect_violation(&script).expected.unwrap(), "an inode id never used before, not f1");
 }
 
 #[test]
-fn an_order_against_the_clock_is_found() {
+fn a_commit_order_that_contradicts_real_time_is_found() {
     let mut script = Script::new();
-    let early = script.call(0, Asked::Change(create_in(ROOT, "a")));
-    script.answer(early, shows(file(1), 1, 1), 2);
-    let late = script.call(0, Asked::Change(create_in(ROOT, "b")));
-    script.answer(late, shows(file(2), 1, 1), 1);
+    let early = script.call(0, CallInput::Change(create_in(ROOT, "a")));
+    script.answer(early, attr_reply(file(1), 1, 1), 2);
+    let late = script.call(0, CallInput::Change(create_in(ROOT, "b")));
+    script.answer(late, attr_reply(file(2), 1, 1), 1);
     script.commit(late);
     script.commit(early);
     let violation = verdict(oracle(), &script, &[]).unwrap();
@@ -172,29 +172,29 @@ fn an_order_against_the_clock_is_found() {
 }
 
 #[test]
-fn an_effect_that_nobody_asked_for_or_that_was_called_off_is_found() {
+fn an_unrequested_or_rejected_change_in_the_log_is_found() {
     let mut script = Script::new();
-    let number = script.call(0, Asked::Change(create_in(ROOT, "a")));
+    let number = script.call(0, CallInput::Change(create_in(ROOT, "a")));
     script.commit(number);
-    script.history.end(number, Ending::NotCarriedOut { at: script.now });
-    assert!(verdict(oracle(), &script, &[]).unwrap().what.contains("told it never would"));
+    script.history.end(number, Ending::NotExecuted { at: script.now });
+    assert!(verdict(oracle(), &script, &[]).unwrap().what.contains("reported as not executed"));
     let mut other = Script::new();
     std::mem::swap(&mut other.log, &mut script.log);
-    assert!(verdict(oracle(), &other, &[]).unwrap().what.contains("nobody asked for it"));
+    assert!(verdict(oracle(), &other, &[]).unwrap().what.contains("no client sent it"));
 }
 
 #[test]
 fn a_hole_in_the_order_is_found() {
     let mut script = Script::new();
-    let made = script.mkdir(0, "a");
+    let created = script.mkdir(0, "a");
     script.mkdir(0, "b");
     script.log.record(9, &crate::history::Committed { term: 1, request: None, outcome: None }).unwrap();
-    assert!(verdict(oracle(), &script, &[]).unwrap().what.contains("index 3"), "{}", made.number);
+    assert!(verdict(oracle(), &script, &[]).unwrap().what.contains("index 3"), "{}", created.number);
 }
 
-/// Work in two settled directories is searched apart: together it would be far too much.
+/// Stable directories are searched separately. A combined search would be far too large.
 #[test]
-fn directories_that_know_nothing_of_each_other_are_searched_apart() {
+fn independent_directories_are_searched_separately() {
     let mut script = Script::new();
     let homes: Vec<InodeId> = (0..8)
         .map(|client| {
@@ -205,28 +205,28 @@ fn directories_that_know_nothing_of_each_other_are_searched_apart() {
     let mut calls = Vec::new();
     for (client, home) in homes.iter().enumerate() {
         for child in ["a", "b", "c"] {
-            calls.push((client, script.call(client, Asked::Change(create_in(*home, child)))));
+            calls.push((client, script.call(client, CallInput::Change(create_in(*home, child)))));
         }
     }
     for (_, call) in &calls {
         let index = script.commit(*call);
-        script.answer(*call, shows(file(*call as u64), 1, 1), index);
+        script.answer(*call, attr_reply(file(*call as u64), 1, 1), index);
     }
     let parts = partition::partition(&script.history);
     assert_eq!(parts.len(), 9, "the root, and eight homes");
-    assert!(parts.iter().filter(|part| part.given.len() == 1).count() == 8);
-    sound(&script);
+    assert!(parts.iter().filter(|part| part.initial.len() == 1).count() == 8);
+    assert_linearizable(&script);
 }
 
-/// Whether a directory may move depends on what it holds, however deep: nothing may be cut there.
+/// Whether a directory may move depends on its whole subtree, so the subtree must stay in one partition.
 #[test]
-fn a_move_into_the_own_subtree_is_found_through_settled_directories() {
+fn a_directory_moved_deep_into_its_own_subtree_is_found() {
     let mut script = Script::new();
     let mut above = ROOT;
     let mut homes = Vec::new();
     for depth in 0..3 {
         let id = directory(depth + 2);
-        script.change(0, mkdir_in(above, "d"), shows(id, 2, 1));
+        script.change(0, mkdir_in(above, "d"), attr_reply(id, 2, 1));
         homes.push(id);
         above = id;
     }
@@ -238,17 +238,17 @@ fn a_move_into_the_own_subtree_is_found_through_settled_directories() {
         mode: RenameMode::Replace,
     };
     script.change(0, moves.clone(), Err(Refusal::Invalid));
-    sound(&script);
+    assert_linearizable(&script);
     script.change(0, moves, Ok(Answer::Done));
-    assert!(broken(&script).expected.unwrap().contains("invalid argument"));
+    assert!(expect_violation(&script).expected.unwrap().contains("invalid argument"));
 }
 
 #[test]
-fn a_parent_of_before_a_move_is_found() {
+fn a_stale_parent_after_a_move_is_found() {
     let mut script = Script::new();
     let [old, new, moved] = [2, 3, 4].map(directory);
     for (parent, child, id) in [(ROOT, "old", old), (ROOT, "new", new), (old, "moved", moved)] {
-        script.change(0, mkdir_in(parent, child), shows(id, 2, 1));
+        script.change(0, mkdir_in(parent, child), attr_reply(id, 2, 1));
     }
     let moves = Op::Rename {
         source_parent: old,
@@ -258,20 +258,20 @@ fn a_parent_of_before_a_move_is_found() {
         mode: RenameMode::Replace,
     };
     script.change(0, moves, Ok(Answer::Done));
-    let told = |script: &mut Script, parent| {
-        let asked = script.call(1, Asked::Question(Query::Parent { directory: moved }));
-        script.answer(asked, Ok(Answer::Parent(parent)), 4);
-        asked
+    let query_parent = |script: &mut Script, parent| {
+        let number = script.call(1, CallInput::Query(Query::Parent { directory: moved }));
+        script.answer(number, Ok(Answer::Parent(parent)), 4);
+        number
     };
-    told(&mut script, new);
-    sound(&script);
-    let wrong = told(&mut script, old);
-    assert_eq!(broken(&script).operation, Some(wrong));
+    query_parent(&mut script, new);
+    assert_linearizable(&script);
+    let wrong = query_parent(&mut script, old);
+    assert_eq!(expect_violation(&script).operation, Some(wrong));
 }
 
 #[test]
 fn a_search_without_steps_gives_up() {
     let mut script = Script::new();
     script.mkdir(0, "a");
-    assert_eq!(search(&script.history, 100.into(), 0), Verdict::GaveUp);
+    assert_eq!(search(&script.history, 100.into(), 0), SearchResult::GaveUp);
 }

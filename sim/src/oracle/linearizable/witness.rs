@@ -1,93 +1,91 @@
-//! The order in which the system says it carried things out, checked against clock and model. What a client
-//! answered for itself stands as early as the clock allows: it says that nothing has changed since.
+//! Checks the execution order that the system reports against real time and the model. A reply from a
+//! client's cache is placed as early as real time allows, because the client claims that nothing has changed
+//! since.
 
-use crate::history::{Asked, CommitLog, Committed, Ending, History, Operation};
+use crate::history::{CallInput, CommitLog, Committed, Ending, History, Operation};
 use crate::model::{Expected, Limits, Model};
 use mooseng_core::time::Instant;
 
-/// Where an operation stands in the order: behind the entry of this index, a question also behind
-/// the change that is the entry.
+/// The position of an operation in the order. A query sorts after the change with the same index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Place {
+struct Position {
     index: u64,
-    question: bool,
+    is_query: bool,
 }
 
 struct Placed<'a> {
     operation: &'a Operation,
-    place: Place,
+    position: Position,
 }
 
-/// What is wrong with the order.
+/// Why the reported order is invalid.
 #[derive(Debug)]
-pub(super) struct Wrong {
+pub(super) struct WitnessError {
     pub(super) at: Option<Instant>,
     pub(super) what: String,
     pub(super) operation: Option<usize>,
     pub(super) expected: Option<String>,
 }
 
-impl Wrong {
+impl WitnessError {
     fn of(operation: &Operation, what: String) -> Self {
         Self { at: operation.ended(), what, operation: Some(operation.number), expected: None }
     }
 
-    fn answer(operation: &Operation, expected: &Expected) -> Self {
+    fn wrong_reply(operation: &Operation, expected: &Expected) -> Self {
         let got = match operation.answered() {
             Some((_, Ok(answer), _)) => format!("{answer:?}"),
             Some((_, Err(refusal), _)) => format!("a refusal ({refusal})"),
-            None => "nothing, but a replica told what it answered".to_owned(),
+            None => "no reply, but a replica reported the outcome".to_owned(),
         };
         let expected = Some(expected.to_string());
         Self { expected, ..Self::of(operation, format!("{operation} got {got}")) }
     }
 }
 
-pub(super) fn check(history: &History, log: &CommitLog, limits: Limits) -> Result<(), Wrong> {
+pub(super) fn check(history: &History, log: &CommitLog, limits: Limits) -> Result<(), WitnessError> {
     if let Some(hole) = log.hole() {
-        let what = format!("no replica told what it applied at index {hole}: the order is not known");
-        return Err(Wrong { at: None, what, operation: None, expected: None });
+        let what = format!("no replica reported the entry at index {hole}: the order is unknown");
+        return Err(WitnessError { at: None, what, operation: None, expected: None });
     }
-    let mut placed = places(history, log)?;
+    let mut placed = execution_order(history, log)?;
     place_cached(&mut placed);
-    between_call_and_answer(&placed)?;
+    check_real_time_order(&placed)?;
     replay(&placed, log, limits)
 }
 
-/// Every operation that took effect, in the order it did.
-fn places<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Placed<'a>>, Wrong> {
+/// Every operation that took effect, in execution order.
+fn execution_order<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Placed<'a>>, WitnessError> {
     let mut placed = Vec::with_capacity(history.operations().len());
     let mut index_of = vec![None; history.operations().len()];
     for (index, entry) in log.iter() {
         let Some(request) = entry.request else { continue };
         let Some(operation) = history.of_request(request) else {
-            let what = format!("request {request} took effect at index {index}, and nobody asked for it");
-            return Err(Wrong { at: None, what, operation: None, expected: None });
+            let what = format!("request {request} took effect at index {index}, but no client sent it");
+            return Err(WitnessError { at: None, what, operation: None, expected: None });
         };
-        if let Ending::NotCarriedOut { .. } | Ending::StoreFirst { .. } = operation.ending {
-            let what =
-                format!("{operation} took effect at index {index}; its client was told it never would");
-            return Err(Wrong::of(operation, what));
+        if let Ending::NotExecuted { .. } | Ending::StoreFirst { .. } = operation.ending {
+            let what = format!("{operation} took effect at index {index}, but was reported as not executed");
+            return Err(WitnessError::of(operation, what));
         }
         index_of[operation.number] = Some(index);
-        placed.push(Placed { operation, place: Place { index, question: false } });
+        placed.push(Placed { operation, position: Position { index, is_query: false } });
     }
     for operation in history.operations() {
         let Some((_, _, index)) = operation.answered() else { continue };
         if operation.change().is_none() {
-            placed.push(Placed { operation, place: Place { index, question: true } });
+            placed.push(Placed { operation, position: Position { index, is_query: true } });
         } else if index_of[operation.number] != Some(index) {
             let committed = index_of[operation.number].map_or("nowhere".to_owned(), |at| at.to_string());
-            let what =
-                format!("{operation} was answered with index {index}, but took effect at index {committed}");
-            return Err(Wrong::of(operation, what));
+            let what = format!("{operation} returned index {index}, but took effect at index {committed}");
+            return Err(WitnessError::of(operation, what));
         }
     }
-    placed.sort_by_key(|one| (one.place, one.operation.number));
+    placed.sort_by_key(|one| (one.position, one.operation.number));
     Ok(placed)
 }
 
-/// What was answered from a cache stands behind what was answered before it was asked.
+/// Moves each cached reply after all operations that completed before its call.
 fn place_cached(placed: &mut [Placed<'_>]) {
     if !placed.iter().any(|one| one.operation.is_cached()) {
         return;
@@ -95,73 +93,74 @@ fn place_cached(placed: &mut [Placed<'_>]) {
     let mut by_call: Vec<usize> = (0..placed.len()).collect();
     by_call.sort_by_key(|one| placed[*one].operation.called);
     let answered = |one: &usize| Some((placed[*one].operation.answered()?.0, *one));
-    let mut by_answer: Vec<(Instant, usize)> = (0..placed.len()).filter_map(|one| answered(&one)).collect();
-    by_answer.sort_unstable();
-    let mut over = by_answer.into_iter().peekable();
+    let mut by_reply: Vec<(Instant, usize)> = (0..placed.len()).filter_map(|one| answered(&one)).collect();
+    by_reply.sort_unstable();
+    let mut completed = by_reply.into_iter().peekable();
     let mut furthest = 0;
     for one in by_call {
-        while let Some((_, earlier)) = over.next_if(|(at, _)| *at < placed[one].operation.called) {
-            furthest = furthest.max(placed[earlier].place.index);
+        while let Some((_, earlier)) = completed.next_if(|(at, _)| *at < placed[one].operation.called) {
+            furthest = furthest.max(placed[earlier].position.index);
         }
         if placed[one].operation.is_cached() {
-            placed[one].place.index = placed[one].place.index.max(furthest);
+            placed[one].position.index = placed[one].position.index.max(furthest);
         }
     }
-    placed.sort_by_key(|one| (one.place, one.operation.number));
+    placed.sort_by_key(|one| (one.position, one.operation.number));
 }
 
-/// What was answered before another operation was called must not stand behind it.
-fn between_call_and_answer(placed: &[Placed<'_>]) -> Result<(), Wrong> {
+/// Checks that an operation that completed before another was called is not ordered after it.
+fn check_real_time_order(placed: &[Placed<'_>]) -> Result<(), WitnessError> {
     let mut by_call: Vec<&Placed<'_>> = placed.iter().collect();
     by_call.sort_by_key(|one| one.operation.called);
     let answered = placed.iter().filter_map(|one| Some((one.operation.answered()?.0, one)));
-    let mut by_answer: Vec<(Instant, &Placed<'_>)> = answered.collect();
-    by_answer.sort_by_key(|(at, _)| *at);
+    let mut by_reply: Vec<(Instant, &Placed<'_>)> = answered.collect();
+    by_reply.sort_by_key(|(at, _)| *at);
 
-    let mut over = by_answer.into_iter().peekable();
+    let mut completed = by_reply.into_iter().peekable();
     let mut furthest: Option<&Placed<'_>> = None;
     for one in by_call {
-        while let Some((_, earlier)) = over.next_if(|(at, _)| *at < one.operation.called) {
-            if furthest.is_none_or(|furthest| furthest.place < earlier.place) {
+        while let Some((_, earlier)) = completed.next_if(|(at, _)| *at < one.operation.called) {
+            if furthest.is_none_or(|furthest| furthest.position < earlier.position) {
                 furthest = Some(earlier);
             }
         }
         if let Some(earlier) = furthest
-            && earlier.place > one.place
+            && earlier.position > one.position
         {
             let what = format!(
-                "{} saw the state of index {}, but was called after {} was answered from index {}",
-                one.operation, one.place.index, earlier.operation, earlier.place.index
+                "{} saw the state of index {}, but was called after {} returned index {}",
+                one.operation, one.position.index, earlier.operation, earlier.position.index
             );
-            return Err(Wrong::of(one.operation, what));
+            return Err(WitnessError::of(one.operation, what));
         }
     }
     Ok(())
 }
 
-fn replay(placed: &[Placed<'_>], log: &CommitLog, limits: Limits) -> Result<(), Wrong> {
+fn replay(placed: &[Placed<'_>], log: &CommitLog, limits: Limits) -> Result<(), WitnessError> {
     let mut model = Model::new(limits);
     for one in placed {
         let operation = one.operation;
-        let heard = operation.answered().map(|(_, outcome, _)| outcome);
-        let judged = match &operation.asked {
-            Asked::Change(change) => {
-                let told = log.get(one.place.index).and_then(|entry: &Committed| entry.outcome.as_ref());
-                if let (Some(heard), Some(told)) = (heard, told)
-                    && heard != told
+        let reply = operation.answered().map(|(_, outcome, _)| outcome);
+        let result = match &operation.input {
+            CallInput::Change(change) => {
+                let reported =
+                    log.get(one.position.index).and_then(|entry: &Committed| entry.outcome.as_ref());
+                if let (Some(reply), Some(reported)) = (reply, reported)
+                    && reply != reported
                 {
-                    let what = format!("{operation} got {heard:?}, but the replicas answered {told:?}");
-                    return Err(Wrong::of(operation, what));
+                    let what = format!("{operation} got {reply:?}, but the replicas reported {reported:?}");
+                    return Err(WitnessError::of(operation, what));
                 }
                 let session = operation.request.map(|request| request.session);
                 let caller = &operation.caller;
-                model.carry_out_of(session, caller, operation.maker(), change, heard.or(told))
+                model.apply_as(session, caller, operation.model_key(), change, reply.or(reported))
             }
-            Asked::Question(query) => {
-                model.answer_as(&operation.caller, query, heard.expect("only answers have a place"))
+            CallInput::Query(query) => {
+                model.check_query_as(&operation.caller, query, reply.expect("placed queries have a reply"))
             }
         };
-        judged.map_err(|expected| Wrong::answer(operation, &expected))?;
+        result.map_err(|expected| WitnessError::wrong_reply(operation, &expected))?;
     }
     Ok(())
 }

@@ -1,46 +1,45 @@
-//! What the clients of a drawn plan do where the bytes of files matter: few files, a few hundred KiB at
-//! most, written and read by everybody.
+//! Draws the file data workload: all clients write and read a few files of at most a few hundred KiB.
 
-use super::super::{Action, Base, Place, Step, Weights};
-use super::swarm_of;
-use mooseng_core::chance::{self, Dice};
+use super::super::{Action, Base, Step, StepPath, Weights};
+use super::random_subset;
 use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::{Caller, Name, RenameMode};
+use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
-/// Files that are there from the beginning, and stay.
+/// Files that exist for the whole run.
 const FILES: [&str; 4] = ["f1", "f2", "f3", "f4"];
-/// How far behind its beginning a file is written.
+/// Max offset at which a write starts.
 const OFFSET_MAX: u64 = 300 << 10;
-/// The most files of one storm.
+/// Max files created in one storm.
 const STORM_MAX: u64 = 8;
 
 pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
-    let mut dice = chance::stream(seed, "plan: files", 0, 0);
-    let clients = dice.between(weights.clients_min, weights.clients_max) as usize;
-    let actions = dice.between(weights.steps_min, weights.steps_max);
-    let files = dice.between(1, FILES.len() as u64) as usize;
-    let (kinds, kind_weights) = swarm_of(&weights.operations, &mut dice);
-    let large = *dice.pick(&[0, 50_000, 300_000]);
+    let mut rng = random::stream(seed, "plan: files", 0, 0);
+    let clients = rng.between(weights.clients_min, weights.clients_max) as usize;
+    let actions = rng.between(weights.steps_min, weights.steps_max);
+    let files = rng.between(1, FILES.len() as u64) as usize;
+    let (kinds, kind_weights) = random_subset(&weights.operations, &mut rng);
+    let large = *rng.pick(&[0, 50_000, 300_000]);
     let span = weights.faults_end.as_micros() as u64;
-    let burst = *dice.pick(&weights.bursts);
+    let burst = *rng.pick(&weights.bursts);
     let paused = (actions * u64::from(1_000_000 - burst) / 1_000_000).max(1);
     let pause = (2 * span * clients as u64 / paused).max(2);
-    let interrupted = *dice.pick(&[0, 0, 10_000, 100_000]);
-    let copies = *chance::stream(seed, "plan: copying", 0, 0).pick(&[0, 50_000, 200_000]);
-    let mut draw = Draw { clients: vec![Vec::new(); clients], labels: 0, large };
-    draw.classes(&mut dice, &FILES[..files]);
+    let interrupted = *rng.pick(&[0, 0, 10_000, 100_000]);
+    let copies = *random::stream(seed, "plan: copying", 0, 0).pick(&[0, 50_000, 200_000]);
+    let mut draw = FileDraw { clients: vec![Vec::new(); clients], labels: 0, large };
+    draw.create_files(&mut rng, &FILES[..files]);
     for number in 0..actions {
-        let mut dice = chance::stream(seed, "plan: file step", 0, number);
-        let client = dice.below(clients as u64) as usize;
-        let micros = if dice.chance(burst) { dice.below(2_000) } else { dice.below(pause) };
-        let patience = Duration::from_micros(*dice.pick(&[200, 5_000, 50_000]));
-        let within = dice.chance(interrupted).then_some(patience);
-        let file = named(dice.pick::<&str>(&FILES[..files]));
+        let mut rng = random::stream(seed, "plan: file step", 0, number);
+        let client = rng.below(clients as u64) as usize;
+        let micros = if rng.chance(burst) { rng.below(2_000) } else { rng.below(pause) };
+        let timeout = Duration::from_micros(*rng.pick(&[200, 5_000, 50_000]));
+        let within = rng.chance(interrupted).then_some(timeout);
+        let file = in_root(rng.pick::<&str>(&FILES[..files]));
         let before = draw.clients[client].len();
-        let kind = dice.weighted(&kind_weights);
-        draw.action(kinds[kind], client, file, number, &mut dice);
+        let kind = rng.weighted(&kind_weights);
+        draw.action(kinds[kind], client, file, number, &mut rng);
         let steps = &mut draw.clients[client][before..];
         if let Some(first) = steps.first_mut() {
             first.wait = Duration::from_micros(micros);
@@ -48,137 +47,137 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         if let [only] = steps {
             only.within = within;
         }
-        let mut dice = chance::stream(seed, "plan: copy", 0, number);
-        if dice.chance(copies) {
-            let mut file = || named(dice.pick::<&str>(&FILES[..files]));
+        let mut rng = random::stream(seed, "plan: copy", 0, number);
+        if rng.chance(copies) {
+            let mut file = || in_root(rng.pick::<&str>(&FILES[..files]));
             let (source, target) = (file(), file());
-            draw.copy(client, source, target, &mut dice);
+            draw.copy(client, source, target, &mut rng);
         }
     }
     draw.clients
 }
 
-fn named(name: &str) -> Place {
-    Place { base: Base::Root, names: vec![Name::new(name.to_owned()).expect("a drawn name is a name")] }
+fn in_root(name: &str) -> StepPath {
+    StepPath { base: Base::Root, names: vec![Name::new(name.to_owned()).expect("drawn names are valid")] }
 }
 
-struct Draw {
+struct FileDraw {
     clients: Vec<Vec<Step>>,
     labels: u32,
-    /// How often, in millionths, a write is long enough to be kept as more than copies.
+    /// Probability in ppm that a write is long enough to be erasure coded.
     large: u32,
 }
 
-impl Draw {
-    fn push(&mut self, client: usize, action: Action) -> Place {
-        let makes = matches!(action, Action::Create { .. } | Action::Mkdir { .. });
-        let label = makes.then_some(self.labels);
-        self.labels += u32::from(makes);
+impl FileDraw {
+    fn push(&mut self, client: usize, action: Action) -> StepPath {
+        let creates = matches!(action, Action::Create { .. } | Action::Mkdir { .. });
+        let label = creates.then_some(self.labels);
+        self.labels += u32::from(creates);
         let wait = Duration::ZERO;
         self.clients[client].push(Step { wait, action, caller: Caller::ROOT, label, within: None });
-        Place::made(self.labels.saturating_sub(1))
+        StepPath::labeled(self.labels.saturating_sub(1))
     }
 
-    /// The files that stay, each of a class of its own.
-    fn classes(&mut self, dice: &mut ChaCha8Rng, files: &[&str]) {
+    /// Creates the permanent files and draws a storage class for each.
+    fn create_files(&mut self, rng: &mut ChaCha8Rng, files: &[&str]) {
         let classes = ["copies=2", "copies=2", "copies=3", "ec=2+1", "ec=3+1", "ec=2+2"];
-        let root: StorageClass = classes[dice.below(3) as usize].parse().expect("it names a class");
-        self.push(0, Action::SetClass { inode: Place::root(), class: root });
+        let root: StorageClass = classes[rng.below(3) as usize].parse().expect("the class is valid");
+        self.push(0, Action::SetClass { inode: StepPath::root(), class: root });
         for file in files {
-            let inode = self.push(0, Action::create(named(file)));
-            if dice.chance(700_000) {
-                let class = dice.pick(&classes).parse().expect("it names a class");
+            let inode = self.push(0, Action::create(in_root(file)));
+            if rng.chance(700_000) {
+                let class = rng.pick(&classes).parse().expect("the class is valid");
                 self.push(0, Action::SetClass { inode, class });
             }
         }
     }
 
-    fn length(&self, dice: &mut ChaCha8Rng) -> u32 {
-        if dice.chance(self.large) {
-            return dice.between(128 << 10, 260 << 10) as u32;
+    fn length(&self, rng: &mut ChaCha8Rng) -> u32 {
+        if rng.chance(self.large) {
+            return rng.between(128 << 10, 260 << 10) as u32;
         }
-        let most = *dice.pick(&[10, 5_000, 5_000, 20_000, 70_000]);
-        dice.between(1, most) as u32
+        let max = *rng.pick(&[10, 5_000, 5_000, 20_000, 70_000]);
+        rng.between(1, max) as u32
     }
 
-    fn offset(&self, dice: &mut ChaCha8Rng) -> u64 {
-        match dice.below(4) {
+    fn offset(&self, rng: &mut ChaCha8Rng) -> u64 {
+        match rng.below(4) {
             0 => 0,
-            1 => 4_096 * dice.below(16),
-            2 => dice.below(20_000),
-            _ => dice.below(OFFSET_MAX),
+            1 => 4_096 * rng.below(16),
+            2 => rng.below(20_000),
+            _ => rng.below(OFFSET_MAX),
         }
     }
 
-    fn action(&mut self, kind: &str, client: usize, file: Place, number: u64, dice: &mut ChaCha8Rng) {
+    fn action(&mut self, kind: &str, client: usize, file: StepPath, number: u64, rng: &mut ChaCha8Rng) {
         match kind {
             "put" => {
-                let (mut offset, length) = (self.offset(dice), self.length(dice));
-                // One after the other, as most programs write.
-                for _ in 0..*dice.pick(&[1, 1, 1, 3]) {
+                let (mut offset, length) = (self.offset(rng), self.length(rng));
+                // Sequential writes, as most programs do.
+                for _ in 0..*rng.pick(&[1, 1, 1, 3]) {
                     self.push(client, Action::Put { file: file.clone(), offset, length });
                     offset += u64::from(length);
                 }
             }
             "get" => {
-                let (offset, length) = (self.offset(dice), *dice.pick(&[100, 10_000, 600_000]));
+                let (offset, length) = (self.offset(rng), *rng.pick(&[100, 10_000, 600_000]));
                 let offset = if length == 600_000 { 0 } else { offset };
                 self.push(client, Action::Get { file, offset, length });
             }
             "fsync" => drop(self.push(client, Action::Fsync { file })),
             "close" => drop(self.push(client, Action::CloseFile { file })),
             "open" => drop(self.push(client, Action::OpenFile { file })),
-            "hand-over" => self.hand_over(client, file, dice),
+            "hand-over" => self.close_to_open(client, file, rng),
             "cut" => {
-                let size = *dice.pick(&[0, 1, 4_096, 10_000, 100_000]);
+                let size = *rng.pick(&[0, 1, 4_096, 10_000, 100_000]);
                 self.push(client, Action::Cut { file, size });
             }
-            "save" => self.save(client, file, number, dice),
-            "storm" => self.storm(client, dice),
-            "append" => self.append(client, file, dice),
-            "update" => self.update(client, file, dice),
-            "rewrite" => self.rewrite(client, file, dice),
-            _ => drop(self.push(client, Action::Unlink { at: named(&format!("s{}", dice.below(20))) })),
+            "save" => self.save(client, file, number, rng),
+            "storm" => self.storm(client, rng),
+            "append" => self.append(client, file, rng),
+            "update" => self.update(client, file, rng),
+            "rewrite" => self.rewrite(client, file, rng),
+            _ => drop(self.push(client, Action::Unlink { at: in_root(&format!("s{}", rng.below(20))) })),
         }
     }
 
-    /// One client writes and closes, and another one reads on: what it has open it opens again.
-    fn hand_over(&mut self, client: usize, file: Place, dice: &mut ChaCha8Rng) {
-        let (offset, length) = (self.offset(dice), self.length(dice));
+    /// Close-to-open: one client writes and closes, then another reopens and reads.
+    fn close_to_open(&mut self, client: usize, file: StepPath, rng: &mut ChaCha8Rng) {
+        let (offset, length) = (self.offset(rng), self.length(rng));
         self.push(client, Action::Put { file: file.clone(), offset, length });
         self.push(client, Action::CloseFile { file: file.clone() });
         let others = self.clients.len() as u64 - 1;
-        let other = (client + 1 + dice.below(others.max(1)) as usize) % self.clients.len();
-        for _ in 0..dice.between(1, 3) {
+        let other = (client + 1 + rng.below(others.max(1)) as usize) % self.clients.len();
+        for _ in 0..rng.between(1, 3) {
             self.push(other, Action::OpenFile { file: file.clone() });
             self.push(other, Action::Get { file: file.clone(), offset, length });
         }
     }
 
-    /// As an editor saves: another file, made durable, takes the name.
-    fn save(&mut self, client: usize, file: Place, number: u64, dice: &mut ChaCha8Rng) {
-        let other = named(&format!("t{number}"));
-        let made = self.push(client, Action::create(other.clone()));
-        let length = self.length(dice);
-        self.push(client, Action::Put { file: made.clone(), offset: 0, length });
-        let kept = if dice.chance(700_000) {
-            Action::Fsync { file: made.clone() }
+    /// Like an editor: writes a temporary file, makes it durable, and renames it over the original.
+    fn save(&mut self, client: usize, file: StepPath, number: u64, rng: &mut ChaCha8Rng) {
+        let other = in_root(&format!("t{number}"));
+        let created = self.push(client, Action::create(other.clone()));
+        let length = self.length(rng);
+        self.push(client, Action::Put { file: created.clone(), offset: 0, length });
+        let sync = if rng.chance(700_000) {
+            Action::Fsync { file: created.clone() }
         } else {
-            Action::CloseFile { file: made.clone() }
+            Action::CloseFile { file: created.clone() }
         };
-        self.push(client, kept);
+        self.push(client, sync);
         let rename = Action::Rename { source: other, target: file.clone(), mode: RenameMode::Replace };
         self.push(client, rename);
-        self.push(client, Action::CloseFile { file: made });
+        self.push(client, Action::CloseFile { file: created });
         self.push(client, Action::Get { file, offset: 0, length: length + 1 });
     }
 
-    /// As a log is written: one run after the other, made durable each time or now and then.
-    fn append(&mut self, client: usize, file: Place, dice: &mut ChaCha8Rng) {
-        let mut offset = self.offset(dice);
-        let each = dice.chance(500_000);
-        for number in 0..dice.between(3, 8) {
-            let length = dice.between(1, 6_000) as u32;
+    /// Like a log: sequential writes, with an fsync after each or every third one.
+    fn append(&mut self, client: usize, file: StepPath, rng: &mut ChaCha8Rng) {
+        let mut offset = self.offset(rng);
+        let each = rng.chance(500_000);
+        for number in 0..rng.between(3, 8) {
+            let length = rng.between(1, 6_000) as u32;
             self.push(client, Action::Put { file: file.clone(), offset, length });
             offset += u64::from(length);
             if each || number % 3 == 2 {
@@ -187,33 +186,35 @@ impl Draw {
         }
     }
 
-    /// As a database writes: pages here and there, over what is there, durable at once.
-    fn update(&mut self, client: usize, file: Place, dice: &mut ChaCha8Rng) {
-        let page = *dice.pick(&[512, 4_096, 16_384]);
-        for _ in 0..dice.between(2, 6) {
-            let offset = page * dice.below(12);
+    /// Like a database: overwrites random pages, mostly with an fsync after each.
+    fn update(&mut self, client: usize, file: StepPath, rng: &mut ChaCha8Rng) {
+        let page = *rng.pick(&[512, 4_096, 16_384]);
+        for _ in 0..rng.between(2, 6) {
+            let offset = page * rng.below(12);
             self.push(client, Action::Put { file: file.clone(), offset, length: page as u32 });
-            if dice.chance(700_000) {
+            if rng.chance(700_000) {
                 self.push(client, Action::Fsync { file: file.clone() });
             }
         }
         self.push(client, Action::Get { file, offset: 0, length: 600_000 });
     }
 
-    /// As a shell redirects: cut to nothing, written anew from the beginning, closed.
-    fn rewrite(&mut self, client: usize, file: Place, dice: &mut ChaCha8Rng) {
+    /// Like a shell redirection: truncates, writes from the start, and closes.
+    fn rewrite(&mut self, client: usize, file: StepPath, rng: &mut ChaCha8Rng) {
         self.push(client, Action::Cut { file: file.clone(), size: 0 });
-        let length = self.length(dice);
+        let length = self.length(rng);
         self.push(client, Action::Put { file: file.clone(), offset: 0, length });
         self.push(client, Action::CloseFile { file: file.clone() });
         self.push(client, Action::Get { file, offset: 0, length: length + 1 });
     }
 
-    /// A range is copied by reference, whatever lay there. Often its source is written over then, or is gone.
-    fn copy(&mut self, client: usize, source: Place, file: Place, dice: &mut ChaCha8Rng) {
-        let (from, length) = (self.offset(dice), self.length(dice));
+    /// Copies a range by reference over any existing data. Often overwrites or truncates the source
+    /// afterwards.
+    fn copy(&mut self, client: usize, source: StepPath, file: StepPath, rng: &mut ChaCha8Rng) {
+        let (from, length) = (self.offset(rng), self.length(rng));
         self.push(client, Action::Put { file: source.clone(), offset: from, length });
-        // With what lies before it, to a place behind it: it may be the same file.
+        // The range also covers earlier bytes. The target starts after it, because it may be in the same
+        // file.
         let (first, offset) = (from / 2, from + u64::from(length));
         self.push(
             client,
@@ -225,7 +226,7 @@ impl Draw {
                 length: offset - first,
             },
         );
-        match dice.below(3) {
+        match rng.below(3) {
             0 => drop(self.push(client, Action::Cut { file: source, size: 0 })),
             1 => drop(self.push(client, Action::Put { file: source, offset: from, length })),
             _ => {}
@@ -233,13 +234,13 @@ impl Draw {
         self.push(client, Action::Get { file, offset: 0, length: 600_000 });
     }
 
-    fn storm(&mut self, client: usize, dice: &mut ChaCha8Rng) {
-        for _ in 0..dice.between(2, STORM_MAX) {
-            let at = named(&format!("s{}", dice.below(20)));
-            let made = self.push(client, Action::create(at));
-            let length = dice.between(1, 3_000) as u32;
-            self.push(client, Action::Put { file: made.clone(), offset: 0, length });
-            self.push(client, Action::CloseFile { file: made });
+    fn storm(&mut self, client: usize, rng: &mut ChaCha8Rng) {
+        for _ in 0..rng.between(2, STORM_MAX) {
+            let at = in_root(&format!("s{}", rng.below(20)));
+            let created = self.push(client, Action::create(at));
+            let length = rng.between(1, 3_000) as u32;
+            self.push(client, Action::Put { file: created.clone(), offset: 0, length });
+            self.push(client, Action::CloseFile { file: created });
         }
     }
 }

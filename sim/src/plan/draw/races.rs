@@ -1,21 +1,22 @@
-//! Scenes in which calls of several mounts overlap. They know nothing of the other steps, and use files of their own.
+//! Scenes (scripted step sequences) in which calls of several mounts overlap. They are independent of the
+//! other steps and use their own files.
 //!
 //! Mounts start at different times and drift apart by hundreds of milliseconds, while a call takes about one. So the
 //! mounts of a scene wait for a common time.
 
-use super::super::{Action, Place, Step};
-use super::mounts::place;
-use mooseng_core::chance::Dice;
+use super::super::{Action, Step, StepPath};
+use super::mounts::path;
 use mooseng_core::namespace::{Caller, RenameMode};
+use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
-/// Without faults, a mount is at most so far behind the sum of its waits.
+/// Max lag of a mount behind the sum of its waits, in a run without faults.
 const LAG_MS: u32 = 1_000;
 /// The time between the starts of two scenes.
 const SCENE_MS: u32 = 100;
 
-/// Inserts each scene with a chance of one half, one after the other, while faults still strike.
+/// Inserts each scene with probability 1/2. The scenes run in sequence during the safety phase.
 pub(super) fn add_scenes(mounts: &mut [Vec<Step>], rng: &mut ChaCha8Rng) {
     assert!(mounts.len() >= 2, "a race takes two mounts");
     let due_ms = rng.below(3_000);
@@ -48,7 +49,7 @@ struct Scenes {
 impl Scenes {
     /// A mount opens and reads a file whose data another mount still buffers.
     fn follow(&mut self, rng: &mut ChaCha8Rng) {
-        let file = place("", "followed");
+        let file = path("", "followed");
         self.at(0, 0).push(Action::create(file.clone()));
         self.mounts[0].extend(writes(&file, 3_000, rng));
         self.at(1, *rng.pick(&[2, 5, 20])).extend(read_and_close(&file));
@@ -57,7 +58,7 @@ impl Scenes {
 
     /// A mount punches a hole while the write-back of that range is pending.
     fn punch(&mut self, rng: &mut ChaCha8Rng) {
-        let file = place("", "punched");
+        let file = path("", "punched");
         let actions = self.at(0, 0);
         actions.push(Action::create(file.clone()));
         actions.extend(writes(&file, 3_000, rng));
@@ -68,7 +69,7 @@ impl Scenes {
 
     /// All mounts append to one file.
     fn append(&mut self, rng: &mut ChaCha8Rng) {
-        let file = place("", "log");
+        let file = path("", "log");
         for mount in 0..self.mounts.len() {
             let actions = self.at(mount, 0);
             actions.push(Action::create(file.clone()));
@@ -81,8 +82,8 @@ impl Scenes {
 
     /// Two mounts rename each other's dirty file. Each rename waits for the other mount's write-back.
     fn rename_crosswise(&mut self, rng: &mut ChaCha8Rng) {
-        let old = |mount: usize| place("", &format!("old{mount}"));
-        let new = |mount: usize| place("", &format!("new{mount}"));
+        let old = |mount: usize| path("", &format!("old{mount}"));
+        let new = |mount: usize| path("", &format!("new{mount}"));
         for (mount, other) in [(0, 1), (1, 0)] {
             self.at(mount, 0).push(Action::create(old(mount)));
             let actions = self.at(mount, 20);
@@ -106,7 +107,7 @@ impl Scenes {
 }
 
 /// Writes with gaps between them: with small limits they need several commits.
-fn writes(file: &Place, length_max: u64, rng: &mut ChaCha8Rng) -> [Action; 4] {
+fn writes(file: &StepPath, length_max: u64, rng: &mut ChaCha8Rng) -> [Action; 4] {
     [0, 24 << 10, 48 << 10, 72 << 10].map(|offset| Action::Put {
         file: file.clone(),
         offset,
@@ -114,6 +115,6 @@ fn writes(file: &Place, length_max: u64, rng: &mut ChaCha8Rng) -> [Action; 4] {
     })
 }
 
-fn read_and_close(file: &Place) -> [Action; 2] {
+fn read_and_close(file: &StepPath) -> [Action; 2] {
     [Action::Get { file: file.clone(), offset: 0, length: 300_000 }, Action::CloseFile { file: file.clone() }]
 }

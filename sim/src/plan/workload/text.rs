@@ -1,9 +1,9 @@
-//! A step as a readable line: `12ms: mkdir /a mode=700 as @3`.
+//! Formats and parses a step as one line: `12ms: mkdir /a mode=700 as @3`.
 
 use super::super::member::Member;
-use super::super::place::Place;
+use super::super::path::StepPath;
 use super::{Action, MODE_DIRECTORY, MODE_FILE, Step};
-use mooseng_core::class::ClassUnknown;
+use mooseng_core::class::ParseClassError;
 use mooseng_core::namespace::{
     Access, AttrChange, CALLER_GROUPS_MAX, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange,
     NewTime, RenameMode, Target, XattrMode, XattrName,
@@ -13,15 +13,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The most bits a mode has.
 const MODE_MAX: u16 = 0o7777;
 
-pub(in crate::plan) fn write_span(span: Duration) -> String {
+pub(in crate::plan) fn write_duration(span: Duration) -> String {
     let micros = span.as_micros();
     if micros.is_multiple_of(1_000) { format!("{}ms", micros / 1_000) } else { format!("{micros}us") }
 }
 
-pub(in crate::plan) fn read_span(text: &str) -> Result<Duration, String> {
+pub(in crate::plan) fn read_duration(text: &str) -> Result<Duration, String> {
     let (digits, nanos) = match (text.strip_suffix("ms"), text.strip_suffix("us"), text.strip_suffix('s')) {
         (Some(digits), _, _) => (digits, 1_000_000),
         (_, Some(digits), _) => (digits, 1_000),
@@ -34,12 +33,12 @@ pub(in crate::plan) fn read_span(text: &str) -> Result<Duration, String> {
         Some(nanos) if plain && (nanos > 0 || digits.bytes().all(|digit| digit == b'0')) => {
             Ok(Duration::from_nanos(nanos))
         }
-        _ => Err(format!("`{text}` is no time: write `12ms`, `350us` or `2s`")),
+        _ => Err(format!("`{text}` is not a duration: write `12ms`, `350us` or `2s`")),
     }
 }
 
 impl Action {
-    fn write_of_open_file(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_open_file_action(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Action::Follow { file } => write!(f, "follow {file}"),
             Action::OpenFile { file } => write!(f, "open-file {file}"),
@@ -57,7 +56,7 @@ impl Action {
                 write!(f, "{} {file} offset={offset}", if *hole { "seek-hole" } else { "seek-data" })
             }
             Action::ListOn { directory, lines } => write!(f, "list-on {directory} lines={lines}"),
-            _ => unreachable!("it is done to an open file"),
+            _ => unreachable!("not an action on an open file"),
         }
     }
 }
@@ -65,8 +64,8 @@ impl Action {
 impl fmt::Display for Action {
     #[expect(clippy::too_many_lines, reason = "one arm for each action there is")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mode_unless = |mode: u16, usual| match mode {
-            mode if mode == usual => String::new(),
+        let mode_unless = |mode: u16, default| match mode {
+            mode if mode == default => String::new(),
             mode => format!(" mode={mode:o}"),
         };
         match self {
@@ -146,17 +145,17 @@ impl fmt::Display for Action {
             Action::SetClass { inode, class } => write!(f, "set-class {inode} {class}"),
             Action::Map { file, offset, length } => write!(f, "map {file} offset={offset} length={length}"),
             Action::Lock { file, lock: FileLock { owner, held }, waits } => {
-                write!(f, "lock {file}{}", locked_in_words(*owner, held.range))?;
+                write!(f, "lock {file}{}", format_lock(*owner, held.range))?;
                 let flags = [(held.exclusive, " alone=1"), (*waits, " wait=1")];
                 flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, flag)| f.write_str(flag))
             }
             Action::Unlock { file, owner, range } => {
-                write!(f, "unlock {file}{}", locked_in_words(*owner, *range))
+                write!(f, "unlock {file}{}", format_lock(*owner, *range))
             }
             Action::Lookup { at } => write!(f, "lookup {at}"),
             Action::GetAttr { inode } => write!(f, "getattr {inode}"),
             Action::ReadDir { directory, page } => write!(f, "readdir {directory} page={page}"),
-            _ => self.write_of_open_file(f),
+            _ => self.write_open_file_action(f),
         }
     }
 }
@@ -164,19 +163,19 @@ impl fmt::Display for Action {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.wait.is_zero() {
-            write!(f, "{}: ", write_span(self.wait))?;
+            write!(f, "{}: ", write_duration(self.wait))?;
         }
         write!(f, "{}", self.action)?;
         if self.caller != Caller::ROOT {
             write!(f, " by={}", write_caller(&self.caller))?;
         }
         self.label.map_or(Ok(()), |label| write!(f, " as @{label}"))?;
-        self.within.map_or(Ok(()), |within| write!(f, " within {}", write_span(within)))
+        self.within.map_or(Ok(()), |within| write!(f, " within {}", write_duration(within)))
     }
 }
 
-/// By whom, and which bytes; all of them where nothing is said.
-fn locked_in_words(owner: LockOwner, range: LockRange) -> String {
+/// Formats a lock's owner and range. The range is omitted if it covers the whole file.
+fn format_lock(owner: LockOwner, range: LockRange) -> String {
     let kind = if owner.kind == LockKind::Flock { "flock" } else { "fcntl" };
     let bytes = match range {
         LockRange::ALL => String::new(),
@@ -214,30 +213,30 @@ impl<'a> Words<'a> {
         Ok(self.left.remove(0))
     }
 
-    fn place(&mut self) -> Result<Place, String> {
-        self.next("a place, as `/a/b`")?.parse()
+    fn path(&mut self) -> Result<StepPath, String> {
+        self.next("a path, such as `/a/b`")?.parse()
     }
 
     fn server(&mut self) -> Result<u32, String> {
-        let name = self.next("a metadata server, as `meta-4`")?;
+        let name = self.next("a metadata server, such as `meta-4`")?;
         match name.parse()? {
             Member::Server(number) => Ok(number),
-            _ => Err(format!("`{name}` is no metadata server: write `meta-4`")),
+            _ => Err(format!("`{name}` is not a metadata server: write `meta-4`")),
         }
     }
 
     fn xattr_name(&mut self) -> Result<String, String> {
-        let name = self.next("the name of an attribute, as `user.a`")?.to_owned();
-        XattrName::new(name.clone()).map_err(|why| format!("`{name}` names no attribute: {why}"))?;
+        let name = self.next("the name of an attribute, such as `user.a`")?.to_owned();
+        XattrName::new(name.clone()).map_err(|why| format!("`{name}` is not an attribute name: {why}"))?;
         Ok(name)
     }
 
-    /// A place that is a name in a directory.
-    fn named(&mut self) -> Result<Place, String> {
-        let place = self.place()?;
-        match place.names.is_empty() {
-            false => Ok(place),
-            true => Err(format!("`{}` needs a name in a directory, as `{place}/x`", self.verb)),
+    /// Parses a path that ends in a name.
+    fn named(&mut self) -> Result<StepPath, String> {
+        let path = self.path()?;
+        match path.names.is_empty() {
+            false => Ok(path),
+            true => Err(format!("`{}` needs a name in a directory, such as `{path}/x`", self.verb)),
         }
     }
 
@@ -264,7 +263,7 @@ impl<'a> Words<'a> {
         };
         let word = self.left.remove(at);
         read_caller(&word[3..])
-            .ok_or_else(|| format!("`{word}`: write `by=1001:1001`, more groups behind a comma"))
+            .ok_or_else(|| format!("`{word}`: write `by=1001:1001`, with further groups after commas"))
     }
 
     fn digits<T>(&mut self, key: &str, read: impl Fn(&str) -> Option<T>) -> Result<Option<T>, String> {
@@ -275,21 +274,21 @@ impl<'a> Words<'a> {
         let plain = digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
         match read(digits).filter(|_| plain) {
             Some(value) => Ok(Some(value)),
-            None => Err(format!("`{word}`: `{key}` needs a number that fits it")),
+            None => Err(format!("`{word}`: `{key}` needs a number in its valid range")),
         }
     }
 }
 
-/// What is done to the bytes of a file, and the report of a read.
+/// Parses an action on a file's extents or class, or an access time report.
 fn read_data(words: &mut Words<'_>) -> Result<Action, String> {
     match words.verb {
         "write" => {
             let (offset, length) = (words.value("offset")?.unwrap_or(0), words.value("length")?);
-            Ok(Action::Write { file: words.place()?, offset, length: length.unwrap_or(1) })
+            Ok(Action::Write { file: words.path()?, offset, length: length.unwrap_or(1) })
         }
         "punch" | "map" => {
             let (offset, length) = (words.value("offset")?.unwrap_or(0), words.value("length")?);
-            let (file, length) = (words.place()?, length.unwrap_or(1));
+            let (file, length) = (words.path()?, length.unwrap_or(1));
             Ok(match words.verb {
                 "punch" => Action::Punch { file, offset, length },
                 _ => Action::Map { file, offset, length },
@@ -298,23 +297,26 @@ fn read_data(words: &mut Words<'_>) -> Result<Action, String> {
         "copy" => {
             let (from, offset) = (words.value("from")?.unwrap_or(0), words.value("offset")?.unwrap_or(0));
             let length = words.value("length")?.unwrap_or(1);
-            Ok(Action::Copy { source: words.place()?, from, file: words.place()?, offset, length })
+            Ok(Action::Copy { source: words.path()?, from, file: words.path()?, offset, length })
         }
-        "compact" => Ok(Action::Compact { file: words.place()? }),
+        "compact" => Ok(Action::Compact { file: words.path()? }),
         "report-read" => {
             let later = words.value("later")?.unwrap_or(1);
-            Ok(Action::ReportRead { inode: words.place()?, later })
+            Ok(Action::ReportRead { inode: words.path()?, later })
         }
         _ => {
-            let inode = words.place()?;
-            let class = words.next("a storage class, as `copies=2`")?.parse();
-            Ok(Action::SetClass { inode, class: class.map_err(|unknown: ClassUnknown| unknown.to_string())? })
+            let inode = words.path()?;
+            let class = words.next("a storage class, such as `copies=2`")?.parse();
+            Ok(Action::SetClass {
+                inode,
+                class: class.map_err(|unknown: ParseClassError| unknown.to_string())?,
+            })
         }
     }
 }
 
-/// What is done through an open file, or an open directory.
-fn read_of_open_file(words: &mut Words<'_>) -> Result<Action, String> {
+/// Parses an action on an open file or directory.
+fn read_open_file_action(words: &mut Words<'_>) -> Result<Action, String> {
     let verb = words.verb;
     let offset = match verb {
         "put" | "get" | "reserve" | "seek-data" | "seek-hole" => words.value("offset")?.unwrap_or(0),
@@ -326,10 +328,10 @@ fn read_of_open_file(words: &mut Words<'_>) -> Result<Action, String> {
     };
     let lines = if verb == "list-on" { words.value("lines")?.unwrap_or(64) } else { 1 };
     if lines == 0 {
-        return Err("`lines=0`: a listing goes on by at least one line".to_owned());
+        return Err("`lines=0`: must be at least 1".to_owned());
     }
     let size = if verb == "cut" { words.value("size")?.unwrap_or(0) } else { 0 };
-    let file = words.place()?;
+    let file = words.path()?;
     Ok(match verb {
         "put" => Action::Put { file, offset, length },
         "get" => Action::Get { file, offset, length },
@@ -350,13 +352,13 @@ fn read_lock(words: &mut Words<'_>) -> Result<Action, String> {
     let owner = match (words.value("flock")?, words.value("fcntl")?) {
         (Some(number), None) => LockOwner { kind: LockKind::Flock, number },
         (None, number) => LockOwner { kind: LockKind::Fcntl, number: number.unwrap_or(1) },
-        _ => return Err("a lock is taken by `flock` or by `fcntl`".to_owned()),
+        _ => return Err("set either `flock` or `fcntl`, not both".to_owned()),
     };
     let (first, last) = (words.value("first")?.unwrap_or(0), words.value("last")?.unwrap_or(u64::MAX));
-    let range = LockRange::new(first, last).ok_or("`last`: it must not lie before `first`")?;
+    let range = LockRange::new(first, last).ok_or("`last`: must not be less than `first`")?;
     let exclusive = words.value::<u8>("alone")?.is_some();
     let waits = words.value::<u8>("wait")?.is_some();
-    let file = words.place()?;
+    let file = words.path()?;
     Ok(match words.verb {
         "lock" => Action::Lock {
             file,
@@ -368,7 +370,7 @@ fn read_lock(words: &mut Words<'_>) -> Result<Action, String> {
 }
 
 fn read_xattr(words: &mut Words<'_>, mode: XattrMode) -> Result<Action, String> {
-    let (inode, name) = (words.place()?, words.xattr_name()?);
+    let (inode, name) = (words.path()?, words.xattr_name()?);
     Ok(Action::SetXattr { inode, name, value: words.next("a value")?.to_owned(), mode })
 }
 
@@ -377,7 +379,7 @@ fn read_pages(words: &mut Words<'_>) -> Result<Action, String> {
     if page == 0 {
         return Err("`page=0`: a page holds at least one entry".to_owned());
     }
-    Ok(Action::ReadDir { directory: words.place()?, page })
+    Ok(Action::ReadDir { directory: words.path()?, page })
 }
 
 fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
@@ -392,7 +394,7 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
         "rename" => rename(RenameMode::Replace, words),
         "rename-keep" => rename(RenameMode::Keep, words),
         "exchange" => rename(RenameMode::Exchange, words),
-        "link" => Ok(Action::Link { inode: words.place()?, at: words.named()? }),
+        "link" => Ok(Action::Link { inode: words.path()?, at: words.named()? }),
         "setattr" => {
             let change = AttrChange {
                 mode: words.mode()?,
@@ -403,49 +405,50 @@ fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
                 mtime: words.time("mtime")?,
                 by_handle: words.value::<u8>("handle")?.is_some(),
             };
-            Ok(Action::SetAttr { inode: words.place()?, change })
+            Ok(Action::SetAttr { inode: words.path()?, change })
         }
         "symlink" => {
             let at = words.named()?;
-            let target = words.next("what it says, as `../b`")?.as_bytes().to_vec();
+            let target = words.next("a target, such as `../b`")?.as_bytes().to_vec();
             let target = Target::new(target).map_err(|why| format!("`symlink`: {why}"))?;
             Ok(Action::Symlink { at, target })
         }
         "mknod" => Ok(Action::Mknod { rdev: words.value("rdev")?, at: words.named()? }),
-        "open" => Ok(Action::Open { inode: words.place()? }),
+        "open" => Ok(Action::Open { inode: words.path()? }),
         "close" => Ok(Action::Close),
         "look-at-open" => Ok(Action::LookAtOpen),
-        "readlink" => Ok(Action::ReadLink { inode: words.place()? }),
-        "parent" => Ok(Action::Parent { directory: words.place()? }),
+        "readlink" => Ok(Action::ReadLink { inode: words.path()? }),
+        "parent" => Ok(Action::Parent { directory: words.path()? }),
         "set-xattr" => read_xattr(words, XattrMode::Set),
         "create-xattr" => read_xattr(words, XattrMode::Create),
         "replace-xattr" => read_xattr(words, XattrMode::Replace),
-        "remove-xattr" => Ok(Action::RemoveXattr { inode: words.place()?, name: words.xattr_name()? }),
-        "get-xattr" => Ok(Action::GetXattr { inode: words.place()?, name: words.xattr_name()? }),
-        "list-xattr" => Ok(Action::ListXattr { inode: words.place()? }),
+        "remove-xattr" => Ok(Action::RemoveXattr { inode: words.path()?, name: words.xattr_name()? }),
+        "get-xattr" => Ok(Action::GetXattr { inode: words.path()?, name: words.xattr_name()? }),
+        "list-xattr" => Ok(Action::ListXattr { inode: words.path()? }),
         "access" => {
             let bits = words.value("bits")?.unwrap_or(0);
-            let access = Access::new(bits).ok_or("`bits`: 4 reads, 2 writes, 1 executes")?;
-            Ok(Action::Access { inode: words.place()?, access })
+            let access =
+                Access::new(bits).ok_or("`bits`: must be a sum of 4 (read), 2 (write), 1 (execute)")?;
+            Ok(Action::Access { inode: words.path()?, access })
         }
         "write" | "punch" | "map" | "copy" | "compact" | "set-class" | "report-read" => read_data(words),
         "open-file" | "follow" | "put" | "get" | "fsync" | "close-file" | "cut" | "append" | "flush"
-        | "reserve" | "seek-data" | "seek-hole" | "list-on" => read_of_open_file(words),
+        | "reserve" | "seek-data" | "seek-hole" | "list-on" => read_open_file_action(words),
         "lock" | "unlock" => read_lock(words),
         "wait-until" => Ok(Action::WaitUntil { ms: words.value("ms")?.unwrap_or(0) }),
         "leave" => Ok(Action::Leave),
         "add-server" => Ok(Action::AddServer { server: words.server()? }),
         "remove-server" => Ok(Action::RemoveServer { server: words.server()? }),
         "lookup" => Ok(Action::Lookup { at: words.named()? }),
-        "getattr" => Ok(Action::GetAttr { inode: words.place()? }),
+        "getattr" => Ok(Action::GetAttr { inode: words.path()? }),
         "readdir" => read_pages(words),
         verb => Err(format!(
-            "`{verb}` is no operation: mkdir, create, unlink, rmdir, rename, rename-keep, exchange, link, \
+            "unknown operation `{verb}`: use mkdir, create, unlink, rmdir, rename, rename-keep, exchange, link, \
              setattr, write, punch, copy, compact, leave, set-class, symlink, mknod, set-xattr, create-xattr, \
              replace-xattr, remove-xattr, get-xattr, list-xattr, map, lookup, getattr, readdir, readlink, \
              parent, access, open, close, look-at-open, open-file, put, get, follow, fsync, close-file, cut, \
              append, flush, reserve, seek-data, seek-hole, list-on, lock, unlock, report-read, add-server \
-             and remove-server are"
+             or remove-server"
         )),
     }
 }
@@ -456,14 +459,14 @@ impl FromStr for Step {
     fn from_str(text: &str) -> Result<Self, String> {
         let (wait, rest) = match text.split_once(": ") {
             None => (Duration::ZERO, text),
-            Some((wait, rest)) => (read_span(wait)?, rest),
+            Some((wait, rest)) => (read_duration(wait)?, rest),
         };
         let mut left: Vec<&str> = rest.split_ascii_whitespace().collect();
         let mut within = None;
         if let [.., word, span] = left[..]
             && word == "within"
         {
-            within = Some(read_span(span)?);
+            within = Some(read_duration(span)?);
             left.truncate(left.len() - 2);
         }
         let mut label = None;
@@ -475,14 +478,14 @@ impl FromStr for Step {
             left.truncate(left.len() - 2);
         }
         if left.is_empty() {
-            return Err("nothing is to be done: write an operation, as `mkdir /a`".to_owned());
+            return Err("empty step: write an operation, such as `mkdir /a`".to_owned());
         }
         let mut words = Words { verb: left.remove(0), left };
         let caller = words.caller()?;
         let action = read_action(&mut words)?;
         match words.left.first() {
             None => Ok(Self { wait, action, caller, label, within }),
-            Some(word) => Err(format!("`{word}` means nothing to `{}`: leave it out", words.verb)),
+            Some(word) => Err(format!("`{word}` is not an argument of `{}`: remove it", words.verb)),
         }
     }
 }
@@ -492,7 +495,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_come_back_from_their_text() {
+    fn steps_round_trip_through_text() {
         for text in [
             "12ms: mkdir /a mode=700 as @3",
             "create @3/x",
@@ -548,30 +551,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_step_is_refused_in_one_line_with_a_remedy() {
+    fn invalid_steps_give_a_one_line_error_with_a_remedy() {
         for (bad, words) in [
-            ("", "nothing is to be done"),
+            ("", "empty step"),
             ("soon: mkdir /a", "write `12ms`"),
-            ("99999999999999999999s: mkdir /a", "is no time"),
-            ("mkdir", "needs a place"),
+            ("99999999999999999999s: mkdir /a", "is not a duration"),
+            ("mkdir", "needs a path"),
             ("mkdir /", "needs a name in a directory"),
             ("mkdir /a mode=99", "`mode` needs a number"),
             ("mkdir /a mode=17777", "`mode` needs a number"),
-            ("mkdir /a /b", "leave it out"),
+            ("mkdir /a /b", "remove it"),
             ("mkdir /a as 7", "a label is"),
-            ("mkdir /a within soon", "is no time"),
-            ("mkdir /a within 1ms as @7", "leave it out"),
+            ("mkdir /a within soon", "is not a duration"),
+            ("mkdir /a within 1ms as @7", "remove it"),
             ("setattr /a size=-1", "`size` needs a number"),
             ("readdir / page=0", "at least one"),
             ("write /f length=4294967296", "`length` needs a number"),
             ("set-class /f", "needs a storage class"),
-            ("set-class /f copies=0", "is no storage class"),
-            ("fly /a", "is no operation"),
+            ("set-class /f copies=0", "is not a storage class"),
+            ("fly /a", "unknown operation"),
             ("add-server", "needs a metadata server"),
-            ("remove-server client-1", "is no metadata server"),
+            ("remove-server client-1", "is not a metadata server"),
             ("mkdir /a by=me", "write `by=1001:1001`"),
-            ("symlink /a", "what it says"),
-            ("access /a bits=8", "4 reads"),
+            ("symlink /a", "a target"),
+            ("access /a bits=8", "4 (read)"),
         ] {
             let line = bad.parse::<Step>().unwrap_err();
             assert!(line.contains(words) && !line.contains('\n'), "{bad}: {line}");

@@ -1,9 +1,9 @@
-//! What a journal does while nothing fails, and when something does.
+//! Journal behaviour in normal operation, on a full disk and after failed syncs.
 
-use super::workload::{DIRECTORY, Ledger, Round, config, formatted, go, record, reopen};
+use super::workload::{DIRECTORY, Expected, Round, config, formatted, record, reopen, run_round};
 use crate::error::StorageError;
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use crate::testing::{End, Faults, Machine};
+use crate::testing::{Faults, Machine, RunEnd};
 use bytes::Bytes;
 use futures::future::{join_all, poll_immediate};
 use mooseng_core::env::sleep;
@@ -28,7 +28,10 @@ async fn open(env: &Machine, config: &JournalConfig) -> (Journal<Machine>, Recov
 }
 
 /// Runs a body with a freshly formatted machine and its configuration.
-fn fresh<T, F>(config: JournalConfig, body: impl FnOnce(Machine, JournalConfig) -> F) -> (Machine, T)
+fn with_new_journal<T, F>(
+    config: JournalConfig,
+    body: impl FnOnce(Machine, JournalConfig) -> F,
+) -> (Machine, T)
 where
     T: Send + 'static,
     F: Future<Output = T> + Send + 'static,
@@ -41,7 +44,7 @@ where
 #[test]
 fn appends_of_many_streams_share_syncs() {
     let (machine, ()) =
-        fresh(JournalConfig { segment_bytes: 1 << 20, ..config() }, |env, config| async move {
+        with_new_journal(JournalConfig { segment_bytes: 1 << 20, ..config() }, |env, config| async move {
             let (journal, _) = open(&env, &config).await;
             sleep(&env, Duration::from_secs(1)).await;
             let (_, before) = env.operations();
@@ -55,8 +58,8 @@ fn appends_of_many_streams_share_syncs() {
 }
 
 #[test]
-fn an_append_is_queued_by_the_call_and_written_even_if_nobody_waits() {
-    let (machine, ()) = fresh(config(), |env, config| async move {
+fn appends_are_written_in_call_order_even_if_not_awaited() {
+    let (machine, ()) = with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
         drop(journal.append(STREAM, vec![record(STREAM, 0)]));
         let second = journal.append(STREAM, vec![record(STREAM, 1)]);
@@ -69,7 +72,7 @@ fn an_append_is_queued_by_the_call_and_written_even_if_nobody_waits() {
 
 #[test]
 fn an_empty_append_waits_for_those_before_it() {
-    fresh(config(), |env, config| async move {
+    with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
         let first = journal.append(STREAM, vec![record(STREAM, 0)]);
         let barrier = journal.append(STREAM, Vec::new()).await.unwrap();
@@ -79,24 +82,27 @@ fn an_empty_append_waits_for_those_before_it() {
 }
 
 #[test]
-fn there_is_no_room_while_too_much_waits() {
-    fresh(config(), |env, config| async move {
+fn a_full_queue_applies_backpressure() {
+    with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
-        assert!(poll_immediate(pin!(journal.room())).await.is_some());
+        assert!(poll_immediate(pin!(journal.wait_for_capacity())).await.is_some());
         let appends: Vec<_> =
             (0..20).map(|number| journal.append(STREAM, vec![Bytes::from(vec![number; 1_000])])).collect();
-        assert!(poll_immediate(pin!(journal.room())).await.is_none(), "20 KB wait and 8 KiB may");
-        journal.room().await;
+        assert!(
+            poll_immediate(pin!(journal.wait_for_capacity())).await.is_none(),
+            "20 KB queued, limit 8 KiB"
+        );
+        journal.wait_for_capacity().await;
         let positions: Vec<Position> = join_all(appends).await.into_iter().map(Result::unwrap).collect();
         assert!(positions.is_sorted());
-        assert!(poll_immediate(pin!(journal.room())).await.is_some());
+        assert!(poll_immediate(pin!(journal.wait_for_capacity())).await.is_some());
     });
 }
 
-/// One slow stream keeps segments; when it lets go they are used again, and the disk stays small.
+/// A slow stream pins segments. Once it releases them they are reused, and disk usage stays low.
 #[test]
-fn released_segments_are_used_again() {
-    let (machine, ()) = fresh(config(), |env, config| async move {
+fn released_segments_are_reused() {
+    let (machine, ()) = with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
         let slow = journal.append(StreamId(2), vec![record(StreamId(2), 0)]).await.unwrap();
         for number in 0..200 {
@@ -122,15 +128,15 @@ fn released_segments_are_used_again() {
     assert_eq!(numbers(&recovered).last(), Some(&259));
 }
 
-/// An idle journal proves its last sync, so that losing the last batch is known as damage.
+/// An idle journal proves its last sync, so that losing the last batch is detected as damage.
 #[test]
 fn an_idle_journal_proves_its_last_sync() {
-    let (machine, position) = fresh(config(), |env, config| async move {
+    let (machine, position) = with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
         let position = journal.append(STREAM, vec![record(STREAM, 0)]).await.unwrap();
         let (_, syncs) = env.operations();
         sleep(&env, Duration::from_secs(1)).await;
-        assert!(env.operations().1 - syncs <= 2, "at most the next segment's");
+        assert!(env.operations().1 - syncs <= 2, "only the allocator may sync");
         position
     });
     machine.with_images(|images| {
@@ -143,25 +149,25 @@ fn an_idle_journal_proves_its_last_sync() {
 fn a_failed_sync_stops_the_server_and_nothing_is_acknowledged_after_it() {
     let config = config();
     let machine = formatted(1, &config);
-    let (told, env, opening) = (Arc::new(Mutex::new(Vec::new())), machine.clone(), config.clone());
-    let told_by = told.clone();
-    // Of the first syncs one is the directory's at opening; the next may be the keeper's.
+    let (results, env, opening) = (Arc::new(Mutex::new(Vec::new())), machine.clone(), config.clone());
+    let sink = results.clone();
+    // Skip the first syncs: opening syncs the directory, and the allocator may sync next.
     let faults = Faults { fail_sync_at: Some(4), ..Faults::default() };
     let end = machine.run(faults, async move {
         let (journal, _) = open(&env, &opening).await;
         for number in 0..100 {
             let result = journal.append(STREAM, vec![record(STREAM, number)]).await;
-            told_by.lock().unwrap().push(result);
+            sink.lock().unwrap().push(result);
         }
     });
-    let End::Halted(why) = end else { panic!("{end:?}") };
+    let RunEnd::Halted(why) = end else { panic!("{end:?}") };
     assert!(why.starts_with("journal journal: ") && why.contains("the disk failed"), "{why}");
-    let acknowledged = told.lock().unwrap().iter().filter(|result| result.is_ok()).count() as u64;
-    // The cache shows what the failed sync did not write; opening must not build on that.
+    let acknowledged = results.lock().unwrap().iter().filter(|result| result.is_ok()).count() as u64;
+    // The page cache still holds the data that failed to sync. Opening must not assume it is durable.
     let first = reopen(&machine, &config);
     assert!(first.records.len() as u64 >= acknowledged);
     machine.lose_power();
-    assert_eq!(reopen(&machine, &config).records, first.records, "what was given back once is durable");
+    assert_eq!(reopen(&machine, &config).records, first.records, "recovered records are durable");
 }
 
 #[test]
@@ -177,11 +183,11 @@ fn appends_after_a_failure_are_errors() {
         let many: Vec<_> = many.collect();
         let mut all = join_all(many).await;
         all.push(journal.append(STREAM, vec![record(STREAM, 99)]).await);
-        all.push(journal.settle().await.map(|()| Position(0)));
+        all.push(journal.resolve_tail().await.map(|()| Position(0)));
         *sink.lock().unwrap() = all;
     });
-    // The machine halts the moment it is told; what was decided by then is what counts.
-    assert!(matches!(end, End::Halted(_)), "{end:?}");
+    // The machine halts immediately, so only results produced before that are checked.
+    assert!(matches!(end, RunEnd::Halted(_)), "{end:?}");
     for result in results.lock().unwrap().iter() {
         assert!(matches!(result, Ok(_) | Err(StorageError::Stopped { .. })), "{result:?}");
     }
@@ -189,7 +195,7 @@ fn appends_after_a_failure_are_errors() {
 
 #[test]
 fn a_full_disk_makes_appends_wait_until_there_is_space() {
-    let (_, ()) = fresh(config(), |env, config| async move {
+    let (_, ()) = with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
         sleep(&env, Duration::from_secs(1)).await;
         env.with_images(|images| images.bytes_max = Some(3 * 8_192));
@@ -205,12 +211,12 @@ fn a_full_disk_makes_appends_wait_until_there_is_space() {
     });
 }
 
-/// The journal has to go on in a new segment, and the disk is full. What nobody needs makes room for it;
-/// without that the journal waits for space.
+/// Recovery needs a new segment, but the disk is full. It reclaims an unneeded segment if there is one, and
+/// otherwise waits for space.
 #[test]
 fn a_torn_journal_opens_on_a_full_disk() {
     let first = format!("{DIRECTORY}/{:020}.segment", 1);
-    let (machine, retired) = fresh(config(), |env, config| async move {
+    let (machine, retired) = with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
         let mut position = Position(0);
         for number in 0..60 {
@@ -246,7 +252,7 @@ fn a_torn_journal_opens_on_a_full_disk() {
                     opened.unwrap().1.tail
                 }
                 Err(_) => {
-                    assert!(!left_behind, "a segment that nobody needs makes room");
+                    assert!(!left_behind, "an unneeded segment must be reclaimed");
                     env.with_images(|images| images.bytes_max = None);
                     opening.await.unwrap().1.tail
                 }
@@ -256,31 +262,37 @@ fn a_torn_journal_opens_on_a_full_disk() {
     }
 }
 
-/// An ambiguous tail is reported again and again, over appends and crashes, until it is settled.
+/// The report persists across appends and crashes.
 #[test]
-fn an_ambiguous_tail_is_reported_until_it_is_settled() {
+fn an_ambiguous_tail_is_reported_until_resolved() {
     let config = config();
     let machine = formatted(1, &config);
-    let ledger: Arc<Mutex<Ledger>> = Arc::default();
-    let round = |seed, settle| Round { seed, streams: 2, calls: 5, settle, release: false };
-    go(&machine, &ledger, &config, round(1, false), Faults::default());
+    let expected: Arc<Mutex<Expected>> = Arc::default();
+    let round = |seed, resolve_tail| Round { seed, streams: 2, calls: 5, resolve_tail, release: false };
+    run_round(&machine, &expected, &config, round(1, false), Faults::default());
     let dump = machine.with_images(|images| images.dump());
     let last = dump.keys().rfind(|name| name.ends_with(".segment")).unwrap();
     machine.with_images(|images| images.alter(last, |bytes| *bytes.last_mut().unwrap() = 1));
-    let Tail::Ambiguous { after, .. } = reopen(&machine, &config).tail else { panic!("rubbish at the end") };
+    let Tail::Ambiguous { after, .. } = reopen(&machine, &config).tail else { panic!("tail not ambiguous") };
     for seed in 2..5 {
-        let end = go(&machine, &ledger, &config, round(seed, false), Faults::default());
-        assert!(matches!(end, End::Done(Tail::Ambiguous { after: again, .. }) if again == after), "{end:?}");
+        let end = run_round(&machine, &expected, &config, round(seed, false), Faults::default());
+        assert!(
+            matches!(end, RunEnd::Done(Tail::Ambiguous { after: again, .. }) if again == after),
+            "{end:?}"
+        );
         machine.lose_power();
     }
-    go(&machine, &ledger, &config, round(6, true), Faults::default());
+    run_round(&machine, &expected, &config, round(6, true), Faults::default());
     machine.lose_power();
-    assert_eq!(go(&machine, &ledger, &config, round(7, true), Faults::default()), End::Done(Tail::Clean));
+    assert_eq!(
+        run_round(&machine, &expected, &config, round(7, true), Faults::default()),
+        RunEnd::Done(Tail::Clean)
+    );
 }
 
-/// The wish to settle counts when it is durable, not before.
+/// A resolution takes effect only once it is durable.
 #[test]
-fn settling_survives_a_crash_or_did_not_happen() {
+fn an_acknowledged_tail_resolution_survives_a_crash() {
     let config = config();
     let torn = formatted(1, &config);
     let segment = format!("{DIRECTORY}/{:020}.segment", 1);
@@ -288,40 +300,44 @@ fn settling_survives_a_crash_or_did_not_happen() {
     let mut seen = [0, 0];
     for crash_at in 0..40 {
         let machine = torn.copy(crash_at);
-        let (env, opening, settled) = (machine.clone(), config.clone(), Arc::new(Mutex::new(false)));
-        let told = settled.clone();
+        let (env, opening, resolved) = (machine.clone(), config.clone(), Arc::new(Mutex::new(false)));
+        let sink = resolved.clone();
         machine.run(Faults { crash_at: Some(crash_at), ..Faults::default() }, async move {
             let (journal, recovered) = open(&env, &opening).await;
             assert!(matches!(recovered.tail, Tail::Ambiguous { .. }), "{recovered:?}");
-            journal.settle().await.unwrap();
-            *told.lock().unwrap() = true;
+            journal.resolve_tail().await.unwrap();
+            *sink.lock().unwrap() = true;
             sleep(&env, Duration::from_secs(1)).await;
         });
         machine.lose_power();
         let clean = reopen(&machine, &config).tail == Tail::Clean;
-        assert!(clean || !*settled.lock().unwrap(), "crash at {crash_at}: settled and forgotten");
+        assert!(clean || !*resolved.lock().unwrap(), "crash at {crash_at}: the resolution was lost");
         seen[usize::from(clean)] += 1;
     }
     assert!(seen[0] > 0 && seen[1] > 0, "{seen:?}");
 }
 
-/// Sizes may change between two openings; what was written under the old ones stays readable.
+/// Data written with the old sizes stays readable.
 #[test]
-fn sizes_may_change() {
+fn segment_and_sector_sizes_may_change_between_opens() {
     let small = config();
     let large = JournalConfig { segment_bytes: 65_536, sector_bytes: 4_096, ..config() };
     let machine = formatted(1, &small);
-    let ledger: Arc<Mutex<Ledger>> = Arc::default();
+    let expected: Arc<Mutex<Expected>> = Arc::default();
     for (seed, config) in [&small, &large, &small, &large, &large].into_iter().enumerate() {
-        let round = Round { seed: seed as u64, streams: 2, calls: 20, settle: false, release: seed % 2 == 1 };
-        assert_eq!(go(&machine, &ledger, config, round, Faults::default()), End::Done(Tail::Clean));
+        let round =
+            Round { seed: seed as u64, streams: 2, calls: 20, resolve_tail: false, release: seed % 2 == 1 };
+        assert_eq!(
+            run_round(&machine, &expected, config, round, Faults::default()),
+            RunEnd::Done(Tail::Clean)
+        );
     }
-    ledger.lock().unwrap().check(&reopen(&machine, &small));
+    expected.lock().unwrap().check(&reopen(&machine, &small));
 }
 
 #[test]
-fn tasks_end_when_the_last_handle_goes_and_everything_is_written() {
-    let (machine, ()) = fresh(config(), |env, config| async move {
+fn queued_appends_are_written_after_the_last_handle_is_dropped() {
+    let (machine, ()) = with_new_journal(config(), |env, config| async move {
         let (journal, _) = open(&env, &config).await;
         let other = journal.clone();
         drop(journal);

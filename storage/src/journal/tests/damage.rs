@@ -1,23 +1,22 @@
-//! The disk changes what was synced: what is lost is said to be lost, and nothing else is lost
-//! with it.
+//! Corruption of synced data: every loss is reported, and nothing else is lost with it.
 
-use super::workload::{DIRECTORY, Ledger, Round, config, formatted, go, reopen};
+use super::workload::{DIRECTORY, Expected, Round, config, formatted, reopen, run_round};
 use crate::error::StorageError;
-use crate::journal::layout::SegmentHead;
+use crate::journal::layout::SegmentHeader;
 use crate::journal::opening::tail;
-use crate::journal::recovery::{Scan, judge};
-use crate::journal::{Journal, JournalConfig, Position, Record, Recovered, Tail};
+use crate::journal::recovery::{Scan, analyze};
+use crate::journal::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
 use crate::testing::{Faults, Machine};
 use bytes::Bytes;
-use mooseng_core::chance::{Dice, stream};
+use mooseng_core::random::{Rng, stream};
 use std::sync::Arc;
 
-/// A machine with a few segments of records, and what they hold.
-struct Written {
+/// A machine with a few segments of records, and their expected contents.
+struct Fixture {
     machine: Machine,
     config: JournalConfig,
-    records: Vec<Record>,
-    /// Every batch, from its first to after its last byte, and the point that is proven.
+    records: Vec<JournalRecord>,
+    /// The start and exclusive end of every batch.
     batches: Vec<(Position, Position)>,
     proven: Position,
 }
@@ -26,30 +25,30 @@ fn path(sequence: u64) -> String {
     format!("{DIRECTORY}/{sequence:020}.segment")
 }
 
-fn written() -> Written {
+fn fixture() -> Fixture {
     let config = config();
     let machine = formatted(3, &config);
-    let round = Round { seed: 5, streams: 2, calls: 12, settle: false, release: false };
-    go(&machine, &Arc::new(Ledger::default().into()), &config, round, Faults::default());
+    let round = Round { seed: 5, streams: 2, calls: 12, resolve_tail: false, release: false };
+    run_round(&machine, &Arc::new(Expected::default().into()), &config, round, Faults::default());
     let recovered = reopen(&machine, &config);
     assert_eq!(recovered.tail, Tail::Clean);
     let mut batches = Vec::new();
     let mut proven = Position(0);
     let dump = machine.with_images(|images| images.dump());
     for (_, image) in dump.iter().filter(|(name, _)| name.ends_with(".segment")) {
-        let head = SegmentHead::decode(image).unwrap();
-        for batch in Scan::new(head, &Bytes::copy_from_slice(image)).batches {
+        let header = SegmentHeader::decode(image).unwrap();
+        for batch in Scan::new(header, &Bytes::copy_from_slice(image)).batches {
             proven = proven.max(batch.proven);
             batches.push((batch.position, batch.end));
         }
     }
     assert!(dump.len() >= 4, "several segments: {:?}", dump.keys());
-    Written { machine, config, records: recovered.records, batches, proven }
+    Fixture { machine, config, records: recovered.records, batches, proven }
 }
 
-impl Written {
-    /// What a copy of the machine gives back after its disk was changed.
-    fn after(&self, change: impl FnOnce(&Machine)) -> Result<Recovered, StorageError> {
+impl Fixture {
+    /// Opens the journal on a copy of the machine, after applying `change` to it.
+    fn open_after(&self, change: impl FnOnce(&Machine)) -> Result<Recovered, StorageError> {
         let machine = self.machine.copy(7);
         change(&machine);
         let config = self.config.clone();
@@ -57,14 +56,14 @@ impl Written {
         machine.finish(async move { Ok(Journal::open(&env, DIRECTORY, config).await?.1) })
     }
 
-    fn altered(&self, sequence: u64, alter: impl Fn(&mut Vec<u8>)) -> Result<Recovered, StorageError> {
-        self.after(|machine| machine.with_images(|images| images.alter(&path(sequence), alter)))
+    fn open_altered(&self, sequence: u64, alter: impl Fn(&mut Vec<u8>)) -> Result<Recovered, StorageError> {
+        self.open_after(|machine| machine.with_images(|images| images.alter(&path(sequence), alter)))
     }
 
-    /// Nothing wrong is given back, and nothing is missing without a word.
-    fn judge(&self, recovered: &Recovered, what: &str) {
+    /// Asserts that no wrong record is returned and no loss goes unreported.
+    fn check(&self, recovered: &Recovered, what: &str) {
         let found = recovered.records.len();
-        assert!(self.records.starts_with(&recovered.records), "{what}: other records came back");
+        assert!(self.records.starts_with(&recovered.records), "{what}: wrong records recovered");
         let missing = found < self.records.len();
         assert!(!missing || recovered.tail != Tail::Clean, "{what}: records are silently missing");
         if let Tail::Damaged { at, proven, .. } = recovered.tail {
@@ -79,33 +78,33 @@ impl Written {
     }
 }
 
-/// Every byte of the journal, one flipped bit at a time: what the judgement says of it.
+/// Flips one bit in each byte of the journal in turn and checks the analysis.
 #[test]
-fn a_flipped_bit_is_never_silently_wrong() {
-    let written = written();
-    let mut dice = stream(1, "flips", 0, 0);
-    let images: Vec<Vec<u8>> = written.images();
+fn a_flipped_bit_never_causes_silent_loss() {
+    let fixture = fixture();
+    let mut rng = stream(1, "flips", 0, 0);
+    let images: Vec<Vec<u8>> = fixture.images();
     let scan = |image: &[u8]| {
-        let head = SegmentHead::decode(image).ok()?;
-        Some(Scan::new(head, &Bytes::copy_from_slice(image)))
+        let header = SegmentHeader::decode(image).ok()?;
+        Some(Scan::new(header, &Bytes::copy_from_slice(image)))
     };
     let scans: Vec<Option<Scan>> = images.iter().map(|image| scan(image)).collect();
     let (mut damaged, mut ambiguous) = (0, 0);
     for (index, image) in images.iter().enumerate() {
         let mut image = image.clone();
         for offset in 0..image.len() {
-            let bit = 1 << dice.below(8);
+            let bit = 1 << rng.below(8);
             image[offset] ^= bit;
             let mut found = scans.clone();
             found[index] = scan(&image);
             image[offset] ^= bit;
-            let verdict = judge((1..).zip(found).collect());
-            let tail = tail(&verdict.end, verdict.state.doubt.as_ref());
+            let analysis = analyze((1..).zip(found).collect());
+            let tail = tail(&analysis.end, analysis.state.issue.as_ref());
             let what = format!("segment {}, byte {offset}, bits {bit:#x}: {tail:?}", index + 1);
-            written.judge(&Recovered { records: verdict.records, tail: tail.clone() }, &what);
-            let position = Position(index as u64 * written.config.segment_bytes + offset as u64);
-            match written.batches.iter().find(|(start, end)| (*start..*end).contains(&position)) {
-                Some((start, _)) if *start < written.proven => {
+            fixture.check(&Recovered { records: analysis.records, tail: tail.clone() }, &what);
+            let position = Position(index as u64 * fixture.config.segment_bytes + offset as u64);
+            match fixture.batches.iter().find(|(start, end)| (*start..*end).contains(&position)) {
+                Some((start, _)) if *start < fixture.proven => {
                     assert!(matches!(tail, Tail::Damaged { at, .. } if at <= *start), "{what}");
                     damaged += 1;
                 }
@@ -120,105 +119,105 @@ fn a_flipped_bit_is_never_silently_wrong() {
     assert!(damaged > 5_000 && ambiguous > 100, "{damaged} damaged, {ambiguous} ambiguous");
 }
 
-/// The same through the front door: the bytes of every head, and a few of the rest.
+/// Bit flips tested through `Journal::open`: every segment header byte and a sample of the rest.
 #[test]
 fn a_journal_opens_with_any_bit_flipped() {
-    let written = written();
-    for sequence in 1..=written.images().len() as u64 {
-        for offset in (0..84).chain((84..written.config.segment_bytes as usize).step_by(211)) {
+    let fixture = fixture();
+    for sequence in 1..=fixture.images().len() as u64 {
+        for offset in (0..84).chain((84..fixture.config.segment_bytes as usize).step_by(211)) {
             let what = format!("segment {sequence}, byte {offset}");
-            let recovered = written.altered(sequence, |bytes| bytes[offset] ^= 4).unwrap();
-            written.judge(&recovered, &what);
+            let recovered = fixture.open_altered(sequence, |bytes| bytes[offset] ^= 4).unwrap();
+            fixture.check(&recovered, &what);
         }
     }
 }
 
 #[test]
 fn a_lost_segment_is_damage() {
-    let written = written();
-    let used = written.images().len() as u64 - 1;
+    let fixture = fixture();
+    let used = fixture.images().len() as u64 - 1;
     for sequence in 1..=used {
         let recovered =
-            written.after(|machine| machine.with_images(|images| images.lose(&path(sequence)))).unwrap();
-        written.judge(&recovered, "lost");
+            fixture.open_after(|machine| machine.with_images(|images| images.lose(&path(sequence)))).unwrap();
+        fixture.check(&recovered, "lost");
         assert!(matches!(recovered.tail, Tail::Damaged { .. }), "{sequence}: {:?}", recovered.tail);
     }
 }
 
-/// A file may be cut short, and a misdirected write may lengthen it: neither is a reason to refuse
-/// the journal for good.
+/// A file may be truncated, or extended by a misdirected write. The journal must still open.
 #[test]
-fn a_segment_of_another_length_is_read_as_far_as_it_goes() {
-    let written = written();
-    let shorter = written.altered(1, |bytes| bytes.truncate(1_000)).unwrap();
-    written.judge(&shorter, "a segment was cut short");
+fn a_truncated_or_extended_segment_still_opens() {
+    let fixture = fixture();
+    let shorter = fixture.open_altered(1, |bytes| bytes.truncate(1_000)).unwrap();
+    fixture.check(&shorter, "a segment was truncated");
     assert!(matches!(shorter.tail, Tail::Damaged { .. }), "{:?}", shorter.tail);
-    let longer = written.altered(1, |bytes| bytes.resize(bytes.len() + 9_000, 7)).unwrap();
-    assert_eq!((longer.records, longer.tail), (written.records.clone(), Tail::Clean));
+    let longer = fixture.open_altered(1, |bytes| bytes.resize(bytes.len() + 9_000, 7)).unwrap();
+    assert_eq!((longer.records, longer.tail), (fixture.records.clone(), Tail::Clean));
     let mut last = String::new();
-    let names = written.machine.with_images(|images| images.dump());
+    let names = fixture.machine.with_images(|images| images.dump());
     names.keys().filter(|name| name.ends_with(".segment")).for_each(|name| last.clone_from(name));
-    let cut = written.after(|machine| {
+    let truncated = fixture.open_after(|machine| {
         machine.with_images(|images| images.alter(&last, |bytes| bytes.truncate(bytes.len() - 512)));
     });
-    assert_ne!(cut.unwrap().tail, Tail::Clean, "what was cut off may have held something");
+    assert_ne!(truncated.unwrap().tail, Tail::Clean, "the truncated range may have held records");
 }
 
 #[test]
-fn an_unreadable_sector_is_damage_and_no_reason_to_stop() {
-    let written = written();
+fn an_unreadable_sector_is_reported_as_damage() {
+    let fixture = fixture();
     let last =
-        written.batches.iter().map(|(_, end)| end.0).filter(|end| *end <= written.config.segment_bytes).max();
+        fixture.batches.iter().map(|(_, end)| end.0).filter(|end| *end <= fixture.config.segment_bytes).max();
     for sector in 0..last.unwrap() as usize / 512 {
-        let recovered = written
-            .after(|machine| machine.with_images(|images| _ = images.unreadable.insert((path(1), sector))))
+        let recovered = fixture
+            .open_after(|machine| {
+                machine.with_images(|images| _ = images.unreadable.insert((path(1), sector)))
+            })
             .unwrap();
-        written.judge(&recovered, "unreadable");
+        fixture.check(&recovered, "unreadable");
         assert!(matches!(recovered.tail, Tail::Damaged { .. }), "{sector}: {:?}", recovered.tail);
     }
 }
 
 #[test]
 fn a_sector_of_zeros_below_the_proven_point_is_damage() {
-    let written = written();
-    for (start, end) in written.batches.iter().filter(|(_, end)| *end <= written.proven) {
-        let sequence = start.0 / written.config.segment_bytes + 1;
-        let base = (sequence - 1) * written.config.segment_bytes;
+    let fixture = fixture();
+    for (start, end) in fixture.batches.iter().filter(|(_, end)| *end <= fixture.proven) {
+        let sequence = start.0 / fixture.config.segment_bytes + 1;
+        let base = (sequence - 1) * fixture.config.segment_bytes;
         let range = (start.0 - base) as usize..(end.0 - base) as usize;
-        let recovered = written.altered(sequence, |bytes| bytes[range.clone()].fill(0)).unwrap();
-        written.judge(&recovered, "zeros");
+        let recovered = fixture.open_altered(sequence, |bytes| bytes[range.clone()].fill(0)).unwrap();
+        fixture.check(&recovered, "zeros");
         assert!(matches!(recovered.tail, Tail::Damaged { at, .. } if at <= *start), "{:?}", recovered.tail);
     }
 }
 
-/// Damage is reported, what follows it is appended and found again, and the report stays until
-/// the groups have settled it.
+/// Records appended after the damage are recovered, and the report persists until it is resolved.
 #[test]
-fn damage_is_reported_until_it_is_settled() {
-    let written = written();
-    let machine = written.machine.copy(9);
+fn damage_is_reported_until_resolved() {
+    let fixture = fixture();
+    let machine = fixture.machine.copy(9);
     machine.with_images(|images| images.alter(&path(1), |bytes| bytes[5_000] ^= 1));
-    let first = reopen(&machine, &written.config);
+    let first = reopen(&machine, &fixture.config);
     assert!(matches!(first.tail, Tail::Damaged { .. }), "{:?}", first.tail);
     let before = machine.with_images(|images| images.dump())[&path(2)].clone();
 
-    let (env, config) = (machine.clone(), written.config.clone());
+    let (env, config) = (machine.clone(), fixture.config.clone());
     let appended = machine.finish(async move {
         let (journal, again) = Journal::open(&env, DIRECTORY, config).await.unwrap();
         assert_eq!(again, first, "the same report and the same records");
         journal.append(super::StreamId(9), vec![Bytes::from_static(b"after the damage")]).await.unwrap();
         first.records.len()
     });
-    let third = reopen(&machine, &written.config);
+    let third = reopen(&machine, &fixture.config);
     assert!(matches!(third.tail, Tail::Damaged { .. }), "{:?}", third.tail);
     assert_eq!(third.records.len(), appended + 1);
     assert_eq!(&third.records[appended].bytes[..], b"after the damage");
     assert_eq!(machine.with_images(|images| images.dump())[&path(2)], before, "the evidence stays");
 
-    let (env, config) = (machine.clone(), written.config.clone());
+    let (env, config) = (machine.clone(), fixture.config.clone());
     machine.finish(async move {
-        Journal::open(&env, DIRECTORY, config).await.unwrap().0.settle().await.unwrap();
+        Journal::open(&env, DIRECTORY, config).await.unwrap().0.resolve_tail().await.unwrap();
     });
-    let settled = reopen(&machine, &written.config);
-    assert_eq!((settled.tail, settled.records), (Tail::Clean, third.records));
+    let resolved = reopen(&machine, &fixture.config);
+    assert_eq!((resolved.tail, resolved.records), (Tail::Clean, third.records));
 }

@@ -1,4 +1,4 @@
-//! The journal on a machine that fails.
+//! Journal tests with fault injection.
 
 use super::StreamId;
 

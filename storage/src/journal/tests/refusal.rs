@@ -1,8 +1,8 @@
-//! What the journal will not touch, and the one line it says about it.
+//! Files and requests that the journal refuses, and the resulting error messages.
 
-use super::workload::{DIRECTORY, Round, config, formatted, go};
+use super::workload::{DIRECTORY, Round, config, formatted, run_round};
 use crate::error::StorageError;
-use crate::journal::layout::{SEGMENT, SegmentHead};
+use crate::journal::layout::{SEGMENT, SegmentHeader};
 use crate::journal::{Journal, JournalConfig, StreamId};
 use crate::testing::{Faults, Machine};
 use bytes::Bytes;
@@ -18,7 +18,7 @@ fn open_error(machine: &Machine, config: JournalConfig) -> StorageError {
     machine.finish(async move { Journal::open(&env, DIRECTORY, config).await.map(|_| ()).unwrap_err() })
 }
 
-fn line(machine: &Machine) -> String {
+fn error_message(machine: &Machine) -> String {
     let before = machine.with_images(|images| images.dump());
     let error = open_error(machine, config());
     assert_eq!(machine.with_images(|images| images.dump()), before, "nothing was changed");
@@ -26,11 +26,11 @@ fn line(machine: &Machine) -> String {
 }
 
 #[test]
-fn an_empty_directory_is_no_journal() {
+fn opening_an_empty_directory_fails() {
     let machine = Machine::new(1);
     assert_eq!(
-        line(&machine),
-        "journal/00000000000000000001.segment: not there; format the data directory first"
+        error_message(&machine),
+        "journal/00000000000000000001.segment: not found; format the data directory first"
     );
 }
 
@@ -39,21 +39,21 @@ fn a_foreign_file_is_refused() {
     let machine = formatted(1, &config());
     machine.with_images(|images| images.alter(&path(1), |bytes| bytes[..8].copy_from_slice(b"SQLite f")));
     assert_eq!(
-        line(&machine),
-        "journal/00000000000000000001.segment: this is no MooseNG journal segment; move it away, or point the \
+        error_message(&machine),
+        "journal/00000000000000000001.segment: not a MooseNG journal segment; move it away, or point the \
          server at its own data directory"
     );
 }
 
-/// Such a journal was ours: its server may begin again, as another replica.
+/// Reported as damaged, not foreign, so that the server may rejoin as a new replica.
 #[test]
-fn a_journal_without_any_readable_head_is_damaged() {
+fn a_journal_without_any_valid_header_is_damaged() {
     let machine = formatted(1, &config());
     machine.with_images(|images| images.alter(&path(1), |bytes| bytes[20] ^= 1));
     assert_eq!(
-        line(&machine),
-        "journal/00000000000000000001.segment: no segment of this journal has a head that reads well; only \
-         another replica still has it"
+        error_message(&machine),
+        "journal/00000000000000000001.segment: no segment of this journal has a valid header; recovery \
+         needs another replica"
     );
 }
 
@@ -68,17 +68,16 @@ fn a_newer_version_is_refused() {
         })
     });
     assert_eq!(
-        line(&machine),
+        error_message(&machine),
         "journal/00000000000000000001.segment: this journal segment has format version 2, and this program knows \
          1; start the version of MooseNG that wrote it"
     );
     assert_eq!(SEGMENT.version, 1);
 }
 
-/// Whoever knows what the records say may refuse them, all of them seen, before anything is changed:
-/// a doubtful end, too, is settled only later.
+/// The check sees all records before anything is written. Even an uncertain tail is handled only afterwards.
 #[test]
-fn records_that_are_refused_leave_the_journal_as_it_is() {
+fn a_failed_record_check_leaves_the_journal_unchanged() {
     let machine = formatted(1, &config());
     let env = machine.clone();
     machine.finish(async move {
@@ -91,10 +90,10 @@ fn records_that_are_refused_leave_the_journal_as_it_is() {
     let env = machine.clone();
     machine.finish(async move {
         let refused = StorageError::Config { field: "record", why: "of another kind".into() };
-        let answer = refused.clone();
+        let error = refused.clone();
         let opened = Journal::open_checked(&env, DIRECTORY, config(), move |records| {
             assert_eq!(records.iter().map(|record| &record.bytes[..]).collect::<Vec<_>>(), [b"one", b"two"]);
-            Err(answer)
+            Err(error)
         });
         assert_eq!(opened.await.map(|_| ()), Err(refused));
     });
@@ -105,14 +104,14 @@ fn records_that_are_refused_leave_the_journal_as_it_is() {
 fn a_segment_of_another_journal_is_refused() {
     let (machine, other) = (formatted(1, &config()), formatted(2, &config()));
     let foreign = other.with_images(|images| images.dump())[&path(1)].clone();
-    let mut head = SegmentHead::decode(&foreign).unwrap();
-    head.sequence = 2;
-    head.base = head.end();
+    let mut header = SegmentHeader::decode(&foreign).unwrap();
+    header.sequence = 2;
+    header.base = header.end();
     let mut bytes = foreign;
-    bytes[..84].copy_from_slice(&head.encode());
+    bytes[..84].copy_from_slice(&header.encode());
     machine.with_images(|images| images.put(&path(2), &bytes));
     assert_eq!(
-        line(&machine),
+        error_message(&machine),
         "journal/00000000000000000002.segment: this segment belongs to another journal or to another place in this \
          one; move it back to where it was, or empty the data directory and let the server join again"
     );
@@ -123,7 +122,7 @@ fn a_segment_under_another_name_is_refused() {
     let machine = formatted(1, &config());
     let bytes = machine.with_images(|images| images.dump())[&path(1)].clone();
     machine.with_images(|images| images.put(&path(2), &bytes));
-    assert!(line(&machine).contains("another place in this one"));
+    assert!(error_message(&machine).contains("another place in this one"));
 }
 
 #[test]
@@ -135,31 +134,31 @@ fn formatting_twice_is_refused() {
     });
     assert_eq!(
         error.to_string(),
-        "journal/00000000000000000001.segment: there is a journal already; open it, or empty the data directory if \
-         its server is gone for good"
+        "journal/00000000000000000001.segment: a journal already exists; open it, or empty the data directory if \
+         its server is decommissioned"
     );
 }
 
 #[test]
-fn limits_that_cannot_work_name_their_field() {
+fn config_errors_name_their_field() {
     let machine = formatted(1, &config());
     let check = |config, text: &str| assert_eq!(open_error(&machine, config).to_string(), text);
     check(
         JournalConfig { sector_bytes: 513, ..config() },
-        "sector_bytes: 513 is no power of two from 512 to 65536",
+        "sector_bytes: 513 is not a power of two from 512 to 65536",
     );
     check(
         JournalConfig { segment_bytes: 4_096, ..config() },
-        "segment_bytes: 4096 is not between two sectors, 8 KiB and 1 GiB",
+        "segment_bytes: 4096 must be 8 KiB to 1 GiB, and two sectors or more",
     );
     check(
         JournalConfig { segment_bytes: 8_193, ..config() },
-        "segment_bytes: 8193 is no multiple of sector_bytes, 512",
+        "segment_bytes: 8193 is not a multiple of sector_bytes, 512",
     );
 }
 
 #[test]
-fn an_append_longer_than_a_segment_is_refused_and_nothing_else_is() {
+fn only_appends_above_the_size_limit_are_refused() {
     let machine = formatted(1, &config());
     let env = machine.clone();
     machine.finish(async move {
@@ -175,19 +174,19 @@ fn an_append_longer_than_a_segment_is_refused_and_nothing_else_is() {
     });
 }
 
-/// Random bytes in the place of segments: an error or a report, never a panic and never a record.
+/// A segment overwritten with random bytes gives an error or a tail report, never a panic or a record.
 #[test]
-fn rubbish_is_never_a_record() {
-    use mooseng_core::chance::{Dice, stream};
+fn random_bytes_are_never_recovered_as_records() {
+    use mooseng_core::random::{Rng, stream};
     for seed in 0..200 {
-        let mut dice = stream(seed, "rubbish", 0, 0);
+        let mut rng = stream(seed, "rubbish", 0, 0);
         let machine = formatted(seed, &config());
-        let round = Round { seed, streams: 1, calls: 0, settle: false, release: false };
-        go(&machine, &Arc::default(), &config(), round, Faults::default());
+        let round = Round { seed, streams: 1, calls: 0, resolve_tail: false, release: false };
+        run_round(&machine, &Arc::default(), &config(), round, Faults::default());
         machine.with_images(|images| {
-            let rubbish: Vec<u8> = (0..8_192).map(|_| dice.word() as u8).collect();
-            let from = *dice.pick(&[0, 84, 512, 4_096]);
-            images.alter(&path(dice.between(1, 1)), |bytes| bytes[from..].copy_from_slice(&rubbish[from..]));
+            let noise: Vec<u8> = (0..8_192).map(|_| rng.word() as u8).collect();
+            let from = *rng.pick(&[0, 84, 512, 4_096]);
+            images.alter(&path(rng.between(1, 1)), |bytes| bytes[from..].copy_from_slice(&noise[from..]));
         });
         let env = machine.clone();
         let opened =

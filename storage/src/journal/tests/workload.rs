@@ -1,12 +1,12 @@
-//! Writers that remember what they were promised, and the judgement over what comes back.
+//! A workload that tracks acknowledged appends and checks the recovered records against them.
 
 use crate::error::StorageError;
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use crate::testing::{End, Faults, Machine};
+use crate::testing::{Faults, Machine, RunEnd};
 use bytes::Bytes;
 use futures::future::join_all;
-use mooseng_core::chance::{Dice, mix, stream};
 use mooseng_core::env::{DiskError, Env};
+use mooseng_core::random::{Rng, mix, stream};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ pub(super) fn config() -> JournalConfig {
     JournalConfig { segment_bytes: 8_192, batch_bytes_max: 2_048, queue_bytes_max: 8_192, sector_bytes: 512 }
 }
 
-/// The bytes of record `number` of a stream: they say what they are, so nothing else looks right.
+/// Generates record `number` of a stream. It encodes both, so it cannot be confused with another.
 pub(super) fn record(stream: StreamId, number: u64) -> Bytes {
     let len = 16 + mix(stream.0 << 32 | number) % 700;
     let mut bytes = Vec::with_capacity(len as usize);
@@ -28,28 +28,28 @@ pub(super) fn record(stream: StreamId, number: u64) -> Bytes {
     bytes.into()
 }
 
-/// What the streams know. They know it over all crashes: they are the clients.
+/// The expected journal contents. This is the clients' view, so it survives crashes.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Ledger {
-    pub(super) streams: BTreeMap<StreamId, Known>,
+pub(super) struct Expected {
+    pub(super) streams: BTreeMap<StreamId, StreamModel>,
 }
 
 #[derive(Debug, Default, Clone)]
-pub(super) struct Known {
-    /// Records below this were given to the journal, in calls that began at these numbers.
-    pub(super) asked: u64,
+pub(super) struct StreamModel {
+    /// Records below this were submitted. `calls` holds the first record number of each append.
+    pub(super) submitted: u64,
     pub(super) calls: Vec<u64>,
     /// Records below this were acknowledged.
     pub(super) acknowledged: u64,
     /// Records below this were released.
     pub(super) released: u64,
-    /// Where acknowledged calls begin.
+    /// The first record number and the position of each acknowledged append.
     pub(super) positions: Vec<(u64, Position)>,
 }
 
-impl Ledger {
-    /// Everything acknowledged and not released is there, in order, whole, and nothing that was
-    /// never asked for; then what is there becomes what the streams go on from.
+impl Expected {
+    /// Asserts that all acknowledged, unreleased records were recovered intact and in order, and that all
+    /// recovered records were submitted. The streams then continue from the recovered state.
     pub(super) fn check(&mut self, recovered: &Recovered) {
         assert!(recovered.records.is_sorted_by_key(|record| record.position), "positions grow");
         let mut found: BTreeMap<StreamId, Vec<u64>> = BTreeMap::new();
@@ -62,40 +62,43 @@ impl Ledger {
             assert!(self.streams.contains_key(stream), "{stream:?} never wrote");
             assert!(numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{stream:?}: {numbers:?}");
         }
-        for (stream, known) in &mut self.streams {
+        for (stream, model) in &mut self.streams {
             let numbers = found.remove(stream).unwrap_or_default();
             let (start, end) = match (numbers.first(), numbers.last()) {
                 (Some(first), Some(last)) => (*first, last + 1),
-                _ => (known.released.max(known.acknowledged), known.released.max(known.acknowledged)),
+                _ => (model.released.max(model.acknowledged), model.released.max(model.acknowledged)),
             };
             assert!(
-                start <= known.released.max(known.calls.first().copied().unwrap_or(0)),
+                start <= model.released.max(model.calls.first().copied().unwrap_or(0)),
                 "{stream:?} lost its start"
             );
-            assert!(end >= known.acknowledged, "{stream:?} lost {end}..{}", known.acknowledged);
-            assert!(end <= known.asked, "{stream:?} never asked for {end}");
-            assert!(end == known.asked || known.calls.contains(&end), "{stream:?} has half a call at {end}");
-            known.asked = end;
-            known.acknowledged = end;
-            known.calls.retain(|call| *call < end);
+            assert!(end >= model.acknowledged, "{stream:?} lost {end}..{}", model.acknowledged);
+            assert!(end <= model.submitted, "{stream:?} never submitted {end}");
+            assert!(
+                end == model.submitted || model.calls.contains(&end),
+                "{stream:?} has a partial append at {end}"
+            );
+            model.submitted = end;
+            model.acknowledged = end;
+            model.calls.retain(|call| *call < end);
         }
     }
 }
 
-/// How a round of work goes.
+/// Parameters of one workload round.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
     pub(super) seed: u64,
     pub(super) streams: u64,
     pub(super) calls: u64,
-    pub(super) settle: bool,
+    pub(super) resolve_tail: bool,
     pub(super) release: bool,
 }
 
-/// Opens the journal, checks what it gives back, and writes to it from several streams at once.
+/// Opens the journal, checks the recovered records, and appends from several streams concurrently.
 pub(super) async fn work(
     machine: Machine,
-    ledger: Arc<Mutex<Ledger>>,
+    expected: Arc<Mutex<Expected>>,
     config: JournalConfig,
     round: Round,
 ) -> Tail {
@@ -108,12 +111,12 @@ pub(super) async fn work(
         }
         Err(error) => panic!("{error}"),
     };
-    ledger.lock().unwrap().check(&recovered);
-    if round.settle && recovered.tail != Tail::Clean {
-        journal.settle().await.unwrap();
+    expected.lock().unwrap().check(&recovered);
+    if round.resolve_tail && recovered.tail != Tail::Clean {
+        journal.resolve_tail().await.unwrap();
     }
     let writers = (1..=round.streams)
-        .map(|id| write(machine.clone(), journal.clone(), ledger.clone(), StreamId(id), round.clone()));
+        .map(|id| write(machine.clone(), journal.clone(), expected.clone(), StreamId(id), round.clone()));
     join_all(writers).await;
     recovered.tail
 }
@@ -121,42 +124,42 @@ pub(super) async fn work(
 async fn write(
     machine: Machine,
     journal: Journal<Machine>,
-    ledger: Arc<Mutex<Ledger>>,
+    expected: Arc<Mutex<Expected>>,
     id: StreamId,
     round: Round,
 ) {
-    let mut dice = stream(round.seed, "workload", id.0, 0);
+    let mut rng = stream(round.seed, "workload", id.0, 0);
     let mut waiting = Vec::new();
     for _ in 0..round.calls {
-        let count = dice.between(1, 3);
+        let count = rng.between(1, 3);
         let first = {
-            let mut ledger = ledger.lock().unwrap();
-            let known = ledger.streams.entry(id).or_default();
-            let first = known.asked;
-            known.calls.push(first);
-            known.asked += count;
+            let mut expected = expected.lock().unwrap();
+            let model = expected.streams.entry(id).or_default();
+            let first = model.submitted;
+            model.calls.push(first);
+            model.submitted += count;
             first
         };
         let append = journal.append(id, (first..first + count).map(|number| record(id, number)).collect());
-        let told = ledger.clone();
+        let shared = expected.clone();
         waiting.push(async move {
             let position = append.await.unwrap();
-            let mut ledger = told.lock().unwrap();
-            let known = ledger.streams.get_mut(&id).unwrap();
-            assert_eq!(known.acknowledged, first, "acknowledged in order");
-            known.acknowledged = first + count;
-            known.positions.push((first, position));
+            let mut expected = shared.lock().unwrap();
+            let model = expected.streams.get_mut(&id).unwrap();
+            assert_eq!(model.acknowledged, first, "acknowledged in order");
+            model.acknowledged = first + count;
+            model.positions.push((first, position));
         });
-        if dice.below(3) > 0 {
+        if rng.below(3) > 0 {
             for wait in waiting.drain(..) {
                 wait.await;
             }
         }
-        if round.release && dice.below(4) == 0 {
-            release(&journal, &ledger, id);
+        if round.release && rng.below(4) == 0 {
+            release(&journal, &expected, id);
         }
-        if dice.below(8) == 0 {
-            mooseng_core::env::sleep(&machine, Duration::from_millis(dice.below(60))).await;
+        if rng.below(8) == 0 {
+            mooseng_core::env::sleep(&machine, Duration::from_millis(rng.below(60))).await;
         }
     }
     for wait in waiting {
@@ -164,11 +167,11 @@ async fn write(
     }
 }
 
-fn release(journal: &Journal<Machine>, ledger: &Mutex<Ledger>, id: StreamId) {
-    let mut ledger = ledger.lock().unwrap();
-    let known = ledger.streams.get_mut(&id).unwrap();
-    if let Some((number, position)) = known.positions.last().copied() {
-        known.released = number;
+fn release(journal: &Journal<Machine>, expected: &Mutex<Expected>, id: StreamId) {
+    let mut expected = expected.lock().unwrap();
+    let model = expected.streams.get_mut(&id).unwrap();
+    if let Some((number, position)) = model.positions.last().copied() {
+        model.released = number;
         journal.release(id, position);
     }
 }
@@ -181,19 +184,19 @@ pub(super) fn formatted(seed: u64, config: &JournalConfig) -> Machine {
     machine
 }
 
-/// One round on a machine; what the journal said of its tail, if it got so far.
-pub(super) fn go(
+/// Runs one round. Returns the tail reported at opening, if the round completes.
+pub(super) fn run_round(
     machine: &Machine,
-    ledger: &Arc<Mutex<Ledger>>,
+    expected: &Arc<Mutex<Expected>>,
     config: &JournalConfig,
     round: Round,
     faults: Faults,
-) -> End<Tail> {
-    let task = work(machine.clone(), ledger.clone(), config.clone(), round);
+) -> RunEnd<Tail> {
+    let task = work(machine.clone(), expected.clone(), config.clone(), round);
     machine.run(faults, task)
 }
 
-/// Opens the journal and lets it go again.
+/// Opens the journal, closes it and returns what was recovered.
 pub(super) fn reopen(machine: &Machine, config: &JournalConfig) -> Recovered {
     let (env, config) = (machine.clone(), config.clone());
     machine.finish(async move { Journal::open(&env, DIRECTORY, config).await.unwrap().1 })

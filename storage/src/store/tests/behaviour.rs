@@ -1,15 +1,15 @@
-//! What a store does when nothing goes wrong, and when the disk is full.
+//! Tests normal operation and a full disk.
 
 use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put};
-use crate::store::{Given, Health, Sealed, Store, StoreConfig, StoreError};
-use crate::testing::{End, Faults};
+use crate::store::{DeleteOutcome, Health, Sealed, Store, StoreConfig, StoreError};
+use crate::testing::{Faults, RunEnd};
 use futures::future::join_all;
 use mooseng_core::checksum::{leaves, root};
 use mooseng_core::env::{Body, sleep};
 use std::time::Duration;
 
 #[test]
-fn what_was_put_is_read_again_also_by_the_next_life() {
+fn parts_are_readable_after_a_restart() {
     let machine = formatted(1, &config());
     let lengths = [0, 1, 4_095, 4_096, 4_097, 6_000, 6_001, 12_288, 20_000];
     let env = machine.clone();
@@ -38,7 +38,7 @@ fn what_was_put_is_read_again_also_by_the_next_life() {
 }
 
 #[test]
-fn a_part_is_put_once() {
+fn put_is_idempotent_and_rejects_different_data() {
     let machine = formatted(1, &config());
     let env = machine.clone();
     machine.finish(async move {
@@ -49,7 +49,7 @@ fn a_part_is_put_once() {
             let sums = leaves(part, 0, &data);
             let first = store.put(part, sums.clone(), data.clone()).await.unwrap();
             assert_eq!(first, Sealed { root: root(part, length, &sums), incarnation: first.incarnation });
-            assert_eq!(store.put(part, sums.clone(), data.clone()).await, Ok(first), "the same again");
+            assert_eq!(store.put(part, sums.clone(), data.clone()).await, Ok(first), "put is idempotent");
             let other = data.slice(..data.len() - 1);
             let refused = store.put(part, leaves(part, 0, &other), other).await;
             assert_eq!(refused, Err(StoreError::Conflict));
@@ -60,28 +60,32 @@ fn a_part_is_put_once() {
 }
 
 #[test]
-fn a_part_that_is_given_up_is_gone_and_may_come_back_as_another() {
+fn a_deleted_part_can_be_stored_again_with_a_new_incarnation() {
     let machine = formatted(1, &config());
     let env = machine.clone();
     machine.finish(async move {
         let store = opened(&env, &config()).await;
         for (part, length) in [(part(1), 500), (part(2), 10_000)] {
             let first = put(&store, part, length).await.unwrap();
-            assert_eq!(store.give_up(&[(part, first ^ 1)]).await, Ok(vec![Given::Other]));
-            assert_eq!(store.give_up(&[(part, first), (part, 0)]).await.unwrap()[0], Given::Done);
-            assert_eq!(store.give_up(&[(part, 0)]).await, Ok(vec![Given::Absent]));
+            assert_eq!(store.delete(&[(part, first ^ 1)]).await, Ok(vec![DeleteOutcome::Conflict]));
+            assert_eq!(store.delete(&[(part, first), (part, 0)]).await.unwrap()[0], DeleteOutcome::Done);
+            assert_eq!(store.delete(&[(part, 0)]).await, Ok(vec![DeleteOutcome::Absent]));
             assert_eq!(store.read_whole(part).await, Err(StoreError::Absent));
             let second = put(&store, part, length).await.unwrap();
             assert_ne!(first, second);
-            assert_eq!(store.give_up(&[(part, first)]).await, Ok(vec![Given::Other]), "a late request");
+            assert_eq!(
+                store.delete(&[(part, first)]).await,
+                Ok(vec![DeleteOutcome::Conflict]),
+                "a late request"
+            );
         }
-        let (kept, complete) = store.inventory(Some(part(1)), 1);
-        assert_eq!((kept.len(), kept[0].part, complete), (1, part(2), true));
+        let (stored, complete) = store.inventory(Some(part(1)), 1);
+        assert_eq!((stored.len(), stored[0].part, complete), (1, part(2), true));
     });
 }
 
 #[test]
-fn many_who_wait_share_a_sync() {
+fn concurrent_puts_share_a_sync() {
     let config = StoreConfig { segment_bytes: 65_536, ..config() };
     let machine = formatted(1, &config);
     let (env, settings) = (machine.clone(), config.clone());
@@ -104,9 +108,8 @@ fn many_who_wait_share_a_sync() {
     assert!(syncs <= 6, "{syncs} syncs for 40 parts");
 }
 
-/// Segments come and go, and the space of what was given up comes back.
 #[test]
-fn space_comes_back() {
+fn the_space_of_deleted_parts_is_reclaimed() {
     let machine = formatted(1, &config());
     let env = machine.clone();
     machine.finish(async move {
@@ -116,13 +119,13 @@ fn space_comes_back() {
                 put(&store, part(round * 8 + number), 3_000).await.unwrap();
                 put(&store, part(10_000 + round * 8 + number), 9_000).await.unwrap();
             }
-            let kept_on = |number: &u64| round % 5 > 0 || *number > 0;
+            let is_deleted = |number: &u64| round % 5 > 0 || *number > 0;
             let gone: Vec<_> = (0..8)
-                .filter(kept_on)
+                .filter(is_deleted)
                 .flat_map(|number| [part(round * 8 + number), part(10_000 + round * 8 + number)])
                 .map(|part| (part, 0))
                 .collect();
-            store.give_up(&gone).await.unwrap();
+            store.delete(&gone).await.unwrap();
             while store.compact().await.unwrap().segments > 0 {}
         }
         assert_eq!(store.usage().parts, 12);
@@ -137,7 +140,7 @@ fn space_comes_back() {
 }
 
 #[test]
-fn a_full_disk_is_an_answer_and_giving_up_makes_room() {
+fn a_full_disk_rejects_puts_until_parts_are_deleted() {
     let machine = formatted(1, &config());
     let env = machine.clone();
     machine.finish(async move {
@@ -145,21 +148,21 @@ fn a_full_disk_is_an_answer_and_giving_up_makes_room() {
         sleep(&env, Duration::from_secs(1)).await;
         let used: usize = env.with_images(|images| images.dump()).values().map(Vec::len).sum();
         env.with_images(|images| images.bytes_max = Some(used + 30_000));
-        let mut kept = Vec::new();
+        let mut stored = Vec::new();
         let mut refused = 0;
         for number in 0..40 {
             match put(&store, part(number), if number % 2 == 0 { 5_000 } else { 7_000 }).await {
-                Ok(_) => kept.push((part(number), 0)),
+                Ok(_) => stored.push((part(number), 0)),
                 Err(StoreError::NoSpace) => refused += 1,
                 Err(error) => panic!("{error}"),
             }
         }
-        assert!(kept.len() > 4 && refused > 10, "{} kept, {refused} refused", kept.len());
-        for (part, _) in &kept {
+        assert!(stored.len() > 4 && refused > 10, "{} stored, {refused} refused", stored.len());
+        for (part, _) in &stored {
             assert_eq!(store.verify(*part).await, Ok(Health::Good));
         }
-        let given = store.give_up(&kept).await.unwrap();
-        assert!(given.iter().all(|given| *given == Given::Done));
+        let outcomes = store.delete(&stored).await.unwrap();
+        assert!(outcomes.iter().all(|outcome| *outcome == DeleteOutcome::Done));
         while store.compact().await.unwrap().segments > 0 {}
         sleep(&env, Duration::from_secs(1)).await;
         for number in 100..103 {
@@ -168,9 +171,9 @@ fn a_full_disk_is_an_answer_and_giving_up_makes_room() {
     });
 }
 
-/// Parts of which no two fit a segment, and small ones that came one by one.
+/// Covers parts so large that a segment fits only one, and small parts written one per batch.
 #[test]
-fn emptying_segments_comes_to_an_end() {
+fn compaction_terminates() {
     let large = StoreConfig { segment_bytes: 16 << 10, small_bytes_max: 8 << 10, ..config() };
     let small = StoreConfig { segment_bytes: 64 << 10, ..config() };
     for (config, length, moves_max) in [(large, 7_900, 2), (small, 40, 20)] {
@@ -184,7 +187,7 @@ fn emptying_segments_comes_to_an_end() {
             let mut moves = 0;
             while store.compact().await.unwrap().segments > 0 {
                 moves += 1;
-                assert!(moves <= moves_max, "segments of {length}-byte parts are emptied for ever");
+                assert!(moves <= moves_max, "segments of {length}-byte parts are compacted forever");
             }
             assert_eq!(store.usage().parts, 400);
         });
@@ -192,14 +195,16 @@ fn emptying_segments_comes_to_an_end() {
 }
 
 #[test]
-fn a_store_is_made_once_and_not_by_opening() {
+fn format_refuses_an_existing_store_and_open_requires_one() {
     let machine = formatted(1, &config());
     let env = machine.clone();
     machine.finish(async move {
         let again = Store::format(&env, DIRECTORY, &config()).await.unwrap_err();
-        assert!(again.to_string().contains("there is a chunk store already; open it"), "{again}");
-        let Err(nothing) = Store::open(&env, "elsewhere", config()).await else { panic!("made by opening") };
-        assert!(nothing.to_string().ends_with("not there; format the data directory first"), "{nothing}");
+        assert!(again.to_string().contains("a chunk store already exists; open it"), "{again}");
+        let Err(nothing) = Store::open(&env, "elsewhere", config()).await else {
+            panic!("open created a store")
+        };
+        assert!(nothing.to_string().ends_with("not found; format the data directory first"), "{nothing}");
         let odd = StoreConfig { small_bytes_max: 20_000, ..config() };
         let Err(refused) = Store::open(&env, DIRECTORY, odd).await else { panic!("opened") };
         assert!(refused.to_string().starts_with("small_bytes_max: a part of 20000 bytes"), "{refused}");
@@ -226,7 +231,7 @@ fn a_failed_sync_stops_the_server() {
                 }
             }
         });
-        let End::Halted(why) = end else { panic!("{length}: went on") };
+        let RunEnd::Halted(why) = end else { panic!("{length}: the server did not halt") };
         assert!(why.contains("so this server stops"), "{why}");
     }
 }

@@ -1,60 +1,66 @@
-//! The power goes at every disk operation, and nothing that was promised is lost.
+//! Cuts the power at every disk operation, and checks that acknowledged operations are durable.
 
-use super::workload::{Ledger, config, formatted, go};
-use crate::testing::{End, Faults};
-use mooseng_core::chance::{Dice, stream};
+use super::workload::{Expected, config, formatted, run_round};
+use crate::testing::{Faults, RunEnd};
+use mooseng_core::random::{Rng, stream};
 
 const SEEDS: u64 = 100;
 
-/// Every crash point of a small workload, several ways for the disk to come out of each.
+/// Tries every crash point of a small workload, with several resulting disk states for each.
 #[test]
 fn a_crash_anywhere_loses_nothing_acknowledged() {
     let config = config();
-    let whole = formatted(1, &config);
-    assert_eq!(go(&whole, &Ledger::default(), &config, 1, 20, Faults::default()), End::Done(()));
-    let (operations, _) = whole.operations();
+    let baseline = formatted(1, &config);
+    assert_eq!(
+        run_round(&baseline, &Expected::default(), &config, 1, 20, Faults::default()),
+        RunEnd::Done(())
+    );
+    let (operations, _) = baseline.operations();
     assert!(operations > 100, "the workload does {operations} disk operations");
     for crash_at in 0..operations {
         for seed in 0..3 {
-            let ledger = Ledger::default();
+            let expected = Expected::default();
             let machine = formatted(1, &config);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
-            assert_eq!(go(&machine, &ledger, &config, 1, 20, faults), End::Crashed);
+            assert_eq!(run_round(&machine, &expected, &config, 1, 20, faults), RunEnd::Crashed);
             let machine = machine.copy(seed);
             machine.lose_power();
-            assert_eq!(go(&machine, &ledger, &config, 2, 0, Faults::default()), End::Done(()));
+            assert_eq!(run_round(&machine, &expected, &config, 2, 0, Faults::default()), RunEnd::Done(()));
         }
     }
 }
 
-/// Crash after crash, at random: power cuts, mere restarts and failing syncs, under limits of all
-/// sizes.
+/// Random sequences of power cuts, restarts and failed syncs, with varied settings.
 #[test]
-fn crash_after_crash_loses_nothing_acknowledged() {
+fn repeated_crashes_lose_nothing_acknowledged() {
     let mut halts = 0;
     for seed in 0..SEEDS {
-        let mut dice = stream(seed, "crashes", 0, 0);
+        let mut rng = stream(seed, "crashes", 0, 0);
         let mut config = config();
-        config.sector_bytes = *dice.pick(&[512, 4_096]);
-        config.segment_bytes = *dice.pick(&[16_384, 32_768, 65_536]);
-        config.batch_bytes_max = *dice.pick(&[1, 5_000, 20_000]);
-        config.needed_percent_max = *dice.pick(&[20, 50, 90]);
-        let ledger = Ledger::default();
+        config.sector_bytes = *rng.pick(&[512, 4_096]);
+        config.segment_bytes = *rng.pick(&[16_384, 32_768, 65_536]);
+        config.batch_bytes_max = *rng.pick(&[1, 5_000, 20_000]);
+        config.needed_percent_max = *rng.pick(&[20, 50, 90]);
+        let expected = Expected::default();
         let machine = formatted(seed, &config);
         for _ in 0..6 {
             let faults = Faults {
-                crash_at: (dice.below(5) > 0).then(|| dice.below(300)),
-                fail_sync_at: (dice.below(4) == 0).then(|| dice.below(40)),
-                buggify: *dice.pick(&[0, 100_000]),
+                crash_at: (rng.below(5) > 0).then(|| rng.below(300)),
+                fail_sync_at: (rng.below(4) == 0).then(|| rng.below(40)),
+                buggify: *rng.pick(&[0, 100_000]),
             };
-            let steps = dice.between(1, 30);
-            let end = go(&machine, &ledger, &config, dice.word(), steps, faults);
-            halts += u64::from(matches!(end, End::Halted(_)));
-            if dice.below(4) > 0 {
+            let steps = rng.between(1, 30);
+            let end = run_round(&machine, &expected, &config, rng.word(), steps, faults);
+            halts += u64::from(matches!(end, RunEnd::Halted(_)));
+            if rng.below(4) > 0 {
                 machine.lose_power();
             }
         }
-        assert_eq!(go(&machine, &ledger, &config, 1, 0, Faults::default()), End::Done(()), "seed {seed}");
+        assert_eq!(
+            run_round(&machine, &expected, &config, 1, 0, Faults::default()),
+            RunEnd::Done(()),
+            "seed {seed}"
+        );
     }
     assert!(halts > SEEDS / 8, "{halts} failed syncs");
 }

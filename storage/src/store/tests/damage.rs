@@ -1,5 +1,5 @@
-//! Damage on the disk is found, set aside and reported; nothing else is lost with it. Leaves that verify
-//! are still served, and nothing is destroyed before it is deleted.
+//! Tests that damaged parts are detected, quarantined and reported without affecting other parts. Their
+//! intact leaves are still served, and their data stays until they are deleted.
 
 use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put};
 use crate::error::StorageError;
@@ -28,8 +28,9 @@ fn filled() -> Machine {
     machine
 }
 
-/// How many parts are good, bad and absent, and what the opening reported.
-fn look(machine: &Machine) -> ([u64; 3], Vec<String>) {
+/// Opens the store and replaces its bad parts. Returns the counts of good, bad and absent parts, and the
+/// damage reported on opening.
+fn check_and_repair(machine: &Machine) -> ([u64; 3], Vec<String>) {
     let env = machine.clone();
     machine.finish(async move {
         let (store, opened) = Store::open(&env, DIRECTORY, config()).await.unwrap();
@@ -40,7 +41,7 @@ fn look(machine: &Machine) -> ([u64; 3], Vec<String>) {
             if health == Health::Bad {
                 assert_eq!(store.read_whole(part(number)).await, Err(StoreError::Damaged));
                 let again = put(&store, part(number), if number == LARGE { 10_000 } else { LENGTH }).await;
-                assert!(again.is_ok(), "a good copy takes the place of a bad one");
+                assert!(again.is_ok(), "a good copy replaces a bad one");
                 assert_eq!(store.verify(part(number)).await, Ok(Health::Good));
             }
         }
@@ -61,25 +62,25 @@ const FIRST: &str = "store/00000000000000000001.segment";
 const TABLE: &str = "store/00000000000000000001.table";
 
 #[test]
-fn a_rotten_part_is_found_and_nothing_else_is_lost() {
+fn a_corrupt_part_is_detected_and_others_are_unaffected() {
     let machine = filled();
     let at = find(&machine, FIRST, 1);
     machine.with_images(|images| images.alter(FIRST, |bytes| bytes[at + 7] ^= 4));
-    assert_eq!(look(&machine), ([PARTS, 1, 0], Vec::new()));
-    assert_eq!(look(&machine), ([PARTS + 1, 0, 0], Vec::new()), "it was put anew");
+    assert_eq!(check_and_repair(&machine), ([PARTS, 1, 0], Vec::new()));
+    assert_eq!(check_and_repair(&machine), ([PARTS + 1, 0, 0], Vec::new()), "the bad part was replaced");
 }
 
 #[test]
-fn an_unreadable_sector_takes_the_part_in_it() {
+fn an_unreadable_sector_damages_only_its_part() {
     let machine = filled();
     let at = find(&machine, FIRST, 1);
     machine.with_images(|images| images.unreadable.insert((FIRST.to_owned(), at / 512 + 1)));
-    let (counts, damage) = look(&machine);
+    let (counts, damage) = check_and_repair(&machine);
     assert_eq!((counts, damage), ([PARTS, 1, 0], Vec::new()));
 }
 
 #[test]
-fn an_unreadable_part_does_not_keep_the_store_from_giving_space_back() {
+fn an_unreadable_part_does_not_block_compaction() {
     let machine = filled();
     let at = find(&machine, FIRST, 1);
     machine.with_images(|images| images.unreadable.insert((FIRST.to_owned(), at / 512 + 1)));
@@ -90,7 +91,7 @@ fn an_unreadable_part_does_not_keep_the_store_from_giving_space_back() {
         let kept = [0, 1, 7, 13, PARTS - 1];
         let gone: Vec<_> =
             (0..PARTS).filter(|number| !kept.contains(number)).map(|number| (part(number), 0)).collect();
-        store.give_up(&gone).await.unwrap();
+        store.delete(&gone).await.unwrap();
         while store.compact().await.unwrap().segments > 0 {}
         let usage = store.usage();
         assert!(usage.segments < before && usage.segments <= 4, "{before} segments, then {usage:?}");
@@ -101,24 +102,24 @@ fn an_unreadable_part_does_not_keep_the_store_from_giving_space_back() {
     });
 }
 
-/// Gives up all small parts but these, and empties segments until there is nothing left to do.
+/// Deletes all small parts except `kept`, then compacts until no candidate remains.
 async fn keep_only(store: &Store<Machine>, kept: &[u64]) {
     let gone = (0..PARTS).filter(|number| !kept.contains(number)).map(|number| (part(number), 0));
-    store.give_up(&gone.collect::<Vec<_>>()).await.unwrap();
+    store.delete(&gone.collect::<Vec<_>>()).await.unwrap();
     compact_all(store).await;
 }
 
 async fn compact_all(store: &Store<Machine>) {
-    let mut looks = 0;
+    let mut rounds = 0;
     while store.compact().await.unwrap().segments > 0 {
-        looks += 1;
-        assert!(looks <= 20, "the same segments are emptied for ever");
+        rounds += 1;
+        assert!(rounds <= 20, "the same segments are compacted forever");
     }
 }
 
-/// A disk may fail to read a sector once.
+/// A read error can be transient.
 #[test]
-fn a_part_that_verifies_again_is_sound_again() {
+fn a_part_that_verifies_again_leaves_quarantine() {
     for by_compaction in [false, true] {
         let machine = filled();
         let sector = (FIRST.to_owned(), find(&machine, FIRST, 1) / 512 + 1);
@@ -127,14 +128,14 @@ fn a_part_that_verifies_again_is_sound_again() {
             let store = opened(&env, &config()).await;
             env.with_images(|images| images.unreadable.insert(sector.clone()));
             assert_eq!(store.verify(part(1)).await, Ok(Health::Bad));
-            assert_eq!((store.usage().damaged, store.set_aside_since(0, 9)), (1, vec![(1, part(1))]));
+            assert_eq!((store.usage().damaged, store.quarantined_since(0, 9)), (1, vec![(1, part(1))]));
             env.with_images(|images| images.unreadable.remove(&sector));
             if by_compaction {
                 keep_only(&store, &[1, 3]).await;
             } else {
                 assert_eq!(store.verify(part(1)).await, Ok(Health::Good));
             }
-            assert_eq!((store.usage().damaged, store.set_aside_since(0, 9)), (0, Vec::new()));
+            assert_eq!((store.usage().damaged, store.quarantined_since(0, 9)), (0, Vec::new()));
             assert_eq!(store.read_whole(part(1)).await.unwrap().0, bytes(part(1), LENGTH));
         });
         let is_there = machine.with_images(|images| images.dump()).contains_key(FIRST);
@@ -161,10 +162,10 @@ fn a_disk_that_cannot_be_read_for_a_while_loses_nothing() {
             assert_eq!(store.read_whole(part(number)).await.unwrap().0, bytes(part(number), LENGTH));
         }
     });
-    assert!(!machine.with_images(|images| images.dump()).contains_key(FIRST), "it is emptied after all");
+    assert!(!machine.with_images(|images| images.dump()).contains_key(FIRST), "the segment is compacted");
 }
 
-/// Another copy may be damaged in another place: each leaf is there once.
+/// Other copies may be damaged elsewhere, so this one may hold the only intact copy of a leaf.
 #[test]
 fn leaves_of_a_damaged_part_that_verify_are_served() {
     for (length, is_readable) in [(6_000, true), (6_000, false), (10_000, true), (10_000, false)] {
@@ -199,14 +200,14 @@ fn leaves_of_a_damaged_part_that_verify_are_served() {
 }
 
 #[test]
-fn a_rotten_part_is_not_moved_as_good() {
+fn compaction_does_not_move_a_corrupt_part() {
     let machine = filled();
     let at = find(&machine, FIRST, 1);
     machine.with_images(|images| images.alter(FIRST, |bytes| bytes[at + 7] ^= 4));
     let env = machine.clone();
     machine.finish(async move {
         let store = opened(&env, &config()).await;
-        store.give_up(&[(part(0), 0), (part(2), 0)]).await.unwrap();
+        store.delete(&[(part(0), 0), (part(2), 0)]).await.unwrap();
         compact_all(&store).await;
         assert_eq!(store.verify(part(1)).await, Ok(Health::Bad));
         assert_eq!(store.usage().damaged, 1);
@@ -214,7 +215,7 @@ fn a_rotten_part_is_not_moved_as_good() {
         let image = env.with_images(|images| images.dump())[FIRST].clone();
         let stays = image[at + 64..at + LENGTH] == bytes(part(1), LENGTH)[64..];
         assert!(stays, "its bytes stay until it is deleted");
-        store.give_up(&[(part(1), 0)]).await.unwrap();
+        store.delete(&[(part(1), 0)]).await.unwrap();
         assert_eq!((store.usage().damaged, store.verify(part(1)).await), (0, Ok(Health::Absent)));
         compact_all(&store).await;
     });
@@ -223,37 +224,37 @@ fn a_rotten_part_is_not_moved_as_good() {
 }
 
 #[test]
-fn without_its_table_a_segment_is_read() {
+fn a_segment_without_a_valid_table_is_scanned() {
     for lose in [true, false] {
         let machine = filled();
         machine.with_images(|images| {
             if lose { images.lose(TABLE) } else { images.alter(TABLE, |bytes| bytes[60] ^= 1) }
         });
-        let (counts, damage) = look(&machine);
+        let (counts, damage) = check_and_repair(&machine);
         assert_eq!(counts, [PARTS + 1, 0, 0]);
-        let expected = format!("{TABLE}: does not read well; its segment is read instead");
+        let expected = format!("{TABLE}: corrupt table; scanning its segment instead");
         assert_eq!(damage, if lose { Vec::new() } else { vec![expected] });
     }
 }
 
 #[test]
-fn a_rotten_batch_takes_its_parts_and_no_others() {
+fn a_corrupt_batch_loses_only_its_own_parts() {
     let machine = filled();
     machine.with_images(|images| {
         images.lose(TABLE);
         images.alter(FIRST, |bytes| bytes[512 + 50] ^= 1);
     });
-    let ([good, bad, absent], damage) = look(&machine);
+    let ([good, bad, absent], damage) = check_and_repair(&machine);
     assert!(good >= PARTS - 2 && bad == 0 && absent >= 1, "{good} {bad} {absent}");
     assert_eq!(damage.len(), 1, "{damage:?}");
-    assert!(damage[0].contains("bytes 512 to") && damage[0].ends_with("are lost, and the parts in them"));
+    assert!(damage[0].contains("bytes 512 to") && damage[0].ends_with("are corrupt; their parts are lost"));
 }
 
 #[test]
-fn what_is_gone_is_reported_and_the_rest_goes_on() {
+fn a_lost_segment_is_reported_and_others_stay_readable() {
     for (lost, line) in [
-        (FIRST, "is gone, and the parts in it"),
-        (TABLE, "has no head that reads well: the parts in it are lost here"),
+        (FIRST, "missing; its parts are lost on this server"),
+        (TABLE, "corrupt header; its parts are lost on this server"),
     ] {
         let machine = filled();
         machine.with_images(|images| {
@@ -262,14 +263,14 @@ fn what_is_gone_is_reported_and_the_rest_goes_on() {
                 images.alter(FIRST, |bytes| bytes[20] ^= 1);
             }
         });
-        let ([good, bad, absent], damage) = look(&machine);
+        let ([good, bad, absent], damage) = check_and_repair(&machine);
         assert!(good > 10 && bad == 0 && absent > 2, "{good} {bad} {absent}");
         assert_eq!(damage, [format!("{FIRST}: {line}")]);
     }
 }
 
 #[test]
-fn a_large_part_that_is_cut_or_rotten_is_set_aside() {
+fn a_truncated_or_corrupt_large_part_is_quarantined() {
     let machine = filled();
     let path =
         machine.with_images(|images| images.dump()).into_keys().find(|path| path.ends_with(".part")).unwrap();
@@ -280,15 +281,15 @@ fn a_large_part_that_is_cut_or_rotten_is_set_aside() {
         }
         let machine = machine.copy(1);
         machine.with_images(|images| images.alter(&path, |bytes| bytes[at] ^= 0x20));
-        assert_eq!(look(&machine).0, [PARTS, 1, 0], "byte {at}");
+        assert_eq!(check_and_repair(&machine).0, [PARTS, 1, 0], "byte {at}");
     }
     for length in [0, 5_000, 12_288, whole.len() - 1] {
         let machine = machine.copy(1);
         machine.with_images(|images| images.alter(&path, |bytes| bytes.truncate(length)));
-        assert_eq!(look(&machine).0, [PARTS, 1, 0], "cut to {length}");
+        assert_eq!(check_and_repair(&machine).0, [PARTS, 1, 0], "truncated to {length}");
     }
     machine.with_images(|images| images.lose(&path));
-    assert_eq!(look(&machine).0, [PARTS, 0, 1]);
+    assert_eq!(check_and_repair(&machine).0, [PARTS, 0, 1]);
 }
 
 #[test]
@@ -310,9 +311,9 @@ fn another_stores_segment_is_refused() {
     assert!(error.to_string().contains("belongs to another chunk store"), "{error}");
 }
 
-/// Nobody can say any more whose parts lie there.
+/// Without a readable segment, the store's ID is unknown.
 #[test]
-fn a_store_of_which_nothing_reads_well_says_what_to_do() {
+fn an_unreadable_store_is_refused_with_a_remedy() {
     let machine = Machine::new(1);
     let env = machine.clone();
     machine.finish(async move { Store::format(&env, DIRECTORY, &config()).await.unwrap() });
@@ -325,14 +326,14 @@ fn a_store_of_which_nothing_reads_well_says_what_to_do() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{FIRST}: no segment of this chunk store reads well; empty the data directory, and what it kept is \
-             made anew from other servers"
+            "{FIRST}: no segment of this chunk store is readable; empty the data directory so that its parts \
+             are rebuilt from other servers"
         )
     );
 }
 
 #[test]
-fn sums_are_of_the_part_they_are_kept_with() {
+fn checksums_depend_on_the_part_id() {
     let data = bytes(part(1), 5_000);
     assert_ne!(leaves(part(1), 0, &data), leaves(part(2), 0, &data));
 }

@@ -1,4 +1,4 @@
-//! The store, as those who put, read and give up parts see it.
+//! Tests of the chunk store.
 
 mod behaviour;
 mod crash;

@@ -1,13 +1,13 @@
-//! Those who put parts and give them up, and remember what they were promised.
+//! A random workload of puts and deletes that tracks the store's expected contents.
 
 use crate::error::StorageError;
-use crate::store::{Given, Health, Store, StoreConfig, StoreError};
-use crate::testing::{End, Faults, Machine};
+use crate::store::{DeleteOutcome, Health, Store, StoreConfig, StoreError};
+use crate::testing::{Faults, Machine, RunEnd};
 use bytes::Bytes;
-use mooseng_core::chance::{Dice, mix, stream};
 use mooseng_core::checksum::leaves;
 use mooseng_core::env::{DiskError, Env};
 use mooseng_core::id::{PartId, SliceId, Slot};
+use mooseng_core::random::{Rng, mix, stream};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -32,7 +32,7 @@ pub(super) fn part(number: u64) -> PartId {
     PartId { slice, index: (number % 4) as u8 }
 }
 
-/// The bytes of a part: they say whose they are, so nobody else's look right.
+/// Test data derived from the part's ID, so that another part's data never matches.
 pub(super) fn bytes(part: PartId, length: usize) -> Bytes {
     let seed = mix(part.slice.raw() << 8 | u64::from(part.index));
     (0..length).map(|at| mix(seed ^ (at as u64 / 8)).to_le_bytes()[at % 8]).collect()
@@ -55,25 +55,23 @@ pub(super) async fn put(store: &Store<Machine>, part: PartId, length: usize) -> 
     Ok(store.put(part, sums, data).await?.incarnation)
 }
 
-/// What was asked for and promised, over all lives.
+/// The expected state of a part, across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Known {
-    /// A part has one content for good; under its name there is nothing else to put.
+pub(super) struct ExpectedPart {
+    /// Fixed by the first put, because parts are immutable.
     pub(super) length: Option<usize>,
-    /// It may be there.
-    pub(super) may: bool,
-    /// It must be there.
-    pub(super) must: bool,
+    pub(super) may_exist: bool,
+    pub(super) must_exist: bool,
 }
 
-pub(super) type Ledger = Arc<Mutex<BTreeMap<PartId, Known>>>;
+pub(super) type Expected = Arc<Mutex<BTreeMap<PartId, ExpectedPart>>>;
 
-/// Opens the store, compares what is there with what was promised, and works on it.
-pub(super) async fn work(machine: Machine, ledger: Ledger, config: StoreConfig, seed: u64, steps: u64) {
+/// Opens the store, checks it against the expected contents, and runs `steps` random operations.
+pub(super) async fn work(machine: Machine, expected: Expected, config: StoreConfig, seed: u64, steps: u64) {
     let store = match Store::open(&machine, DIRECTORY, config).await {
         Ok((store, opened)) => {
-            // A torn write is no news after a crash, and there is no other damage.
-            let torn = |what: &str| what.contains("perhaps parts") || what.contains("torn or damaged");
+            // Torn writes are the only damage expected after a crash.
+            let torn = |what: &str| what.contains("a torn write") || what.contains("torn or damaged");
             assert!(opened.damage.iter().all(|damage| torn(&damage.what)), "{:?}", opened.damage);
             store
         }
@@ -83,77 +81,77 @@ pub(super) async fn work(machine: Machine, ledger: Ledger, config: StoreConfig, 
         }
         Err(error) => panic!("{error}"),
     };
-    check(&store, &ledger).await;
-    let mut dice = stream(seed, "workload", 0, 0);
+    check(&store, &expected).await;
+    let mut rng = stream(seed, "workload", 0, 0);
     for _ in 0..steps {
-        let target = part(dice.below(12));
-        match dice.below(10) {
+        let target = part(rng.below(12));
+        match rng.below(10) {
             0..5 => {
-                let length = *dice.pick(&[0, 1, 700, 4_096, 5_000, 9_000, 12_288]);
-                let other = part(12 + dice.below(12));
+                let length = *rng.pick(&[0, 1, 700, 4_096, 5_000, 9_000, 12_288]);
+                let other = part(12 + rng.below(12));
                 let both = futures::future::join(
-                    keep(&store, &ledger, target, length),
-                    keep(&store, &ledger, other, 300),
+                    tracked_put(&store, &expected, target, length),
+                    tracked_put(&store, &expected, other, 300),
                 );
                 both.await;
             }
             5..8 => {
-                ledger.lock().unwrap().entry(target).or_default().must = false;
-                if store.give_up(&[(target, 0)]).await.unwrap() != [Given::Other] {
-                    ledger.lock().unwrap().entry(target).or_default().may = false;
+                expected.lock().unwrap().entry(target).or_default().must_exist = false;
+                if store.delete(&[(target, 0)]).await.unwrap() != [DeleteOutcome::Conflict] {
+                    expected.lock().unwrap().entry(target).or_default().may_exist = false;
                 }
             }
             8 if store.compact().await.is_err() => {
-                // Then it has stopped the server.
+                // The failure has halted the server.
                 return pending().await;
             }
             8 => {}
-            _ => check(&store, &ledger).await,
+            _ => check(&store, &expected).await,
         }
     }
-    check(&store, &ledger).await;
+    check(&store, &expected).await;
 }
 
-async fn keep(store: &Store<Machine>, ledger: &Ledger, part: PartId, length: usize) {
+async fn tracked_put(store: &Store<Machine>, expected: &Expected, part: PartId, length: usize) {
     let length = {
-        let mut ledger = ledger.lock().unwrap();
-        let known = ledger.entry(part).or_default();
-        known.may = true;
-        *known.length.get_or_insert(length)
+        let mut expected = expected.lock().unwrap();
+        let entry = expected.entry(part).or_default();
+        entry.may_exist = true;
+        *entry.length.get_or_insert(length)
     };
     put(store, part, length).await.unwrap();
-    ledger.lock().unwrap().entry(part).or_default().must = true;
+    expected.lock().unwrap().entry(part).or_default().must_exist = true;
 }
 
-pub(super) async fn check(store: &Store<Machine>, ledger: &Ledger) {
-    let ledger = ledger.lock().unwrap().clone();
-    let (kept, complete) = store.inventory(None, usize::MAX);
-    assert!(complete && kept.is_sorted_by_key(|kept| kept.part));
-    for kept in &kept {
-        let known = ledger.get(&kept.part).copied().unwrap_or_default();
-        assert!(known.may, "{} was given up, or never put", kept.part);
-        assert!(!kept.damaged, "{} is damaged", kept.part);
+pub(super) async fn check(store: &Store<Machine>, expected: &Expected) {
+    let expected = expected.lock().unwrap().clone();
+    let (stored, complete) = store.inventory(None, usize::MAX);
+    assert!(complete && stored.is_sorted_by_key(|stored| stored.part));
+    for stored in &stored {
+        let entry = expected.get(&stored.part).copied().unwrap_or_default();
+        assert!(entry.may_exist, "{} was deleted or never stored", stored.part);
+        assert!(!stored.damaged, "{} is damaged", stored.part);
     }
-    for (part, known) in &ledger {
+    for (part, entry) in &expected {
         match store.read_whole(*part).await {
             Ok((data, _)) => {
-                assert!(known.may, "{part} is back");
-                assert_eq!(data, bytes(*part, known.length.unwrap_or(0)), "{part} has other bytes");
+                assert!(entry.may_exist, "deleted part {part} reappeared");
+                assert_eq!(data, bytes(*part, entry.length.unwrap_or(0)), "{part} has wrong contents");
                 assert_eq!(store.verify(*part).await, Ok(Health::Good));
             }
-            Err(StoreError::Absent) => assert!(!known.must, "{part} is gone"),
+            Err(StoreError::Absent) => assert!(!entry.must_exist, "{part} was lost"),
             Err(error) => panic!("{part}: {error}"),
         }
     }
 }
 
-pub(super) fn go(
+pub(super) fn run_round(
     machine: &Machine,
-    ledger: &Ledger,
+    expected: &Expected,
     config: &StoreConfig,
     seed: u64,
     steps: u64,
     faults: Faults,
-) -> End<()> {
-    machine.run(faults, work(machine.clone(), ledger.clone(), config.clone(), seed, steps))
+) -> RunEnd<()> {
+    machine.run(faults, work(machine.clone(), expected.clone(), config.clone(), seed, steps))
 }

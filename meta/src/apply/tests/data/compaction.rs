@@ -1,11 +1,11 @@
-//! Compaction moves bytes and changes nothing else, whatever happens while a worker copies.
+//! Tests that compaction only relocates bytes, even if the file changes while a worker copies.
 
 use super::{Shard, attr, offset, stored};
 use crate::state::{SliceState, StateConfig, check};
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, Op, Outcome, Refusal};
+use mooseng_core::random::{self, Rng};
 use mooseng_core::{class::CHUNK_BYTES, plant};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
@@ -22,12 +22,12 @@ fn moved(slice: SliceId, old: &[FileExtent]) -> (u32, Vec<FileExtent>) {
 }
 
 impl Shard {
-    /// As a worker does that has copied these extents to one new slice.
+    /// Acts like a worker that has copied these extents to one new slice.
     fn compact(&mut self, inode: InodeId, replaced: Vec<FileExtent>) -> (SliceId, Outcome) {
         let slice = self.grant(inode, 1);
         let (length, extents) = moved(slice, &replaced);
         let slices = vec![stored(slice, length)];
-        (slice, self.ask(9, Op::Compact { inode, replaced, slices, extents }))
+        (slice, self.run(9, Op::Compact { inode, replaced, slices, extents }))
     }
 }
 
@@ -41,42 +41,42 @@ fn bytes_move_and_nothing_else_changes() {
     let old: Vec<FileExtent> = extents.into_iter().filter(|extent| extent.slice == first).collect();
     let (slice, outcome) = shard.compact(file, old);
     assert_eq!(attr(outcome), before, "size, times and version included");
-    assert_eq!(shard.shown(file), "0..10=x3+0 10..60=x2+0 60..100=x3+10");
+    assert_eq!(shard.layout(file), "0..10=x3+0 10..60=x2+0 60..100=x3+10");
     let states = [first, slice].map(|slice| shard.state.slice_state(slice));
-    assert_eq!(states, [SliceState::Condemned, SliceState::Live]);
+    assert_eq!(states, [SliceState::Garbage, SliceState::Live]);
     assert_eq!(check(&shard.state), Ok(()));
 }
 
 #[test]
-fn what_was_written_meanwhile_stays() {
+fn concurrent_changes_survive_compaction() {
     let mut shard = Shard::new(StateConfig::default());
     let file = shard.file("f");
     shard.write(file, 0, 100);
     let copied = shard.map(file, 0, SIZE_MAX).1;
     shard.write(file, 20, 10);
-    shard.ask(5, Op::Punch { inode: file, offset: 50, length: 10 }).unwrap();
+    shard.run(5, Op::Punch { inode: file, offset: 50, length: 10 }).unwrap();
     shard.truncate(file, 90).unwrap();
     shard.truncate(file, 100).unwrap();
     let (slice, outcome) = shard.compact(file, copied.clone());
     assert!(outcome.is_ok());
-    assert_eq!(shard.shown(file), "0..20=x3+0 20..30=x2+0 30..50=x3+30 60..90=x3+60");
+    assert_eq!(shard.layout(file), "0..20=x3+0 20..30=x2+0 30..50=x3+30 60..90=x3+60");
     let (unused, outcome) = shard.compact(file, copied);
     assert!(outcome.is_ok());
     let states = [slice, unused].map(|slice| shard.state.slice_state(slice));
-    assert_eq!(states, [SliceState::Live, SliceState::Condemned]);
+    assert_eq!(states, [SliceState::Live, SliceState::Garbage]);
     assert_eq!(check(&shard.state), Ok(()));
 }
 
-/// The same bytes written again, or moved within a slice, are others.
+/// An extent counts as unchanged only if both its slice and its slice offset match.
 #[test]
-fn another_part_of_the_same_slice_is_not_what_was_copied() {
+fn an_extent_with_a_different_slice_offset_is_not_replaced() {
     let mut shard = Shard::new(StateConfig::default());
     let file = shard.file("f");
     let slice = shard.grant(file, 1);
     let extent = |offset, slice_offset| FileExtent { offset, length: 10, slice, slice_offset };
     shard.commit(file, vec![stored(slice, 50)], vec![extent(0, 0), extent(10, 20)]).unwrap();
     shard.compact(file, vec![extent(0, 5), extent(10, 20)]).1.unwrap();
-    assert_eq!(shard.shown(file), "0..10=x1+0 10..20=x2+10");
+    assert_eq!(shard.layout(file), "0..10=x1+0 10..20=x2+10");
 }
 
 #[test]
@@ -91,21 +91,21 @@ fn neighbours_become_one_extent() {
     let extents = vec![FileExtent { offset: 0, length: 40, slice, slice_offset: 0 }];
     let slices = vec![stored(slice, 40)];
     shard.write(file, 15, 2);
-    shard.ask(9, Op::Compact { inode: file, replaced, slices, extents }).unwrap();
-    assert_eq!(shard.shown(file), "0..15=x5+0 15..17=x6+0 17..40=x5+17");
+    shard.run(9, Op::Compact { inode: file, replaced, slices, extents }).unwrap();
+    assert_eq!(shard.layout(file), "0..15=x5+0 15..17=x6+0 17..40=x5+17");
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn an_invalid_compaction_is_refused() {
     let mut shard = Shard::new(StateConfig::default());
     let file = shard.file("f");
     shard.write(file, 0, 100);
     let whole = shard.map(file, 0, SIZE_MAX).1;
     let slice = shard.grant(file, 1);
     let extent = |offset, length| FileExtent { offset, length, slice, slice_offset: 0 };
-    let ask = |shard: &mut Shard, replaced: &[FileExtent], extents: Vec<FileExtent>| {
+    let run = |shard: &mut Shard, replaced: &[FileExtent], extents: Vec<FileExtent>| {
         let (replaced, slices) = (replaced.to_vec(), vec![stored(slice, 100)]);
-        shard.ask(9, Op::Compact { inode: file, replaced, slices, extents })
+        shard.run(9, Op::Compact { inode: file, replaced, slices, extents })
     };
     let twice = [whole[0], whole[0]];
     for (replaced, extents) in [
@@ -117,13 +117,13 @@ fn what_makes_no_sense_is_refused() {
         (&[], vec![extent(0, 10)]),
         (&twice[..], vec![extent(0, 100)]),
     ] {
-        assert_eq!(ask(&mut shard, replaced, extents), Err(Refusal::Invalid));
+        assert_eq!(run(&mut shard, replaced, extents), Err(Refusal::Invalid));
     }
-    assert!(ask(&mut shard, &whole, vec![extent(0, 50), extent(50, 50)]).is_ok());
-    assert_eq!(ask(&mut shard, &whole, vec![extent(0, 100)]), Err(Refusal::NotPending));
+    assert!(run(&mut shard, &whole, vec![extent(0, 50), extent(50, 50)]).is_ok());
+    assert_eq!(run(&mut shard, &whole, vec![extent(0, 100)]), Err(Refusal::NotPending));
 }
 
-/// What every byte of every slice says, and every byte of a file.
+/// The expected value of each byte in the slices and in the file.
 #[derive(Default)]
 struct Contents {
     slices: BTreeMap<(SliceId, u32), u64>,
@@ -133,10 +133,10 @@ struct Contents {
 
 impl Contents {
     fn write(&mut self, extent: &FileExtent) {
-        for ahead in 0..extent.length {
+        for index in 0..extent.length {
             self.last += 1;
-            self.slices.insert((extent.slice, extent.slice_offset + ahead), self.last);
-            self.file.insert(extent.offset + u64::from(ahead), self.last);
+            self.slices.insert((extent.slice, extent.slice_offset + index), self.last);
+            self.file.insert(extent.offset + u64::from(index), self.last);
         }
     }
 
@@ -144,58 +144,58 @@ impl Contents {
     fn copy(&mut self, slice: SliceId, old: &[FileExtent]) {
         let (_, new) = moved(slice, old);
         for (old, new) in old.iter().zip(&new) {
-            for ahead in 0..old.length {
-                let says = self.slices[&(old.slice, old.slice_offset + ahead)];
-                self.slices.insert((slice, new.slice_offset + ahead), says);
+            for index in 0..old.length {
+                let value = self.slices[&(old.slice, old.slice_offset + index)];
+                self.slices.insert((slice, new.slice_offset + index), value);
             }
         }
     }
 
-    fn cut(&mut self, from: u64, to: u64) {
+    fn clear(&mut self, from: u64, to: u64) {
         self.file.retain(|at, _| !(from..to).contains(at));
     }
 
-    fn shown(&self, extents: &[FileExtent]) -> BTreeMap<u64, u64> {
+    fn read(&self, extents: &[FileExtent]) -> BTreeMap<u64, u64> {
         let bytes = extents.iter().flat_map(|extent| {
-            let says = |ahead| self.slices[&(extent.slice, extent.slice_offset + ahead)];
-            (0..extent.length).map(move |ahead| (extent.offset + u64::from(ahead), says(ahead)))
+            let value = |index| self.slices[&(extent.slice, extent.slice_offset + index)];
+            (0..extent.length).map(move |index| (extent.offset + u64::from(index), value(index)))
         });
         bytes.collect()
     }
 }
 
-fn change(dice: &mut ChaCha8Rng, shard: &mut Shard, file: InodeId, contents: &mut Contents) {
-    let (from, to) = (offset(dice), offset(dice));
-    match dice.below(6) {
+fn change(rng: &mut ChaCha8Rng, shard: &mut Shard, file: InodeId, contents: &mut Contents) {
+    let (from, to) = (offset(rng), offset(rng));
+    match rng.below(6) {
         0 => {
             shard.truncate(file, from).unwrap();
-            contents.cut(from, u64::MAX);
+            contents.clear(from, u64::MAX);
         }
         1 if from < to => {
-            shard.ask(1, Op::Punch { inode: file, offset: from, length: to - from }).unwrap();
-            contents.cut(from, to);
+            shard.run(1, Op::Punch { inode: file, offset: from, length: to - from }).unwrap();
+            contents.clear(from, to);
         }
         _ => {
-            let room = if from < CHUNK_BYTES { CHUNK_BYTES - from } else { 24 };
-            let length = dice.between(1, room.min(24)) as u32;
+            let length_max = if from < CHUNK_BYTES { CHUNK_BYTES - from } else { 24 };
+            let length = rng.between(1, length_max.min(24)) as u32;
             let slice = shard.write(file, from, length);
             contents.write(&FileExtent { offset: from, length, slice, slice_offset: 0 });
         }
     }
 }
 
-/// Changes and compactions by turns, of which some are out of date; says whether a byte was ever wrong.
-fn a_byte_is_wrong(seed: u64) -> bool {
-    let mut dice = chance::stream(seed, "compaction", 0, 0);
+/// Alternates file changes with compactions, some of them outdated. Returns whether any byte was corrupted.
+fn corrupts_data(seed: u64) -> bool {
+    let mut rng = random::stream(seed, "compaction", 0, 0);
     let mut shard = Shard::new(StateConfig::default());
     let file = shard.file("f");
     let mut contents = Contents::default();
     for _ in 0..60 {
-        change(&mut dice, &mut shard, file, &mut contents);
+        change(&mut rng, &mut shard, file, &mut contents);
         let extents = shard.map(file, 0, SIZE_MAX).1;
-        let copied: Vec<FileExtent> = extents.into_iter().filter(|_| dice.chance(600_000)).collect();
-        for _ in 0..dice.below(4) {
-            change(&mut dice, &mut shard, file, &mut contents);
+        let copied: Vec<FileExtent> = extents.into_iter().filter(|_| rng.chance(600_000)).collect();
+        for _ in 0..rng.below(4) {
+            change(&mut rng, &mut shard, file, &mut contents);
         }
         if copied.is_empty() {
             continue;
@@ -203,7 +203,7 @@ fn a_byte_is_wrong(seed: u64) -> bool {
         let (slice, outcome) = shard.compact(file, copied.clone());
         assert!(outcome.is_ok(), "{outcome:?}");
         contents.copy(slice, &copied);
-        if contents.shown(&shard.map(file, 0, SIZE_MAX).1) != contents.file {
+        if contents.read(&shard.map(file, 0, SIZE_MAX).1) != contents.file {
             return true;
         }
         assert_eq!(check(&shard.state), Ok(()), "seed {seed}");
@@ -212,14 +212,14 @@ fn a_byte_is_wrong(seed: u64) -> bool {
 }
 
 #[test]
-fn no_byte_changes_by_a_compaction() {
-    (0..30).for_each(|seed| assert!(!a_byte_is_wrong(seed), "seed {seed}"));
+fn compaction_preserves_file_contents() {
+    (0..30).for_each(|seed| assert!(!corrupts_data(seed), "seed {seed}"));
 }
 
 #[test]
-fn a_compaction_that_covers_newer_writes_is_seen() {
+fn a_compaction_that_overwrites_newer_data_is_detected() {
     plant::activate(Some("compaction-covers-newer-write"));
-    let seen = (0..30).filter(|seed| a_byte_is_wrong(*seed)).count();
+    let seen = (0..30).filter(|seed| corrupts_data(*seed)).count();
     plant::activate(None);
     assert!(seen > 20, "{seen}");
 }

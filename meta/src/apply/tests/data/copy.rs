@@ -1,14 +1,14 @@
-//! Copies by reference show the same bytes as their source did, and outlive it.
+//! Tests that a copy by reference has the bytes of its source and outlives it.
 
-use super::{Bytes, Shard, attr, compare, draw_commit, named, offset, stored};
+use super::{ByteModel, Shard, attr, compare, named, offset, random_commit, stored};
 use crate::command::CommandKind;
 use crate::state::{SliceState, StateConfig, check};
-use mooseng_core::chance::{self, Dice};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Caller, FileExtent, Op, Refusal};
 use mooseng_core::plant;
+use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
 
@@ -32,62 +32,62 @@ fn two_files() -> (Shard, InodeId, InodeId) {
 fn a_copy_refers_to_the_same_slices_and_holes_stay_holes() {
     let (mut shard, source, target) = two_files();
     let before = [source, target].map(|inode| shard.state.attr(inode).unwrap());
-    let copied = attr(shard.ask(9, copy((source, 50), (target, 20), 130)));
-    assert_eq!(shard.shown(target), "0..20=x3+0 20..70=x1+50 120..150=x2+0 150..300=x3+150");
+    let copied = attr(shard.run(9, copy((source, 50), (target, 20), 130)));
+    assert_eq!(shard.layout(target), "0..20=x3+0 20..70=x1+50 120..150=x2+0 150..300=x3+150");
     assert_eq!((copied.inode, copied.size, copied.blocks, copied.mtime), (target, 300, 1, WallTime(9)));
     assert!(copied.version > before[1].version);
     assert_eq!(shard.state.attr(source), Some(before[0]), "the source does not change");
-    let longer = attr(shard.ask(10, copy((source, 100), (target, 1_000), 50)));
+    let longer = attr(shard.run(10, copy((source, 100), (target, 1_000), 50)));
     assert_eq!((longer.size, longer.blocks), (1_050, 1), "a hole makes it longer, too");
 }
 
 #[test]
-fn a_slice_is_there_as_long_as_one_of_its_files() {
+fn a_slice_stays_live_while_any_file_refers_to_it() {
     let (mut shard, source, target) = two_files();
     let slice = shard.map(source, 0, 1).1[0].slice;
-    shard.ask(2, copy((source, 0), (target, 0), 200)).unwrap();
-    shard.ask(3, Op::Unlink { parent: ROOT, name: named("f") }).unwrap();
+    shard.run(2, copy((source, 0), (target, 0), 200)).unwrap();
+    shard.run(3, Op::Unlink { parent: ROOT, name: named("f") }).unwrap();
     shard.collect();
-    assert_eq!(shard.shown(target), "0..100=x1+0 150..200=x2+0 200..300=x3+200");
+    assert_eq!(shard.layout(target), "0..100=x1+0 150..200=x2+0 200..300=x3+200");
     assert_eq!(shard.state.slice_state(slice), SliceState::Live);
     shard.truncate(target, 0).unwrap();
-    assert_eq!(shard.state.slice_state(slice), SliceState::Condemned);
+    assert_eq!(shard.state.slice_state(slice), SliceState::Garbage);
 }
 
 #[test]
 fn ranges_of_one_file_are_copied_unless_they_overlap() {
     let (mut shard, _, file) = two_files();
-    assert_eq!(shard.ask(2, copy((file, 0), (file, 99), 100)), Err(Refusal::Invalid));
-    assert_eq!(shard.ask(2, copy((file, 99), (file, 0), 100)), Err(Refusal::Invalid));
-    shard.ask(2, copy((file, 0), (file, 100), 100)).unwrap();
-    assert_eq!(shard.shown(file), "0..100=x3+0 100..200=x3+0 200..300=x3+200");
+    assert_eq!(shard.run(2, copy((file, 0), (file, 99), 100)), Err(Refusal::Invalid));
+    assert_eq!(shard.run(2, copy((file, 99), (file, 0), 100)), Err(Refusal::Invalid));
+    shard.run(2, copy((file, 0), (file, 100), 100)).unwrap();
+    assert_eq!(shard.layout(file), "0..100=x3+0 100..200=x3+0 200..300=x3+200");
 }
 
 #[test]
-fn a_copied_extent_is_divided_at_the_border_of_a_chunk() {
+fn a_copied_extent_is_split_at_a_chunk_boundary() {
     let (mut shard, source, target) = two_files();
     shard.truncate(target, 0).unwrap();
-    let copied = attr(shard.ask(2, copy((source, 0), (target, CHUNK_BYTES - 30), 100)));
+    let copied = attr(shard.run(2, copy((source, 0), (target, CHUNK_BYTES - 30), 100)));
     assert_eq!(copied.size, CHUNK_BYTES + 70);
-    assert_eq!(shard.shown(target), "67108834..67108864=x1+0 67108864..67108934=x1+30");
+    assert_eq!(shard.layout(target), "67108834..67108864=x1+0 67108864..67108934=x1+30");
 }
 
 #[test]
 fn a_copy_in_another_directory_outlives_its_source() {
     let (mut shard, source, _) = two_files();
     let mkdir = Op::Mkdir { parent: ROOT, name: named("d"), mode: 0o755, uid: 0, gid: 0 };
-    let parent = attr(shard.ask(1, mkdir)).inode;
+    let parent = attr(shard.run(1, mkdir)).inode;
     let create = Op::Create { parent, name: named("f"), mode: 0o644, uid: 0, gid: 0 };
-    let target = attr(shard.ask(1, create)).inode;
+    let target = attr(shard.run(1, create)).inode;
     assert_ne!(source.slot(), target.slot());
-    shard.ask(2, copy((source, 0), (target, 0), 100)).unwrap();
-    shard.ask(3, Op::Punch { inode: source, offset: 0, length: 1_000 }).unwrap();
-    assert_eq!(shard.shown(target), "0..100=x1+0");
+    shard.run(2, copy((source, 0), (target, 0), 100)).unwrap();
+    shard.run(3, Op::Punch { inode: source, offset: 0, length: 1_000 }).unwrap();
+    assert_eq!(shard.layout(target), "0..100=x1+0");
     assert_eq!(shard.state.slices_from(None).filter(|info| info.slice.counter() == 1).count(), 1);
 }
 
 #[test]
-fn what_cannot_be_copied_by_reference_is_refused() {
+fn invalid_and_unsupported_copies_are_refused() {
     let (mut shard, source, target) = two_files();
     let gone = InodeId::from_raw(999).unwrap();
     for (op, refusal) in [
@@ -99,17 +99,21 @@ fn what_cannot_be_copied_by_reference_is_refused() {
         (copy((source, 0), (gone, 0), 10), Refusal::Stale),
         (copy((source, 101), (target, 0), 100), Refusal::Conflict),
     ] {
-        assert_eq!(shard.ask(2, op.clone()), Err(refusal), "{op:?}");
+        assert_eq!(shard.run(2, op.clone()), Err(refusal), "{op:?}");
     }
     let class = "copies=3".parse().unwrap();
-    shard.ask(3, Op::SetClass { inode: target, class }).unwrap();
-    assert_eq!(shard.ask(3, copy((source, 0), (target, 0), 10)), Err(Refusal::Unsupported));
-    shard.ask(4, Op::Unlink { parent: ROOT, name: named("g") }).unwrap();
-    assert_eq!(shard.ask(4, copy((target, 0), (source, 0), 10)), Err(Refusal::Unsupported), "it has no name");
+    shard.run(3, Op::SetClass { inode: target, class }).unwrap();
+    assert_eq!(shard.run(3, copy((source, 0), (target, 0), 10)), Err(Refusal::Unsupported));
+    shard.run(4, Op::Unlink { parent: ROOT, name: named("g") }).unwrap();
+    assert_eq!(
+        shard.run(4, copy((target, 0), (source, 0), 10)),
+        Err(Refusal::Unsupported),
+        "orphaned source"
+    );
 }
 
 #[test]
-fn a_copy_has_so_many_extents_at_most() {
+fn extents_are_limited_per_copy() {
     let (mut shard, _, target) = two_files();
     let source = shard.file("scattered");
     let slice = shard.grant(source, 1);
@@ -118,31 +122,31 @@ fn a_copy_has_so_many_extents_at_most() {
     shard.commit(source, vec![stored(slice, 3)], extents).unwrap();
     let end = COMMIT_EXTENTS_MAX as u64 * 9;
     shard.write(source, end, 1);
-    assert_eq!(shard.ask(2, copy((source, 0), (target, 0), end + 1)), Err(Refusal::Conflict));
-    shard.ask(2, copy((source, 0), (target, 0), end)).unwrap();
+    assert_eq!(shard.run(2, copy((source, 0), (target, 0), end + 1)), Err(Refusal::Conflict));
+    shard.run(2, copy((source, 0), (target, 0), end)).unwrap();
 }
 
 #[test]
-fn a_model_that_keeps_every_byte_agrees() {
+fn random_operations_match_a_per_byte_model() {
     for seed in 0..20 {
-        let mut dice = chance::stream(seed, "copies", 0, 0);
+        let mut rng = random::stream(seed, "copies", 0, 0);
         let mut shard = Shard::new(StateConfig::default());
         shard.deleted_max = [u32::MAX, 1, 3, 8, 4_096][seed as usize % 5];
         let files = [shard.file("f"), shard.file("g")];
-        let mut bytes = [Bytes::default(), Bytes::default()];
+        let mut bytes = [ByteModel::default(), ByteModel::default()];
         for _ in 0..100 {
-            let (source, target) = (dice.below(2) as usize, dice.below(2) as usize);
-            let (from, to, length) = (offset(&mut dice), offset(&mut dice), dice.between(1, 40));
-            match dice.below(7) {
+            let (source, target) = (rng.below(2) as usize, rng.below(2) as usize);
+            let (from, to, length) = (offset(&mut rng), offset(&mut rng), rng.between(1, 40));
+            match rng.below(7) {
                 0 => {
                     shard.truncate(files[target], to).unwrap();
                     bytes[target].clear(to, u64::MAX);
                     bytes[target].size = to;
                 }
                 1..=3 => {
-                    let (slices, extents) = draw_commit(&mut dice, &mut shard, files[target]);
+                    let (slices, extents) = random_commit(&mut rng, &mut shard, files[target]);
                     shard.commit(files[target], slices, extents.clone()).unwrap();
-                    extents.iter().for_each(|extent| bytes[target].lay(extent));
+                    extents.iter().for_each(|extent| bytes[target].overlay(extent));
                 }
                 _ => {
                     let expected = match () {
@@ -150,7 +154,7 @@ fn a_model_that_keeps_every_byte_agrees() {
                         () if from + length > bytes[source].size => Some(Refusal::Conflict),
                         () => None,
                     };
-                    let copied = shard.ask(1, copy((files[source], from), (files[target], to), length));
+                    let copied = shard.run(1, copy((files[source], from), (files[target], to), length));
                     assert_eq!(copied.err(), expected, "seed {seed}");
                     if expected.is_none() {
                         let range = bytes[source].bytes.range(from..from + length);
@@ -172,24 +176,24 @@ fn a_model_that_keeps_every_byte_agrees() {
     }
 }
 
-/// Is all well after a copy?
-fn is_copied_well() -> bool {
+/// Copies a range and returns whether the result and the invariants are correct.
+fn copy_is_correct() -> bool {
     let (mut shard, source, target) = two_files();
     let op = copy((source, 0), (target, 0), 200);
     let (session, sequence, slot) = (shard.session, shard.sequence + 1, op.slot());
     let caller = Caller::ROOT;
     shard.apply(2, CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller });
-    let shown = shard.shown(target);
-    check(&shard.state).is_ok() && shown == "0..100=x1+0 150..200=x2+0 200..300=x3+200"
+    let layout = shard.layout(target);
+    check(&shard.state).is_ok() && layout == "0..100=x1+0 150..200=x2+0 200..300=x3+200"
 }
 
 #[test]
-fn copies_that_go_wrong_are_seen() {
-    assert!(is_copied_well());
+fn planted_copy_bugs_are_detected() {
+    assert!(copy_is_correct());
     for bug in ["copied-slice-not-counted", "copy-ignores-holes"] {
         plant::activate(Some(bug));
-        let well = is_copied_well();
+        let correct = copy_is_correct();
         plant::activate(None);
-        assert!(!well, "{bug} goes unseen");
+        assert!(!correct, "{bug} was not detected");
     }
 }

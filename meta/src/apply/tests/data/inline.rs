@@ -1,4 +1,5 @@
-//! Inline slices are part of files like all others, until a worker stores them or nothing refers to them.
+//! Tests of inline slices, which act like other slices until a worker stores them or their last extent is
+//! removed.
 
 use super::{Shard, attr, named, stored};
 use crate::command::CommandKind;
@@ -25,7 +26,7 @@ impl Shard {
         slice
     }
 
-    /// Stores inline slices, one behind the other, in a new slice.
+    /// Stores inline slices back to back in a new slice.
     fn store(&mut self, inode: InodeId, slices: &[SliceId], length: u32) -> (SliceId, Outcome) {
         let (target, mut offset) = (self.grant(inode, 1), 0);
         let place = |inline: &SliceId| {
@@ -34,17 +35,17 @@ impl Shard {
             place
         };
         let places = slices.iter().map(place).collect();
-        (target, self.ask(3, Op::StoreInline { slice: stored(target, length), places }))
+        (target, self.run(3, Op::StoreInline { slice: stored(target, length), places }))
     }
 }
 
-/// Two files that begin with the same five bytes, and five more in the first one: `0..5=x1+0 5..10=x2+0`.
+/// Two files that share five bytes. The first has five more: `0..5=x1+0 5..10=x2+0`.
 fn two_files() -> (Shard, [InodeId; 2], [SliceId; 2]) {
     let mut shard = Shard::new(StateConfig::default());
     let files = [shard.file("f"), shard.file("g")];
     let slices = [shard.write_inline(files[0], 0, b"hello"), shard.write_inline(files[0], 5, b"world")];
     let copy = Op::CopyRange { source: files[0], source_offset: 0, inode: files[1], offset: 100, length: 5 };
-    shard.ask(2, copy).expect("it refers to the same slice");
+    shard.run(2, copy).expect("it refers to the same slice");
     (shard, files, slices)
 }
 
@@ -55,24 +56,24 @@ fn the_map_of_a_file_has_the_bytes_of_inline_slices() {
     assert_eq!((attr.size, extents.len()), (10, 2));
     assert_eq!(infos, [inline(slices[0], b"hello"), inline(slices[1], b"world")]);
     assert_eq!(shard.state.slice_state(slices[0]), SliceState::Inline);
-    assert_eq!(shard.state.slices_from(None).count(), 0, "chunk servers have nothing of it");
+    assert_eq!(shard.state.slices_from(None).count(), 0, "no slice is on chunk servers");
     assert_eq!((shard.state.usage().stored, shard.state.usage().inline), (0, 10));
     assert_eq!(check(&shard.state), Ok(()));
 }
 
 #[test]
-fn a_map_has_few_bytes_of_inline_slices_in_one_answer() {
+fn inline_bytes_are_limited_per_map_reply() {
     static PAGES: [u8; 40 << 10] = [7; 40 << 10];
     let mut shard = Shard::new(StateConfig::default());
     let file = shard.file("f");
     let length = PAGES.len() as u64;
     (0..5).for_each(|number| _ = shard.write_inline(file, number * length, &PAGES));
-    // The first one is there twice, and its bytes are told once.
+    // Several extents refer to the first slice, but a reply has its bytes only once.
     shard
-        .ask(2, Op::CopyRange { source: file, source_offset: 0, inode: file, offset: 5 * length, length })
+        .run(2, Op::CopyRange { source: file, source_offset: 0, inode: file, offset: 5 * length, length })
         .unwrap();
     shard
-        .ask(2, Op::CopyRange { source: file, source_offset: 0, inode: file, offset: length, length })
+        .run(2, Op::CopyRange { source: file, source_offset: 0, inode: file, offset: length, length })
         .unwrap();
     let (_, extents, infos, end) = shard.map(file, 0, 9 * length);
     assert_eq!((extents.len(), infos.len(), end), (4, 3, 4 * length));
@@ -81,7 +82,7 @@ fn a_map_has_few_bytes_of_inline_slices_in_one_answer() {
 }
 
 #[test]
-fn an_inline_slice_is_gone_with_its_last_extent() {
+fn an_inline_slice_is_freed_with_its_last_extent() {
     let (mut shard, [file, copy], slices) = two_files();
     let newer = shard.write_inline(file, 0, b"HELLO");
     assert_eq!(shard.state.slice_state(slices[0]), SliceState::Inline, "the copy refers to it");
@@ -89,16 +90,16 @@ fn an_inline_slice_is_gone_with_its_last_extent() {
     assert_eq!(shard.state.slice_state(slices[0]), SliceState::Forgotten);
     shard.write(file, 0, 10);
     assert_eq!(shard.state.slice_state(newer), SliceState::Forgotten);
-    assert_eq!((shard.state.inline_memory(), shard.state.condemned_count()), (0, 0));
+    assert_eq!((shard.state.inline_memory(), shard.state.garbage_count()), (0, 0));
     assert_eq!(check(&shard.state), Ok(()));
 }
 
 #[test]
-fn whatever_refers_to_an_inline_slice_refers_to_where_it_is_stored() {
+fn storing_an_inline_slice_redirects_all_its_extents() {
     let (mut shard, [file, copy], slices) = two_files();
     let version = shard.state.attr(file).unwrap().version;
-    // Meanwhile a hole is made in it, and a slice is overwritten.
-    shard.ask(2, Op::Punch { inode: file, offset: 2, length: 1 }).unwrap();
+    // Before the store, punch a hole in one slice and overwrite another.
+    shard.run(2, Op::Punch { inode: file, offset: 2, length: 1 }).unwrap();
     let gone = shard.write_inline(file, 20, b"early");
     let late = shard.write_inline(file, 20, b"later");
     assert_eq!(shard.state.inline_memory(), 15 + 3 * INLINE_RECORD_BYTES);
@@ -106,8 +107,8 @@ fn whatever_refers_to_an_inline_slice_refers_to_where_it_is_stored() {
     assert!(done.is_ok(), "{done:?}");
     let (number, late_number) = (target.counter(), late.counter());
     let expected = format!("0..2=x{number}+0 3..5=x{number}+3 5..10=x{number}+10 20..25=x{late_number}+0");
-    assert_eq!(shard.shown(file), expected);
-    assert_eq!(shard.shown(copy), format!("100..105=x{number}+0"));
+    assert_eq!(shard.layout(file), expected);
+    assert_eq!(shard.layout(copy), format!("100..105=x{number}+0"));
     assert_eq!(slices.map(|slice| shard.state.slice_state(slice)), [SliceState::Forgotten; 2]);
     assert_eq!(shard.state.slice_state(target), SliceState::Live);
     assert_eq!(shard.state.attr(file).unwrap().version, version + 3, "only the writes changed the file");
@@ -115,29 +116,29 @@ fn whatever_refers_to_an_inline_slice_refers_to_where_it_is_stored() {
 }
 
 #[test]
-fn a_slice_that_came_too_late_is_deleted() {
+fn an_unused_target_slice_becomes_garbage() {
     let (mut shard, [file, copy], slices) = two_files();
     shard.truncate(file, 0).unwrap();
     shard.truncate(copy, 0).unwrap();
     let (target, done) = shard.store(file, &slices, 10);
     assert!(done.is_ok(), "{done:?}");
-    assert_eq!(shard.state.slice_state(target), SliceState::Condemned);
+    assert_eq!(shard.state.slice_state(target), SliceState::Garbage);
 }
 
 #[test]
-fn an_inline_slice_that_makes_no_sense_is_refused() {
+fn an_invalid_inline_slice_is_refused() {
     let (mut shard, [file, _], slices) = two_files();
     let slice = shard.grant(file, 1);
     let extents = vec![FileExtent { offset: 0, length: 1, slice, slice_offset: 0 }];
     static LONG: [u8; INLINE_BYTES_MAX as usize + 1] = [7; INLINE_BYTES_MAX as usize + 1];
     let short = inline(slice, b"hello");
-    let wrong = [
+    let invalid = [
         inline(slice, b""),
         inline(slice, &LONG),
         NewSlice { length: 6, ..short.clone() },
         NewSlice { inline: short.inline.clone(), ..stored(slice, 5) },
     ];
-    for info in wrong {
+    for info in invalid {
         assert_eq!(
             shard.commit(file, vec![info.clone()], extents.clone()),
             Err(Refusal::Invalid),
@@ -150,23 +151,23 @@ fn an_inline_slice_that_makes_no_sense_is_refused() {
         slices: vec![short.clone()],
         extents: extents.clone(),
     };
-    assert_eq!(shard.ask(2, compact), Err(Refusal::Invalid));
+    assert_eq!(shard.run(2, compact), Err(Refusal::Invalid));
     let foreign = SliceId::new(0, Slot::new(4_000).unwrap(), 1).unwrap();
     let place = |inline| InlinePlace { inline, offset: 0 };
     let store = |slice, places| Op::StoreInline { slice, places };
-    assert_eq!(shard.ask(2, store(short, vec![place(slices[0])])), Err(Refusal::Invalid));
-    assert_eq!(shard.ask(2, store(stored(slice, 5), vec![])), Err(Refusal::Invalid));
-    assert_eq!(shard.ask(2, store(stored(slice, 5), vec![place(foreign)])), Err(Refusal::Invalid));
-    assert_eq!(shard.ask(2, store(stored(slices[0], 5), vec![place(slices[1])])), Err(Refusal::NotPending));
-    // One that does not fit its place stays where it is.
-    shard.ask(2, store(stored(slice, 4), vec![place(slices[0])])).unwrap();
+    assert_eq!(shard.run(2, store(short, vec![place(slices[0])])), Err(Refusal::Invalid));
+    assert_eq!(shard.run(2, store(stored(slice, 5), vec![])), Err(Refusal::Invalid));
+    assert_eq!(shard.run(2, store(stored(slice, 5), vec![place(foreign)])), Err(Refusal::Invalid));
+    assert_eq!(shard.run(2, store(stored(slices[0], 5), vec![place(slices[1])])), Err(Refusal::NotPending));
+    // An inline slice that does not fit in the target stays inline.
+    shard.run(2, store(stored(slice, 4), vec![place(slices[0])])).unwrap();
     assert_eq!(shard.state.slice_state(slices[0]), SliceState::Inline);
     assert_eq!(check(&shard.state), Ok(()));
 }
 
-/// The leader has no memory for its bytes: see `inline_budget::drop_bytes`.
+/// The leader strips a commit's inline bytes when it has no memory for them: see `inline_budget::drop_bytes`.
 #[test]
-fn a_commit_without_its_bytes_tells_what_became_of_the_first_attempt() {
+fn a_retry_gets_the_first_outcome_with_or_without_inline_bytes() {
     for is_first in [false, true] {
         let mut shard = Shard::new(StateConfig::default());
         let file = shard.file("f");
@@ -183,7 +184,7 @@ fn a_commit_without_its_bytes_tells_what_became_of_the_first_attempt() {
         };
         let (first, second) = if is_first { (empty, whole) } else { (whole, empty) };
         let outcome = attempt(first);
-        assert_eq!(attempt(second), outcome, "it is carried out once");
+        assert_eq!(attempt(second), outcome, "the commit executes once");
         let expected = if is_first { SliceState::Pending(session) } else { SliceState::Inline };
         assert_eq!(shard.state.slice_state(slice), expected, "{outcome:?}");
     }
@@ -193,17 +194,17 @@ fn a_commit_without_its_bytes_tells_what_became_of_the_first_attempt() {
 fn a_removed_file_leaves_no_inline_slice() {
     let (mut shard, _, _) = two_files();
     for name in ["f", "g"] {
-        shard.ask(3, Op::Unlink { parent: InodeId::ROOT, name: named(name) }).unwrap();
+        shard.run(3, Op::Unlink { parent: InodeId::ROOT, name: named(name) }).unwrap();
     }
     shard.collect();
     let file =
-        attr(shard.ask(4, Op::Create { parent: InodeId::ROOT, name: named("h"), mode: 0, uid: 0, gid: 0 }));
+        attr(shard.run(4, Op::Create { parent: InodeId::ROOT, name: named("h"), mode: 0, uid: 0, gid: 0 }));
     assert_eq!((file.size, shard.state.inline_memory()), (0, 0));
     assert_eq!(check(&shard.state), Ok(()));
 }
 
 #[test]
-fn bytes_that_are_dropped_too_early_or_counted_for_ever_are_seen() {
+fn lost_inline_bytes_and_leaked_budget_are_detected() {
     let stored = |bug| {
         plant::activate(bug);
         let (mut shard, [file, _], slices) = two_files();
@@ -226,6 +227,6 @@ fn copies_cannot_multiply_the_extents_of_an_inline_slice() {
     let (mut shard, [source, inode], _) = two_files();
     let copy =
         |number: u64| Op::CopyRange { source, source_offset: 0, inode, offset: number * 10, length: 5 };
-    let refused = (0..200).find_map(|number| shard.ask(2, copy(number)).err());
+    let refused = (0..200).find_map(|number| shard.run(2, copy(number)).err());
     assert_eq!(refused, Some(Refusal::Unsupported));
 }

@@ -1,12 +1,12 @@
-//! A crash right after a checkpoint: what the journal holds then makes sense without what was to follow.
+//! After a crash right after a checkpoint, the journal must be consistent without the later records.
 
 use super::super::*;
 use super::group::{GROUP, Group};
 use crate::group::recovery::{Recovery, recover};
 use raft::eraftpb::Snapshot;
 
-/// The entry that follows `end`, from the leader of `term`, who has committed it.
-fn committed_entry(source: u64, target: u64, term: u64, end: End) -> Message {
+/// An append of the entry after `end`, already committed by the leader of `term`.
+fn committed_entry(source: u64, target: u64, term: u64, end: LogEnd) -> Message {
     let mut entry = Entry::default();
     entry.set_index(end.index + 1);
     entry.set_term(term);
@@ -20,11 +20,11 @@ fn committed_entry(source: u64, target: u64, term: u64, end: End) -> Message {
 
 fn step(t: &mut Group, target: u64, message: Message) -> Stepped {
     let now = t.now;
-    t.replica(target).step(message, 0, 0, now).expect("a leader's message is taken")
+    t.replica(target).step(message, 0, 0, now).expect("a leader's message is accepted")
 }
 
-/// 1 leads, and everybody has applied what it has.
-fn at_rest() -> (Group, End) {
+/// A group in which replica 1 leads and all entries are applied everywhere.
+fn idle_group() -> (Group, LogEnd) {
     let mut t = Group::new(3);
     t.lead(1);
     t.put(1, "a");
@@ -35,8 +35,8 @@ fn at_rest() -> (Group, End) {
 }
 
 #[test]
-fn a_checkpoint_does_not_count_on_entries_that_are_not_written() {
-    let (mut t, end) = at_rest();
+fn checkpoint_does_not_depend_on_unwritten_entries() {
+    let (mut t, end) = idle_group();
     step(&mut t, 2, committed_entry(1, 2, end.term, end));
     assert_eq!(t.replica(2).committed(), end.index + 1);
     t.snapshot(2, 0);
@@ -44,23 +44,23 @@ fn a_checkpoint_does_not_count_on_entries_that_are_not_written() {
     assert_eq!((t.replica(2).end(), t.replica(2).committed()), (end, end.index));
 }
 
-/// In the journal another entry stands where the committed one belongs.
+/// The journal still has a stale entry at the committed index.
 #[test]
-fn a_checkpoint_does_not_commit_what_is_about_to_be_replaced() {
-    let (mut t, end) = at_rest();
+fn checkpoint_does_not_commit_a_stale_entry() {
+    let (mut t, end) = idle_group();
     let mut stale = committed_entry(1, 2, end.term, end);
     stale.commit = end.index;
     step(&mut t, 2, stale);
-    t.settle();
+    t.run_until_idle();
     step(&mut t, 2, committed_entry(3, 2, end.term + 1, end));
     t.snapshot(2, 0);
     t.restart(2);
-    let stale = End { index: end.index + 1, ..end };
+    let stale = LogEnd { index: end.index + 1, ..end };
     assert_eq!((t.replica(2).end(), t.replica(2).committed()), (stale, end.index));
 }
 
 #[test]
-fn an_installed_checkpoint_does_not_count_on_the_entries_behind_it() {
+fn installed_checkpoint_does_not_depend_on_later_entries() {
     let mut t = Group::new(3);
     t.lead(1);
     t.isolate(3);
@@ -81,6 +81,6 @@ fn an_installed_checkpoint_does_not_count_on_the_entries_behind_it() {
     assert_eq!(records.len(), 2, "the checkpoint and the entry");
     let mut durable = t.node(3).durable.clone();
     durable.push((u64::MAX, records[0].clone()));
-    let Recovery::Replica(recovered) = recover(GROUP, durable) else { panic!("it is lost") };
+    let Recovery::Replica(recovered) = recover(GROUP, durable) else { panic!("recovery failed") };
     assert_eq!((recovered.log.last(), recovered.log.hard_state().commit), (end.index, end.index));
 }

@@ -1,5 +1,5 @@
-//! A group of replicas with journals of two halves, written and durable, and a network that can
-//! be cut. Everything happens when the script says so.
+//! Test harness: a group of replicas whose journals separate written from durable records, on a network that
+//! can be partitioned. The test drives every step.
 
 use super::super::*;
 use crate::group::members::Newcomer;
@@ -16,9 +16,9 @@ pub(super) struct Node {
     pub(super) replica: Option<Replica>,
     pub(super) durable: Vec<(u64, Bytes)>,
     written: VecDeque<Vec<Bytes>>,
-    /// Does the disk take its time?
+    /// While set, written records do not become durable.
     pub(super) stalled: bool,
-    /// Everything applied since it started: what a snapshot holds, in one list.
+    /// The state machine: a list of all applied entries.
     pub(super) state: Vec<String>,
     pub(super) notices: Vec<Notice>,
     pub(super) reads: Vec<(u64, u64)>,
@@ -31,12 +31,12 @@ pub(super) struct Group {
     pub(super) now: Instant,
     pub(super) nodes: BTreeMap<u64, Node>,
     wire: VecDeque<(u64, Envelope)>,
-    pub(super) cut: BTreeSet<(u64, u64)>,
-    /// Whose messages of a kind are lost.
+    pub(super) blocked_links: BTreeSet<(u64, u64)>,
+    /// Messages with this sender and type are dropped.
     pub(super) lost: Option<(u64, MessageType)>,
     pub(super) config: GroupConfig,
     position: u64,
-    /// Every message that was delivered, for those who want to look.
+    /// All delivered messages, for tests to inspect.
     pub(super) delivered: Vec<(u64, Envelope)>,
 }
 
@@ -50,7 +50,7 @@ impl Group {
             now: Instant::ZERO + Duration::from_secs(1),
             nodes: BTreeMap::new(),
             wire: VecDeque::new(),
-            cut: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
             lost: None,
             config: GroupConfig::default(),
             position: 0,
@@ -64,7 +64,7 @@ impl Group {
         group
     }
 
-    /// A disk that holds a replica's first record.
+    /// Creates a node whose disk holds only the initial checkpoint.
     pub(super) fn format(&mut self, id: u64, index: u64, term: u64, members: Members) {
         let mut hard_state = HardState::default();
         hard_state.set_term(1);
@@ -87,17 +87,17 @@ impl Group {
         self.nodes.insert(id, node);
     }
 
-    pub(super) fn start(&mut self, id: u64, doubt: bool) {
+    pub(super) fn start(&mut self, id: u64, uncertain: bool) {
         let node = self.nodes.get_mut(&id).expect("a node that was formatted");
         let Recovery::Replica(recovered) = recover(GROUP, node.durable.clone()) else {
             panic!("{id} cannot be recovered")
         };
         let base = recovered.log.base();
         node.state = node.snapshots.get(&base).map(|(_, state, _)| state.clone()).unwrap_or_default();
-        node.replica = Some(Replica::new(GROUP, *recovered, doubt, self.config.clone(), self.now));
+        node.replica = Some(Replica::new(GROUP, *recovered, uncertain, self.config.clone(), self.now));
     }
 
-    /// Loses what is not durable, and all that is on the wire from it.
+    /// Crashes a node, dropping its unsynced records and the messages in flight from it.
     pub(super) fn crash(&mut self, id: u64) {
         let node = self.node(id);
         node.replica = None;
@@ -112,8 +112,8 @@ impl Group {
         self.start(id, false);
     }
 
-    /// Starts a node again whose journal has lost its last `records` and says so.
-    pub(super) fn restart_in_doubt(&mut self, id: u64, records: usize) {
+    /// Restarts a node with an uncertain tail, after dropping its last `records` records.
+    pub(super) fn restart_uncertain(&mut self, id: u64, records: usize) {
         self.crash(id);
         let kept = self.node(id).durable.len() - records;
         self.node(id).durable.truncate(kept);
@@ -125,21 +125,21 @@ impl Group {
     }
 
     pub(super) fn replica(&mut self, id: u64) -> &mut Replica {
-        self.node(id).replica.as_mut().expect("a node that runs")
+        self.node(id).replica.as_mut().expect("the node is running")
     }
 
     pub(super) fn isolate(&mut self, id: u64) {
         for other in self.nodes.keys().copied().filter(|other| *other != id) {
-            self.cut.extend([(id, other), (other, id)]);
+            self.blocked_links.extend([(id, other), (other, id)]);
         }
     }
 
     pub(super) fn heal(&mut self) {
-        self.cut.clear();
+        self.blocked_links.clear();
     }
 
-    /// Gives out wishes, lets disks that are not stalled finish, and delivers, until all is quiet.
-    pub(super) fn settle(&mut self) {
+    /// Executes outputs, completes writes on unstalled disks and delivers messages until the group is idle.
+    pub(super) fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
             let ids: Vec<u64> = self.nodes.keys().copied().collect();
             let mut quiet = true;
@@ -154,7 +154,7 @@ impl Group {
                 return;
             }
         }
-        panic!("the group never comes to rest");
+        panic!("the group never becomes idle");
     }
 
     fn pump(&mut self, id: u64) -> bool {
@@ -165,7 +165,7 @@ impl Group {
         }
         while let Some(output) = self.replica(id).take(now) {
             busy = true;
-            self.carry_out(id, output);
+            self.execute(id, output);
         }
         if self.node(id).stalled {
             return busy;
@@ -178,13 +178,13 @@ impl Group {
             let sent = self.replica(id).persisted(position, now);
             self.wire.extend(sent.into_iter().map(|envelope| (id, envelope)));
             while let Some(output) = self.replica(id).take(now) {
-                self.carry_out(id, output);
+                self.execute(id, output);
             }
         }
         busy
     }
 
-    fn carry_out(&mut self, id: u64, output: Output) {
+    fn execute(&mut self, id: u64, output: Output) {
         let node = self.nodes.get_mut(&id).expect("a node of the group");
         if !output.records.is_empty() {
             node.written.push_back(output.records);
@@ -205,7 +205,7 @@ impl Group {
         let target = envelope.target.0;
         let runs = self.nodes.get(&target).is_some_and(|node| node.replica.is_some());
         let lost = self.lost == Some((source, envelope.message.get_msg_type()));
-        if !runs || lost || self.cut.contains(&(source, target)) {
+        if !runs || lost || self.blocked_links.contains(&(source, target)) {
             return;
         }
         self.delivered.push((source, envelope.clone()));
@@ -227,8 +227,8 @@ impl Group {
         self.replica(target).snapshot_ready(fetch.index, members, now);
     }
 
-    /// A snapshot that nobody ever took arrives all the same.
-    pub(super) fn arrive(&mut self, target: u64, fetch: &Fetch, members: Members) {
+    /// Completes a fetch with a fabricated, empty snapshot.
+    pub(super) fn inject_snapshot(&mut self, target: u64, fetch: &Fetch, members: Members) {
         let now = self.now;
         self.node(target).snapshots.insert(fetch.index, (fetch.term, Vec::new(), members.clone()));
         if self.replica(target).snapshot_ready(fetch.index, members, now) {
@@ -237,7 +237,7 @@ impl Group {
         }
     }
 
-    /// A node takes a snapshot of what it has applied and forgets its log up to there.
+    /// Snapshots a node's applied state and compacts its log.
     pub(super) fn snapshot(&mut self, id: u64, trailing: u64) {
         let (index, term, members) = self.replica(id).snapshot_point().expect("something is applied");
         let state = self.node(id).state.clone();
@@ -253,7 +253,7 @@ impl Group {
         self.node(id).durable.retain(|(position, _)| *position >= release);
     }
 
-    /// A leader finds that snapshots it offered are not being fetched.
+    /// Times out all snapshot offers of a leader.
     pub(super) fn give_up_snapshots(&mut self, id: u64) {
         let now = self.now;
         for receiver in self.replica(id).snapshot_receivers() {
@@ -261,7 +261,7 @@ impl Group {
         }
     }
 
-    /// Lets time pass, in ticks, with all that happens meanwhile.
+    /// Advances time, running the group until idle after each tick.
     pub(super) fn ticks(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.now = self.now + self.config.tick;
@@ -271,7 +271,7 @@ impl Group {
                     replica.tick(now);
                 }
             }
-            self.settle();
+            self.run_until_idle();
             let ids: Vec<u64> = self.nodes.keys().copied().collect();
             for id in ids {
                 if self.node(id).replica.as_ref().is_some_and(Replica::snapshot_wanted) {
@@ -281,7 +281,7 @@ impl Group {
         }
     }
 
-    /// Until somebody leads whom everybody that runs follows.
+    /// Ticks until there is a leader, and returns it.
     pub(super) fn elect(&mut self) -> u64 {
         for _ in 0..200 {
             self.ticks(1);
@@ -289,22 +289,22 @@ impl Group {
                 return leader;
             }
         }
-        panic!("nobody was elected");
+        panic!("no leader was elected");
     }
 
-    /// The replica that leads the latest term anybody leads.
+    /// The leader with the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let leads = |(id, node): (&u64, &Node)| Some((node.replica.as_ref()?.leads()?, *id));
         self.nodes.iter().filter_map(leads).max().map(|(_, id)| id)
     }
 
-    /// Makes a certain replica lead.
+    /// Makes replica `id` the leader.
     pub(super) fn lead(&mut self, id: u64) {
         let leader = self.elect();
         if leader != id {
             let now = self.now;
-            self.replica(leader).transfer(ReplicaId(id), now).expect("a leader hands over");
-            self.settle();
+            self.replica(leader).transfer(ReplicaId(id), now).expect("the transfer starts");
+            self.run_until_idle();
         }
         assert_eq!(self.leader(), Some(id), "{id} leads");
     }
@@ -312,25 +312,25 @@ impl Group {
     pub(super) fn propose(&mut self, id: u64, text: &str) {
         let now = self.now;
         let entry = (Bytes::new(), Bytes::copy_from_slice(text.as_bytes()));
-        self.replica(id).propose(vec![entry], now).expect("a leader takes it");
+        self.replica(id).propose(vec![entry], now).expect("the leader accepts the proposal");
     }
 
     pub(super) fn put(&mut self, id: u64, text: &str) {
         self.propose(id, text);
-        self.settle();
+        self.run_until_idle();
     }
 
     pub(super) fn change(&mut self, id: u64, change: &Change) {
         let now = self.now;
-        self.replica(id).propose_change(change, now).expect("a leader takes it");
-        self.settle();
+        self.replica(id).propose_change(change, now).expect("the leader accepts the change");
+        self.run_until_idle();
     }
 
     pub(super) fn state(&self, id: u64) -> String {
         self.nodes[&id].state.join(" ")
     }
 
-    /// Lets every mute replica ask whom it has to, as far as they can be reached.
+    /// Sends every recovering replica's inquiries to the peers it can reach.
     pub(super) fn inquire(&mut self) {
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         for id in ids {
@@ -338,18 +338,18 @@ impl Group {
                 continue;
             }
             for asked in self.replica(id).inquiries() {
-                let reachable = !self.cut.contains(&(id, asked.0));
+                let reachable = !self.blocked_links.contains(&(id, asked.0));
                 let Some(other) = self.nodes.get_mut(&asked.0).filter(|_| reachable) else { continue };
                 let Some(answer) = other.replica.as_ref().map(Replica::answer) else { continue };
                 let now = self.now;
-                self.replica(asked.0).doubted(ReplicaId(id), now);
+                self.replica(asked.0).reset_progress(ReplicaId(id), now);
                 self.replica(id).answered(asked, &answer, now);
             }
         }
-        self.settle();
+        self.run_until_idle();
     }
 
-    /// 1 leads, 3 is lost, and 4 has learnt in its place.
+    /// A group in which 1 leads, 3 is lost, and its replacement, learner 4, has caught up.
     pub(super) fn with_a_learner() -> Self {
         let mut t = Self::new(3);
         t.lead(1);
@@ -366,6 +366,6 @@ impl Group {
 
     pub(super) fn newcomer(replica: u64, server: u64) -> Newcomer {
         let (_, server, address) = voter(server);
-        Newcomer { replica: ReplicaId(replica), server, address, seat_wanted: true }
+        Newcomer { replica: ReplicaId(replica), server, address, auto_promote: true }
     }
 }

@@ -1,4 +1,4 @@
-//! What a vote is bound by.
+//! Restrictions on voting.
 
 use super::super::*;
 use super::group::Group;
@@ -13,7 +13,7 @@ fn request(kind: MessageType, target: u64, term: u64, end: (u64, u64)) -> Messag
 }
 
 #[test]
-fn a_vote_leaves_only_when_it_is_durable_and_is_remembered() {
+fn vote_is_sent_only_once_durable_and_survives_a_restart() {
     let mut t = Group::new(3);
     t.node(2).stalled = true;
     let now = t.now;
@@ -31,26 +31,26 @@ fn a_vote_leaves_only_when_it_is_durable_and_is_remembered() {
     other.from = 1;
     t.replica(2).step(other, 0, 0, later).unwrap();
     let output = t.replica(2).take(later).unwrap();
-    assert!(output.send[0].message.reject, "one vote a term, whatever happens in between");
+    assert!(output.send[0].message.reject, "one vote per term, even across a restart");
 }
 
 #[test]
-fn whoever_heard_a_leader_votes_for_nobody_for_a_while() {
+fn votes_are_refused_soon_after_a_leader_message() {
     let mut t = Group::new(3);
     t.lead(1);
     let term = t.replica(2).term();
-    // A rejected pre-vote of a later term makes raft-rs forget that it follows anybody.
+    // A pre-vote rejection from a later term makes raft-rs forget its leader.
     let now = t.now;
     let mut forget = request(MessageType::MsgRequestPreVoteResponse, 2, term + 1, (0, 0));
     forget.reject = true;
     t.replica(2).step(forget, 0, 0, now).unwrap();
     assert_eq!(t.replica(2).leader(), None);
     for kind in [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote] {
-        let plea = request(kind, 2, term + 2, (99, 99));
-        assert_eq!(t.replica(2).step(plea, 0, 0, now), Err("bound by a promise"));
+        let vote_request = request(kind, 2, term + 2, (99, 99));
+        assert_eq!(t.replica(2).step(vote_request, 0, 0, now), Err("promised not to vote yet"));
     }
-    let plea = request(MessageType::MsgRequestVote, 2, term + 2, (99, 99));
-    assert!(t.replica(2).step(plea, 0, 0, now + Duration::from_millis(344)).is_ok());
+    let vote_request = request(MessageType::MsgRequestVote, 2, term + 2, (99, 99));
+    assert!(t.replica(2).step(vote_request, 0, 0, now + Duration::from_millis(344)).is_ok());
 }
 
 #[test]
@@ -61,11 +61,11 @@ fn a_restarted_voter_waits_before_it_votes() {
     t.restart(voter);
     let term = t.replica(voter).term() + 5;
     let (early, late) = (t.now + Duration::from_millis(699), t.now + Duration::from_millis(700));
-    let plea = || request(MessageType::MsgRequestVote, voter, term, (99, 99));
-    let mut plea_from_other = plea();
-    plea_from_other.from = leader;
-    assert!(t.replica(voter).step(plea_from_other.clone(), 0, 0, early).is_err());
-    assert!(t.replica(voter).step(plea_from_other, 0, 0, late).is_ok());
+    let vote_request = || request(MessageType::MsgRequestVote, voter, term, (99, 99));
+    let mut from_leader = vote_request();
+    from_leader.from = leader;
+    assert!(t.replica(voter).step(from_leader.clone(), 0, 0, early).is_err());
+    assert!(t.replica(voter).step(from_leader, 0, 0, late).is_ok());
 }
 
 /// An entry of an earlier term is committed only by one of the leader's own (Raft, figure 8).
@@ -86,7 +86,7 @@ fn entries_of_earlier_terms_are_not_counted() {
         let mut message = request(MessageType::MsgAppendResponse, 1, t.replica(1).term(), (0, index));
         message.from = 2;
         t.replica(1).step(message, 0, 0, now).unwrap();
-        t.settle();
+        t.run_until_idle();
         t.replica(1).committed()
     };
     assert!(acknowledge(&mut t, index) < index, "a majority has the entry, but of an earlier term");
@@ -95,42 +95,42 @@ fn entries_of_earlier_terms_are_not_counted() {
 }
 
 #[test]
-fn nobody_leads_by_votes_it_never_asked_for() {
+fn unsolicited_votes_are_rejected() {
     let mut t = Group::new(3);
     let now = t.now;
     for from in [1, 3] {
         let mut vote = request(MessageType::MsgRequestVoteResponse, 2, 1, (0, 0));
         vote.from = from;
-        assert_eq!(t.replica(2).step(vote, 0, 0, now), Err("a vote nobody asked for"));
+        assert_eq!(t.replica(2).step(vote, 0, 0, now), Err("unsolicited vote"));
     }
     assert_eq!(t.replica(2).leads(), None);
 }
 
-/// A leader's last word names one, and another is just asking whether it may stand.
+/// A resigning leader sends `MsgTimeoutNow` to one follower while the other is requesting pre-votes.
 #[test]
-fn whoever_has_told_another_to_stand_does_not_stand_in_the_same_moment() {
+fn timeout_now_is_ignored_right_after_granting_a_pre_vote() {
     let mut t = Group::new(3);
     t.lead(1);
     t.put(1, "a");
     let (tick, term) = (t.config.tick, t.replica(1).term());
-    // Nobody waits as long as another, so one of the two does not stand yet when votes are free.
+    // The election timeouts differ, so one of the two is still a follower when the promises expire.
     let mut later = t.now;
-    for _ in 0..t.config.election_ticks_least {
+    for _ in 0..t.config.election_ticks_min {
         later = later + tick;
         [2, 3].into_iter().for_each(|voter| t.replica(voter).tick(later));
     }
     let waits = |t: &mut Group, voter: u64| t.replica(voter).node.raft.state == StateRole::Follower;
     let voter = [2, 3].into_iter().find(|voter| waits(&mut t, *voter)).expect("one waits longer");
     let end = t.replica(voter).end();
-    let mut plea = request(MessageType::MsgRequestPreVote, voter, term + 1, (end.term, end.index));
-    plea.from = 5 - voter;
-    t.replica(voter).step(plea, 0, 0, later).unwrap();
+    let mut vote_request = request(MessageType::MsgRequestPreVote, voter, term + 1, (end.term, end.index));
+    vote_request.from = 5 - voter;
+    t.replica(voter).step(vote_request, 0, 0, later).unwrap();
     let output = t.replica(voter).take(later).unwrap();
-    assert!(!output.send[0].message.reject, "it would vote for the other");
-    let mut word = request(MessageType::MsgTimeoutNow, voter, term, (0, 0));
-    word.from = 1;
-    assert!(t.replica(voter).step(word.clone(), 0, 0, later).is_err());
+    assert!(!output.send[0].message.reject, "the pre-vote is granted");
+    let mut timeout_now = request(MessageType::MsgTimeoutNow, voter, term, (0, 0));
+    timeout_now.from = 1;
+    assert!(t.replica(voter).step(timeout_now.clone(), 0, 0, later).is_err());
     assert!(waits(&mut t, voter));
-    t.replica(voter).step(word, 0, 0, later + tick).unwrap();
-    assert!(!waits(&mut t, voter), "the other has had its time");
+    t.replica(voter).step(timeout_now, 0, 0, later + tick).unwrap();
+    assert!(!waits(&mut t, voter), "it campaigns one tick later");
 }

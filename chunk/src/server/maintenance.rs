@@ -1,0 +1,113 @@
+//! Background tasks: rate-limited scrubbing, segment compaction, and expiry of idle uploads. None of them
+//! decides that a part is garbage. Every loop pauses between rounds, regardless of the configuration.
+
+use super::{Server, is_fatal, uploads};
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::probe;
+use mooseng_storage::StoreError;
+use mooseng_storage::store::Health;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Parts per inventory page.
+const PAGE: usize = 256;
+/// Fixed cost of scrubbing a part, added to its length for rate limiting.
+const PART_COST_BYTES: u64 = 4096;
+/// Minimum pauses between rounds of any task, and between two segment compactions.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const SEGMENT_PAUSE: Duration = Duration::from_millis(10);
+/// The minimum pause after a scrub pass grows by this much per part, up to `PARTS_PAUSE_MAX`.
+const PART_PAUSE: Duration = Duration::from_millis(5);
+const PARTS_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The pause after a scrub pass over `parts` parts.
+fn scrub_pause(pause: Duration, parts: usize) -> Duration {
+    let parts = u32::try_from(parts).unwrap_or(u32::MAX);
+    pause.max(PAUSE_MIN).max(PART_PAUSE.saturating_mul(parts).min(PARTS_PAUSE_MAX))
+}
+
+/// Verifies all parts in a loop. The store quarantines damaged parts and flags them in the inventory. It
+/// releases a quarantined part that verifies again, because the disk error may have been transient.
+pub(super) async fn scrub<E: Env>(server: Arc<Server<E>>) {
+    loop {
+        let (mut after, mut parts) = (None, 0);
+        loop {
+            let (page, complete) = server.store.inventory(after, PAGE);
+            parts += page.len();
+            for info in &page {
+                let cost = u64::from(info.length) + PART_COST_BYTES;
+                let nanos = cost.saturating_mul(1_000_000_000) / server.config.scrub_bytes_per_second;
+                sleep(&server.env, Duration::from_nanos(nanos)).await;
+                match server.store.verify(info.part).await {
+                    Ok(Health::Bad) => {
+                        probe!("scrubbing found a bad part");
+                    }
+                    Ok(Health::Good | Health::Absent) => {}
+                    Err(error) if is_fatal(&error) => return,
+                    Err(_) => {}
+                }
+                server.scrubbed_bytes.fetch_add(u64::from(info.length), Ordering::Relaxed);
+            }
+            after = page.last().map(|info| info.part);
+            if complete {
+                break;
+            }
+        }
+        server.scrubs.fetch_add(1, Ordering::Relaxed);
+        sleep(&server.env, scrub_pause(server.config.scrub_pause, parts)).await;
+    }
+}
+
+/// Reclaims the space of deleted parts.
+pub(super) async fn compact<E: Env>(server: Arc<Server<E>>) {
+    loop {
+        match server.store.compact().await {
+            Ok(done) if done.segments > 0 => {
+                sleep(&server.env, SEGMENT_PAUSE).await;
+                continue;
+            }
+            Ok(_) => {}
+            Err(error) if is_fatal(&error) => return,
+            Err(StoreError::NoSpace | StoreError::Busy(_)) => {}
+            Err(error) => server.env.note(Event::Note(format!("segment compaction failed: {error}"))),
+        }
+        sleep(&server.env, server.config.compact_pause.max(PAUSE_MIN)).await;
+    }
+}
+
+pub(super) async fn expire_uploads<E: Env>(server: Arc<Server<E>>) {
+    let idle_max = server.config.upload_idle_max;
+    loop {
+        sleep(&server.env, (idle_max / 2).max(PAUSE_MIN)).await;
+        let before = uploads::idle_before(server.env.clock().now(), idle_max);
+        if server.uploads.expire(before).await.is_err_and(|error| is_fatal(&error)) {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::env::DiskError;
+    use mooseng_storage::StorageError;
+
+    /// Otherwise nothing is scrubbed until the next restart.
+    #[test]
+    fn a_failed_open_is_not_fatal() {
+        let error = DiskError::Io { path: "a.part".into(), what: "input/output error".into() };
+        assert!(!is_fatal(&StorageError::from(error).into()));
+        assert!(is_fatal(&StorageError::Stopped { why: "a sync failed".into() }.into()));
+    }
+
+    #[test]
+    fn the_scrub_pause_grows_with_the_part_count() {
+        let millis = Duration::from_millis;
+        assert_eq!(scrub_pause(Duration::ZERO, 0), millis(100));
+        assert_eq!(scrub_pause(millis(1), 60), millis(300));
+        assert_eq!(scrub_pause(millis(500), 60), millis(500));
+        assert_eq!(scrub_pause(millis(1), usize::MAX), millis(10_000));
+    }
+}

@@ -1,0 +1,173 @@
+//! Cached metadata of one inode. The caller checks that the lease is still valid.
+
+use super::directory::CachedDir;
+use bytes::Bytes;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{
+    Access, AccessTime, Answer, Attr, Caller, Op, Outcome, Permissions, Refusal, Target, XattrName,
+    XattrNamespace,
+};
+use mooseng_core::time::Instant;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Memory per inode with only attributes cached.
+const INODE_BYTES: usize = 400;
+/// Memory per extended attribute, excluding name and value.
+const XATTR_BYTES: usize = 100;
+/// Max age of cached attributes. Reads by other clients recall no lease, so the access time may be this
+/// stale.
+pub(super) const ATTR_AGE_MAX: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct CachedInode {
+    /// Highest log index among the cached replies. The metadata has been valid since that index.
+    pub(super) index: u64,
+    attr: Option<Attr>,
+    /// When the attributes were received, or slightly earlier.
+    attr_since: Instant,
+    /// Outlives `attr` during local changes that cannot affect permissions.
+    permissions: Option<Permissions>,
+    pub(super) directory: Option<Box<CachedDir>>,
+    /// Directories only.
+    pub(super) parent: Option<InodeId>,
+    target: Option<Target>,
+    xattrs: Option<Box<Xattrs>>,
+}
+
+#[derive(Debug, Default)]
+struct Xattrs {
+    /// `None`: the attribute does not exist.
+    values: BTreeMap<XattrName, Option<Bytes>>,
+    /// All names, as root sees them.
+    names: Option<Vec<XattrName>>,
+    non_root_names: Option<Vec<XattrName>>,
+    bytes: usize,
+}
+
+impl CachedInode {
+    pub(super) fn bytes(&self) -> usize {
+        let target = self.target.as_ref().map_or(0, |target| target.as_bytes().len());
+        let directory = self.directory.as_ref().map_or(0, |directory| directory.bytes());
+        INODE_BYTES + target + directory + self.xattrs.as_ref().map_or(0, |xattrs| xattrs.bytes)
+    }
+
+    pub(super) fn attr(&self) -> Option<Attr> {
+        self.attr
+    }
+
+    /// The attributes, unless their access time may be too old.
+    pub(super) fn recent_attr(&self, now: Instant) -> Option<Attr> {
+        self.attr.filter(|_| now.since(self.attr_since) < ATTR_AGE_MAX)
+    }
+
+    pub(super) fn insert_attr(&mut self, attr: &Attr, now: Instant) {
+        (self.attr, self.permissions, self.attr_since) = (Some(*attr), Some(attr.into()), now);
+    }
+
+    /// Applies an access time that this client has reported to the service.
+    pub(super) fn update_atime(&mut self, time: &AccessTime) {
+        if let Some(attr) = self.attr.as_mut().filter(|attr| time.replaces(attr.version, attr.atime)) {
+            attr.atime = time.atime;
+        }
+    }
+
+    /// Checks the caller's permissions. `None` on a cache miss.
+    pub(super) fn may(&self, caller: &Caller, access: Access) -> Option<Result<(), Refusal>> {
+        match self.permissions {
+            Some(permissions) => Some(permissions.may(caller, access)),
+            // Root has full access to any directory.
+            None => {
+                let is_directory = self.directory.is_some() || self.parent.is_some();
+                (is_directory && caller.is_root()).then_some(Ok(()))
+            }
+        }
+    }
+
+    /// Drops the fields that `op` may change. Called before `op` is sent.
+    pub(super) fn invalidate(&mut self, op: &Op) {
+        self.attr = None;
+        match op {
+            Op::SetAttr { .. } => self.permissions = None,
+            Op::SetXattr { .. } | Op::RemoveXattr { .. } => self.xattrs = None,
+            _ => {}
+        }
+    }
+
+    pub(super) fn directory(&mut self) -> &mut CachedDir {
+        self.directory.get_or_insert_default()
+    }
+
+    pub(super) fn target(&self) -> Option<Outcome> {
+        self.target.clone().map(|target| Ok(Answer::Target(target)))
+    }
+
+    pub(super) fn insert_target(&mut self, target: &Target) {
+        self.target = Some(target.clone());
+    }
+
+    /// Initializes a newly created inode: it has no extended attributes or directory entries.
+    pub(super) fn init_created(&mut self, op: &Op) {
+        let xattrs = self.xattrs.get_or_insert_default();
+        (xattrs.names, xattrs.non_root_names) = (Some(Vec::new()), Some(Vec::new()));
+        match op {
+            Op::Mkdir { parent, .. } => {
+                self.directory = Some(Box::new(CachedDir::empty()));
+                self.parent = Some(*parent);
+            }
+            Op::Symlink { target, .. } => self.insert_target(target),
+            _ => {}
+        }
+    }
+
+    pub(super) fn insert_xattr(&mut self, caller: &Caller, name: &XattrName, value: Option<Bytes>) {
+        // The service reports trusted attributes as missing to non-root callers.
+        if name.space() == XattrNamespace::Trusted && !caller.is_root() {
+            return;
+        }
+        let xattrs = self.xattrs.get_or_insert_default();
+        let bytes = name.as_bytes().len() + value.as_ref().map_or(0, Bytes::len) + XATTR_BYTES;
+        if xattrs.values.insert(name.clone(), value).is_none() {
+            xattrs.bytes += bytes;
+        }
+    }
+
+    pub(super) fn insert_xattr_names(&mut self, caller: &Caller, names: &[XattrName]) {
+        let xattrs = self.xattrs.get_or_insert_default();
+        let bytes: usize = names.iter().map(|name| name.as_bytes().len() + XATTR_BYTES).sum();
+        let others = names.iter().filter(|name| name.space() != XattrNamespace::Trusted).cloned().collect();
+        if xattrs.names.is_none() && xattrs.non_root_names.is_none() {
+            xattrs.bytes += 2 * bytes;
+        }
+        xattrs.non_root_names = Some(others);
+        if caller.is_root() {
+            xattrs.names = Some(names.to_vec());
+        }
+    }
+
+    pub(super) fn xattr(&self, caller: &Caller, name: &XattrName) -> Option<Outcome> {
+        let permissions = self.permissions?;
+        if let Err(refusal) = permissions.may_get_xattr(caller, name) {
+            return Some(Err(refusal));
+        }
+        let xattrs = self.xattrs.as_ref()?;
+        match xattrs.values.get(name) {
+            Some(Some(value)) => Some(Ok(Answer::Value(value.clone()))),
+            Some(None) => Some(Err(Refusal::NoAttribute)),
+            None => {
+                let names = match name.space() {
+                    XattrNamespace::Trusted => &xattrs.names,
+                    XattrNamespace::User | XattrNamespace::Security => &xattrs.non_root_names,
+                };
+                let exists = names.as_ref()?.contains(name);
+                (!exists).then_some(Err(Refusal::NoAttribute))
+            }
+        }
+    }
+
+    pub(super) fn xattr_names(&self, caller: &Caller) -> Option<Outcome> {
+        let xattrs = self.xattrs.as_ref()?;
+        let names = if caller.is_root() { &xattrs.names } else { &xattrs.non_root_names };
+        Some(Ok(Answer::XattrNames(names.clone()?)))
+    }
+}

@@ -1,0 +1,325 @@
+//! The cache shared by a session and its successors. One session owns it at a time, and its entries end with
+//! that session. Listeners such as the kernel are notified of invalidations.
+
+use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollReply, Ticket};
+use crate::Answered;
+use futures::future::{BoxFuture, FutureExt, join_all, ready};
+use mooseng_core::id::InodeId;
+use mooseng_core::lease::Poll;
+use mooseng_core::namespace::{AccessTime, Attr, Caller, Name, Op, Query};
+use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A downstream cache, such as the kernel's, that must follow invalidations. It may call [`Cache`] under its
+/// own lock, so it is never notified while the cache is locked.
+pub trait CacheListener: Send + Sync + 'static {
+    /// Invalidates the attributes of inodes that this client is about to change. Must not block.
+    fn before_change(&self, inodes: &[InodeId]);
+
+    /// Drops these inodes. The future resolves when they are gone, and must always do so promptly: other
+    /// clients wait for it.
+    fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()>;
+}
+
+/// A handle; clones share the cache.
+#[derive(Clone)]
+pub struct Cache {
+    inner: Arc<Mutex<Inner>>,
+}
+
+struct Inner {
+    table: CacheTable,
+    /// Identifies the session that owns the cache.
+    owner_id: u64,
+    /// The listeners: the kernel and the mount's open files.
+    kernel: Option<Arc<dyn CacheListener>>,
+    files: Option<Arc<dyn CacheListener>>,
+}
+
+impl Cache {
+    pub(crate) fn new(config: CacheConfig) -> Self {
+        let inner = Inner { table: CacheTable::new(config), owner_id: 0, kernel: None, files: None };
+        Self { inner: Arc::new(Mutex::new(inner)) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        // No code panics under this lock, and the table would remain consistent if it did.
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers the listener for the kernel's caches.
+    pub fn set_listener(&self, kernel: Arc<dyn CacheListener>) {
+        self.lock().kernel = Some(kernel);
+    }
+
+    /// Registers the open files, which are written back before a delegation is returned. They are notified
+    /// after the kernel, which may hold some of the dirty data.
+    pub(crate) fn write_back_through(&self, files: Arc<dyn CacheListener>) {
+        self.lock().files = Some(files);
+    }
+
+    pub(crate) fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
+        self.lock().table.delegated_at(inode, now)
+    }
+
+    pub(crate) fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
+        self.lock().table.may_cache(inode, now)
+    }
+
+    pub(crate) fn lease_generation(&self, now: Instant) -> Option<u64> {
+        self.lock().table.lease_generation(now)
+    }
+
+    /// Term of the last leader that did not know this client's open files.
+    pub(crate) fn unattached_term(&self) -> u64 {
+        self.lock().table.unattached_term()
+    }
+
+    /// The inode that a name last resolved to.
+    pub(crate) fn resolve(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
+        self.lock().table.resolve((parent, name))
+    }
+
+    pub(crate) fn attr(&self, inode: InodeId) -> Option<Attr> {
+        self.lock().table.attr(inode)
+    }
+
+    /// Applies access times that this client has reported to the service.
+    pub(crate) fn update_atimes(&self, times: &[AccessTime]) {
+        self.lock().table.update_atimes(times);
+    }
+
+    /// How long these attributes remain valid; zero if they differ from the cache.
+    pub fn attr_ttl(&self, attr: &Attr, now: Instant) -> Duration {
+        self.lock().table.attr_ttl(attr, now)
+    }
+
+    /// How long a positive or negative lookup result remains valid; zero if it differs from the cache.
+    pub fn entry_ttl(&self, parent: InodeId, name: &Name, child: Option<InodeId>, now: Instant) -> Duration {
+        self.lock().table.entry_ttl(parent, name, child, now)
+    }
+
+    /// Clears the cache and hands it to a new session. The future resolves once the kernel's caches are
+    /// cleared, too.
+    pub(crate) fn new_owner(&self) -> (CacheOwner, BoxFuture<'static, ()>) {
+        let owner_id = {
+            let mut inner = self.lock();
+            inner.owner_id += 1;
+            inner.owner_id
+        };
+        let owner = CacheOwner { cache: self.clone(), owner_id };
+        let invalidated = owner.lost();
+        (owner, invalidated)
+    }
+}
+
+/// A session's access to the cache. Has no effect once a later session owns the cache.
+#[derive(Clone)]
+pub(crate) struct CacheOwner {
+    cache: Cache,
+    owner_id: u64,
+}
+
+impl CacheOwner {
+    pub(crate) fn cache(&self) -> &Cache {
+        &self.cache
+    }
+
+    /// `None` if another session owns the cache.
+    fn lock(&self) -> Option<MutexGuard<'_, Inner>> {
+        Some(self.cache.lock()).filter(|inner| inner.owner_id == self.owner_id)
+    }
+
+    fn with<R>(&self, work: impl FnOnce(&mut CacheTable) -> R) -> Option<R> {
+        self.lock().map(|mut inner| work(&mut inner.table))
+    }
+
+    /// Runs an invalidation. The future resolves once all listeners have applied it.
+    fn invalidate_with(&self, drop: impl FnOnce(&mut CacheTable) -> Invalidation) -> BoxFuture<'static, ()> {
+        let invalidate_with = |mut inner: MutexGuard<'_, Inner>| {
+            let listeners = [inner.kernel.clone(), inner.files.clone()];
+            (drop(&mut inner.table), listeners)
+        };
+        let Some((dropped, listeners)) = self.lock().map(invalidate_with) else { return ready(()).boxed() };
+        if dropped == Invalidation::Inodes(Vec::new()) {
+            return ready(()).boxed();
+        }
+        async move {
+            for listener in listeners.into_iter().flatten() {
+                listener.invalidate(dropped.clone()).await;
+            }
+        }
+        .boxed()
+    }
+
+    /// Clears this cache and the kernel's after a session loss. Does not wait for write-back: that needs the
+    /// next session, which waits for this future.
+    #[must_use]
+    pub(crate) fn lost(&self) -> BoxFuture<'static, ()> {
+        let reset = |mut inner: MutexGuard<'_, Inner>| (inner.table.reset(), inner.kernel.clone());
+        match self.lock().map(reset) {
+            Some((dropped, Some(kernel))) => kernel.invalidate(dropped),
+            _ => ready(()).boxed(),
+        }
+    }
+
+    /// Invalidates the kernel's caches, once, if the leases have expired.
+    #[must_use]
+    pub(crate) fn check_expiry(&self, now: Instant) -> BoxFuture<'static, ()> {
+        let expired = |mut inner: MutexGuard<'_, Inner>| {
+            inner.table.take_expiry(now).then(|| inner.kernel.clone()).flatten()
+        };
+        match self.lock().and_then(expired) {
+            Some(kernel) => {
+                probe!("leases expire while a client is disconnected");
+                plant!(
+                    "pages-outlive-their-lease",
+                    kernel.invalidate(Invalidation::Everything),
+                    ready(()).boxed()
+                )
+            }
+            None => ready(()).boxed(),
+        }
+    }
+
+    /// When the leases expire.
+    pub(crate) fn until(&self) -> Option<Instant> {
+        self.with(|table| table.until())
+    }
+
+    /// Records that the leader of `term` does not know this client's open files.
+    pub(crate) fn set_unattached_term(&self, term: u64) {
+        self.with(|table| table.set_unattached_term(term));
+    }
+
+    pub(crate) fn answer(&self, caller: &Caller, query: &Query, now: Instant) -> Option<Answered> {
+        self.with(|table| table.answer(caller, query, now)).flatten()
+    }
+
+    pub(crate) fn begin_query(&self) -> PendingQuery<'_> {
+        PendingQuery { owner: self, ticket: self.with(CacheTable::begin_query) }
+    }
+
+    /// Invalidates everything that `op` may change. Call this before sending it.
+    pub(crate) fn begin(&self, op: &Op) -> Option<PendingChange> {
+        let (changing, kernel) =
+            self.lock().map(|mut inner| (inner.table.begin(op), inner.kernel.clone()))?;
+        if let Some(kernel) = kernel {
+            kernel.before_change(&changing.touched);
+        }
+        Some(changing)
+    }
+
+    pub(crate) fn finish_change(
+        &self,
+        changing: PendingChange,
+        op: &Op,
+        answered: &Answered,
+        granted: &Granted,
+    ) {
+        self.with(|table| table.finish_change(changing, op, answered, granted));
+    }
+
+    pub(crate) fn not_sent(&self, changing: PendingChange) {
+        self.with(|table| table.not_sent(changing));
+    }
+
+    #[must_use]
+    pub(crate) fn abandon_change(&self, changing: PendingChange) -> BoxFuture<'static, ()> {
+        self.invalidate_with(|table| table.abandon_change(changing))
+    }
+
+    /// Handles the last close of a file.
+    pub(crate) fn closed(&self, inode: InodeId) {
+        self.with(|table| table.closed(inode));
+    }
+
+    /// Clears the cache and gives up all leases.
+    #[must_use]
+    pub(crate) fn reset(&self) -> BoxFuture<'static, ()> {
+        self.invalidate_with(CacheTable::reset)
+    }
+
+    /// Returns the next poll request, and whether too many leases are held. `None` if another session owns
+    /// the cache.
+    pub(crate) fn poll(&self, now: Instant) -> Option<(Poll, bool)> {
+        self.with(|table| (table.poll(now), table.has_too_many_leases()))
+    }
+
+    /// Handles a poll reply. The future resolves once all listeners have applied the invalidation. If it is
+    /// dropped early, the leases on files already written back are still returned.
+    #[must_use]
+    pub(crate) fn on_poll(
+        &self,
+        sent_at: Instant,
+        now: Instant,
+        epoch: u64,
+        reply: &PollReply,
+    ) -> BoxFuture<'static, ()> {
+        let on_poll = |mut inner: MutexGuard<'_, Inner>| {
+            let dropped = inner.table.on_poll(sent_at, now, epoch, reply);
+            (dropped, inner.kernel.clone(), inner.files.clone())
+        };
+        let Some((dropped, kernel, files)) = self.lock().map(on_poll) else { return ready(()).boxed() };
+        if dropped == Invalidation::Inodes(Vec::new()) {
+            return ready(()).boxed();
+        }
+        let (owner, epoch) = (self.clone(), reply.epoch);
+        async move {
+            if let Some(kernel) = kernel {
+                // The kernel goes first: it writes back dirty mapped pages when it drops them.
+                plant!("mapped-pages-not-written-back", kernel.invalidate(dropped.clone()).await, ());
+            }
+            match dropped {
+                Invalidation::Inodes(inodes) => {
+                    let each = inodes.into_iter().map(|inode| {
+                        let stored = match &files {
+                            Some(files) => files.invalidate(Invalidation::Inodes(vec![inode])),
+                            None => ready(()).boxed(),
+                        };
+                        let owner = &owner;
+                        async move {
+                            stored.await;
+                            owner.with(|table| table.returned(epoch, inode));
+                        }
+                    });
+                    join_all(each).await;
+                }
+                dropped => {
+                    if let Some(files) = files {
+                        files.invalidate(dropped).await;
+                    }
+                }
+            }
+        }
+        .boxed()
+    }
+
+    pub(crate) fn acknowledge(&self, epoch: u64, number: u64) {
+        self.with(|table| table.acknowledge(epoch, number));
+    }
+}
+
+/// A query in flight. If it is dropped, its reply is not cached.
+pub(crate) struct PendingQuery<'a> {
+    owner: &'a CacheOwner,
+    ticket: Option<Ticket>,
+}
+
+impl PendingQuery<'_> {
+    pub(crate) fn insert(mut self, caller: &Caller, query: &Query, answered: &Answered, granted: &Granted) {
+        if let Some(ticket) = self.ticket.take() {
+            self.owner.with(|table| table.insert(ticket, caller, query, answered, granted));
+        }
+    }
+}
+
+impl Drop for PendingQuery<'_> {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket.take() {
+            self.owner.with(|table| table.cancel_query(ticket));
+        }
+    }
+}

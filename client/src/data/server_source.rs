@@ -1,0 +1,58 @@
+//! Fetches the list of chunk servers from the metadata service through a session.
+
+use super::{ChunkServer, ServerSource};
+use crate::Session;
+use crate::error::ClientError;
+use mooseng_core::env::{Address, Env};
+use mooseng_core::id::ServerId;
+use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus, ChunkServersReply};
+
+impl<E: Env> ServerSource for Session<E> {
+    async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
+        let reply = Session::chunk_servers(self).await?;
+        Ok(addressable(reply))
+    }
+}
+
+/// The servers in the reply that have an id and an address.
+pub(crate) fn addressable(reply: ChunkServersReply) -> Vec<ChunkServer> {
+    reply.servers.into_iter().filter_map(chunk_server).collect()
+}
+
+/// `None` if the server has no id or no address.
+fn chunk_server(status: ChunkServerStatus) -> Option<ChunkServer> {
+    let alive = status.liveness() == ChunkServerLiveness::Alive;
+    (status.server != 0 && !status.address.is_empty()).then(|| ChunkServer {
+        server: ServerId(status.server),
+        address: Address::new(status.address),
+        rack: status.rack.into(),
+        total: status.total,
+        free: status.free,
+        disk: status.disk,
+        alive,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conversion_keeps_liveness_and_skips_servers_without_id_or_address() {
+        let status = |server, address: &str, liveness: ChunkServerLiveness| ChunkServerStatus {
+            server,
+            address: address.to_owned(),
+            rack: "a".to_owned(),
+            total: 9,
+            free: 4,
+            liveness: liveness.into(),
+            disk: 3,
+        };
+        let alive = chunk_server(status(1, "c:1", ChunkServerLiveness::Alive)).unwrap();
+        assert_eq!((alive.server, alive.alive, alive.disk), (ServerId(1), true, 3));
+        assert_eq!((alive.total, alive.free), (9, 4));
+        assert!(!chunk_server(status(1, "c:1", ChunkServerLiveness::Silent)).unwrap().alive);
+        assert_eq!(chunk_server(status(0, "c:1", ChunkServerLiveness::Alive)), None);
+        assert_eq!(chunk_server(status(1, "", ChunkServerLiveness::Alive)), None);
+    }
+}

@@ -1,0 +1,221 @@
+//! Tracks what the kernel may have cached, so that it can be invalidated. Does no I/O. When the table is
+//! full, replies are not cacheable.
+
+use bytes::Bytes;
+use mooseng_core::id::InodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// Max names and attributes tracked.
+const ITEMS_MAX: usize = 200_000;
+/// The kernel is assumed to have applied a reply after this long, so an invalidation cannot overtake it.
+const IN_FLIGHT_MAX: Duration = Duration::from_millis(5);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct CachedItem {
+    sent: Instant,
+    until: Instant,
+}
+
+/// Items to invalidate in the kernel.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct StaleItems {
+    pub(super) attributes: Vec<InodeId>,
+    /// Files that may have cached pages.
+    pub(super) contents: Vec<InodeId>,
+    pub(super) names: Vec<(InodeId, Bytes)>,
+    /// Some of the replies may still be in flight.
+    pub(super) is_fresh: bool,
+}
+
+impl StaleItems {
+    pub(super) fn is_empty(&self) -> bool {
+        self.attributes.is_empty() && self.contents.is_empty() && self.names.is_empty()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct KernelCache {
+    attributes: BTreeMap<InodeId, CachedItem>,
+    names: BTreeMap<InodeId, BTreeMap<Bytes, CachedItem>>,
+    /// Files that were read or written through the page cache.
+    contents: BTreeSet<InodeId>,
+    /// Upper bound on the cached names and attributes.
+    count: usize,
+}
+
+impl KernelCache {
+    /// Whether one more name and its attributes fit. Prunes expired items if the table is full.
+    pub(super) fn has_capacity(&mut self, now: Instant) -> bool {
+        if self.count + 2 > ITEMS_MAX {
+            self.attributes.retain(|_, item| item.until > now);
+            for names in self.names.values_mut() {
+                names.retain(|_, item| item.until > now);
+            }
+            self.names.retain(|_, names| !names.is_empty());
+            self.count = self.attributes.len() + self.names.values().map(BTreeMap::len).sum::<usize>();
+        }
+        self.count + 2 <= ITEMS_MAX
+    }
+
+    /// The page cache may have pages of this file.
+    pub(super) fn contents(&mut self, inode: InodeId) {
+        self.contents.insert(inode);
+    }
+
+    pub(super) fn has_contents(&self, inode: InodeId) -> bool {
+        self.contents.contains(&inode)
+    }
+
+    pub(super) fn attributes(&mut self, inode: InodeId, sent: Instant, ttl: Duration) {
+        let until = sent + ttl;
+        if self.attributes.insert(inode, CachedItem { sent, until }).is_none() {
+            self.count += 1;
+        }
+    }
+
+    pub(super) fn name(&mut self, parent: InodeId, name: Bytes, sent: Instant, ttl: Duration) {
+        let until = sent + ttl;
+        if self.names.entry(parent).or_default().insert(name, CachedItem { sent, until }).is_none() {
+            self.count += 1;
+        }
+    }
+
+    /// Records an upcoming rename: the kernel carries the old name's TTL over to the new name. A concurrent
+    /// invalidation covers both names and blocks until the rename is done.
+    pub(super) fn rename(&mut self, [from, to]: [(InodeId, &Bytes); 2], now: Instant) {
+        let item = self.names.get(&from.0).and_then(|names| names.get(from.1)).copied();
+        let Some(CachedItem { until, .. }) = item.filter(|item| item.until > now) else { return };
+        let until = match self.names.get(&to.0).and_then(|names| names.get(to.1)) {
+            Some(before) => before.until.max(until),
+            None => until,
+        };
+        self.name(to.0, to.1.clone(), now, until - now);
+    }
+
+    /// Removes the attributes of `inodes`, and returns the inodes for which they had not expired.
+    pub(super) fn take_attributes(&mut self, inodes: &[InodeId], now: Instant) -> Vec<InodeId> {
+        let mut stale = StaleItems::default();
+        for inode in inodes {
+            self.take_attributes_of(*inode, now, &mut stale);
+        }
+        stale.attributes
+    }
+
+    /// Removes and returns everything cached for `inodes`.
+    pub(super) fn take(&mut self, inodes: &[InodeId], now: Instant) -> StaleItems {
+        let mut stale = StaleItems::default();
+        for inode in inodes {
+            self.take_attributes_of(*inode, now, &mut stale);
+            self.take_names_of(*inode, now, &mut stale);
+            stale.contents.extend(self.contents.take(inode));
+        }
+        stale
+    }
+
+    /// Removes and returns all names, and the attributes and pages of inodes not in `kept`.
+    pub(super) fn take_all_but(&mut self, kept: &BTreeSet<InodeId>, now: Instant) -> StaleItems {
+        let mut stale = StaleItems::default();
+        let inodes: Vec<InodeId> =
+            self.attributes.keys().copied().filter(|inode| !kept.contains(inode)).collect();
+        inodes.into_iter().for_each(|inode| self.take_attributes_of(inode, now, &mut stale));
+        let parents: Vec<InodeId> = self.names.keys().copied().collect();
+        parents.into_iter().for_each(|parent| self.take_names_of(parent, now, &mut stale));
+        stale.contents = self.contents.extract_if(.., |inode| !kept.contains(inode)).collect();
+        stale
+    }
+
+    fn take_attributes_of(&mut self, inode: InodeId, now: Instant, stale: &mut StaleItems) {
+        let Some(item) = self.attributes.remove(&inode) else { return };
+        self.count -= 1;
+        if item.until > now {
+            stale.is_fresh |= item.sent + IN_FLIGHT_MAX > now;
+            stale.attributes.push(inode);
+        }
+    }
+
+    fn take_names_of(&mut self, parent: InodeId, now: Instant, stale: &mut StaleItems) {
+        let names = self.names.remove(&parent).unwrap_or_default();
+        self.count -= names.len();
+        for (name, item) in names.into_iter().filter(|(_, item)| item.until > now) {
+            stale.is_fresh |= item.sent + IN_FLIGHT_MAX > now;
+            stale.names.push((parent, name));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn inode(raw: u64) -> InodeId {
+        InodeId::from_raw(raw).expect("valid inode id")
+    }
+
+    #[test]
+    fn cached_items_are_invalidated_once() {
+        let (mut cache, start) = (KernelCache::default(), Instant::now());
+        cache.attributes(inode(1), start, SECOND);
+        cache.name(inode(1), "a".into(), start, SECOND);
+        cache.name(inode(1), "b".into(), start, 3 * SECOND);
+        cache.name(inode(2), "c".into(), start, 3 * SECOND);
+        let later = start + 2 * SECOND;
+        let stale = cache.take(&[inode(1), inode(7)], later);
+        assert_eq!(
+            (stale.attributes, stale.names),
+            (vec![], vec![(inode(1), "b".into())]),
+            "the rest expired"
+        );
+        assert!(cache.take(&[inode(1)], later).is_empty());
+        cache.attributes(inode(3), later, SECOND);
+        assert_eq!(cache.take_attributes(&[inode(3), inode(2)], later), [inode(3)]);
+        let all = cache.take_all_but(&BTreeSet::new(), later);
+        assert_eq!((all.names, all.is_fresh), (vec![(inode(2), "c".into())], false));
+        assert_eq!(cache.count, 0);
+    }
+
+    #[test]
+    fn invalidation_includes_cached_pages() {
+        let (mut cache, now) = (KernelCache::default(), Instant::now());
+        (1..4).for_each(|raw| cache.contents(inode(raw)));
+        assert_eq!(cache.take(&[inode(2), inode(9)], now).contents, [inode(2)]);
+        assert_eq!(cache.take_all_but(&BTreeSet::new(), now).contents, [inode(1), inode(3)]);
+        assert!(cache.take_all_but(&BTreeSet::new(), now).is_empty());
+    }
+
+    #[test]
+    fn recent_replies_are_fresh() {
+        let (mut cache, start) = (KernelCache::default(), Instant::now());
+        cache.name(inode(1), "a".into(), start, SECOND);
+        assert!(cache.take_all_but(&BTreeSet::new(), start + IN_FLIGHT_MAX / 2).is_fresh);
+        cache.name(inode(1), "a".into(), start, SECOND);
+        assert!(!cache.take_all_but(&BTreeSet::new(), start + IN_FLIGHT_MAX).is_fresh);
+    }
+
+    #[test]
+    fn rename_carries_the_ttl_to_the_new_name() {
+        let (mut cache, start) = (KernelCache::default(), Instant::now());
+        let names = ["new", "taken"].map(|name: &'static str| Bytes::from_static(name.as_bytes()));
+        let entries = [(inode(1), &names[0]), (inode(2), &names[1])];
+        cache.rename(entries, start);
+        assert!(cache.take(&[inode(2)], start).is_empty(), "the old name was not cached");
+        cache.name(inode(1), names[0].clone(), start, SECOND);
+        cache.rename(entries, start);
+        assert_eq!(cache.take(&[inode(2)], start + SECOND / 2).names, [(inode(2), names[1].clone())]);
+        cache.rename(entries, start + SECOND);
+        assert!(cache.take(&[inode(2)], start + SECOND).is_empty(), "the old name expired");
+    }
+
+    #[test]
+    fn full_table_prunes_expired_items() {
+        let (mut cache, start) = (KernelCache::default(), Instant::now());
+        for raw in 1..=ITEMS_MAX as u64 - 1 {
+            cache.attributes(inode(raw), start, SECOND);
+        }
+        assert!(!cache.has_capacity(start));
+        assert!(cache.has_capacity(start + SECOND), "all items expired");
+        assert_eq!(cache.count, 0);
+    }
+}

@@ -1,0 +1,177 @@
+//! Checks a mount point before mounting, and removes a stale mount left by a killed process.
+
+use super::MountError;
+use crate::stderr;
+use rustix::fs::makedev;
+use rustix::mount::{UnmountFlags, unmount};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+const DEVICE: &str = "/dev/fuse";
+const DEVICE_NUMBER: (u32, u32) = (10, 229);
+/// ENXIO and ENODEV: the device has no driver.
+const NO_SUCH_DEVICE_OR_ADDRESS: i32 = 6;
+const NO_SUCH_DEVICE: i32 = 19;
+/// The file system subtype shown by `mount` and /proc/mounts.
+pub(super) const SUBTYPE: &str = "mooseng";
+const TYPE: &str = "fuse.mooseng";
+/// ENOTCONN: returned by a mount whose process has died.
+const NOT_CONNECTED: i32 = 107;
+
+/// A directory that can be mounted on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MountPoint(PathBuf);
+
+impl MountPoint {
+    pub fn prepare(point: &Path) -> Result<Self, MountError> {
+        check_device()?;
+        let refuse = |what: &str, remedy: String| MountError::Point {
+            point: point.display().to_string(),
+            what: what.to_owned(),
+            remedy,
+        };
+        let shown = point.display();
+        let mut metadata = stat(point);
+        if metadata.as_ref().err().and_then(io::Error::raw_os_error) == Some(NOT_CONNECTED) {
+            remove_stale_mount(point).map_err(|what| refuse(&what, format!("umount -l {shown}")))?;
+            metadata = stat(point);
+        }
+        match metadata {
+            Ok(metadata) if metadata.is_dir() => {}
+            Ok(_) => return Err(refuse("is not a directory", "specify a directory".to_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(refuse("does not exist", format!("mkdir -p {shown}")));
+            }
+            Err(error) => return Err(refuse(&error.to_string(), "choose another directory".to_owned())),
+        }
+        let path = fs::canonicalize(point)
+            .map_err(|error| refuse(&error.to_string(), "choose another directory".to_owned()))?;
+        if type_of_mount(&mounts(), &path).as_deref() == Some(TYPE) {
+            return Err(refuse("is already a MooseNG mount", format!("umount {shown}")));
+        }
+        Ok(Self(path))
+    }
+
+    /// The mount point of an existing MooseNG mount.
+    pub fn mounted(point: &Path) -> Result<Self, MountError> {
+        let mount_point = Self(fs::canonicalize(point).unwrap_or_else(|_| point.to_owned()));
+        if mount_point.is_mounted() {
+            return Ok(mount_point);
+        }
+        Err(MountError::Point {
+            point: point.display().to_string(),
+            what: "is not a MooseNG mount".to_owned(),
+            remedy: "mount it first".to_owned(),
+        })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Whether MooseNG is currently mounted here.
+    pub fn is_mounted(&self) -> bool {
+        type_of_mount(&mounts(), &self.0).as_deref() == Some(TYPE)
+    }
+}
+
+/// Checks /dev/fuse, to report problems before mounting.
+fn check_device() -> Result<(), MountError> {
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound => MountError::NoDevice,
+        _ => match error.raw_os_error() {
+            Some(NO_SUCH_DEVICE | NO_SUCH_DEVICE_OR_ADDRESS) => MountError::NoDevice,
+            _ => MountError::Device { what: error.to_string() },
+        },
+    };
+    let metadata = fs::metadata(DEVICE).map_err(failed)?;
+    if !metadata.file_type().is_char_device() || metadata.rdev() != makedev(DEVICE_NUMBER.0, DEVICE_NUMBER.1)
+    {
+        return Err(MountError::NotDevice);
+    }
+    fs::OpenOptions::new().read(true).write(true).open(DEVICE).map_err(failed).map(drop)
+}
+
+/// Stats the mount point. Cached attributes can hide a stale mount, so statfs, which is never cached, runs
+/// first.
+fn stat(point: &Path) -> io::Result<fs::Metadata> {
+    rustix::fs::statfs(point)?;
+    fs::metadata(point)
+}
+
+/// Detaches a MooseNG mount whose process has died. It cannot be in use.
+fn remove_stale_mount(point: &Path) -> Result<(), String> {
+    let dead = "is a stale mount";
+    // A stale mount cannot be resolved, so resolve its parent.
+    let absolute = std::path::absolute(point).map_err(|error| format!("{dead} ({error})"))?;
+    let path = match (absolute.parent().map(fs::canonicalize), absolute.file_name()) {
+        (Some(Ok(parent)), Some(name)) => parent.join(name),
+        _ => absolute,
+    };
+    if type_of_mount(&mounts(), &path).as_deref() != Some(TYPE) {
+        return Err(format!("{dead} of another file system"));
+    }
+    unmount(&path, UnmountFlags::DETACH)
+        .map_err(|error| format!("{dead} and cannot be unmounted ({error})"))?;
+    stderr::log(format_args!("{}: removed a stale mount", point.display()));
+    Ok(())
+}
+
+fn mounts() -> String {
+    fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()
+}
+
+/// The file system type of the topmost mount at `path`.
+fn type_of_mount(mountinfo: &str, path: &Path) -> Option<String> {
+    let wanted = path.as_os_str().as_encoded_bytes();
+    let at = |line: &&str| {
+        let point = line.split(' ').nth(4).unwrap_or_default();
+        unescape(point) == wanted
+    };
+    let line = mountinfo.lines().rfind(at)?;
+    let (_, rest) = line.split_once(" - ")?;
+    rest.split(' ').next().map(str::to_owned)
+}
+
+/// Decodes the `\ooo` escapes that mountinfo uses for spaces, tabs, newlines and backslashes.
+fn unescape(text: &str) -> Vec<u8> {
+    let bytes = text.as_bytes();
+    let mut plain = Vec::with_capacity(bytes.len());
+    let mut at = 0;
+    while at < bytes.len() {
+        let octal = (bytes[at] == b'\\').then(|| text.get(at + 1..at + 4)).flatten();
+        match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+            Some(byte) => {
+                plain.push(byte);
+                at += 4;
+            }
+            None => {
+                plain.push(bytes[at]);
+                at += 1;
+            }
+        }
+    }
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MOUNTS: &str = "\
+        22 1 0:20 / / rw,relatime shared:1 - ext4 /dev/vda1 rw\n\
+        40 22 0:35 / /mnt/a\\040b rw,nosuid,nodev - tmpfs tmpfs rw\n\
+        41 40 0:36 / /mnt/a\\040b rw,nosuid shared:9 - fuse.mooseng mooseng rw,user_id=0\n";
+
+    #[test]
+    fn the_topmost_mount_is_found_by_its_path() {
+        let kind = |path: &str| type_of_mount(MOUNTS, Path::new(path));
+        assert_eq!(kind("/mnt/a b").as_deref(), Some("fuse.mooseng"));
+        assert_eq!(kind("/").as_deref(), Some("ext4"));
+        assert_eq!(kind("/mnt"), None);
+        assert_eq!(type_of_mount("invalid\n\n1 2 3 4 /x", Path::new("/x")), None);
+        assert_eq!(unescape("a\\134b\\9"), b"a\\b\\9");
+    }
+}

@@ -1,0 +1,97 @@
+//! Invalidation notifications to the kernel (`linux/fuse.h`).
+//!
+//! They are encoded here because fuser lacks FUSE_EXPIRE_ONLY. Unlike invalidating an entry, expiring it does
+//! not detach anything that is mounted or in use below it.
+//!
+//! ```text
+//!  0        4        8                 16
+//! +--------+--------+-----------------+---------------------------------------+
+//! | length |  code  |        0        |  an inode:  number, offset, length    |
+//! +--------+--------+-----------------+  a name:    parent, u32 length, u32   |
+//!                                     |             flags, the name, NUL      |
+//!                                     +---------------------------------------+
+//! ```
+//!
+//! Integers are in native byte order, and 8 bytes wide unless noted.
+
+use fuser::INodeNo;
+use std::os::fd::OwnedFd;
+
+const INVAL_INODE: i32 = 2;
+const INVAL_ENTRY: i32 = 3;
+const HEADER_BYTES: usize = 16;
+/// The kernel revalidates the entry before its next use. Kernels before 6.2 ignore this flag and drop the
+/// entry.
+const EXPIRE_ONLY: u32 = 1;
+
+fn notification(code: i32, body: &[u8]) -> Vec<u8> {
+    let length = (HEADER_BYTES + body.len()) as u32;
+    [&length.to_ne_bytes()[..], &code.to_ne_bytes(), &0_u64.to_ne_bytes(), body].concat()
+}
+
+/// Invalidates only the attributes: a negative offset keeps the cached pages.
+fn attributes(inode: INodeNo) -> Vec<u8> {
+    let body = [inode.0.to_ne_bytes(), (-1_i64).to_ne_bytes(), 0_i64.to_ne_bytes()];
+    notification(INVAL_INODE, &body.concat())
+}
+
+/// Invalidates the attributes and a range of pages. Length 0 means up to the end.
+fn contents(inode: INodeNo, offset: u64, length: u64) -> Vec<u8> {
+    let body = [inode.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()];
+    notification(INVAL_INODE, &body.concat())
+}
+
+fn name(parent: INodeNo, name: &[u8]) -> Vec<u8> {
+    let length = name.len() as u32;
+    let header = [&parent.0.to_ne_bytes()[..], &length.to_ne_bytes(), &EXPIRE_ONLY.to_ne_bytes()];
+    notification(INVAL_ENTRY, &[&header.concat()[..], name, b"\0"].concat())
+}
+
+/// Writes notifications to /dev/fuse.
+pub(super) struct Notifier {
+    device: OwnedFd,
+}
+
+impl Notifier {
+    pub(super) fn new(device: OwnedFd) -> Self {
+        Self { device }
+    }
+
+    /// Never blocks.
+    pub(super) fn attributes(&self, inode: INodeNo) {
+        self.send(&attributes(inode));
+    }
+
+    /// Blocks until in-flight reads and writes of cached pages complete.
+    pub(super) fn contents(&self, inode: INodeNo, offset: u64, length: u64) {
+        self.send(&contents(inode, offset, length));
+    }
+
+    /// Blocks while an operation holds the directory's lock.
+    pub(super) fn name(&self, parent: INodeNo, entry: &[u8]) {
+        self.send(&name(parent, entry));
+    }
+
+    fn send(&self, notification: &[u8]) {
+        // Errors are harmless: the kernel has not cached the item, or the mount is gone.
+        let _ = rustix::io::write(&self.device, notification);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notifications_match_the_kernel_layout() {
+        let bytes = attributes(INodeNo(5));
+        assert_eq!((bytes.len(), &bytes[..4]), (40, &40_u32.to_ne_bytes()[..]));
+        assert_eq!((&bytes[4..8], &bytes[16..24]), (&2_i32.to_ne_bytes()[..], &5_u64.to_ne_bytes()[..]));
+        assert_eq!(&bytes[24..], [&[255; 8][..], &[0; 8]].concat());
+        assert_eq!(&contents(INodeNo(5), 0, 0)[24..], [0; 16]);
+        let bytes = name(INodeNo(1), b"ab");
+        assert_eq!((bytes.len(), &bytes[4..8]), (35, &3_i32.to_ne_bytes()[..]));
+        assert_eq!(&bytes[24..32], [2_u32.to_ne_bytes(), 1_u32.to_ne_bytes()].concat());
+        assert_eq!(&bytes[32..], b"ab\0");
+    }
+}

@@ -1,0 +1,122 @@
+//! Administration of a mount: `df`, the HTTP endpoint, fstab and unmounting.
+
+use super::{ExtraMount, Mounted, pause, resume};
+use crate::support::{TempDir, address, get};
+use rustix::fs::statvfs;
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirEntryExt, MetadataExt};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// `df` reports usable bytes, so the capacity depends on the directory's storage class.
+pub(super) fn statfs_reports_capacity(mounted: &Mounted) {
+    mounted.shell("mkdir once");
+    mounted.cluster.run_ok(&["class", "set", "/once", "copies=1"]);
+    let statfs = |name: &str| statvfs(mounted.path(name)).expect("statvfs");
+    let end = Instant::now() + Duration::from_secs(20);
+    while statfs("once").f_bfree == 0 {
+        assert!(Instant::now() < end, "chunk servers never reported their free space");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let (all, once) = (statfs("."), statfs("once"));
+    // Other processes write to the same disk, so compare only the total capacity.
+    assert_eq!(once.f_blocks / 2, all.f_blocks, "the default class has two copies");
+    // All chunk servers share one disk, which must be counted once.
+    let disk = statvfs(mounted.cluster.directory()).expect("statvfs");
+    assert_eq!(once.f_blocks, disk.f_blocks * disk.f_frsize / once.f_frsize, "a shared disk counts once");
+    assert_eq!((all.f_namemax, all.f_frsize), (255, 4_096));
+    // `df -i` reports used and free inodes. Files that earlier checks removed may still await deletion.
+    mounted.shell("touch once/a once/b && mkdir once/c && df . && df -i .");
+    let end = Instant::now() + Duration::from_secs(20);
+    loop {
+        let mut used = BTreeSet::new();
+        inodes(mounted.point.path(), &mut used);
+        let (stats, used) = (statfs("."), used.len() as u64);
+        if stats.f_files - stats.f_ffree == used {
+            assert!(used >= 5 && stats.f_ffree > 0, "{used} inodes used; expected 5 or more, and some free");
+            break;
+        }
+        assert!(Instant::now() < end, "{} of {} inodes free, {used} used", stats.f_ffree, stats.f_files);
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    mounted.shell("rm -r once");
+}
+
+/// Collects the distinct inode numbers of a directory tree.
+fn inodes(directory: &Path, found: &mut BTreeSet<u64>) {
+    found.insert(fs::metadata(directory).expect("stat").ino());
+    for entry in fs::read_dir(directory).expect("readdir") {
+        let entry = entry.expect("readdir");
+        match entry.file_type() {
+            Ok(kind) if kind.is_dir() => inodes(&entry.path(), found),
+            _ => _ = found.insert(entry.ino()),
+        }
+    }
+}
+
+pub(super) fn http_reports_health(mounted: &Mounted) {
+    let endpoint = address().to_string();
+    let second = ExtraMount::start(&mounted.cluster, &["--http", &endpoint]);
+    assert_eq!(get(&endpoint, "/health"), ("200".to_owned(), "ok\n".to_owned()));
+    assert_eq!(get(&endpoint, "/ready"), ("200".to_owned(), "ready\n".to_owned()));
+    let file = fs::File::create(second.point.path().join("open")).expect("create");
+    let (_, text) = get(&endpoint, "/metrics");
+    assert!(text.contains("mooseng_mount_open_files 1\n"), "{text}");
+    drop(file);
+    let servers: Vec<_> = (1..=3).filter_map(|server| mounted.cluster.process(server)).collect();
+    pause(&servers);
+    let while_paused = get(&endpoint, "/ready");
+    resume(&servers);
+    assert_eq!(while_paused, ("503".to_owned(), "the metadata service is not responding\n".to_owned()));
+    let end = Instant::now() + Duration::from_secs(20);
+    while get(&endpoint, "/ready").0 != "200" {
+        assert!(Instant::now() < end, "the mount never recovered");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    fs::remove_file(mounted.path("open")).expect("unlink");
+}
+
+/// Calls the binary as mount(8) does for an /etc/fstab entry: it detaches, and handles options and `remount`.
+pub(super) fn mount_by_fstab(mounted: &Mounted) {
+    let point = TempDir::fresh();
+    let servers = mounted.cluster.addresses();
+    let mount = |options: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
+        let output = command.arg(&servers).arg(point.path()).args(["-o", options]).output();
+        let output = output.expect("the binary starts");
+        (output.status.code(), String::from_utf8(output.stderr).expect("UTF-8"))
+    };
+    let absent =
+        format!("mooseng: mount point {}: is not a MooseNG mount; mount it first\n", point.path().display());
+    assert_eq!(mount("remount,ro"), (Some(1), absent));
+    let unknown = "mooseng: option fast: unknown to mount(8) and `mooseng mount`; remove it\n";
+    assert_eq!(mount("rw,fast"), (Some(2), unknown.to_owned()));
+    assert_eq!(mount("rw,_netdev,noexec,timeo=20s"), (Some(0), String::new()));
+    let mounts = fs::read_to_string("/proc/mounts").expect("read");
+    let line = format!("{servers} {} fuse.mooseng rw,nosuid,nodev,noexec,", point.path().display());
+    assert!(mounts.lines().any(|mount| mount.starts_with(&line)), "{line} is not in\n{mounts}");
+    let write = || fs::write(point.path().join("by-fstab"), "text").map_err(|error| error.kind());
+    assert_eq!(write(), Ok(()));
+    assert_eq!(mount("remount,ro"), (Some(0), String::new()));
+    assert_eq!(write(), Err(ErrorKind::ReadOnlyFilesystem));
+    let status = Command::new("umount").arg(point.path()).status().expect("run umount");
+    assert!(status.success(), "{status}");
+    fs::remove_file(mounted.path("by-fstab")).expect("unlink");
+}
+
+/// `mooseng up` restarts a mount that crashes, but not one that was unmounted.
+pub(super) fn unmount_is_not_undone(mounted: &Mounted) {
+    let status = Command::new("umount").arg(mounted.point.path()).status().expect("run umount");
+    assert!(status.success(), "{status}");
+    let end = Instant::now() + Duration::from_secs(30);
+    while mounted.process().is_some() {
+        assert!(Instant::now() < end, "the mount process did not exit");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    // A restart would happen after half a second.
+    std::thread::sleep(Duration::from_millis(1_500));
+    assert_eq!(mounted.process(), None, "the mount was restarted");
+}

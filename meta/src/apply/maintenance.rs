@@ -1,0 +1,60 @@
+//! Commands from the leader's maintenance tasks: chunk server registration, garbage collection and repair.
+
+use crate::command::Reply;
+use crate::state::{ChunkServer, LOCATION_BYTES_MAX, State};
+use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::{plant, probe};
+
+/// Max chunk servers per cluster.
+const SERVERS_MAX: usize = 10_000;
+
+/// Registers a chunk server, or updates its address and rack.
+pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack: &str) -> Reply {
+    if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
+        return Reply::Refused(Refusal::Invalid);
+    }
+    if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
+        return Reply::Refused(Refusal::NoSpace);
+    }
+    state.chunk_servers.insert(server, ChunkServer { address: address.into(), rack: rack.into() });
+    Reply::Done
+}
+
+/// Removes a chunk server. Its parts count as lost from now on.
+pub(super) fn retire(state: &mut State, server: ServerId) -> Reply {
+    state.chunk_servers.remove(&server);
+    Reply::Done
+}
+
+/// Drops garbage slices whose parts were deleted wherever possible. Ignores all other slices.
+pub(super) fn forget(state: &mut State, slices: &[SliceId]) -> Reply {
+    for slice in slices {
+        if state.garbage.remove(slice).is_none() {
+            probe!("a slice is forgotten twice");
+        }
+    }
+    Reply::Done
+}
+
+/// Compare-and-swap on a part's location. Refused unless the part is on `source` and `target` holds no part
+/// of the slice.
+pub(super) fn move_part(
+    state: &mut State,
+    slice: SliceId,
+    index: u8,
+    source: Option<ServerId>,
+    target: Option<ServerId>,
+) -> Reply {
+    let Some(live) = state.live.get(&slice) else {
+        probe!("a part of a deleted slice was rebuilt");
+        return Reply::Refused(Refusal::Conflict);
+    };
+    let Some(current) = live.servers.get(index) else { return Reply::Refused(Refusal::Invalid) };
+    if current != source || target.is_some_and(|target| live.servers.holds(target)) {
+        probe!("a part move fails its compare-and-swap");
+        plant!("move-part-without-compare", return Reply::Refused(Refusal::Conflict), ());
+    }
+    state.live.change(&slice, |live| live.servers.set(index, target));
+    Reply::Done
+}

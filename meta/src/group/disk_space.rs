@@ -1,0 +1,164 @@
+//! Decides whether a disk has enough free space for the namespace to grow. Pure.
+//!
+//! The last free space is reserved for the next journal segment and the next snapshot, without which the
+//! journal cannot shrink. Changes that grow the namespace may not use the reserve. Deletions and internal
+//! commands may.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Estimated disk usage of an inode and its name: a journal record, plus its share of two snapshots while the
+/// newer one is being written.
+const INODE_BYTES: u64 = 512;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum SpaceLevel {
+    #[default]
+    Enough,
+    /// Only the reserve for the journal and snapshots is left.
+    NearlyFull,
+    /// Not even a segment of the journal would fit.
+    Full,
+}
+
+impl SpaceLevel {
+    /// Estimates how many more inodes fit.
+    pub fn inodes(self, free: u64) -> u64 {
+        if self == Self::Enough { free / INODE_BYTES } else { 0 }
+    }
+}
+
+/// The latest measurement of a server's disk. Unlimited until the first one.
+#[derive(Debug)]
+pub struct DiskUsage {
+    total: AtomicU64,
+    free: AtomicU64,
+}
+
+impl Default for DiskUsage {
+    fn default() -> Self {
+        Self { total: AtomicU64::new(u64::MAX), free: AtomicU64::new(u64::MAX) }
+    }
+}
+
+impl DiskUsage {
+    pub fn set(&self, total: u64, free: u64) {
+        self.total.store(total, Ordering::Relaxed);
+        self.free.store(free, Ordering::Relaxed);
+    }
+
+    pub fn free(&self) -> u64 {
+        self.free.load(Ordering::Relaxed)
+    }
+
+    /// Total and free bytes, or `None` before the first measurement.
+    pub fn total_and_free(&self) -> Option<(u64, u64)> {
+        let total = self.total.load(Ordering::Relaxed);
+        (total != u64::MAX).then(|| (total, self.free()))
+    }
+}
+
+/// The sizes that determine how much disk space is reserved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Reserve {
+    /// The next segment of the journal.
+    pub segment: u64,
+    /// The size of the newest snapshot. The next one is estimated as this plus the journal written since.
+    pub snapshot: u64,
+    pub journal: u64,
+}
+
+impl Reserve {
+    pub fn bytes(&self) -> u64 {
+        let next = self.snapshot.saturating_add(self.snapshot / 8).saturating_add(self.journal);
+        self.segment.saturating_add(next)
+    }
+
+    /// Is there enough free space for a long journal? Each journal byte counts twice, because the next
+    /// snapshot needs as much again.
+    pub fn allow_long_journal(&self, free: u64) -> bool {
+        free / 2 >= self.bytes()
+    }
+}
+
+/// Tracks a disk's space level, with hysteresis.
+#[derive(Debug, Default)]
+pub struct SpaceGauge {
+    level: SpaceLevel,
+}
+
+impl SpaceGauge {
+    pub fn level(&self) -> SpaceLevel {
+        self.level
+    }
+
+    /// Updates the level. While `writing`, a partial snapshot uses the reserve, so the level changes only to
+    /// or from `Full`. Returning to `Enough` requires an eighth more than the reserve.
+    pub fn update(&mut self, free: u64, reserve: &Reserve, writing: bool) -> SpaceLevel {
+        let reserved = reserve.bytes();
+        let wanted =
+            if self.level == SpaceLevel::Enough { reserved } else { reserved.saturating_add(reserved / 8) };
+        self.level = match self.level {
+            _ if free < reserve.segment => SpaceLevel::Full,
+            SpaceLevel::Full if free < wanted => SpaceLevel::NearlyFull,
+            level if writing => level,
+            _ if free < wanted => SpaceLevel::NearlyFull,
+            _ => SpaceLevel::Enough,
+        };
+        self.level
+    }
+}
+
+/// Does a majority of the voters have free space, if `short` of them have reported a full disk?
+pub fn majority_has_space(voters: usize, short: usize) -> bool {
+    (voters - short) * 2 > voters
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RESERVE: Reserve = Reserve { segment: 100, snapshot: 800, journal: 100 };
+
+    #[test]
+    fn the_reserve_covers_a_segment_and_a_snapshot() {
+        assert_eq!(RESERVE.bytes(), 100 + 900 + 100);
+        assert_eq!(Reserve { segment: u64::MAX, ..RESERVE }.bytes(), u64::MAX);
+        assert!(RESERVE.allow_long_journal(2_200) && !RESERVE.allow_long_journal(2_199));
+    }
+
+    #[test]
+    fn no_inodes_are_free_once_growth_is_refused() {
+        assert_eq!(SpaceLevel::Enough.inodes(1 << 30), 2 << 20);
+        assert_eq!((SpaceLevel::NearlyFull.inodes(1 << 30), SpaceLevel::Full.inodes(1 << 30)), (0, 0));
+    }
+
+    #[test]
+    fn the_level_has_hysteresis() {
+        let mut gauge = SpaceGauge::default();
+        let mut update = |free| gauge.update(free, &RESERVE, false);
+        assert_eq!([1_100, 1_099, 1_100, 1_236, 1_237].map(&mut update), {
+            use SpaceLevel::{Enough, NearlyFull};
+            [Enough, NearlyFull, NearlyFull, NearlyFull, Enough]
+        });
+        assert_eq!([99, 100, 1_236, 1_237].map(&mut update), {
+            use SpaceLevel::{Enough, Full, NearlyFull};
+            [Full, NearlyFull, NearlyFull, Enough]
+        });
+    }
+
+    #[test]
+    fn a_snapshot_may_use_the_reserve() {
+        let mut gauge = SpaceGauge::default();
+        assert_eq!(gauge.update(300, &RESERVE, true), SpaceLevel::Enough);
+        assert_eq!(gauge.update(99, &RESERVE, true), SpaceLevel::Full, "no segment fits");
+        assert_eq!(gauge.update(2_000, &RESERVE, true), SpaceLevel::Full, "unchanged during a snapshot");
+        assert_eq!(gauge.update(2_000, &RESERVE, false), SpaceLevel::Enough);
+    }
+
+    #[test]
+    fn growth_needs_space_on_a_majority() {
+        assert!(majority_has_space(1, 0) && !majority_has_space(1, 1));
+        assert!(majority_has_space(3, 1) && !majority_has_space(3, 2));
+        assert!(majority_has_space(5, 2) && !majority_has_space(5, 3));
+    }
+}

@@ -1,0 +1,85 @@
+//! Decides whether the namespace may grow. That needs free space on the local disk and on a majority of the
+//! voters.
+
+use super::Driver;
+use crate::command::CommandKind;
+use crate::group::disk_space::{DiskUsage, Reserve, SpaceGauge, SpaceLevel, majority_has_space};
+use mooseng_core::env::Env;
+use mooseng_core::event::Event;
+use mooseng_core::{plant, probe};
+use std::sync::Arc;
+
+pub(super) struct GroupSpace {
+    disk: Arc<DiskUsage>,
+    segment_bytes: u64,
+    gauge: SpaceGauge,
+    /// The local disk is too full, or no majority of the voters has free space.
+    short: bool,
+    /// The local disk has space for a long journal.
+    spacious: bool,
+}
+
+impl GroupSpace {
+    pub(super) fn new(disk: Arc<DiskUsage>, segment_bytes: u64) -> Self {
+        Self { disk, segment_bytes, gauge: SpaceGauge::default(), short: false, spacious: false }
+    }
+
+    pub(super) fn level(&self) -> SpaceLevel {
+        self.gauge.level()
+    }
+
+    /// Is the local disk full or nearly full?
+    pub(super) fn is_full(&self) -> bool {
+        self.level() != SpaceLevel::Enough
+    }
+
+    /// Does the local disk have space for a long journal between snapshots?
+    pub(super) fn is_spacious(&self) -> bool {
+        self.spacious
+    }
+
+    /// Is growth refused, because of the local disk or those of other voters?
+    pub(super) fn is_short(&self) -> bool {
+        self.short
+    }
+
+    /// Must this change be refused for lack of space?
+    pub(super) fn refuses(&self, kind: &CommandKind) -> bool {
+        let CommandKind::Mutate { op, .. } = kind else { return false };
+        let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
+        grows && plant!("growth-taken-on-a-full-disk", self.short, false)
+    }
+}
+
+impl<E: Env> Driver<E> {
+    pub(super) fn update_space(&mut self) {
+        let before = self.space.is_full();
+        let reserve = Reserve {
+            segment: self.space.segment_bytes,
+            snapshot: self.snapshots.newest_bytes(),
+            journal: self.journal.pinned_bytes(self.stream),
+        };
+        let free_bytes = self.space.disk.free();
+        self.space.spacious = reserve.allow_long_journal(free_bytes);
+        let writing = self.snapshots.is_writing();
+        let full = self.space.gauge.update(free_bytes, &reserve, writing) != SpaceLevel::Enough;
+        if full != before {
+            let (group, replica) = (self.replica.group(), self.replica.id());
+            self.env.note(Event::DiskSpace {
+                group,
+                replica,
+                short: full,
+                free_bytes,
+                reserved_bytes: reserve.bytes(),
+            });
+        }
+        let (own, voters) = (self.replica.id(), self.replica.members().voters());
+        let short =
+            voters.iter().filter(|voter| **voter == own && full || self.peers.is_full(**voter)).count();
+        self.space.short = full || !majority_has_space(voters.len(), short);
+        if self.space.short && !full {
+            probe!("no majority of the voters has disk space");
+        }
+        self.peers.full = full;
+    }
+}

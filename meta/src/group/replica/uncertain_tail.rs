@@ -1,0 +1,161 @@
+//! Recovery from an uncertain log tail, and fencing. See [`super::super::ambiguity`].
+
+use super::{Answer, LogEnd, Mode, Notice, Replica, ReplicaHealth};
+use mooseng_core::id::ReplicaId;
+use mooseng_core::probe;
+use mooseng_core::time::Instant;
+use protobuf::Message as _;
+use raft::GetEntriesContext;
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
+
+/// Max bytes of unapplied entries to scan for membership changes.
+const UNAPPLIED_BYTES_MAX: u64 = 1 << 20;
+
+impl Replica {
+    /// Resets the leader's progress for a member that reported an uncertain tail. It may have lost entries,
+    /// so its earlier acknowledgements no longer count and its log is probed again.
+    pub fn reset_progress(&mut self, replica: ReplicaId, now: Instant) {
+        let last = self.node.raft.raft_log.last_index();
+        if self.leader_term.is_none() || replica == self.own {
+            return;
+        }
+        if let Some(progress) = self.node.raft.mut_prs().get_mut(replica.0) {
+            progress.become_probe();
+            progress.matched = 0;
+            progress.next_idx = last + 1;
+        }
+        self.after_step(now);
+    }
+
+    /// The replicas to query during recovery: first those that have not replied, then those that are ahead.
+    pub fn inquiries(&self) -> Vec<ReplicaId> {
+        match &self.mode {
+            Mode::Inquiring(inquiry) => inquiry.unanswered(),
+            Mode::CatchingUp { inquiry, .. } => inquiry.ahead_of(self.end()),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The newest membership learned during recovery. It may be newer than this replica's own.
+    pub fn inquired_members(&self) -> Option<&super::Members> {
+        match &self.mode {
+            Mode::Inquiring(inquiry) | Mode::CatchingUp { inquiry, .. } => Some(inquiry.members()),
+            _ => None,
+        }
+    }
+
+    /// Handles the reply to the inquiry sent to `asked`.
+    pub fn answered(&mut self, asked: ReplicaId, answer: &Answer, now: Instant) {
+        let (term, own) = (self.node.raft.term, self.end());
+        match &mut self.mode {
+            Mode::Inquiring(inquiry) => {
+                inquiry.answered(asked, answer);
+                self.conclude(now);
+            }
+            Mode::CatchingUp { inquiry, required_end } => {
+                inquiry.answered(asked, answer);
+                *required_end = inquiry.greatest(term, own).required_end;
+                self.after_step(now);
+            }
+            _ => {}
+        }
+    }
+
+    /// Starts catching up once all other voters have replied. A sole voter does so at once.
+    pub fn conclude(&mut self, now: Instant) {
+        let own = self.end();
+        let Mode::Inquiring(inquiry) = &self.mode else { return };
+        let Some(result) = inquiry.result(self.node.raft.term, own) else { return };
+        let inquiry = inquiry.clone();
+        if result.required_end > own {
+            probe!("recovering replica is behind the required log end");
+        }
+        let raft = &mut self.node.raft;
+        if result.term > raft.term {
+            raft.become_follower(result.term, raft::INVALID_ID);
+        }
+        // Use up this term's vote: vote for itself without campaigning.
+        if raft.vote == raft::INVALID_ID {
+            raft.vote = raft.id;
+        }
+        self.mode = Mode::CatchingUp { inquiry, required_end: result.required_end };
+        self.after_step(now);
+    }
+
+    /// Ends recovery once the log has reached the required log end and is fully durable.
+    pub(super) fn clear_if_caught_up(&mut self) {
+        let Mode::CatchingUp { required_end, inquiry } = &self.mode else { return };
+        let (required_end, vouched) = (*required_end, inquiry.is_conclusive());
+        let flushed = self.pending.is_empty() && !self.node.has_ready() && self.all_durable();
+        if flushed && self.end() >= required_end {
+            probe!("recovering replica caught up");
+            self.mode = Mode::Serving;
+            let end = self.node.raft.raft_log.last_index();
+            self.notices.push(Notice::Cleared { end, vouched });
+        }
+    }
+
+    /// Permanently stops participating under this replica ID.
+    pub fn fence(&mut self, reason: String) {
+        self.mode = Mode::Fenced(reason);
+        self.leader_term = None;
+        self.lease.end();
+    }
+
+    pub fn fenced(&self) -> Option<&str> {
+        match &self.mode {
+            Mode::Fenced(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
+    pub fn end(&self) -> LogEnd {
+        let log = &self.node.raft.raft_log;
+        LogEnd { term: log.last_term(), index: log.last_index() }
+    }
+
+    /// Whether this replica's latest acknowledgements could have counted toward a quorum. A learner's do not,
+    /// unless an unapplied entry in its log has promoted it.
+    fn may_have_counted(&self) -> bool {
+        if self.members.votes(self.own) {
+            return true;
+        }
+        let log = &self.node.raft.raft_log;
+        let (next, last) = (self.applied + 1, log.last_index());
+        if next >= last {
+            return false;
+        }
+        // Exclude the last entry: a change affects only the entries after it.
+        let Ok(unapplied) = log.slice(next, last, UNAPPLIED_BYTES_MAX, GetEntriesContext::empty(false))
+        else {
+            return true;
+        };
+        (unapplied.len() as u64) < last - next || unapplied.iter().any(may_change_quorum)
+    }
+
+    /// This replica's reply to an inquiry.
+    pub fn answer(&self) -> Answer {
+        let health = match &self.mode {
+            Mode::Serving => ReplicaHealth::Serving,
+            Mode::Inquiring(_) | Mode::CatchingUp { .. } => ReplicaHealth::Waiting,
+            Mode::Fenced(_) => ReplicaHealth::Damaged,
+        };
+        Answer {
+            replica: Some(self.own),
+            health,
+            term: self.node.raft.term,
+            end: self.end(),
+            counted: self.may_have_counted(),
+            commit: self.applied,
+            members: self.members.clone(),
+        }
+    }
+}
+
+/// Whether entries after this one may commit without a majority of the previous voters.
+fn may_change_quorum(entry: &Entry) -> bool {
+    let mut change = ConfChangeV2::default();
+    entry.get_entry_type() != EntryType::EntryNormal
+        && change.merge_from_bytes(&entry.data).is_ok()
+        && change.enter_joint().is_none()
+}

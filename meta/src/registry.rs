@@ -1,0 +1,311 @@
+//! Chunk server registry: liveness, free space and damaged parts, as the leader learns them from heartbeats.
+//! It is not replicated: a new leader starts empty and declares no server lost before `lost_after` has
+//! passed.
+//!
+//! Pure: the time is an argument.
+
+use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::time::Instant;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Max damaged parts tracked, for repairable and unrepairable slices each. Reads and scrubs find the rest
+/// again.
+const DAMAGED_MAX: usize = 65_536;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RegistryConfig {
+    /// Interval between a chunk server's heartbeats.
+    pub heartbeat: Duration,
+    /// After this long without a heartbeat a server is silent: it gets no new parts.
+    pub silent_after: Duration,
+    /// After this long without a heartbeat a server is lost: its parts are rebuilt elsewhere.
+    pub lost_after: Duration,
+}
+
+impl Default for RegistryConfig {
+    fn default() -> Self {
+        let heartbeat = Duration::from_millis(500);
+        Self { heartbeat, silent_after: Duration::from_secs(3), lost_after: Duration::from_secs(60) }
+    }
+}
+
+impl RegistryConfig {
+    /// Checks that the timeouts are consistent.
+    pub fn check(&self) -> Result<(), String> {
+        if self.heartbeat.is_zero() || self.heartbeat * 2 > self.silent_after {
+            return Err("silent_after: must be at least two heartbeat intervals".into());
+        }
+        if self.lost_after < self.silent_after {
+            return Err("lost_after: must be at least silent_after".into());
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Liveness {
+    Alive,
+    Silent,
+    Lost,
+}
+
+/// A server's disk space, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ServerSpace {
+    pub total: u64,
+    pub free: u64,
+    /// Identifies the file system; 0 if not reported.
+    pub disk: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Heartbeat {
+    at: Instant,
+    space: ServerSpace,
+    /// The incarnation of the server process that sent it.
+    incarnation: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct Registry {
+    config: RegistryConfig,
+    term: u64,
+    /// When this leader started to receive heartbeats.
+    started: Instant,
+    heartbeats: BTreeMap<ServerId, Heartbeat>,
+    /// Damaged parts, each with the server incarnation in which the damage was found.
+    damaged: BTreeMap<(PartId, ServerId), u64>,
+    /// Damaged parts of slices that have too few healthy parts, unless a lost server returns. They have their
+    /// own limit: a lost disk may hold millions of them, and repair of other slices must continue.
+    beyond_repair: BTreeMap<(PartId, ServerId), u64>,
+}
+
+impl Registry {
+    pub fn new(config: RegistryConfig) -> Self {
+        assert_eq!(config.check(), Ok(()));
+        let (damaged, beyond_repair) = (BTreeMap::new(), BTreeMap::new());
+        Self { config, term: 0, started: Instant::ZERO, heartbeats: BTreeMap::new(), damaged, beyond_repair }
+    }
+
+    pub fn config(&self) -> &RegistryConfig {
+        &self.config
+    }
+
+    /// Sets the leader's term. A new term resets the registry.
+    pub fn lead(&mut self, term: u64, now: Instant) {
+        if term != self.term {
+            *self = Self { term, started: now, ..Self::new(self.config) };
+        }
+    }
+
+    /// Records a heartbeat of a registered server.
+    pub fn record_heartbeat(&mut self, server: ServerId, incarnation: u64, space: ServerSpace, now: Instant) {
+        self.heartbeats.insert(server, Heartbeat { at: now, space, incarnation });
+    }
+
+    /// Could another incarnation still be using this server id?
+    pub fn is_taken(&self, server: ServerId, incarnation: u64, now: Instant) -> bool {
+        let (last, other) = match self.heartbeats.get(&server) {
+            Some(latest) => (latest.at, latest.incarnation != incarnation),
+            None => (self.started, true),
+        };
+        other && now.since(last) < self.config.silent_after
+    }
+
+    /// False if the last heartbeat with this server id came from another incarnation.
+    pub fn is_current(&self, server: ServerId, incarnation: u64) -> bool {
+        self.heartbeats.get(&server).is_none_or(|latest| latest.incarnation == incarnation)
+    }
+
+    /// Records that a part is damaged on its assigned server.
+    pub fn mark_damaged(&mut self, part: PartId, server: ServerId) {
+        if self.damaged.len() < DAMAGED_MAX && !self.is_damaged(part, server) {
+            self.damaged.insert((part, server), self.incarnation_of(server));
+        }
+    }
+
+    fn incarnation_of(&self, server: ServerId) -> u64 {
+        self.heartbeats.get(&server).map_or(0, |latest| latest.incarnation)
+    }
+
+    /// Records a damaged part whose slice has too few healthy parts to rebuild it. The slice's other damaged
+    /// parts become unrepairable as well.
+    pub fn mark_unrepairable(&mut self, part: PartId, server: ServerId) {
+        let first = (PartId { index: 0, ..part }, ServerId(0));
+        let last = (PartId { index: u8::MAX, ..part }, ServerId(u64::MAX));
+        let others: Vec<_> =
+            self.damaged.range(first..=last).map(|(key, incarnation)| (*key, *incarnation)).collect();
+        for (key, incarnation) in others.into_iter().chain([((part, server), self.incarnation_of(server))]) {
+            // Even if `beyond_repair` is full: `damaged` must keep its capacity for repairable damage.
+            self.damaged.remove(&key);
+            if self.beyond_repair.len() < DAMAGED_MAX {
+                self.beyond_repair.entry(key).or_insert(incarnation);
+            }
+        }
+    }
+
+    pub fn is_damaged(&self, part: PartId, server: ServerId) -> bool {
+        self.damaged_in(part, server).is_some()
+    }
+
+    fn damaged_in(&self, part: PartId, server: ServerId) -> Option<u64> {
+        let key = (part, server);
+        self.damaged.get(&key).or_else(|| self.beyond_repair.get(&key)).copied()
+    }
+
+    /// Handles a part that a server lists as intact. Returns false if the damage was found in another
+    /// incarnation: a restarted server forgets its findings and must verify the part again.
+    pub fn listed_intact(&mut self, part: PartId, server: ServerId, incarnation: u64) -> bool {
+        let is_trusted = self.damaged_in(part, server).is_none_or(|found| found == incarnation);
+        if is_trusted {
+            self.clear_damage(part, server);
+        }
+        is_trusted
+    }
+
+    /// Clears the damage record of a part that was rebuilt or verified.
+    pub fn clear_damage(&mut self, part: PartId, server: ServerId) {
+        self.damaged.remove(&(part, server));
+        self.beyond_repair.remove(&(part, server));
+    }
+
+    /// Drops the damage records that match the predicate.
+    pub fn forget(&mut self, is_stale: impl Fn(PartId, ServerId) -> bool) {
+        self.damaged.retain(|(part, server), _| !is_stale(*part, *server));
+        self.beyond_repair.retain(|(part, server), _| !is_stale(*part, *server));
+    }
+
+    /// For a server without any heartbeat yet, the timeouts count from the start of this leader's term.
+    pub fn liveness(&self, server: ServerId, now: Instant) -> Liveness {
+        let (last, has_heartbeat) = match self.heartbeats.get(&server) {
+            Some(latest) => (latest.at, true),
+            None => (self.started, false),
+        };
+        let silence = now.since(last);
+        if silence >= self.config.lost_after {
+            Liveness::Lost
+        } else if silence >= self.config.silent_after || !has_heartbeat {
+            Liveness::Silent
+        } else {
+            Liveness::Alive
+        }
+    }
+
+    pub fn space(&self, server: ServerId) -> ServerSpace {
+        self.heartbeats.get(&server).map_or(ServerSpace::default(), |latest| latest.space)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::id::SliceId;
+
+    const SPACE: ServerSpace = ServerSpace { total: 100, free: 40, disk: 7 };
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    fn registry() -> Registry {
+        let mut registry = Registry::new(RegistryConfig::default());
+        registry.lead(1, at(100));
+        registry
+    }
+
+    #[test]
+    fn server_goes_from_alive_to_silent_to_lost_and_back() {
+        let mut registry = registry();
+        let server = ServerId(1);
+        registry.record_heartbeat(server, 1, SPACE, at(100));
+        let liveness = |registry: &Registry, seconds| registry.liveness(server, at(seconds));
+        assert_eq!((liveness(&registry, 100), liveness(&registry, 102)), (Liveness::Alive, Liveness::Alive));
+        assert_eq!(
+            (liveness(&registry, 103), liveness(&registry, 159)),
+            (Liveness::Silent, Liveness::Silent)
+        );
+        assert_eq!(liveness(&registry, 160), Liveness::Lost);
+        registry.record_heartbeat(server, 1, SPACE, at(170));
+        assert_eq!((liveness(&registry, 171), registry.space(server)), (Liveness::Alive, SPACE));
+    }
+
+    /// Otherwise every election would trigger a rebuild of all parts.
+    #[test]
+    fn new_leader_waits_the_full_timeout_before_declaring_a_server_lost() {
+        let mut registry = registry();
+        let (known, never) = (ServerId(1), ServerId(2));
+        registry.record_heartbeat(known, 1, SPACE, at(100));
+        assert_eq!(registry.liveness(never, at(101)), Liveness::Silent);
+        registry.lead(2, at(500));
+        for server in [known, never] {
+            assert_eq!(registry.liveness(server, at(500)), Liveness::Silent);
+            assert_eq!(registry.liveness(server, at(559)), Liveness::Silent);
+            assert_eq!(registry.liveness(server, at(560)), Liveness::Lost);
+        }
+        registry.record_heartbeat(known, 1, SPACE, at(561));
+        registry.lead(2, at(562));
+        assert_eq!(registry.liveness(known, at(562)), Liveness::Alive, "the same term resets nothing");
+    }
+
+    #[test]
+    fn damage_is_tracked_per_part_and_server() {
+        let mut registry = registry();
+        let part = |index| PartId { slice: SliceId::from_raw(7).unwrap(), index };
+        registry.mark_damaged(part(1), ServerId(1));
+        assert!(registry.is_damaged(part(1), ServerId(1)));
+        assert!(!registry.is_damaged(part(1), ServerId(2)) && !registry.is_damaged(part(0), ServerId(1)));
+        registry.clear_damage(part(1), ServerId(1));
+        assert!(!registry.is_damaged(part(1), ServerId(1)));
+    }
+
+    #[test]
+    fn damage_record_survives_a_chunk_server_restart() {
+        let mut registry = registry();
+        let (server, part) = (ServerId(1), PartId { slice: SliceId::from_raw(7).unwrap(), index: 0 });
+        assert!(registry.listed_intact(part, server, 1));
+        registry.record_heartbeat(server, 1, SPACE, at(100));
+        registry.mark_damaged(part, server);
+        registry.record_heartbeat(server, 2, SPACE, at(101));
+        registry.mark_unrepairable(part, server);
+        assert!(!registry.listed_intact(part, server, 2) && registry.is_damaged(part, server));
+        assert!(
+            registry.listed_intact(part, server, 1) && !registry.is_damaged(part, server),
+            "verified again"
+        );
+    }
+
+    #[test]
+    fn unrepairable_damage_does_not_displace_repairable_damage() {
+        let mut registry = registry();
+        let part = |slice, index| PartId { slice: SliceId::from_raw(slice).unwrap(), index };
+        for slice in 1..=2 * DAMAGED_MAX as u64 {
+            registry.mark_damaged(part(slice, 0), ServerId(1));
+            registry.mark_unrepairable(part(slice, 1), ServerId(2));
+        }
+        let next = part(2 * DAMAGED_MAX as u64 + 1, 0);
+        registry.mark_damaged(next, ServerId(1));
+        assert!(registry.is_damaged(next, ServerId(1)));
+    }
+
+    #[test]
+    fn inconsistent_timeouts_are_rejected() {
+        let default = RegistryConfig::default();
+        let second = Duration::from_secs(1);
+        assert!(RegistryConfig { silent_after: second / 2, ..default }.check().is_err());
+        assert!(RegistryConfig { lost_after: second, ..default }.check().is_err());
+        assert!(RegistryConfig { heartbeat: Duration::ZERO, ..default }.check().is_err());
+    }
+
+    #[test]
+    fn server_id_is_taken_while_its_incarnation_is_alive() {
+        let (server, mut registry) = (ServerId(7), registry());
+        assert!(registry.is_taken(server, 1, at(101)), "a new leader has no heartbeats yet");
+        assert!(!registry.is_taken(server, 1, at(103)));
+        assert!(registry.is_current(server, 1) && registry.is_current(server, 2));
+        registry.record_heartbeat(server, 1, SPACE, at(110));
+        assert!(registry.is_current(server, 1) && !registry.is_current(server, 2));
+        assert!(!registry.is_taken(server, 1, at(111)) && registry.is_taken(server, 2, at(111)));
+        assert!(!registry.is_taken(server, 2, at(113)), "the old incarnation timed out");
+    }
+}

@@ -1,0 +1,206 @@
+//! Admission control for connections and calls. The cluster's servers (control) and clients have separate
+//! quotas, so heartbeats get through under any client load.
+//!
+//! At the connection limit, a new connection evicts the one that has been idle longest. This clears out
+//! connections of dead peers and lets many callers take turns, each for a minimum time. Does no I/O; the
+//! caller supplies the time.
+
+use super::config::{Quota, ServerConfig};
+use super::in_flight::Limits;
+use futures::channel::oneshot;
+use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Current usage of a limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Load {
+    pub what: &'static str,
+    pub value: u64,
+    pub limit: u64,
+}
+
+/// A server's slot pools for clients and for other servers. Clones share them.
+#[derive(Clone)]
+pub struct Admission {
+    pub(super) clients: Arc<SlotPool>,
+    pub(super) control: Arc<SlotPool>,
+}
+
+impl Admission {
+    pub fn new(config: &ServerConfig) -> Self {
+        Self { clients: SlotPool::new(config.clients), control: SlotPool::new(config.control) }
+    }
+
+    pub(super) fn of(&self, control: bool) -> &Arc<SlotPool> {
+        if control { &self.control } else { &self.clients }
+    }
+
+    pub fn loads(&self) -> Vec<Load> {
+        let of = |pool: &SlotPool, what: [&'static str; 2]| {
+            let calls =
+                Load { what: what[0], value: pool.limits.calls() as u64, limit: pool.quota.calls_max as u64 };
+            let connections = Load {
+                what: what[1],
+                value: pool.lock().slots.len() as u64,
+                limit: pool.quota.connections_max as u64,
+            };
+            [calls, connections]
+        };
+        let mut loads = of(&self.clients, ["client calls", "client connections"]).to_vec();
+        loads.extend(of(&self.control, ["server calls", "server connections"]));
+        loads
+    }
+}
+
+pub(super) struct SlotPool {
+    quota: Quota,
+    pub(super) limits: Arc<Limits>,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    next: u64,
+    slots: BTreeMap<u64, SlotState>,
+}
+
+/// Min age of a connection before it can be evicted. Without it, mostly idle callers that outnumber the slots
+/// would evict each other before any makes progress.
+const EVICTION_AGE_MIN: Duration = Duration::from_millis(200);
+
+struct SlotState {
+    admitted_at: Instant,
+    /// When the connection became idle; `None` while it has calls in flight, other than high-priority ones.
+    idle_since: Option<Instant>,
+    /// Dropping this closes the connection.
+    _keep: oneshot::Sender<()>,
+}
+
+/// A connection's slot in a pool. Freed on drop.
+pub(super) struct ConnectionSlot {
+    pool: Arc<SlotPool>,
+    number: u64,
+    /// Resolves when the connection must close.
+    pub(super) evicted: oneshot::Receiver<()>,
+}
+
+impl SlotPool {
+    fn new(quota: Quota) -> Arc<Self> {
+        let limits = Limits::new(quota);
+        Arc::new(Self { quota, limits, inner: Mutex::default() })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn quota(&self) -> Quota {
+        self.quota
+    }
+
+    /// Takes a free slot, evicting an idle connection if needed. `None` if neither is possible.
+    pub(super) fn admit(self: &Arc<Self>, now: Instant) -> Option<ConnectionSlot> {
+        let mut inner = self.lock();
+        if inner.slots.len() >= self.quota.connections_max {
+            let evictable = |one: &&SlotState| {
+                plant!(
+                    "new-connections-evict-each-other",
+                    now.since(one.admitted_at) >= EVICTION_AGE_MIN,
+                    true
+                )
+            };
+            let idle = inner.slots.iter().filter(|(_, one)| evictable(one));
+            let idle = idle.filter_map(|(number, one)| Some((one.idle_since?, *number)));
+            let longest = idle.min().map(|(_, number)| number);
+            if longest.is_none() {
+                probe!("rpc connection refused: too many");
+            }
+            let longest = longest?;
+            probe!("rpc connection evicted for a new one");
+            // This drops `_keep`, which signals the connection to close.
+            inner.slots.remove(&longest);
+        }
+        let number = inner.next;
+        inner.next += 1;
+        let (keep, evicted) = oneshot::channel();
+        inner.slots.insert(number, SlotState { admitted_at: now, idle_since: Some(now), _keep: keep });
+        Some(ConnectionSlot { pool: self.clone(), number, evicted })
+    }
+}
+
+impl ConnectionSlot {
+    /// Records when the connection became idle; `None`: it is busy.
+    pub(super) fn idle(&self, since: Option<Instant>) {
+        if let Some(state) = self.pool.lock().slots.get_mut(&self.number) {
+            state.idle_since = since;
+        }
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.pool.lock().slots.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn admission(connections_max: usize) -> Admission {
+        let few = |quota: Quota| Quota { connections_max, ..quota };
+        let usual = ServerConfig::default();
+        Admission::new(&ServerConfig { clients: few(usual.clients), control: few(usual.control), ..usual })
+    }
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_nanos(seconds * 1_000_000_000)
+    }
+
+    #[test]
+    fn servers_are_admitted_when_the_client_pool_is_full() {
+        let admission = admission(2);
+        let clients = [admission.of(false).admit(at(1)).unwrap(), admission.of(false).admit(at(1)).unwrap()];
+        clients.iter().for_each(|client| client.idle(None));
+        assert!(admission.of(false).admit(at(2)).is_none());
+        assert!(admission.of(true).admit(at(2)).is_some());
+        let connections = admission.loads().into_iter().find(|load| load.what == "client connections");
+        assert_eq!(connections, Some(Load { what: "client connections", value: 2, limit: 2 }));
+    }
+
+    /// Does a connection that arrives this much later evict the first one?
+    fn evicts(later: Duration) -> bool {
+        let admission = admission(1);
+        let _slot = admission.of(false).admit(at(1)).unwrap();
+        admission.of(false).admit(at(1) + later).is_some()
+    }
+
+    #[test]
+    fn a_new_connection_is_not_evicted() {
+        assert!(!evicts(EVICTION_AGE_MIN / 2) && evicts(EVICTION_AGE_MIN));
+        plant::activate(Some("new-connections-evict-each-other"));
+        let evicted = evicts(EVICTION_AGE_MIN / 2);
+        plant::activate(None);
+        assert!(evicted, "the planted bug had no effect");
+    }
+
+    #[test]
+    fn the_longest_idle_connection_is_evicted_and_busy_ones_are_not() {
+        let admission = admission(3);
+        let pool = admission.of(false);
+        let mut slots: Vec<ConnectionSlot> = (1..=3).map(|second| pool.admit(at(second)).unwrap()).collect();
+        slots[0].idle(None);
+        slots[1].idle(Some(at(9)));
+        let newcomer = pool.admit(at(10)).unwrap();
+        let mut is_evicted = |slot: usize| slots[slot].evicted.try_recv().is_err();
+        assert_eq!([is_evicted(0), is_evicted(1), is_evicted(2)], [false, false, true]);
+        drop(slots.pop());
+        newcomer.idle(None);
+        slots[1].idle(None);
+        assert!(pool.admit(at(12)).is_none(), "all connections are busy");
+        assert_eq!(slots.iter_mut().map(|slot| slot.evicted.try_recv()).collect::<Vec<_>>(), [Ok(None); 2]);
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides how a server handles each frame of a connection. A pure state machine: takes frames and the time,
+//! returns frames to send and calls to execute.
+
+use super::admission::SlotPool;
+use super::config::ServerConfig;
+use super::header::{CALL_NUMBER_END, HEADER_BYTES, Header, Kind};
+use super::in_flight::{AdmitError, CallClass, InFlightTable, is_one_way};
+use super::method::{Call, Incoming, Reply};
+use super::payload::Payload;
+use super::status::{Code, Status};
+use super::table::{fits, header_only};
+use crate::proto::rpc::StatusDetail;
+use futures::future::{AbortHandle, AbortRegistration};
+use mooseng_core::env::{Address, Body, Extent, Frame, Received};
+use mooseng_core::probe;
+use mooseng_core::time::Instant;
+
+/// A larger call is never high priority, whatever its method.
+const HIGH_PRIORITY_BYTES_MAX: usize = 4_096;
+
+pub(super) struct Dispatcher {
+    peer: Address,
+    config: ServerConfig,
+    in_flight: InFlightTable,
+    one_way_next: u64,
+    last_received: Instant,
+    drain_until: Option<Instant>,
+}
+
+/// An admitted call. If it is aborted, its result is discarded.
+#[derive(Debug)]
+pub(super) struct Task {
+    pub(super) number: u64,
+    pub(super) method: u32,
+    pub(super) incoming: Incoming,
+    pub(super) abort: AbortRegistration,
+}
+
+/// What to do about a frame.
+#[derive(Debug)]
+pub(super) enum Action<X> {
+    Nothing,
+    Send(Frame<X>),
+    Execute(Task),
+}
+
+impl Dispatcher {
+    pub(super) fn new(peer: Address, config: ServerConfig, pool: &SlotPool, now: Instant) -> Self {
+        let in_flight = InFlightTable::new(pool.limits.clone());
+        Self { peer, config, in_flight, one_way_next: CALL_NUMBER_END, last_received: now, drain_until: None }
+    }
+
+    /// Handles an incoming frame. An error describes a protocol violation. `high_priority` selects the
+    /// methods that are exempt from the normal limits; `force_overload` refuses all other calls.
+    pub(super) fn on_frame<X: Extent>(
+        &mut self,
+        now: Instant,
+        received: Received,
+        high_priority: impl Fn(u32) -> bool,
+        force_overload: bool,
+    ) -> Result<Action<X>, String> {
+        self.last_received = now;
+        let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
+        match head.kind {
+            Kind::Call => {
+                let small = received.head.len() + received.body.len() <= HIGH_PRIORITY_BYTES_MAX;
+                let class = if small && high_priority(head.method) {
+                    CallClass::HighPriority
+                } else {
+                    CallClass::Ordinary
+                };
+                self.on_call(now, head, received, class, force_overload)
+            }
+            Kind::Notify => Ok(self.on_notify(now, head, received, force_overload)),
+            Kind::Cancel => {
+                if self.in_flight.cancel(head.number) {
+                    probe!("rpc server drops a cancelled call");
+                }
+                Ok(Action::Nothing)
+            }
+            Kind::Ping => {
+                Ok(Action::Send(Frame { head: header_only(Header::of(Kind::Pong)), body: Body::Empty }))
+            }
+            Kind::Hello | Kind::Reply | Kind::Refusal | Kind::Pong => {
+                Err(format!("unexpected {:?} frame from a caller", head.kind))
+            }
+        }
+    }
+
+    fn on_call<X: Extent>(
+        &mut self,
+        now: Instant,
+        head: Header,
+        received: Received,
+        class: CallClass,
+        force_overload: bool,
+    ) -> Result<Action<X>, String> {
+        let number = head.number;
+        let overloaded = || Action::Send(refuse(number, &Status::overloaded("the server is overloaded")));
+        if self.drain_until.is_some() {
+            let status = Status::new(Code::Unavailable, "this server is stopping");
+            return Ok(Action::Send(refuse(number, &status)));
+        }
+        if force_overload && class != CallClass::HighPriority {
+            return Ok(overloaded());
+        }
+        match self.admit(now, number, head, received, class) {
+            Ok(task) => Ok(Action::Execute(task)),
+            Err(AdmitError::Overloaded) => {
+                probe!("rpc server overloaded");
+                Ok(overloaded())
+            }
+            Err(AdmitError::NumberInUse) => Err(format!("duplicate call number {number}")),
+        }
+    }
+
+    fn on_notify<X: Extent>(
+        &mut self,
+        now: Instant,
+        head: Header,
+        received: Received,
+        force_overload: bool,
+    ) -> Action<X> {
+        if self.drain_until.is_some() || force_overload {
+            return Action::Nothing;
+        }
+        let number = self.one_way_next;
+        self.one_way_next += 1;
+        let unlimited = Header { time_left_micros: u64::MAX, ..head };
+        match self.admit(now, number, unlimited, received, CallClass::OneWay) {
+            Ok(task) => Action::Execute(task),
+            Err(_) => {
+                probe!("rpc server drops a one-way call");
+                Action::Nothing
+            }
+        }
+    }
+
+    fn admit(
+        &mut self,
+        now: Instant,
+        number: u64,
+        head: Header,
+        received: Received,
+        class: CallClass,
+    ) -> Result<Task, AdmitError> {
+        let deadline = now + head.time_left().min(self.config.deadline_max);
+        let bytes = received.head.len() + received.body.len();
+        let (handle, abort) = AbortHandle::new_pair();
+        self.in_flight.admit(number, class, deadline, bytes, handle)?;
+        let message = received.head.slice(HEADER_BYTES..);
+        let call = Call { peer: self.peer.clone(), deadline };
+        let incoming = Incoming { call, message, body: received.body };
+        Ok(Task { number, method: head.method, incoming, abort })
+    }
+
+    /// Completes a call. Returns the reply frame if the caller still waits for one.
+    pub(super) fn complete<X: Extent>(
+        &mut self,
+        number: u64,
+        result: Result<Reply<X>, Status>,
+    ) -> Option<Frame<X>> {
+        if !self.in_flight.finish(number) || is_one_way(number) {
+            return None;
+        }
+        Some(match result {
+            Ok(reply) if fits(&reply.payload, &reply.body) => {
+                let head = reply.payload.into_head(&Header::for_call(Kind::Reply, number));
+                Frame { head, body: reply.body }
+            }
+            Ok(_) => refuse(number, &Status::new(Code::Internal, "the reply is too large for a frame")),
+            Err(status) => refuse(number, &status),
+        })
+    }
+
+    /// When the connection became idle; `None` while a call is in flight. High-priority calls do not count,
+    /// so a connection that only long-polls can be evicted.
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        self.in_flight.is_idle().then_some(self.last_received)
+    }
+
+    /// The next deadline or timeout.
+    pub(super) fn due(&self) -> Instant {
+        let other = self.drain_until.unwrap_or(self.last_received + self.config.idle_max);
+        self.in_flight.due().map_or(other, |deadline| deadline.min(other))
+    }
+
+    /// Aborts one call whose deadline has passed, and returns its error reply.
+    pub(super) fn expire<X: Extent>(&mut self, now: Instant) -> Option<Action<X>> {
+        let number = self.in_flight.expire(now)?;
+        probe!("rpc deadline passed at the server");
+        if is_one_way(number) {
+            return Some(Action::Nothing);
+        }
+        Some(Action::Send(refuse(number, &Status::new(Code::Deadline, "deadline exceeded"))))
+    }
+
+    /// Starts refusing new calls.
+    pub(super) fn drain(&mut self, now: Instant) {
+        self.drain_until.get_or_insert(now + self.config.drain_max);
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.drain_until.is_some()
+    }
+
+    /// Should the connection close? `sent`: all replies have been sent.
+    pub(super) fn should_close(&self, now: Instant, sent: bool) -> bool {
+        match self.drain_until {
+            Some(until) => now >= until || (sent && self.in_flight.is_empty()),
+            None => now >= self.last_received + self.config.idle_max,
+        }
+    }
+}
+
+fn refuse<X>(number: u64, status: &Status) -> Frame<X> {
+    let payload = Payload::of(&StatusDetail::from(status));
+    Frame { head: payload.into_head(&Header::for_call(Kind::Refusal, number)), body: Body::Empty }
+}
+
+#[cfg(test)]
+mod tests;

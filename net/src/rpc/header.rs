@@ -1,0 +1,164 @@
+//! The RPC header that precedes every message: the kind of frame and the call it belongs to.
+//!
+//! ```text
+//!  0      1        4           8                       16                      24
+//! +------+--------+-----------+-----------------------+-----------------------+---------
+//! | kind | zeros  | method    | number of the call    | time left, in µs      | message
+//! +------+--------+-----------+-----------------------+-----------------------+---------
+//! ```
+//!
+//! Numbers are little-endian; unused fields are zero. The caller numbers its calls from 1 and never reuses a
+//! number on a connection. The deadline is sent as the remaining time, because the clocks of two machines are
+//! not comparable.
+//!
+//! | kind | from | message | |
+//! |---|---|---|---|
+//! | 1 hello | both | Hello | the first frame of each side |
+//! | 2 call | caller | the method's request | |
+//! | 3 notify | caller | the method's request | a one-way call: no reply and no number |
+//! | 4 reply | server | the method's reply | |
+//! | 5 refusal | server | StatusDetail | why the call failed |
+//! | 6 cancel | caller | none | the caller no longer waits for that call |
+//! | 7 ping | caller | none | |
+//! | 8 pong | server | none | |
+
+use std::time::Duration;
+
+/// Bytes before the message.
+pub const HEADER_BYTES: usize = 24;
+
+/// Exclusive upper bound of call numbers.
+pub const CALL_NUMBER_END: u64 = 1 << 63;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    Hello = 1,
+    Call = 2,
+    Notify = 3,
+    Reply = 4,
+    Refusal = 5,
+    Cancel = 6,
+    Ping = 7,
+    Pong = 8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Header {
+    pub kind: Kind,
+    pub method: u32,
+    pub number: u64,
+    pub time_left_micros: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum HeaderError {
+    #[error("the RPC header has {0} bytes, expected {HEADER_BYTES}")]
+    Short(usize),
+    #[error("unknown frame kind {0}")]
+    Kind(u8),
+    #[error("bytes 1 to 3 of the RPC header must be zero")]
+    Padding,
+    #[error("invalid call number {0}")]
+    Number(u64),
+}
+
+impl Header {
+    /// A header with only the kind set.
+    pub fn of(kind: Kind) -> Self {
+        Self { kind, method: 0, number: 0, time_left_micros: 0 }
+    }
+
+    /// A header with the kind and the call number set.
+    pub fn for_call(kind: Kind, number: u64) -> Self {
+        Self { kind, method: 0, number, time_left_micros: 0 }
+    }
+
+    pub fn encode(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[0] = self.kind as u8;
+        bytes[4..8].copy_from_slice(&self.method.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
+        bytes[16..24].copy_from_slice(&self.time_left_micros.to_le_bytes());
+        bytes
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
+        let Some(bytes) = bytes.first_chunk::<HEADER_BYTES>() else {
+            return Err(HeaderError::Short(bytes.len()));
+        };
+        let kind = kind(bytes[0])?;
+        if bytes[1..4] != [0; 3] {
+            return Err(HeaderError::Padding);
+        }
+        let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|index| bytes[at + index]));
+        let method = u32::from_le_bytes(std::array::from_fn(|index| bytes[4 + index]));
+        let number = word(8);
+        let has_number = matches!(kind, Kind::Call | Kind::Reply | Kind::Refusal | Kind::Cancel);
+        if number >= CALL_NUMBER_END || (has_number && number == 0) {
+            return Err(HeaderError::Number(number));
+        }
+        Ok(Self { kind, method, number, time_left_micros: word(16) })
+    }
+
+    pub fn time_left(&self) -> Duration {
+        Duration::from_micros(self.time_left_micros)
+    }
+}
+
+fn kind(byte: u8) -> Result<Kind, HeaderError> {
+    Ok(match byte {
+        1 => Kind::Hello,
+        2 => Kind::Call,
+        3 => Kind::Notify,
+        4 => Kind::Reply,
+        5 => Kind::Refusal,
+        6 => Kind::Cancel,
+        7 => Kind::Ping,
+        8 => Kind::Pong,
+        other => return Err(HeaderError::Kind(other)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::random::{Rng, stream};
+
+    /// Must never change: other builds read these bytes.
+    #[test]
+    fn the_encoding_is_stable() {
+        let head = Header { kind: Kind::Call, method: 0x0102_0304, number: 5, time_left_micros: 10_000_000 };
+        let hex: String = head.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, "020000000403020105000000000000008096980000000000");
+        assert_eq!(Header::decode(&head.encode()), Ok(head));
+    }
+
+    #[test]
+    fn malformed_headers_are_refused() {
+        assert_eq!(Header::decode(&[2; 23]), Err(HeaderError::Short(23)));
+        assert_eq!(Header::decode(&[0; 24]), Err(HeaderError::Kind(0)));
+        assert_eq!(Header::decode(&[9; 24]), Err(HeaderError::Kind(9)));
+        assert_eq!(Header::decode(&[7; 24]), Err(HeaderError::Padding));
+        assert_eq!(Header::decode(&Header::of(Kind::Call).encode()), Err(HeaderError::Number(0)));
+        let beyond = Header::for_call(Kind::Reply, CALL_NUMBER_END);
+        assert_eq!(Header::decode(&beyond.encode()), Err(HeaderError::Number(CALL_NUMBER_END)));
+    }
+
+    #[test]
+    fn every_header_is_refused_or_round_trips() {
+        let mut rng = stream(1, "heads", 0, 0);
+        let mut accepted = 0;
+        for _ in 0..20_000 {
+            let mut bytes: [u8; HEADER_BYTES] = std::array::from_fn(|_| rng.word() as u8);
+            bytes[0] %= 10;
+            if rng.chance(900_000) {
+                bytes[1..4].fill(0);
+            }
+            if let Ok(head) = Header::decode(&bytes) {
+                assert_eq!(head.encode(), bytes);
+                accepted += 1;
+            }
+        }
+        assert!((3_000..19_000).contains(&accepted), "{accepted} of 20,000");
+    }
+}

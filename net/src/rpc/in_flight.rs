@@ -1,0 +1,288 @@
+//! The in-flight table of one server connection: tracks each call's deadline and its use of the quota. Does
+//! no I/O; the caller supplies the time.
+
+use super::config::Quota;
+use super::header::CALL_NUMBER_END;
+use futures::future::AbortHandle;
+use mooseng_core::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Max high-priority calls in flight per connection.
+const CONNECTION_HIGH_PRIORITY_MAX: usize = 4;
+
+/// Which limits a call counts against.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum CallClass {
+    Ordinary,
+    OneWay,
+    /// Counts only against a per-connection limit.
+    HighPriority,
+}
+
+/// In-flight totals shared by all connections of one kind of caller. One-way calls are counted separately: an
+/// ordinary call may take long, and may itself wait for a one-way message.
+#[derive(Debug)]
+pub(super) struct Limits {
+    quota: Quota,
+    calls: AtomicUsize,
+    one_way: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+impl Limits {
+    pub(super) fn new(quota: Quota) -> Arc<Self> {
+        let zero = || AtomicUsize::new(0);
+        Arc::new(Self { quota, calls: zero(), one_way: zero(), bytes: zero() })
+    }
+
+    pub(super) fn calls(&self) -> usize {
+        self.calls.load(Ordering::Relaxed)
+    }
+
+    /// The shared counter and limit of a class. High-priority calls are limited only per connection.
+    fn count(&self, class: CallClass) -> Option<(&AtomicUsize, usize)> {
+        match class {
+            CallClass::Ordinary => Some((&self.calls, self.quota.calls_max)),
+            CallClass::OneWay => Some((&self.one_way, self.quota.one_way_max)),
+            CallClass::HighPriority => None,
+        }
+    }
+
+    fn admit(self: &Arc<Self>, class: CallClass, bytes: usize) -> Option<Permit> {
+        let permit = Permit { limits: self.clone(), class, bytes };
+        // Increment first, then check: two racing connections may both be refused, but are never both
+        // admitted beyond the limit. Dropping the permit undoes the increment.
+        let Some((count, count_max)) = self.count(class) else { return Some(permit) };
+        let before = count.fetch_add(1, Ordering::Relaxed);
+        let bytes_after = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
+        // Always admit the first call; otherwise a body as large as the limit would never fit.
+        let fits = before < count_max && (before == 0 || bytes_after <= self.quota.bytes_max);
+        fits.then_some(permit)
+    }
+}
+
+#[derive(Debug)]
+struct Permit {
+    limits: Arc<Limits>,
+    class: CallClass,
+    bytes: usize,
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        if let Some((count, _)) = self.limits.count(self.class) {
+            count.fetch_sub(1, Ordering::Relaxed);
+            self.limits.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        }
+    }
+}
+
+pub(super) struct InFlightTable {
+    limits: Arc<Limits>,
+    calls: BTreeMap<u64, InFlightCall>,
+    /// Numbers of one-way and of high-priority entries in `calls`.
+    one_way: usize,
+    high_priority: usize,
+    deadlines: BTreeSet<(Instant, u64)>,
+}
+
+struct InFlightCall {
+    deadline: Instant,
+    /// Aborts the call's handler.
+    abort: AbortHandle,
+    permit: Permit,
+}
+
+/// One-way calls have no number on the wire; the server assigns one above the callers' range.
+pub(super) fn is_one_way(number: u64) -> bool {
+    number >= CALL_NUMBER_END
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum AdmitError {
+    Overloaded,
+    /// The call number is already in flight: a protocol violation.
+    NumberInUse,
+}
+
+impl InFlightTable {
+    pub(super) fn new(limits: Arc<Limits>) -> Self {
+        Self { limits, calls: BTreeMap::new(), one_way: 0, high_priority: 0, deadlines: BTreeSet::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    /// True if no calls other than high-priority ones are in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.calls.len() == self.high_priority
+    }
+
+    pub(super) fn admit(
+        &mut self,
+        number: u64,
+        class: CallClass,
+        deadline: Instant,
+        bytes: usize,
+        abort: AbortHandle,
+    ) -> Result<(), AdmitError> {
+        if self.calls.contains_key(&number) {
+            return Err(AdmitError::NumberInUse);
+        }
+        let calls_max = self.limits.quota.connection_calls_max;
+        let (count, count_max) = match class {
+            CallClass::Ordinary => (self.calls.len() - self.one_way - self.high_priority, calls_max),
+            CallClass::OneWay => (self.one_way, calls_max),
+            CallClass::HighPriority => (self.high_priority, CONNECTION_HIGH_PRIORITY_MAX),
+        };
+        if count >= count_max {
+            return Err(AdmitError::Overloaded);
+        }
+        let permit = self.limits.admit(class, bytes).ok_or(AdmitError::Overloaded)?;
+        self.one_way += usize::from(class == CallClass::OneWay);
+        self.high_priority += usize::from(class == CallClass::HighPriority);
+        self.calls.insert(number, InFlightCall { deadline, abort, permit });
+        self.deadlines.insert((deadline, number));
+        Ok(())
+    }
+
+    /// Removes a finished call. Returns false if it was already cancelled or expired.
+    pub(super) fn finish(&mut self, number: u64) -> bool {
+        self.remove(number).is_some()
+    }
+
+    fn remove(&mut self, number: u64) -> Option<AbortHandle> {
+        let InFlightCall { deadline, abort, permit } = self.calls.remove(&number)?;
+        self.one_way -= usize::from(permit.class == CallClass::OneWay);
+        self.high_priority -= usize::from(permit.class == CallClass::HighPriority);
+        self.deadlines.remove(&(deadline, number));
+        Some(abort)
+    }
+
+    /// Aborts a call. Returns false if it has already ended, which is not an error.
+    pub(super) fn cancel(&mut self, number: u64) -> bool {
+        let Some(abort) = self.remove(number) else { return false };
+        abort.abort();
+        true
+    }
+
+    /// The earliest deadline.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// Aborts one call whose deadline has passed.
+    pub(super) fn expire(&mut self, now: Instant) -> Option<u64> {
+        let (deadline, number) = self.deadlines.first().copied()?;
+        if deadline > now {
+            return None;
+        }
+        let found = self.cancel(number);
+        assert!(found, "a deadline belongs to a call");
+        Some(number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn handle() -> AbortHandle {
+        AbortHandle::new_pair().0
+    }
+
+    fn at(millis: u64) -> Instant {
+        Instant::from_nanos(millis * 1_000_000)
+    }
+
+    fn limits(calls_max: usize, connection_calls_max: usize) -> Arc<Limits> {
+        Limits::new(Quota {
+            connections_max: 9,
+            connection_calls_max,
+            calls_max,
+            one_way_max: calls_max,
+            bytes_max: 100,
+        })
+    }
+
+    /// Calls that wait for one-way messages must not block those messages.
+    #[test]
+    fn one_way_calls_have_a_separate_limit() {
+        let mut in_flight = InFlightTable::new(limits(2, 2));
+        let one_way = [CALL_NUMBER_END, CALL_NUMBER_END + 1, CALL_NUMBER_END + 2];
+        assert_eq!(
+            [1, 2].map(|number| in_flight.admit(number, CallClass::Ordinary, at(9), 1, handle())),
+            [Ok(()); 2]
+        );
+        assert_eq!(in_flight.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+        let admitted = one_way.map(|number| in_flight.admit(number, CallClass::OneWay, at(9), 1, handle()));
+        assert_eq!(admitted, [Ok(()), Ok(()), Err(AdmitError::Overloaded)]);
+        assert!(in_flight.finish(one_way[0]));
+        assert_eq!(in_flight.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+        assert_eq!(in_flight.admit(one_way[2], CallClass::OneWay, at(9), 1, handle()), Ok(()));
+    }
+
+    /// A caller that has exhausted the quota must still be able to renew its session.
+    #[test]
+    fn high_priority_calls_bypass_the_quota_up_to_their_own_limit() {
+        let mut in_flight = InFlightTable::new(limits(1, 9));
+        let mut admit = |number, class| in_flight.admit(number, class, at(9), 90, handle());
+        assert_eq!(admit(1, CallClass::Ordinary), Ok(()));
+        assert_eq!(admit(2, CallClass::Ordinary), Err(AdmitError::Overloaded));
+        let high_priority = (3..9).map(|number| admit(number, CallClass::HighPriority).is_ok());
+        assert_eq!(high_priority.collect::<Vec<bool>>(), [true, true, true, true, false, false]);
+        assert!(in_flight.finish(3));
+        assert_eq!(in_flight.admit(9, CallClass::HighPriority, at(9), 90, handle()), Ok(()));
+        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+        assert!(in_flight.finish(1));
+        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Ok(()));
+    }
+
+    #[test]
+    fn limits_hold_for_one_connection_and_for_all() {
+        let limits = limits(3, 2);
+        let mut first = InFlightTable::new(limits.clone());
+        let mut second = InFlightTable::new(limits.clone());
+        assert_eq!(first.admit(1, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
+        assert_eq!(first.admit(2, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
+        assert_eq!(first.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+        assert_eq!(second.admit(1, CallClass::Ordinary, at(9), 21, handle()), Err(AdmitError::Overloaded));
+        assert_eq!(second.admit(1, CallClass::Ordinary, at(9), 20, handle()), Ok(()));
+        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 0, handle()), Err(AdmitError::Overloaded));
+        assert!(first.finish(1));
+        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
+        drop((first, second));
+        assert_eq!((limits.calls.load(Ordering::Relaxed), limits.bytes.load(Ordering::Relaxed)), (0, 0));
+    }
+
+    #[test]
+    fn a_call_larger_than_the_limit_is_admitted_alone() {
+        let mut in_flight = InFlightTable::new(limits(9, 9));
+        assert_eq!(in_flight.admit(1, CallClass::Ordinary, at(9), 500, handle()), Ok(()));
+        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+        assert!(in_flight.cancel(1));
+        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Ok(()));
+    }
+
+    #[test]
+    fn calls_expire_in_deadline_order_and_are_aborted() {
+        let mut in_flight = InFlightTable::new(limits(9, 9));
+        let late = handle();
+        in_flight.admit(1, CallClass::Ordinary, at(20), 0, late.clone()).unwrap();
+        in_flight.admit(2, CallClass::Ordinary, at(10), 0, handle()).unwrap();
+        assert_eq!(
+            in_flight.admit(2, CallClass::Ordinary, at(10), 0, handle()),
+            Err(AdmitError::NumberInUse)
+        );
+        assert_eq!(in_flight.due(), Some(at(10)));
+        assert_eq!(in_flight.expire(at(9)), None);
+        assert_eq!(in_flight.expire(at(15)), Some(2));
+        assert_eq!(in_flight.expire(at(15)), None);
+        assert!(!late.is_aborted());
+        assert_eq!(in_flight.expire(at(20)), Some(1));
+        assert!(late.is_aborted() && in_flight.is_empty() && !in_flight.finish(1));
+    }
+}

@@ -1,0 +1,131 @@
+//! Test fixture: a server with a few simple methods, and helpers to call it.
+
+use crate::rpc::{
+    Admission, Call, CallError, Channel, ChannelConfig, ExtentOf, Handler, Incoming, Method, Quota, Reply,
+    ServerConfig, Status, serve,
+};
+use crate::testing::TestEnv;
+use bytes::Bytes;
+use mooseng_core::env::{Address, Body, Clock, Env, Net, Received, sleep};
+use mooseng_core::time::Instant;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Returns the message and the body.
+pub(super) static ECHO: Method = Method { number: 1, name: "Lab.Echo", one_way: false };
+/// Sleeps for the number of milliseconds in the message.
+pub(super) static WAIT: Method = Method { number: 2, name: "Lab.Wait", one_way: false };
+/// Logs the message.
+pub(super) static NEWS: Method = Method { number: 3, name: "Lab.News", one_way: true };
+/// Fails with `NotLeader` and a leader hint.
+pub(super) static LEAD: Method = Method { number: 4, name: "Lab.Lead", one_way: false };
+
+/// The default server config with a modified client quota.
+pub(super) fn with_client_quota(change: impl FnOnce(&mut Quota)) -> ServerConfig {
+    let mut config = ServerConfig::default();
+    change(&mut config.clients);
+    config
+}
+
+#[derive(Clone)]
+pub(super) struct Fixture {
+    pub(super) env: TestEnv,
+    log: Arc<Mutex<Vec<String>>>,
+}
+
+/// Logs when a handler is dropped before it finishes.
+struct DropLogger(Fixture, String);
+
+impl Drop for DropLogger {
+    fn drop(&mut self) {
+        if !self.1.is_empty() {
+            self.0.write(format!("dropped {}", self.1));
+        }
+    }
+}
+
+impl Fixture {
+    pub(super) fn new() -> Self {
+        Self { env: TestEnv::new(), log: Arc::default() }
+    }
+
+    fn write(&self, line: String) {
+        self.log.lock().unwrap().push(line);
+    }
+
+    pub(super) fn log(&self) -> Vec<String> {
+        self.log.lock().unwrap().clone()
+    }
+
+    pub(super) fn address() -> Address {
+        Address::new("server")
+    }
+
+    /// Starts the server.
+    pub(super) async fn open(&self, config: ServerConfig) {
+        let listener = self.env.net().listen(&Self::address()).await.unwrap();
+        let (env, handler) = (self.env.clone(), self.clone());
+        self.env.spawn("server", async move {
+            serve(env, listener, handler, config, Admission::new(&config)).await
+        });
+    }
+
+    pub(super) fn channel(&self, config: ChannelConfig) -> Channel<TestEnv> {
+        Channel::new(&self.env, Self::address(), config)
+    }
+
+    pub(super) fn now_millis(&self) -> u64 {
+        self.env.clock().now().as_nanos() / 1_000_000
+    }
+
+    pub(super) fn within(&self, millis: u64) -> Instant {
+        self.env.clock().now() + Duration::from_millis(millis)
+    }
+
+    pub(super) async fn pause(&self, millis: u64) {
+        sleep(&self.env, Duration::from_millis(millis)).await;
+    }
+
+    /// Calls WAIT.
+    pub(super) async fn wait(
+        &self,
+        channel: &Channel<TestEnv>,
+        millis: u64,
+        timeout_ms: u64,
+    ) -> Result<Received, CallError> {
+        let message = Bytes::from(millis.to_string());
+        channel.call(&WAIT, message, Body::Empty, self.within(timeout_ms)).await
+    }
+}
+
+impl Handler<TestEnv> for Fixture {
+    fn serves(&self, method: u32) -> bool {
+        (1..=4).contains(&method)
+    }
+
+    fn is_high_priority(&self, _: u32) -> bool {
+        false
+    }
+
+    async fn handle(&self, method: u32, incoming: Incoming) -> Result<Reply<ExtentOf<TestEnv>>, Status> {
+        let Incoming { call: Call { deadline, .. }, message, body } = incoming;
+        let text = String::from_utf8_lossy(&message).into_owned();
+        match method {
+            1 => Ok(Reply::from_bytes(&message, Body::Bytes(body))),
+            2 => {
+                let mut dropped = DropLogger(self.clone(), text.clone());
+                let left = deadline.since(self.env.clock().now()).as_millis();
+                self.write(format!("waits {text} of {left}"));
+                self.pause(text.parse().unwrap()).await;
+                dropped.1.clear();
+                Ok(Reply::from_bytes(&message, Body::Empty))
+            }
+            3 => {
+                self.write(format!("news {text}"));
+                Ok(Reply::nothing())
+            }
+            4 => Err(Status::not_leader(Some(Address::new("elsewhere")))),
+            other => Err(Status::unimplemented(other)),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! An empty disk stub: this crate's tests need no storage.
+
+use bytes::Bytes;
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+
+#[derive(Clone)]
+pub(crate) struct NullDisk;
+
+/// An in-memory extent.
+#[derive(Clone, Debug)]
+pub(crate) struct TestExtent(pub(crate) Bytes);
+
+impl Extent for TestExtent {
+    fn len(&self) -> u64 {
+        self.0.len() as u64
+    }
+}
+
+fn not_found<T>(path: &str) -> Result<T, DiskError> {
+    Err(DiskError::NotFound { path: path.to_owned() })
+}
+
+impl Disk for NullDisk {
+    type Extent = TestExtent;
+    type File = NullDisk;
+
+    async fn open(&self, path: &str, _mode: OpenMode) -> Result<NullDisk, DiskError> {
+        not_found(path)
+    }
+
+    async fn rename(&self, source: &str, _target: &str) -> Result<(), DiskError> {
+        not_found(source)
+    }
+
+    async fn remove(&self, path: &str) -> Result<(), DiskError> {
+        not_found(path)
+    }
+
+    async fn create_dir(&self, path: &str) -> Result<(), DiskError> {
+        not_found(path)
+    }
+
+    async fn list(&self, path: &str) -> Result<Vec<String>, DiskError> {
+        not_found(path)
+    }
+
+    async fn sync_dir(&self, path: &str) -> Result<(), DiskError> {
+        not_found(path)
+    }
+
+    async fn space(&self) -> Result<DiskSpace, DiskError> {
+        Ok(DiskSpace { total: 0, free: 0 })
+    }
+}
+
+impl File for NullDisk {
+    type Extent = TestExtent;
+
+    async fn read_at(&self, _offset: u64, _len: usize) -> Result<Bytes, DiskError> {
+        not_found("")
+    }
+
+    async fn write_at(&self, _offset: u64, _bytes: Bytes) -> Result<(), DiskError> {
+        not_found("")
+    }
+
+    async fn sync(&self) -> Result<(), DiskError> {
+        not_found("")
+    }
+
+    async fn length(&self) -> Result<u64, DiskError> {
+        not_found("")
+    }
+
+    async fn set_len(&self, _len: u64) -> Result<(), DiskError> {
+        not_found("")
+    }
+
+    async fn extent(&self, _offset: u64, _len: u64) -> Result<TestExtent, DiskError> {
+        not_found("")
+    }
+}

@@ -1,0 +1,316 @@
+//! Monitors a run: forwards events to the judge, tracks the leader and advances the fault schedule. Checks
+//! nothing itself.
+
+use super::record::RunRecord;
+use super::schedule::{Due, FaultSchedule, Roles};
+use crate::history::{Committed, Request};
+use crate::machine::{Control, Fault, MachineEvent, NodeId, Observation, Observed};
+use crate::oracle::{Down, Fact};
+use crate::plan::{Harm, Member, Milestone, harm};
+use crate::trace::TraceRecorder;
+use mooseng_core::event::Event;
+use mooseng_core::time::Instant;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(super) struct Monitor {
+    pub(super) record: Arc<RunRecord>,
+    inner: Mutex<Inner>,
+    /// Records every event if tracing is enabled.
+    trace: Option<Mutex<TraceRecorder>>,
+}
+
+struct Inner {
+    schedule: FaultSchedule,
+    roles: Roles,
+    chunk_servers: u32,
+    /// The highest term in which a leader was elected.
+    term: u64,
+    /// Active faults, except those that only take one node down.
+    active_faults: u32,
+    elections: u64,
+    /// Nodes whose disks were permanently swapped.
+    swapped: BTreeSet<String>,
+    /// Nodes whose wire version was changed.
+    version_changed: BTreeSet<String>,
+    healed: bool,
+}
+
+impl Monitor {
+    pub(super) fn new(
+        record: Arc<RunRecord>,
+        schedule: FaultSchedule,
+        servers: Vec<String>,
+        chunk_servers: u32,
+        tracing: bool,
+    ) -> Self {
+        let roles = Roles { servers, leader: None };
+        let inner = Inner {
+            schedule,
+            roles,
+            chunk_servers,
+            term: 0,
+            active_faults: 0,
+            elections: 0,
+            swapped: BTreeSet::new(),
+            version_changed: BTreeSet::new(),
+            healed: false,
+        };
+        let trace = tracing.then(Mutex::default);
+        Self { record, inner: Mutex::new(inner), trace }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn elections(&self) -> u64 {
+        self.lock().elections
+    }
+
+    /// A copy of the trace so far.
+    pub(super) fn trace(&self) -> TraceRecorder {
+        let copy =
+            self.trace.as_ref().map(|trace| trace.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        copy.unwrap_or_default()
+    }
+
+    pub(super) fn swapped(&self) -> BTreeSet<String> {
+        self.lock().swapped.clone()
+    }
+
+    pub(super) fn version_changed(&self) -> BTreeSet<String> {
+        self.lock().version_changed.clone()
+    }
+
+    /// When each fault of the plan became due, if it did.
+    pub(super) fn due_times(&self) -> Vec<Option<Instant>> {
+        self.lock().schedule.due_times.clone()
+    }
+
+    /// When the next fault is due.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.lock().schedule.next()
+    }
+
+    pub(super) fn is_tracing(&self) -> bool {
+        self.trace.is_some()
+    }
+
+    /// Whether the safety phase has ended.
+    pub(super) fn is_healed(&self) -> bool {
+        self.lock().healed
+    }
+
+    /// Stops injecting faults.
+    pub(super) fn stop_faults(&self) {
+        let mut inner = self.lock();
+        inner.schedule.close();
+        inner.healed = true;
+    }
+
+    /// Injects or arms the faults that are due.
+    pub(super) fn inject_due(&self, control: &Control) {
+        let due = {
+            let inner = &mut *self.lock();
+            inner.schedule.take(control.now(), &inner.roles)
+        };
+        for due in due {
+            // Plan validation has already rejected unknown nodes.
+            let _ = match due {
+                Due::Inject(fault) => control.apply(&fault),
+                Due::Arm(trigger) => control.arm(trigger),
+            };
+        }
+    }
+
+    /// Records that a client received the reply to a change.
+    pub(super) fn answered(&self) {
+        self.on_milestone(Milestone::Answered, None, self.record.now());
+    }
+
+    fn on_milestone(&self, milestone: Milestone, node: Option<Member>, now: Instant) {
+        let inner = &mut *self.lock();
+        if inner.healed || !inner.schedule.awaits(milestone) {
+            return;
+        }
+        let node = node.map(|member| member.to_string());
+        if inner.schedule.on_milestone(milestone, node.as_deref(), now) {
+            self.record.wake();
+        }
+    }
+
+    /// Handles an event from the simulator.
+    pub(super) fn observe(&self, observation: &Observation) {
+        let at = observation.time;
+        let member = observation.node.map(|node| self.member(node));
+        if let Some(trace) = &self.trace {
+            trace.lock().unwrap_or_else(PoisonError::into_inner).record(at, member, &observation.event);
+        }
+        match (&observation.event, member) {
+            (Observed::Logic(event), Some(member)) => self.on_logic_event(at, member, event),
+            (Observed::Logic(_), None) => {}
+            (Observed::Machine(event), member) => self.on_machine_event(at, member, event),
+        }
+    }
+
+    /// Metadata servers were added to the machine first, then chunk servers, then clients.
+    pub(super) fn member(&self, node: NodeId) -> Member {
+        let inner = self.lock();
+        let servers = inner.roles.servers.len() as u32;
+        let before_clients = servers + inner.chunk_servers;
+        match node.0 {
+            number if number < servers => Member::Server(number + 1),
+            number if number < before_clients => Member::Chunk(number - servers + 1),
+            number => Member::Client(number - before_clients + 1),
+        }
+    }
+
+    fn on_logic_event(&self, at: Instant, node: Member, event: &Event) {
+        if let Event::Applied { index, term, request, .. } = event {
+            let request = request.map(|(session, sequence)| Request { session, sequence });
+            let entry = Committed { term: *term, request, outcome: None };
+            self.record.judge(|judge| ((), judge.committed(at, *index, &entry)));
+        }
+        if let Event::MapsFull { .. } = event {
+            self.record.count_map_denial();
+        }
+        if let Event::WriteBackFailed { file, .. } = event {
+            self.record.write_back_failed(*file);
+        }
+        self.record.judge(|judge| ((), judge.event(at, node, event)));
+        self.track_election(node, event);
+        if let Some(milestone) = milestone(event) {
+            self.on_milestone(milestone, Some(node), at);
+        }
+    }
+
+    fn track_election(&self, node: Member, event: &Event) {
+        let (Event::Elected { term, .. }, Member::Server(number)) = (event, node) else { return };
+        let inner = &mut *self.lock();
+        inner.elections += 1;
+        if *term >= inner.term {
+            inner.term = *term;
+            inner.roles.leader = Some(number as usize - 1);
+        }
+    }
+
+    fn on_machine_event(&self, at: Instant, node: Option<Member>, event: &MachineEvent) {
+        let went_down = |how| node.map(|node| Fact::WentDown { node, how });
+        let fact = match event {
+            MachineEvent::Crashed | MachineEvent::Killed => went_down(Down::Crashed),
+            MachineEvent::Halted { .. } => went_down(Down::Halted),
+            MachineEvent::Paused | MachineEvent::Suspended => went_down(Down::Paused),
+            MachineEvent::Booted { .. } | MachineEvent::Resumed | MachineEvent::Woke => {
+                node.map(|node| Fact::CameUp { node })
+            }
+            MachineEvent::Fault(fault) => {
+                self.report_disk_fault(at, fault);
+                self.began(fault)
+            }
+            MachineEvent::FaultOver(fault) => self.ended(fault),
+            MachineEvent::Struck { .. } => Some(Fact::FaultBegan { excuses: true }),
+            MachineEvent::Healed => {
+                self.lock().active_faults = 0;
+                Some(Fact::FaultsOver)
+            }
+            MachineEvent::Finished | MachineEvent::Triggered(_) => None,
+        };
+        if let Some(fact) = fact {
+            self.record.judge(|judge| ((), judge.observe(at, fact)));
+        }
+    }
+
+    /// Reports to the judge if the fault may destroy synced data on its servers.
+    fn report_disk_fault(&self, at: Instant, fault: &Fault) {
+        let silent = match harm(fault) {
+            Harm::None => return,
+            Harm::Damaged => false,
+            Harm::Undetectable => true,
+        };
+        for node in fault.nodes().iter().filter_map(|name| name.parse().ok()) {
+            self.record.judge(|judge| ((), judge.observe(at, Fact::DiskFault { node, silent })));
+        }
+    }
+
+    fn began(&self, fault: &Fault) -> Option<Fact<'static>> {
+        match classify(fault) {
+            FaultClass::Lifecycle => None,
+            FaultClass::CutOff(node) => Some(Fact::WentDown { node, how: Down::CutOff }),
+            FaultClass::Other => {
+                if let Fault::SwapDisks { left, right, for_ms: None, .. } = fault {
+                    self.lock().swapped.extend([left.clone(), right.clone()]);
+                }
+                if let Fault::Version { node, .. } = fault {
+                    self.lock().version_changed.insert(node.clone());
+                }
+                self.lock().active_faults += 1;
+                Some(Fact::FaultBegan { excuses: excuses(fault) })
+            }
+        }
+    }
+
+    fn ended(&self, fault: &Fault) -> Option<Fact<'static>> {
+        match classify(fault) {
+            FaultClass::Lifecycle => None,
+            FaultClass::CutOff(node) => Some(Fact::CameUp { node }),
+            FaultClass::Other => {
+                let mut inner = self.lock();
+                inner.active_faults = inner.active_faults.saturating_sub(1);
+                (inner.active_faults == 0).then_some(Fact::FaultsOver)
+            }
+        }
+    }
+}
+
+/// How the oracles classify a fault.
+enum FaultClass {
+    /// The machine reports the node's new state in a separate event.
+    Lifecycle,
+    CutOff(Member),
+    Other,
+}
+
+fn classify(fault: &Fault) -> FaultClass {
+    match fault {
+        Fault::Crash { .. }
+        | Fault::Kill { .. }
+        | Fault::Restart { .. }
+        | Fault::Pause { .. }
+        | Fault::Suspend { .. } => FaultClass::Lifecycle,
+        Fault::Isolate { node, .. } => node.parse().map_or(FaultClass::Other, FaultClass::CutOff),
+        _ => FaultClass::Other,
+    }
+}
+
+/// A disk stall up to this long must not cause a leader change.
+const STALL_MS_MAX: u64 = 200;
+
+/// Whether the fault justifies a leader change.
+fn excuses(fault: &Fault) -> bool {
+    !matches!(fault, Fault::DiskStall { for_ms, .. } if *for_ms <= STALL_MS_MAX)
+}
+
+fn milestone(event: &Event) -> Option<Milestone> {
+    Some(match event {
+        Event::Voted { .. } => Milestone::Voted,
+        Event::Acknowledged { .. } => Milestone::Acknowledged,
+        Event::Elected { .. } => Milestone::Elected,
+        Event::SteppedDown { .. } => Milestone::SteppedDown,
+        Event::HandingOver { .. } => Milestone::HandingOver,
+        Event::Recovered { .. } => Milestone::Recovered,
+        Event::Applied { .. } => Milestone::Applied,
+        Event::SnapshotTaken { .. } => Milestone::SnapshotTaken,
+        Event::SnapshotInstalled { .. } => Milestone::SnapshotInstalled,
+        Event::Members { .. } => Milestone::Members,
+        Event::Fenced { .. } => Milestone::Fenced,
+        Event::Cleared { .. }
+        | Event::Committed { .. }
+        | Event::LeaseRead { .. }
+        | Event::WriteBackFailed { .. }
+        | Event::SessionEnded { .. }
+        | Event::DiskSpace { .. }
+        | Event::MapsFull { .. }
+        | Event::Note(_) => return None,
+    })
+}

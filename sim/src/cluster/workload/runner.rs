@@ -1,0 +1,511 @@
+//! Translates steps into requests on a client's session, and records each request and reply in the history.
+
+use super::super::record::RunRecord;
+use super::{Client, StepError};
+use crate::history::{CallInput, Ending, Request};
+use crate::machine::SimEnv;
+use crate::plan::{Action, Base, StepPath};
+use bytes::Bytes;
+use mooseng_client::{Answered, ClientError, Hold, Session};
+use mooseng_core::class::{CHUNK_BYTES, StorageClass};
+use mooseng_core::env::timeout;
+use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
+use mooseng_core::namespace::{
+    Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange, LockKind,
+    LockOwner, LockRange, Name, NewSlice, Op, Query, Refusal, XATTR_BYTES_MAX, XattrName,
+};
+use mooseng_core::time::{Instant, WallTime};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Max pages read from one directory before the listing counts as endless.
+const PAGES_MAX: u32 = 10_000;
+/// Slices per grant. More than one, so that some are unused when the session ends.
+const GRANT_BATCH: u32 = 3;
+/// A create also opens the file if its sequence number is a multiple of this.
+const OPENED_EVERY: u64 = 3;
+/// Lock wait timeouts: for steps, and for the final check (longer than the run).
+const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
+const FINAL_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// The owner of inodes that root creates.
+const UID: u32 = 1_000;
+const GID: u32 = 1_000;
+
+/// Executes steps on a client's session with the credentials of `caller`.
+pub(in crate::cluster) struct StepRunner<'a> {
+    pub(super) client: &'a Client,
+    pub(in crate::cluster) session: Session<SimEnv>,
+    pub(super) caller: Caller,
+    pub(super) env: SimEnv,
+}
+
+impl StepRunner<'_> {
+    pub(super) async fn act(&self, action: &Action, label: Option<u32>) -> Result<(), StepError> {
+        let answered = match action {
+            Action::Lookup { at } => {
+                let (parent, name) = self.resolve_parent(at).await?;
+                self.query(Query::Lookup { parent, name }).await?
+            }
+            Action::GetAttr { inode } => {
+                self.query(Query::GetAttr { inode: self.find(inode).await? }).await?
+            }
+            Action::Open { inode } => return self.open(self.find(inode).await?).await,
+            Action::Close => {
+                self.close();
+                return Ok(());
+            }
+            Action::LookAtOpen => return self.check_open_files().await,
+            Action::ReadLink { inode } => {
+                self.query(Query::ReadLink { inode: self.find(inode).await? }).await?
+            }
+            Action::Parent { directory } => {
+                self.query(Query::Parent { directory: self.find(directory).await? }).await?
+            }
+            Action::GetXattr { inode, name } => {
+                let inode = self.find(inode).await?;
+                self.query(Query::GetXattr { inode, name: xattr_name(name)? }).await?
+            }
+            Action::ListXattr { inode } => {
+                self.query(Query::ListXattr { inode: self.find(inode).await? }).await?
+            }
+            Action::Access { inode, access } => {
+                self.query(Query::Access { inode: self.find(inode).await?, access: *access }).await?
+            }
+            Action::ReadDir { directory, page } => {
+                let directory = self.find(directory).await?;
+                self.list(directory, *page).await?;
+                return Ok(());
+            }
+            Action::Map { file, offset, length } => {
+                let inode = self.find(file).await?;
+                self.query(Query::Map { inode, offset: *offset, length: *length }).await?
+            }
+            Action::Write { file, offset, length } => {
+                let inode = self.find(file).await?;
+                let (slices, slice) = self.slice(inode, *length).await?;
+                let extents = vec![FileExtent { offset: *offset, length: *length, slice, slice_offset: 0 }];
+                let (mtime, terms) = (WallTime(i64::from(*length)), CommitTerms::default());
+                self.change(Op::Commit { inode, slices, extents, mtime, terms }).await?
+            }
+            Action::Compact { file } => self.compact(self.find(file).await?).await?,
+            Action::ReportRead { inode, later } => {
+                self.report_read(self.find(inode).await?, i64::from(*later)).await?
+            }
+            Action::Lock { file, lock, waits } => {
+                let wait_max = if *waits { LOCK_TIMEOUT } else { Duration::ZERO };
+                return self.lock(self.find(file).await?, *lock, wait_max).await;
+            }
+            Action::Unlock { file, owner, range } => {
+                let (owner, range) = (*owner, *range);
+                self.change(Op::Unlock { inode: self.find(file).await?, owner, range }).await?
+            }
+            change => {
+                let op = self.op(change).await?;
+                self.change(op).await?
+            }
+        };
+        if let (Some(label), Ok(Answer::Attr(attr))) = (label, &answered.outcome) {
+            self.client.monitor.record.created(label, attr.inode);
+        }
+        Ok(())
+    }
+
+    #[expect(clippy::too_many_lines, reason = "one arm per action")]
+    async fn op(&self, action: &Action) -> Result<Op, StepError> {
+        let root = self.caller.is_root();
+        let (uid, gid) = if root { (UID, GID) } else { (self.caller.uid, self.caller.gid) };
+        Ok(match action {
+            Action::Mkdir { at, mode } => {
+                let (parent, name) = self.resolve_parent(at).await?;
+                Op::Mkdir { parent, name, mode: *mode, uid, gid }
+            }
+            Action::Create { at, mode } => {
+                let (parent, name) = self.resolve_parent(at).await?;
+                Op::Create { parent, name, mode: *mode, uid, gid }
+            }
+            Action::Unlink { at } => {
+                let (parent, name) = self.resolve_parent(at).await?;
+                Op::Unlink { parent, name }
+            }
+            Action::Rmdir { at } => {
+                let (parent, name) = self.resolve_parent(at).await?;
+                Op::Rmdir { parent, name }
+            }
+            Action::Rename { source, target, mode } => {
+                let (source_parent, source_name) = self.resolve_parent(source).await?;
+                let (target_parent, target_name) = self.resolve_parent(target).await?;
+                Op::Rename { source_parent, source_name, target_parent, target_name, mode: *mode }
+            }
+            Action::Link { inode, at } => {
+                let inode = self.find(inode).await?;
+                let (parent, name) = self.resolve_parent(at).await?;
+                Op::Link { inode, parent, name }
+            }
+            Action::SetAttr { inode, change } => {
+                Op::SetAttr { inode: self.find(inode).await?, change: *change }
+            }
+            Action::Symlink { at, target } => {
+                let (parent, name) = self.resolve_parent(at).await?;
+                Op::Symlink { parent, name, target: target.clone(), uid, gid }
+            }
+            Action::Mknod { at, rdev } => {
+                let (parent, name) = self.resolve_parent(at).await?;
+                let kind = rdev.map_or(FileKind::Fifo, |_| FileKind::CharDevice);
+                let rdev = rdev.unwrap_or_default();
+                Op::Mknod { parent, name, kind, mode: 0o644, rdev, uid, gid }
+            }
+            Action::Punch { file, offset, length } => {
+                Op::Punch { inode: self.find(file).await?, offset: *offset, length: *length }
+            }
+            Action::Copy { source, from, file, offset, length } => Op::CopyRange {
+                source: self.find(source).await?,
+                source_offset: *from,
+                inode: self.find(file).await?,
+                offset: *offset,
+                length: *length,
+            },
+            Action::SetClass { inode, class } => {
+                Op::SetClass { inode: self.find(inode).await?, class: *class }
+            }
+            Action::SetXattr { inode, name, value, mode } => Op::SetXattr {
+                inode: self.find(inode).await?,
+                name: xattr_name(name)?,
+                value: xattr_value(value)?,
+                mode: *mode,
+            },
+            Action::RemoveXattr { inode, name } => {
+                Op::RemoveXattr { inode: self.find(inode).await?, name: xattr_name(name)? }
+            }
+            Action::Lookup { .. }
+            | Action::GetXattr { .. }
+            | Action::ListXattr { .. }
+            | Action::GetAttr { .. }
+            | Action::ReadDir { .. }
+            | Action::ReadLink { .. }
+            | Action::Parent { .. }
+            | Action::Access { .. }
+            | Action::Map { .. }
+            | Action::Write { .. }
+            | Action::Compact { .. }
+            | Action::Lock { .. }
+            | Action::Unlock { .. }
+            | Action::Open { .. }
+            | Action::Close
+            | Action::LookAtOpen
+            | Action::OpenFile { .. }
+            | Action::Follow { .. }
+            | Action::Put { .. }
+            | Action::Get { .. }
+            | Action::Fsync { .. }
+            | Action::CloseFile { .. }
+            | Action::Cut { .. }
+            | Action::Append { .. }
+            | Action::Flush { .. }
+            | Action::Reserve { .. }
+            | Action::Seek { .. }
+            | Action::ListOn { .. }
+            | Action::WaitUntil { .. }
+            | Action::ReportRead { .. }
+            | Action::AddServer { .. }
+            | Action::RemoveServer { .. }
+            | Action::Leave => unreachable!("this action does not map to a single Op"),
+        })
+    }
+
+    /// Takes a granted slice for the file and describes it for a commit of `length` bytes.
+    async fn slice(&self, inode: InodeId, length: u32) -> Result<(Vec<NewSlice>, SliceId), StepError> {
+        let unused = self.client.progress().slices.get_mut(&inode).and_then(Vec::pop);
+        let slice = match unused {
+            Some(slice) => slice,
+            None => {
+                let granted = self.change(Op::GrantSlices { inode, count: GRANT_BATCH }).await?;
+                let Ok(Answer::Slices { first, count }) = granted.outcome else {
+                    return Err(StepError::Absent);
+                };
+                let rest = (1..u64::from(count)).filter_map(|ahead| first.plus(ahead));
+                self.client.progress().slices.entry(inode).or_default().extend(rest);
+                first
+            }
+        };
+        let parts = vec![Some(ServerId(101)), Some(ServerId(102))];
+        Ok((vec![NewSlice::stored(slice, StorageClass::default(), length, parts)], slice))
+    }
+
+    async fn compact(&self, inode: InodeId) -> Result<Answered, StepError> {
+        let mapped = self.query(Query::Map { inode, offset: 0, length: CHUNK_BYTES }).await?;
+        let Ok(Answer::Map { extents: replaced, .. }) = &mapped.outcome else {
+            return Err(StepError::Absent);
+        };
+        let (Some(first), Some(last)) = (replaced.first(), replaced.last()) else { return Ok(mapped) };
+        let (offset, length) = (first.offset, (last.end() - first.offset) as u32);
+        let replaced = replaced.clone();
+        let (slices, slice) = self.slice(inode, length).await?;
+        let moved =
+            |old: &FileExtent| FileExtent { slice, slice_offset: (old.offset - offset) as u32, ..*old };
+        let extents = replaced.iter().map(moved).collect();
+        Ok(self.change(Op::Compact { inode, replaced, slices, extents }).await?)
+    }
+
+    async fn report_read(&self, inode: InodeId, later: i64) -> Result<Answered, StepError> {
+        let reply = self.query(Query::GetAttr { inode }).await?;
+        let Ok(Answer::Attr(attr)) = reply.outcome else { return Err(StepError::Absent) };
+        let atime = WallTime(attr.atime.0.saturating_add(later));
+        let time = AccessTime { inode, atime, seen_version: attr.version, seen_atime: attr.atime };
+        Ok(self.change(Op::SetAccessTimes { times: vec![time] }).await?)
+    }
+
+    /// Takes a lock, waiting up to `wait_max` if it conflicts.
+    async fn lock(&self, inode: InodeId, lock: FileLock, wait_max: Duration) -> Result<(), StepError> {
+        let answered = self.change(Op::Lock { inode, lock }).await?;
+        if answered.outcome != Err(Refusal::Locked) || wait_max.is_zero() {
+            return Ok(());
+        }
+        let record = &self.client.monitor.record;
+        let wait = record.waits_for_lock(self.session.id(), inode, lock);
+        let turn =
+            timeout(&self.env, wait_max, self.session.wait_for_lock(wait.number(), inode, &lock)).await;
+        drop(wait);
+        if matches!(turn, Ok(Ok(Ok(_)))) {
+            self.change(Op::Lock { inode, lock }).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes and releases the lock that all clients contend for in the final check.
+    async fn check_locking(&self, inode: InodeId) -> Result<(), StepError> {
+        let owner = LockOwner { kind: LockKind::Flock, number: u64::MAX };
+        let held = HeldRange { range: LockRange::ALL, exclusive: true, pid: 0 };
+        self.lock(inode, FileLock { owner, held }, FINAL_LOCK_TIMEOUT).await?;
+        self.change(Op::Unlock { inode, owner, range: LockRange::ALL }).await?;
+        Ok(())
+    }
+
+    /// Opens an inode. The model treats this as an access query.
+    async fn open(&self, inode: InodeId) -> Result<(), StepError> {
+        let (session, record) = (self.session.id(), &self.client.monitor.record);
+        let call = self.call(CallInput::Query(Query::Access { inode, access: Access::default() }));
+        // From now on the leader may consider it open, whatever the call returns.
+        record.open_changed(session, inode, true);
+        let result = self.session.open_inode_as(&self.caller, inode, Access::default(), false).await;
+        let (result, hold) = match result {
+            Ok((answered, hold)) => (Ok(answered), hold),
+            Err(error) => (Err(error), None),
+        };
+        call.end(&result);
+        result?;
+        match hold {
+            Some(hold) => self.client.progress().open.push((session, hold)),
+            None => record.open_changed(session, inode, false),
+        }
+        Ok(())
+    }
+
+    /// Closes the oldest open file.
+    fn close(&self) {
+        let session = self.session.id();
+        let hold = {
+            let open = &mut self.client.progress().open;
+            // Opens end with their session.
+            open.retain(|(owner, _)| *owner == session);
+            if open.is_empty() {
+                return;
+            }
+            open.remove(0).1
+        };
+        self.client.monitor.record.open_changed(session, hold.inode(), false);
+        self.session.release(hold);
+    }
+
+    fn is_open(&self, inode: InodeId) -> bool {
+        let session = self.session.id();
+        self.client.progress().open.iter().any(|(owner, hold)| *owner == session && hold.inode() == inode)
+    }
+
+    /// Checks that every open file still exists, with all its extents.
+    async fn check_open_files(&self) -> Result<(), StepError> {
+        let open: Vec<InodeId> = self.client.progress().open.iter().map(|(_, hold)| hold.inode()).collect();
+        // Being open does not preserve a removed directory.
+        let files = open.into_iter().filter(|inode| inode.kind() == IdKind::File);
+        for inode in files.filter(|inode| self.is_open(*inode)) {
+            let seen = self.query(Query::Map { inode, offset: 0, length: u64::MAX }).await?;
+            // Another worker may have closed it meanwhile.
+            if seen.outcome == Err(Refusal::Stale) && self.is_open(inode) {
+                self.client.monitor.record.open_file_missing(self.client.number, inode);
+            }
+        }
+        Ok(())
+    }
+
+    async fn resolve_parent(&self, path: &StepPath) -> Result<(InodeId, Name), StepError> {
+        let (directory, name) = path.split().ok_or(StepError::Absent)?;
+        Ok((self.find(&directory).await?, name.clone()))
+    }
+
+    pub(in crate::cluster) async fn find(&self, path: &StepPath) -> Result<InodeId, StepError> {
+        let mut inode = match path.base {
+            Base::Root => InodeId::ROOT,
+            Base::Label(label) => {
+                self.client.monitor.record.labelled_inode(label).ok_or(StepError::Absent)?
+            }
+        };
+        for name in &path.names {
+            let answered = self.query(Query::Lookup { parent: inode, name: name.clone() }).await?;
+            let Ok(Answer::Attr(attr)) = answered.outcome else { return Err(StepError::Absent) };
+            inode = attr.inode;
+        }
+        Ok(inode)
+    }
+
+    /// Lists a directory page by page and returns the inodes of its entries.
+    async fn list(&self, directory: InodeId, page: u32) -> Result<Vec<InodeId>, StepError> {
+        let mut cookie = 0;
+        let mut children = Vec::new();
+        for _ in 0..PAGES_MAX {
+            let answered = self.query(Query::ReadDir { directory, cookie, limit: page }).await?;
+            let Ok(Answer::Entries { entries, end }) = answered.outcome else {
+                return Err(StepError::Absent);
+            };
+            children.extend(entries.iter().map(|entry| entry.inode));
+            match entries.last() {
+                Some(last) if !end => cookie = last.cookie,
+                _ => break,
+            }
+        }
+        Ok(children)
+    }
+
+    pub(super) async fn final_check(&self, at: StepPath) -> Result<(), StepError> {
+        self.act(&Action::create(at), None).await?;
+        self.check_open_files().await?;
+        while !self.client.progress().open.is_empty() {
+            self.close();
+        }
+        let mut open = vec![InodeId::ROOT];
+        let mut seen = BTreeSet::new();
+        while let Some(directory) = open.pop() {
+            for inode in self.list(directory, 64).await? {
+                if seen.insert(inode) && inode.kind() == IdKind::Directory {
+                    open.push(inode);
+                }
+            }
+        }
+        if let Some(file) = seen.iter().find(|inode| inode.kind() == IdKind::File) {
+            self.check_locking(*file).await?;
+        }
+        for inode in &seen {
+            match inode.kind() {
+                IdKind::Directory => self.query(Query::GetAttr { inode: *inode }).await?,
+                IdKind::File => self.query(Query::Map { inode: *inode, offset: 0, length: u64::MAX }).await?,
+            };
+        }
+        Ok(())
+    }
+
+    fn call(&self, input: CallInput) -> Call<'_> {
+        Call::begin(&self.client.monitor.record, self.client.number, &self.caller, input)
+    }
+
+    pub(in crate::cluster) async fn query(&self, query: Query) -> Result<Answered, ClientError> {
+        let call = self.call(CallInput::Query(query.clone()));
+        let result = self.session.query_as(&self.caller, &query).await;
+        call.end(&result);
+        result
+    }
+
+    pub(in crate::cluster) async fn change(&self, op: Op) -> Result<Answered, ClientError> {
+        let call = self.call(CallInput::Change(op.clone()));
+        let mut change = match self.session.begin().await {
+            Ok(change) => change,
+            Err(error) => {
+                call.end(&Err(error.clone()));
+                return Err(error);
+            }
+        };
+        let sequence = change.keep_sequence();
+        call.set_request(Request { session: self.session.id(), sequence });
+        let opens = matches!(op, Op::Create { .. }) && sequence.is_multiple_of(OPENED_EVERY);
+        let result = if opens {
+            let created = change.create_open_as(&self.caller, &op).await;
+            created.map(|(answered, hold)| {
+                hold.into_iter().for_each(|hold| self.keep_open(hold));
+                answered
+            })
+        } else {
+            change.execute_as(&self.caller, &op).await
+        };
+        call.end(&result);
+        if result.is_ok() {
+            self.client.monitor.answered();
+        }
+        result
+    }
+
+    /// Records an open that took effect before the client received the reply.
+    fn keep_open(&self, hold: Hold<SimEnv>) {
+        let session = self.session.id();
+        self.client.monitor.record.open_changed(session, hold.inode(), true);
+        self.client.progress().open.push((session, hold));
+    }
+}
+
+/// Expands a plan's shorthand for long values: `ab*5` is `ababa`.
+fn xattr_value(text: &str) -> Result<Bytes, StepError> {
+    let Some((word, bytes)) = text.rsplit_once('*').filter(|(word, _)| !word.is_empty()) else {
+        return Ok(text.to_owned().into());
+    };
+    let bytes = bytes.parse().ok().filter(|bytes| *bytes <= XATTR_BYTES_MAX).ok_or(StepError::Absent)?;
+    Ok(word.bytes().cycle().take(bytes).collect())
+}
+
+/// A plan may contain an invalid attribute name.
+fn xattr_name(name: &str) -> Result<XattrName, StepError> {
+    XattrName::new(name.to_owned()).map_err(|_| StepError::Absent)
+}
+
+/// A call in flight. If it is interrupted or its client crashes, dropping it records an unknown outcome.
+pub(in crate::cluster) struct Call<'a> {
+    record: &'a RunRecord,
+    number: usize,
+    ended: bool,
+}
+
+impl<'a> Call<'a> {
+    pub(in crate::cluster) fn begin(
+        record: &'a RunRecord,
+        client: usize,
+        caller: &Caller,
+        input: CallInput,
+    ) -> Self {
+        Self { record, number: record.call(client, caller, input), ended: false }
+    }
+
+    pub(in crate::cluster) fn set_request(&self, request: Request) {
+        self.record.set_request(self.number, request);
+    }
+
+    pub(in crate::cluster) fn end(mut self, result: &Result<Answered, ClientError>) {
+        self.ended = true;
+        self.record.end(self.number, result);
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.record.interrupted(self.number);
+        }
+    }
+}
+
+/// Converts a call's result to its history entry.
+pub(in crate::cluster) fn ending(at: Instant, result: &Result<Answered, ClientError>) -> Ending {
+    match result {
+        Ok(Answered { outcome, index, cached }) => {
+            Ending::Answered { at, outcome: outcome.clone(), index: *index, cached: *cached }
+        }
+        Err(ClientError::StoreFirst) => Ending::StoreFirst { at },
+        Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. }) => Ending::NotExecuted { at },
+        // An earlier attempt may have been executed.
+        Err(_) => Ending::Unknown { at },
+    }
+}

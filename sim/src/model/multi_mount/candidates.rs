@@ -1,0 +1,162 @@
+//! The possible states of the namespace: one model, or several if changes are uncertain. An uncertain change
+//! takes effect at most once, at any time.
+
+use super::super::{Expected, Limits, Model, NodeKey};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Caller, FileKind, Name, Op, Outcome};
+use std::collections::BTreeSet;
+
+/// The model stops checking above this many candidate states.
+const CANDIDATES_MAX: usize = 64;
+
+/// A directory's entries, with their inode ids where known.
+pub(super) type Names = Vec<(Name, Option<InodeId>)>;
+
+#[derive(Clone)]
+struct Candidate {
+    model: Model,
+    /// Changes that may still take effect.
+    in_flight: Vec<(NodeKey, Op)>,
+}
+
+impl Candidate {
+    /// Returns the states reached by applying any subset of the in-flight changes in any order. Stops once
+    /// there are more than `CANDIDATES_MAX`.
+    fn expand(&self) -> Vec<Candidate> {
+        let (mut all, mut known) = (vec![self.clone()], BTreeSet::from([self.fingerprint()]));
+        let mut next = 0;
+        while next < all.len() && all.len() <= CANDIDATES_MAX {
+            for number in 0..all[next].in_flight.len() {
+                let mut later = all[next].clone();
+                let (key, op) = later.in_flight.remove(number);
+                // Cannot fail, because there is no reply to check.
+                let _ = later.model.apply_as(None, &Caller::ROOT, key, &op, None);
+                if known.insert(later.fingerprint()) {
+                    all.push(later);
+                }
+            }
+            next += 1;
+        }
+        all
+    }
+
+    fn fingerprint(&self) -> (u128, Vec<NodeKey>) {
+        (self.model.fingerprint(), self.in_flight.iter().map(|(key, _)| *key).collect())
+    }
+}
+
+pub(super) struct Candidates {
+    all: Vec<Candidate>,
+    last_key: NodeKey,
+}
+
+impl Candidates {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self { all: vec![Candidate { model: Model::new(limits), in_flight: Vec::new() }], last_key: 0 }
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    fn next_key(&mut self) -> NodeKey {
+        self.last_key += 1;
+        self.last_key
+    }
+
+    /// Applies a completed change, ordered before or after each in-flight change.
+    pub(super) fn change(&mut self, op: &Op, observed: &Outcome) -> Result<(), Expected> {
+        let key = self.next_key();
+        let expanded = self.expand(&self.all);
+        self.retain_matching(expanded, |model| model.apply_as(None, &Caller::ROOT, key, op, Some(observed)))
+    }
+
+    /// Checks the reply to a query. Queries change nothing, so in-flight changes are applied only to
+    /// candidates that cannot otherwise explain the reply.
+    pub(super) fn check_query(
+        &mut self,
+        mut answer: impl FnMut(&mut Model) -> Result<(), Expected>,
+    ) -> Result<(), Expected> {
+        if let [Candidate { model, in_flight }] = &mut self.all[..]
+            && in_flight.is_empty()
+        {
+            return answer(model);
+        }
+        let is_explained =
+            |candidate: &Candidate, answer: &mut dyn FnMut(&mut Model) -> Result<(), Expected>| {
+                answer(&mut candidate.model.clone()).is_ok()
+            };
+        let (mut tried, mut left) = (Vec::new(), Vec::new());
+        for candidate in &self.all {
+            if is_explained(candidate, &mut answer) { &mut tried } else { &mut left }.push(candidate.clone());
+        }
+        match self.expand(&left) {
+            Some(expanded) => tried.extend(expanded),
+            None => return self.retain_matching(None, answer),
+        }
+        self.retain_matching(Some(tried), answer)
+    }
+
+    /// Returns `None` if there are too many states.
+    fn expand(&self, candidates: &[Candidate]) -> Option<Vec<Candidate>> {
+        let each: Vec<Vec<Candidate>> = candidates.iter().map(Candidate::expand).collect();
+        let few = each.iter().all(|expanded| expanded.len() <= CANDIDATES_MAX);
+        few.then(|| each.into_iter().flatten().collect())
+    }
+
+    /// Records a change that may take effect at any time, or never.
+    pub(super) fn mark_uncertain(&mut self, op: &Op) {
+        let key = self.next_key();
+        self.all.iter_mut().for_each(|candidate| candidate.in_flight.push((key, op.clone())));
+    }
+
+    fn retain_matching(
+        &mut self,
+        candidates: Option<Vec<Candidate>>,
+        mut check: impl FnMut(&mut Model) -> Result<(), Expected>,
+    ) -> Result<(), Expected> {
+        let Some(candidates) = candidates.filter(|_| !self.has_given_up()) else {
+            self.all.clear();
+            return Ok(());
+        };
+        let (mut kept, mut known, mut wrong) = (Vec::new(), BTreeSet::new(), None);
+        for mut candidate in candidates {
+            match check(&mut candidate.model) {
+                Ok(()) if known.insert(candidate.fingerprint()) => kept.push(candidate),
+                Ok(()) => {}
+                Err(expected) => wrong = wrong.or(Some(expected)),
+            }
+        }
+        if kept.is_empty() {
+            return wrong.map_or(Ok(()), Err);
+        }
+        if kept.len() > CANDIDATES_MAX {
+            kept.clear();
+        }
+        self.all = kept;
+        Ok(())
+    }
+
+    pub(super) fn data_may_change(&mut self, file: InodeId) {
+        self.all.iter_mut().for_each(|candidate| candidate.model.data_may_change(file));
+    }
+
+    /// Could this unknown id belong to an inode whose creation got no reply?
+    pub(super) fn may_be_unobserved_inode(&self, inode: InodeId) -> bool {
+        self.all.iter().any(|candidate| {
+            let unknown = candidate.model.is_unknown(inode);
+            unknown && candidate.expand().iter().any(|candidate| candidate.model.has_unobserved_inode())
+        })
+    }
+
+    /// An inode has the same kind in all candidates.
+    pub(super) fn kind_of(&self, inode: InodeId) -> Option<FileKind> {
+        self.all.iter().find_map(|candidate| candidate.model.kind_of(inode))
+    }
+
+    /// The directory's entries in each reachable state. `None` for states in which it is deleted.
+    pub(super) fn names_in(&self, directory: InodeId) -> Vec<Option<Names>> {
+        let expanded = self.all.iter().flat_map(Candidate::expand);
+        expanded.map(|candidate| candidate.model.names_in(directory)).collect()
+    }
+}

@@ -1,0 +1,200 @@
+//! G10: a full disk is reported to clients. Changes that grow the tree are refused while the leader's disk is
+//! full, and only then. Changes that free space are never refused for lack of space. Changes that add extents
+//! are refused only while the memory for file maps is full.
+
+use super::full_maps::{FullMaps, extents_added};
+use super::{Fact, Observation, Oracle, Promise, Violation};
+use crate::history::{Ending, Operation};
+use crate::plan::Member;
+use mooseng_core::event::Event;
+use mooseng_core::namespace::Op;
+use mooseng_core::time::Instant;
+use std::collections::BTreeMap;
+
+pub struct FreeSpace {
+    maps: FullMaps,
+    /// The servers that report a full disk, and since when.
+    short: BTreeMap<Member, Instant>,
+    /// Whether any disk was ever full. A node that learned of it may not know yet that space is free again.
+    ever_full: bool,
+    /// The latest term. `leader` is its leader and the time of the election.
+    term: u64,
+    leader: Option<(Member, Instant)>,
+}
+
+/// Whether the operation grows the state. Duplicates [`Op::grows`] on purpose, because that function is under
+/// test.
+fn grows(operation: &Op) -> bool {
+    matches!(
+        operation,
+        Op::Mkdir { .. }
+            | Op::Create { .. }
+            | Op::Symlink { .. }
+            | Op::Mknod { .. }
+            | Op::Link { .. }
+            | Op::SetXattr { .. }
+            | Op::GrantSlices { .. }
+            | Op::CopyRange { .. }
+    )
+}
+
+impl FreeSpace {
+    pub fn new(extents_max: u64) -> Self {
+        Self {
+            maps: FullMaps::new(extents_max),
+            short: BTreeMap::new(),
+            ever_full: false,
+            term: 0,
+            leader: None,
+        }
+    }
+
+    /// Checks that a refusal for lack of space was justified.
+    fn check_refused(&self, number: usize, operations: &[Operation]) -> Result<(), String> {
+        let operation = &operations[number];
+        let grows = operation.change().is_some_and(grows);
+        if grows && self.ever_full {
+            return Ok(());
+        }
+        if extents_added(operation) > 0 {
+            let what = || format!("{operation} was refused for lack of space, but map memory is not full");
+            return self.maps.denied_last(operation).map(drop).ok_or_else(what);
+        }
+        if !grows {
+            return Err(format!("{operation} was refused for lack of space, but it needs none"));
+        }
+        Err(format!("{operation} was refused for lack of space, but no disk was full"))
+    }
+
+    /// Checks that the leader did not accept growth while its disk was full.
+    fn check_accepted(&self, operation: &Operation) -> Result<(), String> {
+        let Ending::Answered { outcome: Ok(_), cached: false, .. } = operation.ending else { return Ok(()) };
+        let Some((leader, elected)) = self.leader else { return Ok(()) };
+        let Some(short) = self.short.get(&leader) else { return Ok(()) };
+        if operation.change().is_some_and(grows) && operation.called > elected.max(*short) {
+            return Err(format!("{operation} was executed by {leader}, whose disk is full since {short}"));
+        }
+        Ok(())
+    }
+
+    fn event(&mut self, at: Instant, node: Member, event: &Event) {
+        match event {
+            Event::DiskSpace { short: true, .. } => {
+                self.ever_full = true;
+                self.short.entry(node).or_insert(at);
+            }
+            // A restarted replica has not checked its free space yet.
+            Event::DiskSpace { short: false, .. } | Event::Recovered { .. } => drop(self.short.remove(&node)),
+            Event::Elected { term, .. } if *term > self.term => {
+                self.term = *term;
+                self.leader = Some((node, at));
+            }
+            Event::SteppedDown { term, .. } if *term == self.term => self.leader = None,
+            _ => {}
+        }
+    }
+}
+
+impl Oracle for FreeSpace {
+    fn name(&self) -> &'static str {
+        "space"
+    }
+
+    fn promise(&self) -> Promise {
+        Promise(10)
+    }
+
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        self.maps.observe(seen);
+        let (number, result) = match seen.fact {
+            Fact::Event { node, event } => {
+                self.event(seen.at, node, event);
+                return Ok(());
+            }
+            Fact::WentDown { node, .. } => {
+                self.short.remove(&node);
+                return Ok(());
+            }
+            Fact::NoSpace { number } => (number, self.check_refused(number, seen.history.operations())),
+            Fact::Ended { number } => (number, self.check_accepted(&seen.history.operations()[number])),
+            _ => return Ok(()),
+        };
+        result.map_err(|what| Violation { operation: Some(number), ..self.violation(seen.at, what) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Down;
+    use super::super::testing::{GROUP, Script, feed};
+    use super::*;
+    use crate::history::CallInput;
+    use mooseng_core::id::{InodeId, ReplicaId};
+    use mooseng_core::namespace::Name;
+    use std::time::Duration;
+
+    const NODE: Member = Member::Server(1);
+
+    fn disk_space(short: bool) -> Event {
+        Event::DiskSpace { group: GROUP, replica: ReplicaId(1), short, free_bytes: 7, reserved_bytes: 8 }
+    }
+
+    fn report(oracle: &mut FreeSpace, script: &Script, event: &Event) {
+        assert_eq!(feed(oracle, script, Fact::Event { node: NODE, event }), Ok(()));
+    }
+
+    /// An oracle that has observed a leader with a full disk.
+    fn full(script: &mut Script) -> FreeSpace {
+        let mut oracle = FreeSpace::new(100);
+        report(&mut oracle, script, &Event::Elected { group: GROUP, replica: ReplicaId(1), term: 3 });
+        report(&mut oracle, script, &disk_space(true));
+        script.wait(Duration::from_secs(1));
+        oracle
+    }
+
+    #[test]
+    fn refusing_a_change_that_needs_no_space_is_found() {
+        let mut script = Script::new();
+        let mut oracle = full(&mut script);
+        let grown = script.call_mkdir(0, "a");
+        assert_eq!(feed(&mut oracle, &script, Fact::NoSpace { number: grown }), Ok(()));
+        let name = Name::new(b"a".to_vec()).unwrap();
+        let freed = script.call(0, CallInput::Change(Op::Rmdir { parent: InodeId::ROOT, name }));
+        let violation = feed(&mut oracle, &script, Fact::NoSpace { number: freed }).unwrap_err();
+        assert_eq!((violation.oracle, violation.operation), ("space", Some(freed)));
+        assert!(violation.what.ends_with("but it needs none"), "{violation}");
+    }
+
+    #[test]
+    fn a_refusal_without_a_full_disk_is_found() {
+        let mut script = Script::new();
+        let number = script.call_mkdir(0, "a");
+        let violation = feed(&mut FreeSpace::new(100), &script, Fact::NoSpace { number }).unwrap_err();
+        assert!(violation.what.ends_with("but no disk was full"), "{violation}");
+    }
+
+    #[test]
+    fn growth_accepted_on_a_full_disk_is_found() {
+        let mut script = Script::new();
+        let mut oracle = full(&mut script);
+        let created = script.mkdir(0, "a");
+        let ended = Fact::Ended { number: created.number };
+        let violation = feed(&mut oracle, &script, ended.clone()).unwrap_err();
+        assert!(violation.what.contains("meta-1, whose disk is full"), "{violation}");
+        let down = Fact::WentDown { node: NODE, how: Down::Paused };
+        for excuse in [down, Fact::Event { node: NODE, event: &disk_space(false) }] {
+            let mut oracle = full(&mut Script::new());
+            assert_eq!(feed(&mut oracle, &script, excuse), Ok(()));
+            assert_eq!(feed(&mut oracle, &script, ended.clone()), Ok(()));
+        }
+    }
+
+    #[test]
+    fn growth_requested_before_the_disk_filled_passes() {
+        let mut script = Script::new();
+        let created = script.mkdir(0, "a");
+        script.wait(Duration::from_secs(1));
+        let mut oracle = full(&mut script);
+        assert_eq!(feed(&mut oracle, &script, Fact::Ended { number: created.number }), Ok(()));
+    }
+}

@@ -1,0 +1,170 @@
+//! The segment allocator: a task that prepares the next segment and recycles unneeded ones.
+//!
+//! A segment is prepared under the name `spare`. The allocator writes its header, zero-fills the rest, syncs
+//! it, renames it and syncs the directory. So a segment with its final name is always complete. An unneeded
+//! segment becomes the spare and is zeroed before reuse. If a spare exists already, the segment is removed.
+
+use super::layout::SegmentHeader;
+use super::shared::{AllocatorJob, JournalShared, Segment};
+use super::writer;
+use super::{JournalConfig, Position};
+use crate::error::StorageError;
+use crate::field::join;
+use crate::segment::{fill, segment_name};
+use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::random::Rng;
+use mooseng_core::{plant, probe};
+use std::sync::Arc;
+use std::time::Duration;
+
+const SPARE: &str = "spare";
+/// How long to wait for space on a full disk before trying again.
+const FULL_WAIT: Duration = Duration::from_millis(500);
+
+pub(super) struct Allocator<E: Env, F> {
+    pub(super) env: E,
+    pub(super) directory: String,
+    pub(super) config: JournalConfig,
+    pub(super) journal: [u8; 16],
+    pub(super) shared: Arc<JournalShared<F>>,
+}
+
+impl<E: Env> Allocator<E, <E::Disk as Disk>::File> {
+    pub(super) async fn run(self) {
+        let mut disk_full = false;
+        loop {
+            let done = match self.shared.allocator_job().await {
+                AllocatorJob::End => return,
+                AllocatorJob::Retire(sequences) => self.retire(&sequences).await,
+                AllocatorJob::Prepare { sequence, base, proven } => {
+                    self.prepare(sequence, base, proven, &mut disk_full).await
+                }
+            };
+            if let Err(error) = done {
+                return writer::halt(&self.env, &self.shared, &self.directory, &error);
+            }
+        }
+    }
+
+    async fn prepare(
+        &self,
+        sequence: u64,
+        base: Position,
+        proven: Position,
+        disk_full: &mut bool,
+    ) -> Result<(), StorageError> {
+        if self.env.buggify("journal prepares late") {
+            sleep(&self.env, Duration::from_millis(50)).await;
+        }
+        let header = header(&self.env, &self.config, self.journal, sequence, base, proven);
+        if let Some(file) = try_prepare(&self.env, &self.directory, &header, disk_full).await? {
+            self.shared.add_prepared(Segment { file, header });
+        }
+        Ok(())
+    }
+
+    async fn retire(&self, sequences: &[u64]) -> Result<(), StorageError> {
+        for sequence in sequences {
+            retire(&self.env, &self.directory, *sequence).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Builds the header for a new segment.
+pub(super) fn header<E: Env>(
+    env: &E,
+    config: &JournalConfig,
+    journal: [u8; 16],
+    sequence: u64,
+    base: Position,
+    proven: Position,
+) -> SegmentHeader {
+    let epoch = env.rng("journal epoch", sequence).word();
+    let (segment_bytes, sector_bytes) = (config.segment_bytes, config.sector_bytes);
+    SegmentHeader { journal, sequence, base, segment_bytes, sector_bytes, epoch, proven }
+}
+
+/// Prepares a segment. If the disk is full, sleeps and returns `None`.
+///
+/// A full disk is not fatal: appends wait until releases free some space. `disk_full` tracks this state, so
+/// that its start and its end are each logged once.
+pub(super) async fn try_prepare<E: Env>(
+    env: &E,
+    directory: &str,
+    header: &SegmentHeader,
+    disk_full: &mut bool,
+) -> Result<Option<<E::Disk as Disk>::File>, StorageError> {
+    match prepare(env, directory, header).await {
+        Ok(file) => {
+            if std::mem::take(disk_full) {
+                env.note(Event::Note(format!("{directory}: there is space for journal segments again")));
+            }
+            Ok(Some(file))
+        }
+        Err(StorageError::Disk(DiskError::NoSpace { path })) => {
+            probe!("journal found no space for a segment");
+            if !std::mem::replace(disk_full, true) {
+                env.note(Event::Note(format!("{path}: no space for the next journal segment; waiting")));
+            }
+            sleep(env, FULL_WAIT).await;
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Prepares a segment; when this returns it and its name are durable.
+pub(super) async fn prepare<E: Env>(
+    env: &E,
+    directory: &str,
+    header: &SegmentHeader,
+) -> Result<<E::Disk as Disk>::File, StorageError> {
+    let disk = env.disk();
+    let spare = join(directory, SPARE);
+    let (file, reused) = match disk.open(&spare, OpenMode::Existing).await {
+        Ok(file) => (file, true),
+        Err(DiskError::NotFound { .. }) => (disk.open(&spare, OpenMode::New).await?, false),
+        Err(error) => return Err(error.into()),
+    };
+    if reused && file.length().await? != header.segment_bytes {
+        file.set_len(header.segment_bytes).await?;
+    }
+    if reused {
+        probe!("journal segment used again");
+    }
+    // Zero a reused file, so that stale batches cannot be mistaken for new ones.
+    let whole = header.segment_bytes;
+    let length = plant!(
+        "journal-stale-epoch-accepted",
+        whole,
+        if reused { u64::from(header.sector_bytes) } else { whole }
+    );
+    fill(&file, &header.encode(), length).await?;
+    file.sync().await?;
+    disk.rename(&spare, &join(directory, &segment_name(header.sequence))).await?;
+    plant!("journal-missing-sync-dir", disk.sync_dir(directory).await?, ());
+    Ok(file)
+}
+
+/// Recycles or removes a segment that the journal state marks as unneeded.
+///
+/// The rename must be durable before the file is overwritten. Otherwise recovery could find the old name with
+/// new contents and treat that as damage.
+pub(super) async fn retire<E: Env>(env: &E, directory: &str, sequence: u64) -> Result<(), StorageError> {
+    let disk = env.disk();
+    let name = join(directory, &segment_name(sequence));
+    let spare = join(directory, SPARE);
+    let retired = match disk.open(&spare, OpenMode::Existing).await {
+        Ok(_) => disk.remove(&name).await,
+        Err(DiskError::NotFound { .. }) => disk.rename(&name, &spare).await,
+        Err(error) => Err(error),
+    };
+    match retired {
+        Ok(()) => Ok(disk.sync_dir(directory).await?),
+        // Some segments below the first needed one never got a durable name.
+        Err(DiskError::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,198 @@
+//! The background task that preallocates segments and writes the tables of full ones.
+//!
+//! One prepared segment is a reserve that new parts cannot use, so that deletes and compaction still work on
+//! a full disk.
+
+use super::FileOf;
+use super::layout::{SEQUENCE_MAX, SegmentHeader, SegmentRecord};
+use super::shared::{Segment, StoreShared};
+use super::table::SegmentTable;
+use crate::error::StorageError;
+use crate::field::join;
+use crate::segment::{fill, segment_name};
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc::UnboundedReceiver;
+use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
+use mooseng_core::probe;
+use mooseng_core::random::Rng;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const SPARE: &str = "spare";
+const TABLE_SUFFIX: &str = ".table";
+pub(super) const TABLE_PARTIAL: &str = "table.partial";
+/// How many segments to keep prepared, and how many of those are the reserve.
+const PREPARED_MAX: usize = 2;
+const RESERVE: usize = 1;
+
+pub(super) enum AllocatorJob {
+    /// Write the table of a full segment.
+    Full { header: SegmentHeader, used: u64, records: Vec<SegmentRecord> },
+    /// Retry preallocation: space may have been freed.
+    Prepare,
+    /// Remove the file of an abandoned upload.
+    Discard(String),
+}
+
+pub(super) fn table_name(sequence: u32) -> String {
+    format!("{sequence:020}{TABLE_SUFFIX}")
+}
+
+/// Parses the segment number from a table's file name.
+pub(super) fn table_of(name: &str) -> Option<u64> {
+    crate::segment::numbered(name, TABLE_SUFFIX)
+}
+
+pub(super) async fn run<E: Env>(shared: Arc<StoreShared<E>>, mut jobs: UnboundedReceiver<AllocatorJob>) {
+    let mut job = Some(AllocatorJob::Prepare);
+    while let Some(next) = job {
+        let done = match next {
+            AllocatorJob::Full { header, used, records } => {
+                write_table(&shared, &header, used, records).await
+            }
+            AllocatorJob::Prepare => Ok(()),
+            AllocatorJob::Discard(path) => remove(&shared.env, &path).await,
+        };
+        if let Err(error) = async { done.and(refill(&shared).await) }.await {
+            return shared.halt(&error);
+        }
+        job = jobs.next().await;
+    }
+}
+
+/// Prepares segments until there are enough or the disk is full.
+async fn refill<E: Env>(shared: &StoreShared<E>) -> Result<(), StorageError> {
+    if shared.env.buggify("store prepares late") {
+        sleep(&shared.env, Duration::from_millis(50)).await;
+    }
+    loop {
+        let _preparing = shared.preparing.lock().await;
+        let count = shared.lock().prepared.len();
+        if count >= PREPARED_MAX {
+            return Ok(());
+        }
+        match prepare_next(shared, count < RESERVE).await {
+            Ok(()) => {}
+            Err(StorageError::Disk(DiskError::NoSpace { path })) => {
+                shared.note(format!("{path}: no space for the next segment of the chunk store"));
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Returns the next segment to write. Deletes and moves set `reserve` to allow taking the last one.
+pub(super) async fn next_segment<E: Env>(
+    shared: &StoreShared<E>,
+    reserve: bool,
+) -> Result<Segment<FileOf<E>>, StorageError> {
+    let keep = if reserve { 0 } else { RESERVE };
+    loop {
+        if let Some(segment) = take(shared, keep) {
+            return Ok(segment);
+        }
+        let _preparing = shared.preparing.lock().await;
+        if shared.lock().prepared.len() <= keep {
+            prepare_next(shared, reserve).await?;
+        }
+    }
+}
+
+fn take<E: Env>(shared: &StoreShared<E>, keep: usize) -> Option<Segment<FileOf<E>>> {
+    let prepared = &mut shared.lock().prepared;
+    if prepared.len() > keep { prepared.pop_front() } else { None }
+}
+
+/// Prepares one more segment. The caller must hold `preparing`.
+async fn prepare_next<E: Env>(shared: &StoreShared<E>, reserve: bool) -> Result<(), StorageError> {
+    let sequence = shared.lock().next_sequence;
+    let space = shared.env.disk().space().await?;
+    let left_free = if reserve { 0 } else { shared.config.free_bytes_min };
+    if space.free < shared.config.segment_bytes.saturating_add(left_free) {
+        return Err(DiskError::NoSpace { path: shared.segment_path(sequence) }.into());
+    }
+    let header = header(&shared.env, &shared.config, shared.store, sequence);
+    let file = prepare(&shared.env, &shared.directory, &header).await?;
+    let mut state = shared.lock();
+    state.next_sequence += 1;
+    state.prepared.push_back(Segment { file, header });
+    Ok(())
+}
+
+pub(super) fn header<E: Env>(
+    env: &E,
+    config: &super::StoreConfig,
+    store: [u8; 16],
+    sequence: u32,
+) -> SegmentHeader {
+    assert!(sequence <= SEQUENCE_MAX, "segments are numbered up to {SEQUENCE_MAX}");
+    let mut rng = env.rng("store epoch", u64::from(sequence));
+    let (segment_bytes, sector_bytes) = (config.segment_bytes, config.sector_bytes);
+    SegmentHeader { store, sequence, segment_bytes, sector_bytes, epoch: rng.word() }
+}
+
+/// Prepares a segment; when this returns, it and its name are durable.
+pub(super) async fn prepare<E: Env>(
+    env: &E,
+    directory: &str,
+    header: &SegmentHeader,
+) -> Result<FileOf<E>, StorageError> {
+    let disk = env.disk();
+    let spare = join(directory, SPARE);
+    remove(env, &spare).await?;
+    let file = disk.open(&spare, OpenMode::New).await?;
+    let filled = async {
+        fill(&file, &header.encode(), header.segment_bytes).await?;
+        Ok(file.sync().await?)
+    };
+    if let Err(error) = filled.await {
+        if matches!(error, StorageError::Disk(DiskError::NoSpace { .. })) {
+            remove(env, &spare).await?;
+        }
+        return Err(error);
+    }
+    disk.rename(&spare, &join(directory, &segment_name(u64::from(header.sequence)))).await?;
+    disk.sync_dir(directory).await?;
+    Ok(file)
+}
+
+/// Removes a file if it exists.
+pub(super) async fn remove<E: Env>(env: &E, path: &str) -> Result<(), StorageError> {
+    match env.disk().remove(path).await {
+        Ok(()) | Err(DiskError::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Writes a segment's table, so that startup need not scan the segment. A missing table loses no data.
+pub(super) async fn write_table<E: Env>(
+    shared: &StoreShared<E>,
+    header: &SegmentHeader,
+    used: u64,
+    records: Vec<SegmentRecord>,
+) -> Result<(), StorageError> {
+    let _guard = shared.housekeeping.lock().await;
+    let sequence = header.sequence;
+    if !shared.lock().index.has_segment(sequence) {
+        return Ok(());
+    }
+    let table = SegmentTable { store: shared.store, sequence, epoch: header.epoch, used, records };
+    let (partial, path) = (shared.path(TABLE_PARTIAL), shared.path(&table_name(sequence)));
+    remove(&shared.env, &partial).await?;
+    let written = async {
+        let file = shared.env.disk().open(&partial, OpenMode::New).await?;
+        file.write_at(0, Bytes::from(table.encode())).await?;
+        file.sync().await?;
+        shared.env.disk().rename(&partial, &path).await?;
+        Ok(shared.env.disk().sync_dir(&shared.directory).await?)
+    };
+    match written.await {
+        Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
+            probe!("store found no space for a table");
+            remove(&shared.env, &partial).await
+        }
+        done => done,
+    }
+}

@@ -1,0 +1,87 @@
+//! Deletes parts: appends a tombstone for a small part, and unlinks the file of a large one. An acknowledged
+//! delete is durable: the part never reappears.
+
+use super::index::{DeletePlan, Entry};
+use super::large::halt;
+use super::shared::{FileKey, StoreShared, WriteOp, WriteOutcome, large_file};
+use super::{DeleteOutcome, Store, StoreError};
+use futures::channel::oneshot;
+use futures::future::join_all;
+use mooseng_core::env::{Disk, DiskError, Env};
+use mooseng_core::id::PartId;
+use mooseng_core::plant;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl<E: Env> Store<E> {
+    /// Deletes each part if it has the given incarnation (0 matches any).
+    pub async fn delete(&self, parts: &[(PartId, u64)]) -> Result<Vec<DeleteOutcome>, StoreError> {
+        let mut outcomes = vec![DeleteOutcome::Absent; parts.len()];
+        let mut small = Vec::new();
+        let mut large = Vec::new();
+        for (number, (part, incarnation)) in parts.iter().enumerate() {
+            let plan = self.shared.lock().index.plan_delete(*part, *incarnation);
+            match plan {
+                DeletePlan::Absent => {}
+                DeletePlan::Conflict => outcomes[number] = DeleteOutcome::Conflict,
+                DeletePlan::Large(entry) => large.push((number, *part, entry)),
+                DeletePlan::Tombstone(_) => {
+                    let op = WriteOp::Delete { part: *part, incarnation: *incarnation };
+                    small.push((number, self.shared.push(&self.queue, op)?));
+                }
+            }
+        }
+        if !large.is_empty() {
+            self.remove_files(&large).await?;
+            large.iter().for_each(|(number, ..)| outcomes[*number] = DeleteOutcome::Done);
+        }
+        let (numbers, waits): (Vec<usize>, Vec<_>) = small.into_iter().unzip();
+        for (number, outcome) in numbers.into_iter().zip(join_all(waits).await) {
+            outcomes[number] = match outcome.unwrap_or_else(|_| Err(self.shared.stopped_error()))? {
+                WriteOutcome::Done => DeleteOutcome::Done,
+                WriteOutcome::Absent => DeleteOutcome::Absent,
+                WriteOutcome::Conflict => DeleteOutcome::Conflict,
+            };
+        }
+        Ok(outcomes)
+    }
+
+    async fn remove_files(&self, parts: &[(usize, PartId, Entry)]) -> Result<(), StoreError> {
+        // Remove duplicates.
+        let parts: BTreeMap<PartId, Entry> = parts.iter().map(|(_, part, entry)| (*part, *entry)).collect();
+        let reserved = parts.keys().map(|part| self.shared.reserve(*part)).collect::<Result<Vec<_>, _>>()?;
+        let (done, removed) = oneshot::channel();
+        let shared = self.shared.clone();
+        // A separate task finishes the removal even if the caller cancels.
+        self.shared.env.spawn("store removal", async move {
+            let result = remove(&shared, &parts).await;
+            drop(reserved);
+            let _ = done.send(result);
+        });
+        removed.await.unwrap_or_else(|_| Err(self.shared.stopped_error()))
+    }
+}
+
+async fn remove<E: Env>(
+    shared: &Arc<StoreShared<E>>,
+    parts: &BTreeMap<PartId, Entry>,
+) -> Result<(), StoreError> {
+    let disk = shared.env.disk();
+    for (part, entry) in parts {
+        match disk.remove(&shared.large_path(&large_file(*part, entry))).await {
+            Ok(()) | Err(DiskError::NotFound { .. }) => {}
+            Err(error) => return Err(halt(shared, error)),
+        }
+    }
+    let synced =
+        plant!("chunk-delete-acked-before-durable", disk.sync_dir(&shared.large_directory()).await, Ok(()));
+    synced.map_err(|error| halt(shared, error))?;
+    let mut state = shared.lock();
+    for (part, entry) in parts {
+        state.close_file(FileKey::Large(*part, entry.incarnation));
+        if state.index.get(*part).is_some_and(|current| current.incarnation == entry.incarnation) {
+            state.index.remove(*part);
+        }
+    }
+    Ok(())
+}
