@@ -5,6 +5,7 @@
 //! lost it: it joins as a new replica and never reuses its old replica ID.
 
 mod claim;
+mod formed;
 mod logs;
 mod supervisor;
 
@@ -54,8 +55,6 @@ pub(super) static SECTION: Section = Section {
     ],
 };
 
-/// Marker file: every metadata server has been formatted.
-const FORMED: &str = "formed";
 /// The value of `--mount` that disables mounting.
 const NO_MOUNT: &str = "none";
 const DEFAULT_MOUNT: &str = "mount";
@@ -237,29 +236,21 @@ impl Cluster {
         self.data.join(format!("meta-{}", server.0))
     }
 
-    /// Formats the metadata servers unless already done, and returns the cluster ID. Deletes the leftovers of
-    /// an interrupted attempt, which never served requests.
+    /// Formats the metadata servers unless already done, and returns the cluster ID.
     async fn format_once(&self) -> Result<Option<ClusterId>, Failure> {
-        let failed = |path: &Path, error: io::Error| Failure::Other(format!("{}: {error}", path.display()));
-        let formed = self.data.join(FORMED);
-        if let Ok(text) = fs::read_to_string(&formed) {
-            self.check_addresses(text.trim())?;
+        if let Some(addresses) = formed::read(&self.data)? {
+            self.check_addresses(addresses.trim())?;
             return Ok(self.read_id().await);
         }
+        let directories: Vec<_> = self.voters.iter().map(|peer| self.directory(peer.server)).collect();
+        formed::begin(&self.data, &directories, &self.addresses())?;
         let mut cluster = None;
-        for Peer { server, .. } in &self.voters {
-            let directory = self.directory(*server);
-            match fs::remove_dir_all(&directory) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed(&directory, error));
-                }
-                _ => {}
-            }
+        for (Peer { server, .. }, directory) in self.voters.iter().zip(directories) {
             let journal = JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::default() };
             let format = Format { cluster, server: *server, voters: self.voters.clone(), journal };
             cluster = Some(format.execute(&directory).await?);
         }
-        fs::write(&formed, self.addresses()).map_err(|error| failed(&formed, error))?;
+        formed::finish(&self.data)?;
         Ok(cluster)
     }
 

@@ -1,0 +1,82 @@
+//! The file that says whether a cluster is completely formatted. It lists the metadata addresses.
+//!
+//! Its name is `forming` until all servers are formatted, then `formed`. Only `forming` permits deleting
+//! server directories: they never served a request. A missing or unreadable `formed` proves nothing.
+
+use super::super::failure::Failure;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+const FORMING: &str = "forming";
+const FORMED: &str = "formed";
+
+/// Returns the metadata addresses, or `None` if the file does not exist.
+pub(super) fn read(data: &Path) -> Result<Option<String>, Failure> {
+    let path = data.join(FORMED);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(failure_at(&path)),
+    }
+}
+
+/// Records that formatting begins, and deletes the leftovers of an interrupted attempt.
+pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result<(), Failure> {
+    let forming = data.join(FORMING);
+    let is_empty = |path: &Path| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    for server in servers.iter().filter(|server| server.exists() && !is_empty(server)) {
+        if !forming.exists() {
+            return Err(Failure::Other(format!(
+                "data: {} is not empty, but {} is missing; write the cluster's addresses into that file \
+                 (such as {addresses}), or choose another --data",
+                server.display(),
+                data.join(FORMED).display()
+            )));
+        }
+        fs::remove_dir_all(server).map_err(failure_at(server))?;
+    }
+    fs::write(&forming, addresses).map_err(failure_at(&forming))?;
+    sync(&forming)?;
+    sync(data)
+}
+
+/// Records durably that all servers are formatted. No server may start before that.
+pub(super) fn finish(data: &Path) -> Result<(), Failure> {
+    // The names of the server directories must be durable first.
+    sync(data)?;
+    fs::rename(data.join(FORMING), data.join(FORMED)).map_err(failure_at(data))?;
+    sync(data)
+}
+
+fn sync(path: &Path) -> Result<(), Failure> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(failure_at(path))
+}
+
+fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::Other(format!("{}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_interrupted_format_is_deleted() {
+        let data = std::env::temp_dir().join(format!("mooseng-formed-{}", std::process::id()));
+        let (servers, journal) = ([data.join("meta-1")], data.join("meta-1/journal"));
+        fs::create_dir(&data).unwrap();
+        for _attempt in 0..2 {
+            assert!(matches!(read(&data), Ok(None)));
+            assert!(begin(&data, &servers, "a:1").is_ok() && !journal.exists());
+            fs::create_dir_all(&journal).unwrap();
+        }
+        assert!(finish(&data).is_ok());
+        assert!(matches!(read(&data), Ok(Some(addresses)) if addresses == "a:1"));
+
+        fs::write(data.join(FORMED), [0xff]).unwrap();
+        assert!(read(&data).is_err(), "a damaged file is not a missing one");
+        fs::remove_file(data.join(FORMED)).unwrap();
+        assert!(begin(&data, &servers, "a:1").is_err() && journal.exists());
+        fs::remove_dir_all(&data).unwrap();
+    }
+}
