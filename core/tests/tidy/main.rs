@@ -4,6 +4,7 @@
 mod edges;
 mod entropy;
 mod source;
+mod words;
 
 use std::path::PathBuf;
 

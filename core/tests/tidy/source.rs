@@ -30,7 +30,7 @@ fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn check(rule: &str, violation: impl Fn(&Path, &str) -> Option<String>) {
+pub(crate) fn check(rule: &str, violation: impl Fn(&Path, &str) -> Option<String>) {
     let violations: Vec<String> = sources()
         .iter()
         .filter_map(|(path, text)| {
