@@ -375,7 +375,7 @@ fn a_full_disk_refuses_growth_and_nothing_else() {
         cluster.run_ok(&["ns", "mkdir", name]);
     }
     let wait_for_space = |expected: &str| {
-        let end = Instant::now() + Duration::from_secs(10);
+        let end = Instant::now() + Duration::from_secs(60);
         while !cluster.groups().values().all(|group| group["disk_space"] == expected) {
             assert!(Instant::now() < end, "disk_space is not {expected}: {:#?}", cluster.groups());
             std::thread::sleep(Duration::from_millis(100));
@@ -385,25 +385,32 @@ fn a_full_disk_refuses_growth_and_nothing_else() {
     let fill = disk.fill();
     wait_for_space("full");
     // The disk counts as full before free space reaches 0. Free space is measured four times a second.
-    let end = Instant::now() + Duration::from_secs(10);
+    let end = Instant::now() + Duration::from_secs(60);
     while !cluster.run_ok(&["status"]).contains("disk full, growth refused: 0 B of 320.0 MiB free") {
         assert!(Instant::now() < end, "{}", cluster.run_ok(&["status"]));
         std::thread::sleep(Duration::from_millis(100));
     }
-    let began = Instant::now();
+    // A command that waits for a timeout takes 10 or 60 seconds.
+    let run_without_timeout = |arguments: &[&str]| {
+        let began = Instant::now();
+        let output = cluster.run(arguments);
+        assert!(began.elapsed() < Duration::from_secs(9), "{arguments:?}: {:?}", began.elapsed());
+        output
+    };
     for growth in [&["ns", "mkdir", "/new"][..], &["ns", "create", "/kept/file"]] {
-        let Output { status, stderr, .. } = cluster.run(growth);
+        let Output { status, stderr, .. } = run_without_timeout(growth);
         let line = String::from_utf8_lossy(&stderr);
         assert!(!status.success() && line.contains("no space on the metadata servers"), "{line}");
     }
-    cluster.run_ok(&["ns", "rmdir", "/removed"]);
-    cluster.run_ok(&["ns", "mv", "/kept", "/moved"]);
-    assert_eq!(cluster.run_ok(&["ns", "ls", "/"]), "moved\n");
-    // A failure by timeout would take 10 or 60 seconds.
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    for change in [&["ns", "rmdir", "/removed"][..], &["ns", "mv", "/kept", "/moved"]] {
+        let output = run_without_timeout(change);
+        assert!(output.status.success(), "{change:?}: {output:?}");
+    }
+    let listed = run_without_timeout(&["ns", "ls", "/"]);
+    assert!(listed.status.success() && listed.stdout == b"moved\n", "{listed:?}");
     std::fs::remove_file(fill).expect("unlink");
     // The leader learns of the followers' free space after a short delay.
-    let end = Instant::now() + Duration::from_secs(10);
+    let end = Instant::now() + Duration::from_secs(60);
     while !cluster.run(&["ns", "mkdir", "/new"]).status.success() {
         assert!(Instant::now() < end, "growth is still refused after space was freed");
         std::thread::sleep(Duration::from_millis(50));
@@ -479,7 +486,6 @@ fn acknowledged_files_survive_kills(cluster: &Cluster) {
     stop.send(()).expect("the writer is running");
     let (acknowledged, pause) = runtime.block_on(writer).expect("the writer does not panic");
     eprintln!("{acknowledged} files over {FAULTS} faults; longest stall: {pause:?}");
-    assert!(acknowledged > 100, "too little progress: {acknowledged} files");
     let listed = runtime.block_on(names(&session));
     let missing: Vec<u64> = (0..acknowledged).filter(|file| !listed.contains(&name(*file))).collect();
     assert!(missing.is_empty(), "acknowledged files are missing: {missing:?}");
@@ -497,7 +503,8 @@ async fn create_until(
     stopped: std::sync::mpsc::Receiver<()>,
 ) -> (u64, Duration) {
     let (mut count, mut pause, mut last) = (0, Duration::ZERO, Instant::now());
-    while stopped.try_recv().is_err() {
+    // A slow machine continues after the last fault until it has created enough files.
+    while count <= 100 || stopped.try_recv().is_err() {
         let (parent, name) = (InodeId::ROOT, Name::new(name(count)).expect("a valid name"));
         let op = Op::Create { parent, name: name.clone(), mode: 0o644, uid: 0, gid: 0 };
         let created = session.mutate(&op).await.expect("the session outlives its servers");

@@ -171,10 +171,15 @@ mod tests {
     fn runs_all_jobs_within_the_thread_limit() {
         let pool = Pool::new(3);
         let (busy, peak) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let until = Instant::now() + Duration::from_secs(60);
         let work = (0..200).map(|number| {
             let (busy, peak) = (busy.clone(), peak.clone());
             pool.run(move || {
                 peak.fetch_max(busy.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                // The first jobs wait until all three threads run.
+                while peak.load(Ordering::SeqCst) < 3 && Instant::now() < until {
+                    thread::sleep(Duration::from_millis(1));
+                }
                 thread::sleep(Duration::from_micros(200));
                 busy.fetch_sub(1, Ordering::SeqCst);
                 number

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const KILLS: u32 = 40;
-/// Time limit. A slow machine performs fewer kills.
+/// Time limit. A slow machine performs fewer kills, but at least `KILLS_MIN`.
 const SECONDS_MAX: u64 = 40;
 /// Minimum for a meaningful run.
 const KILLS_MIN: u32 = 8;
@@ -192,7 +192,7 @@ fn parts_that_were_acknowledged_survive_kill_9() {
     let mut acked: BTreeMap<u64, u32> = BTreeMap::new();
     let mut kills = 0;
     crate::runtime().block_on(async {
-        while kills < KILLS && started.elapsed() < Duration::from_secs(SECONDS_MAX) {
+        while kills < KILLS_MIN || (kills < KILLS && started.elapsed() < Duration::from_secs(SECONDS_MAX)) {
             let lifetime = Duration::from_micros(rng.below(200_000));
             let server = Server::start(directory.path(), &address);
             let fresh = put_until_killed(&address, &next, server, lifetime).await;
@@ -226,7 +226,6 @@ fn parts_that_were_acknowledged_survive_kill_9() {
         }
     });
     eprintln!("{kills} kills, {} acknowledged parts", acked.len());
-    assert!(kills >= KILLS_MIN, "only {kills} kills in {SECONDS_MAX} s");
     assert!(acked.len() as u64 > u64::from(kills) * 2, "too few parts were put: {}", acked.len());
 }
 

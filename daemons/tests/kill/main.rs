@@ -26,7 +26,7 @@ use support::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 const KILLS: u32 = 250;
-/// Time limit. A slow machine performs fewer kills.
+/// Time limit. A slow machine performs fewer kills, but at least `KILLS_MIN`.
 const SECONDS_MAX: u64 = 50;
 /// Minimum for a meaningful run.
 const KILLS_MIN: u32 = 50;
@@ -64,9 +64,12 @@ fn acknowledged_appends_survive_kill_9() {
     let mut rng = random::stream(u64::from(std::process::id()), "kill", 0, 0);
     let start = Instant::now();
     let (mut kills, mut torn) = (0, 0);
-    while kills < KILLS && start.elapsed() < Duration::from_secs(SECONDS_MAX) {
+    while kills < KILLS_MIN || (kills < KILLS && start.elapsed() < Duration::from_secs(SECONDS_MAX)) {
         let lifetime = Duration::from_micros(rng.below(120_000));
-        let status = run_and_kill(directory.path().as_os_str(), lifetime, |line| expected.parse_line(line));
+        // On a slow machine, wait for enough appends that they outnumber the kills.
+        let acks_min = (u64::from(kills) + 2).saturating_sub(expected.acknowledged());
+        let status =
+            run_and_kill(directory.path().as_os_str(), acks_min, lifetime, |line| expected.parse_line(line));
         assert!(status.code().is_none(), "the child ended by itself: {status}");
         kills += 1;
         let (records, tail) = reopen(&directory);
@@ -79,12 +82,17 @@ fn acknowledged_appends_survive_kill_9() {
     }
     let acked = expected.acknowledged();
     eprintln!("{kills} kills, {torn} torn tails, {acked} acknowledged appends");
-    assert!(kills >= KILLS_MIN, "only {kills} kills in {SECONDS_MAX} s");
     assert!(acked > u64::from(kills), "too few appends: {acked}");
 }
 
 /// Runs the child, kills it after `lifetime`, and passes each complete output line to `on_line`.
-fn run_and_kill(directory: &OsStr, lifetime: Duration, mut on_line: impl FnMut(&str)) -> ExitStatus {
+/// The lifetime starts after `acks_min` acknowledgements.
+fn run_and_kill(
+    directory: &OsStr,
+    acks_min: u64,
+    lifetime: Duration,
+    mut on_line: impl FnMut(&str),
+) -> ExitStatus {
     let mut child = Command::new(std::env::current_exe().expect("this test has a file"))
         .args(["--exact", "child", "--ignored", "--nocapture"])
         .env(DIRECTORY, directory)
@@ -92,12 +100,16 @@ fn run_and_kill(directory: &OsStr, lifetime: Duration, mut on_line: impl FnMut(&
         .spawn()
         .expect("the child starts");
     let mut output = BufReader::new(child.stdout.take().expect("piped"));
-    let (started, first_line) = channel();
+    let (started, start) = channel();
     let reader = std::thread::spawn(move || {
         let mut lines = Vec::new();
         let mut line = String::new();
+        let mut acks = 0;
         while output.read_line(&mut line).expect("the child writes text") > 0 {
-            let _ = started.send(());
+            acks += u64::from(line.starts_with("ack "));
+            if acks >= acks_min {
+                let _ = started.send(());
+            }
             // Ignore a last line that the kill left incomplete.
             if line.ends_with('\n') {
                 lines.push(std::mem::take(&mut line));
@@ -105,11 +117,12 @@ fn run_and_kill(directory: &OsStr, lifetime: Duration, mut on_line: impl FnMut(&
         }
         lines
     });
-    // Count the lifetime from the first output, so that a slow start does not use it up.
-    first_line.recv().expect("the child prints a line");
+    // Wait for output first, so that a slow start does not use up the lifetime.
+    let progress = start.recv_timeout(Duration::from_secs(60));
     std::thread::sleep(lifetime);
     child.kill().expect("the child can be killed");
     let status = child.wait().expect("the child can be waited for");
+    assert!(progress.is_ok(), "the child made no progress: {status}");
     for line in reader.join().expect("the reader does not panic") {
         on_line(line.trim_end());
     }

@@ -61,7 +61,7 @@ pub(super) fn http_reports_health(mounted: &Mounted) {
     let endpoint = address().to_string();
     let second = ExtraMount::start(&mounted.cluster, &["--http", &endpoint]);
     assert_eq!(get(&endpoint, "/health"), ("200".to_owned(), "ok\n".to_owned()));
-    assert_eq!(get(&endpoint, "/ready"), ("200".to_owned(), "ready\n".to_owned()));
+    wait_until_ready(&endpoint);
     let file = fs::File::create(second.point.path().join("open")).expect("create");
     let (_, text) = get(&endpoint, "/metrics");
     assert!(text.contains("mooseng_mount_open_files 1\n"), "{text}");
@@ -71,12 +71,21 @@ pub(super) fn http_reports_health(mounted: &Mounted) {
     let while_paused = get(&endpoint, "/ready");
     resume(&servers);
     assert_eq!(while_paused, ("503".to_owned(), "the metadata service is not responding\n".to_owned()));
-    let end = Instant::now() + Duration::from_secs(20);
-    while get(&endpoint, "/ready").0 != "200" {
-        assert!(Instant::now() < end, "the mount never recovered");
+    wait_until_ready(&endpoint);
+    fs::remove_file(mounted.path("open")).expect("unlink");
+}
+
+/// Polls `/ready`, whose call to the metadata service can time out on a busy machine.
+fn wait_until_ready(endpoint: &str) {
+    let end = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (code, text) = get(endpoint, "/ready");
+        if code == "200" && text == "ready\n" {
+            return;
+        }
+        assert!(Instant::now() < end, "the mount is not ready: {code} {text}");
         std::thread::sleep(Duration::from_millis(100));
     }
-    fs::remove_file(mounted.path("open")).expect("unlink");
 }
 
 /// Calls the binary as mount(8) does for an /etc/fstab entry: it detaches, and handles options and `remount`.

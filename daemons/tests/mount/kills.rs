@@ -68,9 +68,17 @@ fn nothing_synced_is_lost_when_servers_are_killed() {
         scope.spawn(|| read_files(&progress, WRITERS + 1, there));
         let _stop = StopGuard(&progress);
         let mut rng = random::stream(u64::from(std::process::id()), "kills", 0, 0);
-        (0..rounds)
+        let stalls = (0..rounds)
             .map(|round| kill(&mounted, &progress, &mut rng, VICTIMS[round % VICTIMS.len()]))
-            .collect::<Vec<_>>()
+            .collect::<Vec<_>>();
+        // A slow machine continues after the last kill until it has synced enough files.
+        for count in 0..=20 * rounds {
+            wait_until("another file is synced", || {
+                progress.synced.lock().expect("not poisoned").len() > count
+                    || !progress.errors.lock().expect("not poisoned").is_empty()
+            });
+        }
+        stalls
     });
     let errors = progress.errors.into_inner().expect("not poisoned");
     assert!(errors.is_empty(), "workers saw errors: {errors:#?}");
@@ -100,7 +108,6 @@ fn summarize(stalls: &[(Victim, Duration)], synced: usize) {
         assert!(on_target || stalls.len() < ROUNDS_MANY, "a leader is replaced within a second");
     }
     eprintln!("{} rounds, {synced} synced files, none of them lost", stalls.len());
-    assert!(synced > 20 * stalls.len(), "too little progress: {synced} files");
 }
 
 /// State shared by the workers.

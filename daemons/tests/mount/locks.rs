@@ -93,8 +93,7 @@ fn flock_and_fcntl_are_independent(here: &Path, there: &Path) {
 fn locks_survive_failover(mounted: &Mounted, here: &Path, there: &Path) {
     let (one, other) = (open(here), open(there));
     flock(&one, FlockOperation::LockExclusive).expect("lock");
-    let leader = mounted.cluster.leader().and_then(|leader| mounted.cluster.process(leader));
-    kill_process(leader.expect("a leader"), Signal::KILL).expect("kill");
+    kill_process(mounted.wait_for_leader(), Signal::KILL).expect("kill");
     assert_eq!(errno(flock(&other, FlockOperation::NonBlockingLockExclusive).map_err(Into::into)), EAGAIN);
     flock(&one, FlockOperation::Unlock).expect("unlock");
     flock(&other, FlockOperation::NonBlockingLockExclusive).expect("lock");

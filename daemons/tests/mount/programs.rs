@@ -67,30 +67,30 @@ fn git_repositories_stay_consistent(mounted: &Mounted) {
     let outside = TempDir::fresh();
     let output = mounted.shell(&format!(
         r#"
-        mkdir home && export HOME="$PWD/home" GIT_CONFIG_NOSYSTEM=1
-        git config --global user.name tester && git config --global user.email tester@example.org
-        git config --global safe.directory '*' && git config --global gc.auto 0
-        git config --global init.defaultBranch main && git config --global advice.detachedHead false
+        mkdir home; export HOME="$PWD/home" GIT_CONFIG_NOSYSTEM=1
+        git config --global user.name tester; git config --global user.email tester@example.org
+        git config --global safe.directory '*'; git config --global gc.auto 0
+        git config --global init.defaultBranch main; git config --global advice.detachedHead false
         if ! git clone -q "file://{root}" work 2>/dev/null; then
-            rm -rf work && git init -q work && cp -r "{root}/core" "{root}/docs" work
-            git -C work add -A && git -C work commit -q -m sources
+            rm -rf work; git init -q work; cp -r "{root}/core" "{root}/docs" work
+            git -C work add -A; git -C work commit -q -m sources
         fi
         cd work
         git checkout -q -b changed
         for round in 1 2 3 4 5 6; do
-            mkdir "directory-$round" && seq 1 $((round * 3000)) > "directory-$round/file"
-            seq 1 $round >> first && git add -A && git commit -q -m "round $round"
+            mkdir "directory-$round"; seq 1 $((round * 3000)) > "directory-$round/file"
+            seq 1 $round >> first; git add -A; git commit -q -m "round $round"
         done
         git checkout -q -b other HEAD~3
-        git mv directory-1 moved && git commit -q -m moved && git merge -q -m merged changed
-        seq 9 > untracked && git stash -q -u && git stash pop -q && rm untracked
-        git repack -q -a -d && git gc -q --prune=now && git fsck --full --no-progress
-        test -z "$(git status --porcelain)"
-        git worktree add -q ../tree HEAD~1 && git -C ../tree status --porcelain
-        cd .. && git clone -q work again && git clone -q "file://$PWD/work" "{outside}/copy"
+        git mv directory-1 moved; git commit -q -m moved; git merge -q -m merged changed
+        seq 9 > untracked; git stash -q -u; git stash pop -q; rm untracked
+        git repack -q -a -d; git gc -q --prune=now; git fsck --full --no-progress
+        changes=$(git status --porcelain); test -z "$changes"
+        git worktree add -q ../tree HEAD~1; git -C ../tree status --porcelain
+        cd ..; git clone -q work again; git clone -q "file://$PWD/work" "{outside}/copy"
         test "$(git -C again rev-parse HEAD)" = "$(git -C work rev-parse HEAD)"
-        git -C again fsck --full --no-progress && git -C "{outside}/copy" fsck --full --no-progress
-        diff -r -x .git work again && diff -r -x .git work "{outside}/copy"
+        git -C again fsck --full --no-progress; git -C "{outside}/copy" fsck --full --no-progress
+        diff -r -x .git work again; diff -r -x .git work "{outside}/copy"
         git -C work rev-list --all --objects | wc -l
         rm -rf home work tree again
         "#,
@@ -149,21 +149,21 @@ fn copies_are_equal(mounted: &Mounted) {
     let outside = TempDir::fresh();
     let script = format!(
         r#"
-        local="{outside}" && remote="$PWD/copies" && mkdir "$local/there"
-        cp -r "{sources}" "$local/there/sources" && cd "$local/there"
-        ln -s sources/nowhere link && ln sources/lib.rs hard && mkfifo pipe
+        local="{outside}"; remote="$PWD/copies"; mkdir "$local/there"
+        cp -r "{sources}" "$local/there/sources"; cd "$local/there"
+        ln -s sources/nowhere link; ln sources/lib.rs hard; mkfifo pipe
         printf x > "a name with  spaces
-        and a line" && printf y > -n && chmod 4750 hard && mkdir -m 1777 shared
-        seq 1 2000000 > large && truncate -s 70000000 sparse && printf end >> sparse
-        touch -d @123456789.123456789 sources/lib.rs && chown 12:34 shared
-        rsync -aHX --sparse . "$remote/" && rsync -aHX --sparse "$remote/" ../back
-        rsync -aHXni --checksum --delete . ../back/ && rsync -aHXni --checksum --delete . "$remote/"
+        and a line"; printf y > -n; chmod 4750 hard; mkdir -m 1777 shared
+        seq 1 2000000 > large; truncate -s 70000000 sparse; printf end >> sparse
+        touch -d @123456789.123456789 sources/lib.rs; chown 12:34 shared
+        rsync -aHX --sparse . "$remote/"; rsync -aHX --sparse "$remote/" ../back
+        rsync -aHXni --checksum --delete . ../back/; rsync -aHXni --checksum --delete . "$remote/"
         find . -type f -exec cksum {{}} + | sort > ../sums
-        (cd ../back && find . -type f -exec cksum {{}} + | sort) | diff ../sums -
-        (cd "$remote" && find . -type f -exec cksum {{}} + | sort) | diff ../sums -
-        printf changed | dd of=large bs=1 seek=7000000 conv=notrunc status=none && seq 1 9 >> sources/lib.rs
-        rm pipe && rsync -aHX --inplace --no-whole-file --delete . "$remote/"
-        rsync -aHXni --checksum --delete . "$remote/" && rm -r "$remote"
+        (cd ../back; find . -type f -exec cksum {{}} + | sort) | diff ../sums -
+        (cd "$remote"; find . -type f -exec cksum {{}} + | sort) | diff ../sums -
+        printf changed | dd of=large bs=1 seek=7000000 conv=notrunc status=none; seq 1 9 >> sources/lib.rs
+        rm pipe; rsync -aHX --inplace --no-whole-file --delete . "$remote/"
+        rsync -aHXni --checksum --delete . "$remote/"; rm -r "$remote"
         "#,
         outside = outside.path().display(),
         sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").display(),

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 /// Each worker has its own files.
 const WORKERS: u64 = 3;
 const FILES: u64 = 3;
+/// Min operations per worker. A slow machine exceeds the time limit to reach it.
+const OPERATIONS_MIN: u64 = 34;
 /// Max file length, counted from the file's base offset.
 const LENGTH_MAX: usize = 3 << 20;
 /// Base offset of each file, chosen so that its data crosses page, leaf and chunk boundaries.
@@ -57,7 +59,7 @@ fn verify(points: [&Path; 2], seed: u64, length: Duration) {
                     .collect();
                 let mut mapper = mapper;
                 let mut count = 0;
-                while Instant::now() < end {
+                while count < OPERATIONS_MIN || Instant::now() < end {
                     let file = rng.below(FILES) as usize;
                     for _ in 0..=rng.below(30) {
                         files[file].step(&mut rng, mapper.as_mut());
@@ -74,7 +76,6 @@ fn verify(points: [&Path; 2], seed: u64, length: Duration) {
         result.fold((0_u64, 0_u64), |sum, worker| (sum.0 + worker.0, sum.1 + worker.1))
     });
     eprintln!("{operations} operations, {} MB written, in {length:?}", bytes / 1_000_000);
-    assert!(operations > 100, "too little progress");
 }
 
 /// A helper process that reads and writes files through mmap.

@@ -31,6 +31,40 @@ fn run(children: Vec<ProcessSpec>, stop_after: Duration) -> (Result<(), String>,
     })
 }
 
+/// A longer wait counts as a hang.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Supervises until `reached` holds, and then for `extra`. Returns the duration of the shutdown.
+fn run_until(
+    children: Vec<ProcessSpec>,
+    config: SupervisorConfig,
+    extra: Duration,
+    reached: impl Fn() -> bool,
+) -> Duration {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let end = Instant::now() + WAIT_MAX;
+        let mut stopped = None;
+        let stop = async {
+            while !reached() {
+                if Instant::now() >= end {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            tokio::time::sleep(extra).await;
+            stopped = Some(Instant::now());
+        };
+        Supervisor::new(children, config).run(stop).await.unwrap();
+        stopped.expect("the processes reach the expected state").elapsed()
+    })
+}
+
+/// Reads a file. A missing file counts as empty.
+fn read(path: &std::path::Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
 #[test]
 fn a_crash_loop_stops_all_processes() {
     let (result, took) = run(vec![shell("one", "sleep 60"), shell("two", "exit 3")], Duration::from_secs(30));
@@ -46,10 +80,11 @@ fn an_optional_process_is_not_restarted_after_a_clean_exit() {
     let _ = std::fs::remove_file(&starts);
     let script = format!("echo >> {}", starts.display());
     let leaver = ProcessSpec { optional: true, ..shell("leaver", &script) };
-    let (result, took) = run(vec![leaver], Duration::from_millis(300));
+    // The extra time lets a wrong restart happen.
+    run_until(vec![leaver], FAST, Duration::from_millis(300), || !read(&starts).is_empty());
     let count = std::fs::read_to_string(&starts).unwrap().len();
     std::fs::remove_file(&starts).unwrap();
-    assert_eq!((result, count), (Ok(()), 1), "{took:?}");
+    assert_eq!(count, 1);
 }
 
 #[test]
@@ -59,32 +94,42 @@ fn a_failing_optional_process_is_abandoned() {
     let _ = std::fs::remove_file(&starts);
     let script = format!("echo >> {}; exit 1", starts.display());
     let failing = ProcessSpec { optional: true, ..shell("failing", &script) };
-    let (result, _) = run(vec![failing, shell("steady", "sleep 60")], Duration::from_millis(700));
+    let children = vec![failing, shell("steady", "sleep 60")];
+    // The extra time lets a wrong restart happen.
+    run_until(children, FAST, Duration::from_millis(700), || read(&starts).len() >= 3);
     let count = std::fs::read_to_string(&starts).unwrap().len();
     std::fs::remove_file(&starts).unwrap();
-    assert_eq!((result, count), (Ok(()), 3), "a failing process is started `exits_max` times");
+    assert_eq!(count, 3, "a failing process is started `exits_max` times");
 }
 
 #[test]
 fn a_process_that_ignores_sigterm_is_killed() {
-    let stubborn = shell("stubborn", "trap '' TERM; while :; do sleep 0.05; done");
-    let (result, took) = run(vec![stubborn], Duration::from_millis(200));
-    assert_eq!(result, Ok(()));
-    assert!(took >= Duration::from_millis(400), "SIGTERM comes first: {took:?}");
+    let ready = std::env::temp_dir().join(format!("mooseng-supervisor-trap-{}", std::process::id()));
+    let _ = std::fs::remove_file(&ready);
+    let script = format!("trap '' TERM; echo > {}; while :; do sleep 0.05; done", ready.display());
+    let took = run_until(vec![shell("stubborn", &script)], FAST, Duration::ZERO, || read(&ready) == "\n");
+    std::fs::remove_file(&ready).unwrap();
+    assert!(took >= FAST.stop_timeout, "SIGTERM comes first: {took:?}");
     assert!(took < Duration::from_secs(10), "SIGKILL follows: {took:?}");
 }
 
 #[test]
 fn log_size_is_bounded() {
     let log = std::env::temp_dir().join(format!("mooseng-supervisor-log-{}", std::process::id()));
-    let script = "while :; do echo 0123456789 >&2; sleep 0.002; done";
-    let talker = ProcessSpec { log: log.clone(), ..shell("talker", script) };
-    assert_eq!(run(vec![talker], Duration::from_secs(3)).0, Ok(()));
+    let _ = std::fs::remove_file(&log);
+    // Each round exceeds the limit by one byte and waits for the rotation.
+    let script = format!(
+        "for round in 1 2 3; do printf %01001d 0 >&2; while test -s {}; do sleep 0.01; done; done
+         printf end >&2; exec sleep 60",
+        log.display()
+    );
+    let talker = ProcessSpec { log: log.clone(), ..shell("talker", &script) };
+    run_until(vec![talker], FAST, Duration::ZERO, || read(&log) == "end");
     let length = |path: &std::path::Path| std::fs::metadata(path).unwrap().len();
     let (now, before) = (length(&log), length(&logs::rotated(&log)));
     std::fs::remove_file(logs::rotated(&log)).unwrap();
     std::fs::remove_file(&log).unwrap();
-    assert!(now < 2_500 && before <= 1_000, "{now} bytes, and {before} before");
+    assert_eq!((now, before), (3, FAST.log_bytes_max));
 }
 
 #[test]
@@ -99,15 +144,21 @@ fn a_spawn_error_names_the_process_and_program() {
 fn a_dependent_process_is_stopped_first() {
     let name = format!("mooseng-supervisor-{}", std::process::id());
     let marker = std::env::temp_dir().join(name);
+    let ready = marker.with_extension("ready");
     let _ = std::fs::remove_file(&marker);
+    let _ = std::fs::remove_file(&ready);
     let script = format!(
-        "trap 'sleep 0.1; kill -0 $(cat {0}) && echo yes > {0}; exit' TERM; while :; do sleep 0.02; done",
-        marker.display()
+        "trap 'sleep 0.1; kill -0 $(cat {0}) && echo yes > {0}; exit' TERM
+         echo > {1}; while :; do sleep 0.02; done",
+        marker.display(),
+        ready.display()
     );
     let used = shell("used", &format!("echo $$ > {}; while :; do sleep 0.02; done", marker.display()));
     let user = ProcessSpec { stop_first: true, ..shell("user", &script) };
-    let (result, _) = run(vec![used, user], Duration::from_millis(300));
-    assert_eq!(result, Ok(()));
+    let config = SupervisorConfig { stop_timeout: WAIT_MAX, ..FAST };
+    let started = || read(&ready) == "\n" && !read(&marker).is_empty();
+    run_until(vec![used, user], config, Duration::ZERO, started);
+    std::fs::remove_file(&ready).unwrap();
     let contents = std::fs::read_to_string(&marker).unwrap();
     std::fs::remove_file(&marker).unwrap();
     assert_eq!(contents, "yes\n");
