@@ -136,8 +136,8 @@ pub(super) struct FileState {
     error_last: Option<FileError>,
     /// The last write-through set that found no space. Only the writes that wait for it fail.
     pub(super) refused_last: Option<u64>,
-    /// The change that failed last.
-    failed_last: Option<u64>,
+    /// The change that failed last, and its error.
+    failed_last: Option<(u64, FileError)>,
     /// The lowest offset of data that were discarded because a queued truncation removes them.
     discarded_from: Option<u64>,
     /// Why write-back waits for free space, while it does.
@@ -390,12 +390,12 @@ impl FileState {
     /// committed: see [`Self::reason_to_drop`].
     fn sets_lost(&self) -> usize {
         let next = self.changes.front().map_or(self.change_next, |first| first.number);
-        let failed = self.failed_last.is_some_and(|failed| failed + 1 == next);
+        let failed = self.error_before(next).is_some();
         self.changes.iter().take_while(|change| failed && change.continues).count()
     }
 
     fn is_open_set_lost(&self) -> bool {
-        let failed = self.failed_last.is_some_and(|failed| failed + 1 == self.change_next);
+        let failed = self.error_before(self.change_next).is_some();
         let lost = if self.changes.is_empty() { failed } else { self.sets_lost() == self.changes.len() };
         plant!("reads-show-rest-of-failed-write", self.open_continues && lost, false)
     }
@@ -447,8 +447,12 @@ impl FileState {
             return self.error_since(append.errors).err();
         }
         let first = Some(first).filter(|first| first.continues)?;
-        let failed = self.failed_last.is_some_and(|failed| failed + 1 == first.number);
-        self.error_last.clone().filter(|_| failed)
+        self.error_before(first.number).cloned()
+    }
+
+    /// The error of the change right before this one, if it failed.
+    fn error_before(&self, number: u64) -> Option<&FileError> {
+        self.failed_last.as_ref().filter(|(failed, _)| failed + 1 == number).map(|(_, error)| error)
     }
 
     pub(super) fn is_write_through(&self, number: u64) -> bool {
@@ -527,10 +531,10 @@ impl FileState {
             Ok(None) => {}
             Err(error @ FileError::NoSpace { .. }) if is_write_through => {
                 self.refused_last = Some(number);
-                (self.failed_last, self.error_last) = (Some(number), Some(error));
+                self.failed_last = Some((number, error));
             }
             Err(error) => {
-                self.failed_last = Some(number);
+                self.failed_last = Some((number, error.clone()));
                 plant!("fsync-forgets-failed-flush", self.failed(error), drop(error));
             }
         }

@@ -362,3 +362,22 @@ fn a_lost_session_makes_unwritten_data_depend_on_the_version() {
     assert_eq!(state.terms(session(0)), CommitTerms::default());
     assert_eq!(state.terms(session(1)), terms(3, 0));
 }
+
+/// Writes through, and returns the number of the finished set.
+fn write_through(state: &mut FileState, has_space: bool) -> u64 {
+    write_as(state, 0, b"a", None);
+    let number = sealed(state);
+    state
+        .finished(number, if has_space { Ok(None) } else { Err(FileError::NoSpace { what: String::new() }) });
+    number
+}
+
+#[test]
+fn a_refused_write_does_not_hide_an_earlier_loss() {
+    let mut state = FileState::new(size(0, 3));
+    write(&mut state, 0, b"a", 1);
+    let lost = sealed(&mut state);
+    state.finished(lost, Err(FileError::Fenced));
+    write_through(&mut state, false);
+    assert_eq!(state.report_error(), Err(FileError::Fenced));
+}
