@@ -254,21 +254,24 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         }
         let step = self.piece_bytes_max();
         let start = offset;
-        let (first_set, mut write_through) = (self.file.with(|state| state.number_next()), false);
+        let (mut first_set, mut last_set, mut write_through) = (u64::MAX, 0, false);
         let (mut offset, mut rest) = (offset, bytes);
         while !rest.is_empty() {
             // Each piece lies within one chunk, so that it is one run.
             let to_boundary = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
             let (bytes, tail) = rest.split_at(rest.len().min(step).min(to_boundary));
             let piece = Piece { offset, bytes, clear_set_id, continues: offset > start, append: false };
-            write_through |= self.write_piece(piece).await?.is_some_and(|accepted| !accepted.delegated);
+            if let Some(accepted) = self.write_piece(piece).await? {
+                (first_set, last_set) = (first_set.min(accepted.set), accepted.set);
+                write_through |= !accepted.delegated;
+            }
             (offset, rest) = (offset + bytes.len() as u64, tail);
         }
         // Other clients that have the file open see the data when this returns.
         if plant!("shared-write-waits-in-memory", write_through || !self.is_delegated(), false) {
             probe!("a write to a shared file is committed at once");
             self.fsync().await?;
-            if self.file.with(|state| state.refused_last) >= Some(first_set) {
+            if self.file.with(|state| state.was_refused(first_set, last_set)) {
                 return Err(FileError::NoSpace {
                     what: "the cluster has no space for this write".to_owned(),
                 });

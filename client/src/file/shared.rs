@@ -78,6 +78,8 @@ pub(super) struct Piece<'a> {
 pub(super) struct Accepted {
     pub(super) offset: u64,
     pub(super) bytes: usize,
+    /// The number of that write set.
+    pub(super) set: u64,
     /// False: the writer has to wait for their commit.
     pub(super) delegated: bool,
 }
@@ -179,6 +181,7 @@ impl<E: Env, S: FileService> SharedFile<E, S> {
         if !fits || inner.state.delegation_differs(delegation) {
             inner.seal();
         }
+        let set = inner.state.number_next();
         let grown = inner.state.write(piece, delegation);
         inner.state.written = self.mount.env.clock().wall();
         permit.shrink(grown);
@@ -199,7 +202,7 @@ impl<E: Env, S: FileService> SharedFile<E, S> {
         if wants_timer {
             self.seal_later();
         }
-        Ok(Accepted { offset: piece.offset, bytes, delegated: delegation.is_some() })
+        Ok(Accepted { offset: piece.offset, bytes, set, delegated: delegation.is_some() })
     }
 
     fn seal_later(self: &Arc<Self>) {

@@ -134,8 +134,8 @@ pub(super) struct FileState {
     /// How many of the errors an fsync has reported.
     errors_reported: u64,
     error_last: Option<FileError>,
-    /// The last write-through set that found no space. Only the writes that wait for it fail.
-    pub(super) refused_last: Option<u64>,
+    /// The write-through sets that found no space, as first and last numbers. Only their own writes fail.
+    refused: VecDeque<(u64, u64)>,
     /// The change that failed last, and its error.
     failed_last: Option<(u64, FileError)>,
     /// The lowest offset of data that were discarded because a queued truncation removes them.
@@ -530,7 +530,7 @@ impl FileState {
             }
             Ok(None) => {}
             Err(error @ FileError::NoSpace { .. }) if is_write_through => {
-                self.refused_last = Some(number);
+                self.record_refusal(number);
                 self.failed_last = Some((number, error));
             }
             Err(error) => {
@@ -542,6 +542,21 @@ impl FileState {
         // The map may have changed, whatever the outcome.
         self.invalidate_maps();
         self.wake();
+    }
+
+    /// Merges the oldest ranges instead of forgetting them, so that a refused write never appears to succeed.
+    fn record_refusal(&mut self, number: u64) {
+        const RANGES_MAX: usize = 64;
+        self.refused.push_back((number, number));
+        if self.refused.len() > RANGES_MAX {
+            self.refused[1].0 = self.refused[0].0;
+            self.refused.pop_front();
+        }
+    }
+
+    /// Did any of the sets from `first` to `last` find no space?
+    pub(super) fn was_refused(&self, first: u64, last: u64) -> bool {
+        self.refused.iter().any(|&(from, to)| from <= last && first <= to)
     }
 
     fn failed(&mut self, error: FileError) {
