@@ -320,10 +320,14 @@ impl<E: Env, S: FileService> Files<E, S> {
         if moving { Ok(()) } else { stuck }
     }
 
-    /// The files with uncommitted data, and their uncommitted bytes.
-    pub fn unwritten(&self) -> Vec<(InodeId, usize)> {
-        let files =
-            self.all().into_iter().map(|file| (file.inode, file.with(|state| state.unwritten_bytes())));
-        files.filter(|(_, bytes)| *bytes > 0).collect()
+    /// Runs `flush`. Returns the files whose data it dropped or left uncommitted.
+    pub async fn lost_during(&self, flush: impl Future) -> Vec<InodeId> {
+        let before: Vec<_> =
+            self.all().into_iter().map(|file| (file.with(|state| state.errors()), file)).collect();
+        flush.await;
+        let lost = before.iter().filter(|(errors, file)| {
+            file.with(|state| state.errors() > *errors || state.unwritten_bytes() > 0)
+        });
+        lost.map(|(_, file)| file.inode).collect()
     }
 }

@@ -117,17 +117,16 @@ impl<E: Env> Mount<E> {
         })
     }
 
-    /// Flushes all files, waiting for space if necessary. Returns the files that still have unwritten data
-    /// after `limit`, with byte counts.
-    pub async fn flush_all(&self, limit: Duration) -> Vec<(InodeId, usize)> {
+    /// Flushes all files, waiting for space if necessary. Returns the files whose data were dropped meanwhile, or
+    /// are still unwritten after `limit`.
+    pub async fn flush_all(&self, limit: Duration) -> Vec<InodeId> {
         let flush = async {
             self.open_files.flush_all().await;
             while self.open_files.unwritten_bytes() > 0 {
                 sleep(&self.env, FLUSH_POLL).await;
             }
         };
-        let _ = timeout(&self.env, limit, flush).await;
-        self.open_files.unwritten()
+        self.open_files.lost_during(timeout(&self.env, limit, flush)).await
     }
 
     /// Reports the last access times and ends the session, which releases its resources immediately.

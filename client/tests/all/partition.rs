@@ -120,6 +120,19 @@ fn the_first_fsync_reports_a_loss_from_before_its_open() {
 }
 
 #[test]
+fn the_last_flush_reports_data_that_it_drops() {
+    let mut world = MountWorld::with_timeout(1, 1, Duration::from_secs(5));
+    world.sim.run_for(Duration::from_secs(2));
+    let file = world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+    let unmount = move |host: Arc<Host>| async move {
+        host.pause(1).await;
+        host.mount.write(file, 0, b"late", WriteMode::default()).await.unwrap();
+        host.mount.flush_all(Duration::from_secs(60)).await
+    };
+    assert_eq!(across_partition(&mut world, Duration::ZERO, unmount, |_| {}).len(), 1);
+}
+
+#[test]
 fn the_size_of_buffered_data_is_cached_until_a_write_or_the_end_of_the_lease() {
     let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
     world.sim.run_for(Duration::from_secs(2));

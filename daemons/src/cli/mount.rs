@@ -129,11 +129,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         mounted.end().await;
         // Programs that were killed, or still have files open, leave dirty data behind.
         let lost = mount.flush_all(FLUSH_MAX).await;
-        for (inode, bytes) in &lost {
-            let (inode, seconds) = (inode.raw(), FLUSH_MAX.as_secs());
-            announce(format_args!(
-                "inode {inode}: {bytes} bytes could not be stored within {seconds} s and are lost"
-            ));
+        for inode in &lost {
+            announce(format_args!("inode {}: buffered data could not be stored and are lost", inode.raw()));
         }
         // Release the session's leases and locks now. If no server replies, they expire.
         let _ = tokio::time::timeout(Duration::from_secs(1), mount.close()).await;
