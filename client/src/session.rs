@@ -170,7 +170,7 @@ impl<E: Env> Session<E> {
         holds: Arc<Mutex<Holds>>,
         cache: Option<Cache>,
     ) -> Result<Self, ClientError> {
-        // The time gives each session its own random stream, across incarnations too.
+        // Keying by time gives each session its own random stream, even after a restart.
         let mut rng = env.rng("session", env.clock().now().as_nanos());
         let nonce: Vec<u8> = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
         let inner = Inner {
@@ -365,8 +365,8 @@ impl<E: Env> Change<E> {
         Ok(self.send(caller, op, None).await?.0)
     }
 
-    /// Creates and opens a file. If no hold is returned, the create failed or the file must be opened
-    /// separately.
+    /// Creates and opens a file. The [`Hold`] keeps it open at the leader. Without one, the create failed or
+    /// the file must be opened separately.
     pub async fn create_open_as(
         &mut self,
         caller: &Caller,
@@ -389,7 +389,7 @@ impl<E: Env> Change<E> {
             }
         };
         if plant!("uncertain-create-released-late", hold.is_none(), false) {
-            // The leader may think that it is open.
+            // The leader may have recorded the file as open.
             SessionShared::sync_holds(&shared, None);
         }
         Ok((result?.0, hold))
@@ -620,8 +620,8 @@ impl<E: Env> SessionShared<E> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does this commit write back a file whose delegation has ended? Another client waits for that, but only for
-    /// seconds, so back pressure must not delay it.
+    /// Does this commit write back a file whose delegation has ended? Another client waits only a few
+    /// seconds for this write-back, so back pressure must not delay it.
     fn is_recalled(&self, op: &Op) -> bool {
         let (Op::Commit { inode, terms, .. }, Some(cache_owner)) = (op, &self.cache_owner) else {
             return false;

@@ -6,7 +6,7 @@
 //!              7 bytes          1 byte     from 0        of records  of all else
 //!
 //!   records  0 | configuration | scalars         once, first
-//!            1..21 | record                      tables ascending, keys ascending
+//!            1..21 | record                      tables in the order of `Image::step`, keys ascending
 //!            255 | hash u128                     once, last
 //! ```
 //!

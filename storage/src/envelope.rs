@@ -1,5 +1,5 @@
-//! The header that starts every file. It distinguishes a damaged file from a file of another program, format
-//! or version before any other byte is trusted.
+//! The wrapper around each file's header or footer. It distinguishes a damaged file from a file of another
+//! program, format or version before any other byte is trusted.
 //!
 //! ```text
 //!  0        8          12         16                         length-4      length

@@ -35,7 +35,8 @@ impl XattrName {
             return Err(Refusal::NameTooLong);
         }
         let (_, prefix) = space(&name).ok_or(Refusal::Unsupported)?;
-        // Writes do not clear file capabilities, so a modified program would keep its privileges.
+        // Refuse file capabilities. Linux requires a write to clear them, and MooseNG does not implement
+        // that. If they could be set, a modified program would keep its privileges.
         if &name[..] == b"security.capability" {
             return Err(Refusal::Unsupported);
         }

@@ -25,7 +25,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime;
 use tokio::time::timeout;
 
-/// TTL for entries and attributes whose changes would not be notified. Zero costs an extra request per system
+/// TTL for entries and attributes that the mount would not invalidate. Zero costs an extra request per system
 /// call, but the shortest nonzero TTL is a jiffy or two: enough for another mount to change and close a file.
 const NO_CACHE: Duration = Duration::ZERO;
 /// Added to the operation timeout to get a request's deadline, so that a pending call can fail by itself
@@ -58,7 +58,7 @@ pub(super) type MountRef = Arc<Mount<RealEnv>>;
 pub(super) struct Adapter {
     pub(super) mount: MountRef,
     pub(super) kernel: Arc<Kernel>,
-    /// The kernel can map handles that bypass its page cache.
+    /// The kernel allows shared `mmap` of direct I/O handles (`FUSE_DIRECT_IO_ALLOW_MMAP`).
     pub(super) maps_direct_handles: bool,
     pub(super) runtime: runtime::Handle,
 }
@@ -73,6 +73,7 @@ impl Adapter {
     }
 
     /// Runs `work` and replies with its result, or with EINTR if the caller gets a termination signal.
+    /// On a soft mount, replies with ETIMEDOUT at the deadline.
     ///
     /// Cancelling is safe: a change either takes effect or does not. Work that completes immediately stays on
     /// the FUSE thread; work that has to wait moves to its own task.

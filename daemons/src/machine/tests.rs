@@ -128,7 +128,7 @@ fn full_disk_and_failed_sync_are_distinct_errors() {
     });
 }
 
-/// Cached reads and reads on the pool return the same bytes, also at the end of a file.
+/// Reads from the page cache and on the I/O thread pool return the same bytes, also at the end of a file.
 #[test]
 fn short_and_long_reads_return_the_written_bytes() {
     run(|env, _, _| async move {

@@ -44,7 +44,7 @@ struct SessionOpens {
     low_water: u64,
     /// The numbers of releases received before the session attached. The attach may be older than they are.
     released: BTreeMap<InodeId, u64>,
-    /// The greatest number of a release that is not remembered by inode.
+    /// The highest update number of any release not in `released`. An older attach is refused.
     released_last: u64,
     open: BTreeMap<InodeId, Open>,
 }
@@ -183,8 +183,8 @@ impl Opens {
     /// Records a session's open inodes. Later opens and releases take precedence. `writes` is the subset that
     /// is open for writing.
     ///
-    /// Fails if a later release is no longer known by inode, or if the attach was intended for another
-    /// leader. The session then attaches again.
+    /// Fails if the attach is stale, too large or intended for another leader. Also fails if it predates a
+    /// release whose inodes were not recorded. The session then attaches again.
     pub fn attach(
         &mut self,
         update: OpenUpdate,

@@ -1,4 +1,4 @@
-//! The limits of a shard, chosen when its group is created. They are part of the state: replicas with
+//! The limits of a Raft group, chosen when it is created. They are part of the state: replicas with
 //! different limits would apply the same command differently.
 
 use super::record::{Reader, Sink};
@@ -8,8 +8,8 @@ use mooseng_core::namespace::LINKS_MAX;
 /// Limits that all replicas of a group share. They never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StateConfig {
-    /// Bits of a name's hash in its cookie. The rest of the 63 bits distinguish names with the same hash. Few
-    /// bits make collisions common.
+    /// How many of a `readdir` cookie's 63 bits hold the name's hash. The rest distinguish names with the
+    /// same hash. Few hash bits make collisions common.
     pub name_hash_bits: u32,
     /// The first inode counter of each slot. The root directory has 1.
     pub first_counter: u64,

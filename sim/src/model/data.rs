@@ -204,9 +204,9 @@ impl Model {
     /// Does the slice have the layout that a new write to a file of this class would get?
     fn is_stored_as(&self, slice: SliceId, class: StorageClass) -> bool {
         let Some(Slice::Committed(stored)) = self.slices.0.get(&slice) else { return false };
-        // An inline one has not been stored yet.
+        // An inline slice keeps the file's class: `for_length` applies only on chunk servers.
         let asked = if stored.parts == 0 { class } else { class.for_length(stored.length) };
-        // `strict` says how it is written, not how it is stored.
+        // Mask out the `strict` bit, which does not affect the layout.
         asked.to_raw() & 0xffff == stored.class & 0xffff
     }
 

@@ -203,8 +203,8 @@ impl<E: Env> Store<E> {
         (stored.collect(), complete)
     }
 
-    /// Returns up to `limit` quarantined parts numbered above `after`, with their numbers, in order of
-    /// detection. Numbering restarts at 1 each time the store is opened.
+    /// Returns up to `limit` quarantined parts whose sequence number is above `after`, with that number.
+    /// The store numbers parts as it quarantines them, starting at 1 each time it is opened.
     pub fn quarantined_since(&self, after: u64, limit: usize) -> Vec<(u64, PartId)> {
         self.shared.lock().index.quarantine.since(after, limit)
     }

@@ -58,7 +58,7 @@ pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -
     if has_too_few_parts(info) { Err(Refusal::NoSpace) } else { Ok(()) }
 }
 
-/// The bytes of an inline slice are as durable as the log.
+/// Are too few parts durable to commit the slice? An inline slice needs none: its bytes are in the log.
 fn has_too_few_parts(info: &NewSlice) -> bool {
     let durable = info.parts.iter().flatten().count();
     !info.is_inline() && durable < usize::from(info.class.parts_to_commit())

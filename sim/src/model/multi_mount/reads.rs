@@ -1,5 +1,5 @@
 //! Access times. A mount must report the time that was last set, or the time of a later read on any mount.
-//! The system decides which reads count and when other mounts see them.
+//! The model does not predict which reads update the time, or when other mounts see the update.
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Attr;

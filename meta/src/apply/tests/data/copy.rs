@@ -18,7 +18,8 @@ fn copy((source, source_offset): (InodeId, u64), (inode, offset): (InodeId, u64)
     Op::CopyRange { source, source_offset, inode, offset, length }
 }
 
-/// A file with a hole: `0..100=x1+0 150..200=x2+0`; and another one: `0..300=x3+0`.
+/// Creates a source with a hole (`0..100=x1+0 150..200=x2+0`) and a target (`0..300=x3+0`).
+/// `150..200=x2+0` means that bytes 150..200 of the file come from slice 2, at offset 0.
 fn two_files() -> (Shard, InodeId, InodeId) {
     let mut shard = Shard::new(StateConfig::default());
     let (source, target) = (shard.file("f"), shard.file("g"));
