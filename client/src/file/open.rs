@@ -343,6 +343,13 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         self.check_errors()
     }
 
+    /// Starts the commit for an fsync that is about to come. While one is in flight, group commit gains more.
+    pub fn commit_early(&self) {
+        if self.file.with(|state| state.uploads()) == 0 {
+            self.file.start_flush();
+        }
+    }
+
     /// Returns a loss that no fsync(2) has reported yet, even one from before this handle was opened. PostgreSQL
     /// relies on that: one process writes, and another one opens the file later to sync it.
     pub fn report_loss(&self) -> Result<(), FileError> {

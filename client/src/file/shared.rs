@@ -221,7 +221,7 @@ impl<E: Env, S: FileService> SharedFile<E, S> {
     }
 
     /// Starts write-back for a caller that waits, so small sets are committed inline.
-    fn start_flush(self: &Arc<Self>) {
+    pub(super) fn start_flush(self: &Arc<Self>) {
         {
             let mut inner = self.lock();
             inner.seal();

@@ -3,6 +3,7 @@
 use super::locks::Lockers;
 use super::service::MountService;
 use super::sharing::LeaseRequest;
+use super::sync_pattern::SyncPattern;
 use super::{FsError, HandleId, Mount, attr};
 use crate::Hold;
 use crate::file::{FileError, OpenFile};
@@ -70,6 +71,7 @@ pub(super) struct File<E: Env> {
     /// Keeps the file alive even if it is unlinked. Taken on release.
     hold: Mutex<Option<Hold<E>>>,
     pub(super) lockers: Lockers,
+    sync_pattern: Mutex<SyncPattern>,
 }
 
 impl<E: Env> Mount<E> {
@@ -147,7 +149,8 @@ impl<E: Env> Mount<E> {
         last_request.met_other_writer = hold.has_other_writer;
         let (committed, last_request, hold) =
             (Mutex::new(*attr), Mutex::new(last_request), Mutex::new(Some(hold)));
-        self.files.add(File { mode, open, committed, last_request, hold, lockers: Lockers::default() })
+        let (lockers, sync_pattern) = (Lockers::default(), Mutex::default());
+        self.files.add(File { mode, open, committed, last_request, hold, lockers, sync_pattern })
     }
 
     /// Creates and opens a file. If the name exists, fails when `exclusive` is set, and otherwise opens the
@@ -254,6 +257,8 @@ impl<E: Env> Mount<E> {
         };
         if mode.sync {
             self.check_flush(&file, file.open.fsync().await)?;
+        } else if file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).write() {
+            file.open.commit_early();
         }
         Ok(offset)
     }
@@ -286,6 +291,7 @@ impl<E: Env> Mount<E> {
 
     pub async fn fsync(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
+        file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).fsync();
         let synced = file.open.fsync().await;
         self.check_flush(&file, file.open.report_loss().and(synced))
     }

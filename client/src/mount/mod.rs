@@ -19,6 +19,7 @@ mod service;
 mod sessions;
 mod sharing;
 mod space;
+mod sync_pattern;
 mod write_back;
 mod xattrs;
 

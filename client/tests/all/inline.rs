@@ -1,7 +1,11 @@
 //! Small synchronous writes are committed inline, unless the metadata service refuses them.
 
 use crate::file::{Cluster, inode};
+use crate::locks::MountWorld;
+use crate::partition::open;
+use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::file::{FileConfig, FileError};
+use mooseng_client::mount::WriteMode;
 use std::time::Duration;
 
 fn cluster(seed: u64) -> Cluster {
@@ -72,5 +76,25 @@ fn an_inline_write_survives_session_loss() {
         file.write(1, b"ep").await.unwrap();
         file.fsync().await.unwrap();
         assert_eq!(mount.metadata.lock().unwrap().commits, commits);
+    });
+}
+
+#[test]
+fn a_commit_starts_early_only_while_each_write_is_synced() {
+    let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    world.run(0, |hosts| async move {
+        let (mount, log) = (&hosts[0].mount, open(&hosts[0], "log").await);
+        for offset in 0..16 {
+            mount.write(log, offset, b"a", WriteMode::default()).await.unwrap();
+            mount.fsync(log).await.unwrap();
+        }
+        // Let the write-back timer end.
+        hosts[0].pause(2_000).await;
+        for is_expected in [true, false] {
+            mount.write(log, 0, b"b", WriteMode::default()).await.unwrap();
+            hosts[0].pause(200).await;
+            assert_eq!(mount.stats().unwritten_bytes == 0, is_expected);
+        }
     });
 }
