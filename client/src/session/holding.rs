@@ -157,6 +157,7 @@ impl<E: Env> Session<E> {
         if let Ok(Answer::Attr(attr)) = &answer.outcome {
             on_attr(attr);
         }
+        hold.has_other_writer = granted.delegation == Some(false);
         {
             let mut holds = self.shared.holds();
             if writes && answer.outcome.is_ok() {
@@ -170,7 +171,7 @@ impl<E: Env> Session<E> {
                 pending.insert(caller, &Query::GetAttr { inode }, &answer, &granted);
             }
         }
-        (hold.uncertain, hold.has_other_writer) = (false, granted.delegation == Some(false));
+        hold.uncertain = false;
         if answer.outcome.is_err() {
             return Ok((answer, None));
         }

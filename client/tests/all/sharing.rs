@@ -149,3 +149,19 @@ pub(crate) fn a_recall_writes_mapped_pages_back() -> bool {
     world.run(1, |hosts| async move { read_number(&hosts[1], open_log_to_read(&hosts[1]).await, 0).await })
         == 7
 }
+
+/// The reply to the reader arrives after this mount has become a writer, too.
+#[test]
+fn concurrent_opens_both_learn_of_another_writer() {
+    let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
+    world.sim.run_for(2 * SECOND);
+    world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+    world.run(1, |hosts| async move {
+        let (mount, root) = (&hosts[1].mount, Caller::ROOT);
+        let log = mount.lookup(&root, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
+        let open =
+            |write| mount.open_file(&root, log.inode, OpenMode { read: true, write, ..OpenMode::default() });
+        let (writer, reader) = futures::future::try_join(open(true), open(false)).await.unwrap();
+        assert!(writer.has_other_writer && reader.has_other_writer);
+    });
+}
