@@ -80,7 +80,6 @@ pub const BUGS: &[Bug] = &[
     Bug { name: "lease-granted-while-changing", oracles: &["linearizable"] },
     Bug { name: "own-lease-not-recalled", oracles: &["linearizable"] },
     Bug { name: "recall-not-waited-for", oracles: &["linearizable"] },
-    Bug { name: "enabling-caching-resets-leases", oracles: &["linearizable", "progress"] },
     Bug { name: "caching-disabled-with-leases", oracles: &["linearizable"] },
     Bug { name: "renewal-not-counted", oracles: &["linearizable"] },
     Bug { name: "replaced-inode-not-recalled", oracles: &["linearizable"] },
@@ -185,7 +184,6 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", Bug { name: "sets-committed-out-of-order", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "set-larger-than-a-commit", oracles: &["linearizable"] }),
     ("cluster", Bug { name: "chunk-ack-before-sync", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "chunk-compaction-checksums-corrupt-data", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "chunk-compaction-frees-before-durable", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "chunk-index-forgets-large-part", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "chunk-large-part-named-before-sync", oracles: DATA_ORACLES }),
@@ -220,6 +218,14 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
 
 /// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.
 pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
+    (
+        "caching-enabled-twice.toml",
+        Bug { name: "enabling-caching-resets-leases", oracles: &["linearizable", "progress"] },
+    ),
+    (
+        "compaction-copies-a-damaged-part.toml",
+        Bug { name: "chunk-compaction-checksums-corrupt-data", oracles: DATA_ORACLES },
+    ),
     ("rebuilds-fail-under-readers.toml", Bug { name: "part-moved-before-rebuild", oracles: DATA_ORACLES }),
     ("snapshots-fail-on-a-full-disk.toml", Bug { name: "snapshot-tried-again-at-once", oracles: &["spin"] }),
     (
