@@ -343,7 +343,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         self.check_errors()
     }
 
-    /// Starts the commit for an fsync that is about to come. While one is in flight, group commit gains more.
+    /// Starts the commit for an expected fsync. Does nothing during another commit, so that writes can group.
     pub fn commit_early(&self) {
         if self.file.with(|state| state.uploads()) == 0 {
             self.file.start_flush();

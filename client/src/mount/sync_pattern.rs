@@ -1,7 +1,7 @@
 //! Detects a handle that calls fsync after every write, as the log of a database does. The mount then starts each
 //! commit during the write, one FUSE round trip earlier. A wrong guess costs one extra commit.
 
-/// So many writes in a row must have had their own fsync.
+/// Min consecutive writes with their own fsync before commits start early.
 const STREAK_MIN: u8 = 16;
 
 #[derive(Default)]
