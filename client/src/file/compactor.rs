@@ -87,11 +87,11 @@ fn dead_permille(bytes: u64, dead: u64) -> u64 {
 
 /// Runs jobs until the future is dropped.
 pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Store<E>, leader: L) {
-    let worker = Worker { config, store, leader };
+    let worker = Worker { config, store, leader: &leader };
     let (mut finished, mut failures) = (0, 0);
     loop {
         let started = env.clock().now();
-        let next = worker.leader.next_job(std::mem::take(&mut finished)).await;
+        let next = leader.next_job(std::mem::take(&mut finished)).await;
         let mut pause = next.as_ref().map_or(config.idle, |next| config.idle_for(next));
         if let Ok(NextJob { job: Some(job), bytes, bytes_dead, .. }) = next {
             finished = job.number;
@@ -117,13 +117,13 @@ pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Stor
     }
 }
 
-struct Worker<E: Env, L> {
+struct Worker<'a, E: Env> {
     config: CompactorConfig,
     store: Store<E>,
-    leader: L,
+    leader: &'a dyn FileService,
 }
 
-impl<E: Env, L: Leader> Worker<E, L> {
+impl<E: Env> Worker<'_, E> {
     async fn execute(&self, job: &CompactionJob) -> Result<(), FileError> {
         if job.stores_inline() {
             let granted = self.grant(job.inode, 1).await?;
@@ -164,7 +164,7 @@ impl<E: Env, L: Leader> Worker<E, L> {
         }
         let slice = self.store.write_slice(slice, job.class, bytes.freeze()).await?;
         probe!("inline slices are stored on chunk servers");
-        self.leader.change(&Op::StoreInline { slice, places }).await?.map(|_| ()).map_err(FileError::from)
+        self.leader.change(&Op::StoreInline { slice, places }).await.map(drop)
     }
 
     /// Reads the job's extents, sorted by offset. Skips unreadable ones, so a lost slice does not block the
@@ -221,7 +221,7 @@ impl<E: Env, L: Leader> Worker<E, L> {
         }
         let extents = granted.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect();
         let compact = Op::Compact { inode: job.inode, replaced, slices, extents };
-        self.leader.change(&compact).await?.map(|_| ()).map_err(FileError::from)
+        self.leader.change(&compact).await.map(drop)
     }
 }
 

@@ -33,7 +33,7 @@ impl Grants {
     /// Takes `count` ids for a file. Refills the pool with `batch` ids at first, and with more each time.
     pub(super) async fn take(
         &self,
-        service: &impl FileService,
+        service: &dyn FileService,
         inode: InodeId,
         count: usize,
         batch: u32,
@@ -79,14 +79,14 @@ impl Grants {
 
     /// Empties all pools, because some ids belong to a lost session. Releases the ids, because others may
     /// belong to its successor and would count against its limit forever.
-    pub(super) async fn clear(&self, service: &impl FileService) {
+    pub(super) async fn clear(&self, service: &dyn FileService) {
         let pools = std::mem::take(&mut *self.pools.lock().await);
         release(service, pools).await;
     }
 }
 
 /// Best effort: ids that are not released are freed when the session ends.
-async fn release(service: &impl FileService, pools: impl IntoIterator<Item = (Slot, Pool)>) {
+async fn release(service: &dyn FileService, pools: impl IntoIterator<Item = (Slot, Pool)>) {
     for (_, pool) in pools {
         for slices in Vec::from(pool.slices).chunks(GRANT_MAX as usize) {
             if let Err(FileError::TimedOut { .. }) = service.abandon(slices.to_vec()).await {

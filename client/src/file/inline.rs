@@ -4,7 +4,7 @@
 use super::dirty::Run;
 use super::error::FileError;
 use super::pack::Packed;
-use super::service::{FileService, Size};
+use super::service::Size;
 use super::shared::SharedFile;
 use super::state::FileState;
 use super::write_back::PreparedSet;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long small writes of a storage class go to chunk servers first after the metadata service has refused one.
 const INLINE_BACKOFF: Duration = Duration::from_secs(1);
 
-impl<E: Env, S: FileService> SharedFile<E, S> {
+impl<E: Env> SharedFile<E> {
     /// May this set be committed inline?
     pub(super) fn may_be_inline(&self, number: u64, class: StorageClass) -> bool {
         let (bytes_max, now) = (self.mount.config.inline_bytes_max, self.mount.env.clock().now());

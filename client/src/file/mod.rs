@@ -18,7 +18,6 @@ mod pieces;
 mod read_ahead;
 mod reading;
 mod service;
-mod session;
 mod shared;
 mod spans;
 mod state;
@@ -26,8 +25,7 @@ mod write_back;
 
 pub use error::FileError;
 pub use open::OpenFile;
-pub use service::{Commit, Delegation, FileService, RangeCopy, RangeMap, Size};
-pub use session::Metadata;
+pub use service::{Delegation, FileService, PendingAnswer, Size};
 pub use state::CommitLimits;
 
 use crate::data::Store;
@@ -112,35 +110,35 @@ impl Default for FileConfig {
 /// be older than that version.
 const CLOSED_MAX: usize = 16_384;
 
-struct Entry<E: Env, S: FileService> {
-    file: Weak<SharedFile<E, S>>,
+struct Entry<E: Env> {
+    file: Weak<SharedFile<E>>,
     committed: CommittedSize,
 }
 
-struct FileTable<E: Env, S: FileService> {
-    entries: BTreeMap<InodeId, Entry<E, S>>,
+struct FileTable<E: Env> {
+    entries: BTreeMap<InodeId, Entry<E>>,
     /// Closed files are removed when there are this many entries.
     prune_at: usize,
 }
 
-impl<E: Env, S: FileService> Default for FileTable<E, S> {
+impl<E: Env> Default for FileTable<E> {
     fn default() -> Self {
         Self { entries: BTreeMap::new(), prune_at: CLOSED_MAX }
     }
 }
 
-impl<E: Env, S: FileService> FileTable<E, S> {
-    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E, S>>> {
+impl<E: Env> FileTable<E> {
+    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E>>> {
         self.entries.get(&inode)?.file.upgrade()
     }
 
     fn add(
         &mut self,
-        mount: &Arc<MountContext<E, S>>,
+        mount: &Arc<MountContext<E>>,
         inode: InodeId,
         class: StorageClass,
         size: Size,
-    ) -> Arc<SharedFile<E, S>> {
+    ) -> Arc<SharedFile<E>> {
         let committed = self.entries.get(&inode).map(|entry| entry.committed.size());
         let size = committed.filter(|committed| committed.version > size.version).unwrap_or(size);
         if self.entries.len() >= self.prune_at {
@@ -155,31 +153,31 @@ impl<E: Env, S: FileService> FileTable<E, S> {
 }
 
 /// The open files of a mount. Clones share them.
-pub struct Files<E: Env, S: FileService> {
-    mount: Arc<MountContext<E, S>>,
-    open: Arc<Mutex<FileTable<E, S>>>,
+pub struct Files<E: Env> {
+    mount: Arc<MountContext<E>>,
+    open: Arc<Mutex<FileTable<E>>>,
 }
 
 /// A weak reference to [`Files`].
-pub struct WeakFiles<E: Env, S: FileService> {
-    mount: Weak<MountContext<E, S>>,
-    open: Weak<Mutex<FileTable<E, S>>>,
+pub struct WeakFiles<E: Env> {
+    mount: Weak<MountContext<E>>,
+    open: Weak<Mutex<FileTable<E>>>,
 }
 
-impl<E: Env, S: FileService> WeakFiles<E, S> {
-    pub fn upgrade(&self) -> Option<Files<E, S>> {
+impl<E: Env> WeakFiles<E> {
+    pub fn upgrade(&self) -> Option<Files<E>> {
         Some(Files { mount: self.mount.upgrade()?, open: self.open.upgrade()? })
     }
 }
 
-impl<E: Env, S: FileService> Clone for Files<E, S> {
+impl<E: Env> Clone for Files<E> {
     fn clone(&self) -> Self {
         Self { mount: self.mount.clone(), open: self.open.clone() }
     }
 }
 
-impl<E: Env, S: FileService> Files<E, S> {
-    pub fn new(env: &E, config: FileConfig, store: Store<E>, service: S) -> Self {
+impl<E: Env> Files<E> {
+    pub fn new(env: &E, config: FileConfig, store: Store<E>, service: Arc<dyn FileService>) -> Self {
         assert!(
             config.flush_bytes <= config.file_unwritten_max.min(config.unwritten_max),
             "flush_bytes must not exceed file_unwritten_max or unwritten_max"
@@ -203,7 +201,7 @@ impl<E: Env, S: FileService> Files<E, S> {
 
     /// Opens a file with freshly fetched attributes. Reads see the data of every close that preceded the
     /// fetch.
-    pub fn open(&self, inode: InodeId, class: StorageClass, size: Size) -> OpenFile<E, S> {
+    pub fn open(&self, inode: InodeId, class: StorageClass, size: Size) -> OpenFile<E> {
         let file = {
             let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
             match open.find(inode) {
@@ -293,16 +291,16 @@ impl<E: Env, S: FileService> Files<E, S> {
         join_all(self.all().iter().map(|file| file.flush())).await;
     }
 
-    fn all(&self) -> Vec<Arc<SharedFile<E, S>>> {
+    fn all(&self) -> Vec<Arc<SharedFile<E>>> {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.entries.values().filter_map(|entry| entry.file.upgrade()).collect()
     }
 
-    pub fn downgrade(&self) -> WeakFiles<E, S> {
+    pub fn downgrade(&self) -> WeakFiles<E> {
         WeakFiles { mount: Arc::downgrade(&self.mount), open: Arc::downgrade(&self.open) }
     }
 
-    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E, S>>> {
+    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).find(inode)
     }
 

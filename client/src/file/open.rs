@@ -5,7 +5,7 @@ use super::budget::Permit;
 use super::dirty::{Run, gaps};
 use super::error::FileError;
 use super::read_ahead::ReadAhead;
-use super::service::{FileService, RangeCopy, Size};
+use super::service::Size;
 use super::shared::{Accepted, Blocked, MountContext, Piece, SharedFile};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -14,7 +14,7 @@ use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::Refusal;
+use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
@@ -28,9 +28,9 @@ const READS_MAX: u32 = 8;
 /// A handle is idle after this long without a read.
 const IDLE: Duration = Duration::from_secs(1);
 
-pub struct OpenFile<E: Env, S: FileService> {
-    files: Files<E, S>,
-    file: Arc<SharedFile<E, S>>,
+pub struct OpenFile<E: Env> {
+    files: Files<E>,
+    file: Arc<SharedFile<E>>,
     /// The file's error count at open. Earlier errors do not affect this handle.
     errors_seen: u64,
     stream: Arc<Mutex<Stream>>,
@@ -63,8 +63,8 @@ fn is_current(block: &Block, generation: u64) -> bool {
     plant!("read-ahead-outlives-its-map", block.generation == generation, true)
 }
 
-impl<E: Env, S: FileService> OpenFile<E, S> {
-    pub(super) fn new(files: Files<E, S>, file: Arc<SharedFile<E, S>>) -> Self {
+impl<E: Env> OpenFile<E> {
+    pub(super) fn new(files: Files<E>, file: Arc<SharedFile<E>>) -> Self {
         let errors_seen = file.with(|state| state.errors());
         Self { files, file, errors_seen, stream: Arc::default() }
     }
@@ -381,7 +381,7 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         }
         // Fail instead of queuing behind data that wait for space.
         self.file.flush().await?;
-        self.file.lengthen(size).await
+        self.file.grow(Op::Lengthen { inode: self.inode(), size }).await
     }
 
     /// Copies up to `length` bytes at `offset` by reference, to another file or within this one. Returns the
@@ -409,8 +409,14 @@ impl<E: Env, S: FileService> OpenFile<E, S> {
         if length == 0 {
             return Ok(0);
         }
-        let copy = RangeCopy { source, source_offset: offset, offset: target_offset, length };
-        match target.file.copy_range(copy).await {
+        let copy = Op::CopyRange {
+            source,
+            source_offset: offset,
+            inode: target.inode(),
+            offset: target_offset,
+            length,
+        };
+        match target.file.grow(copy).await {
             Ok(()) => Ok(length),
             // The source has changed, the servers are at their extent limit, or they are too old for this
             // operation.

@@ -4,7 +4,7 @@
 use super::error::FileError;
 use super::map::{CachedMap, by_chunk};
 use super::pieces::Pieces;
-use super::service::{FileService, RangeMap};
+use super::service::RangeMap;
 use super::shared::SharedFile;
 use super::spans::{Span, spans};
 use crate::data::{DataError, SliceRange};
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Max pieces of a map that are queried at once.
 const QUERIES_MAX: usize = 16;
 
-impl<E: Env, S: FileService> SharedFile<E, S> {
+impl<E: Env> SharedFile<E> {
     /// Reads the committed bytes of a range. Holes read as zeros.
     pub(super) async fn read_committed(&self, from: u64, to: u64) -> Result<Bytes, FileError> {
         let mut parts = Vec::new();

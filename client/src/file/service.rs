@@ -1,11 +1,25 @@
 //! The interface that open files need from the metadata service.
 
 use super::error::FileError;
-use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
+use crate::Session;
+use futures::future::BoxFuture;
+use mooseng_core::env::Env;
+use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Attr, CommitTerms};
-use mooseng_core::time::WallTime;
-use std::future::Future;
+use mooseng_core::namespace::{Answer, Attr, Op, Query};
+
+/// Sends the metadata requests of open files. Permissions were checked at open, so the requests name no caller.
+pub trait FileService: Send + Sync + 'static {
+    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a>;
+
+    fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a>;
+
+    /// The file's current delegation. Without one, each write commits before it returns, and each read
+    /// fetches the map.
+    fn delegation(&self, inode: InodeId) -> Option<Delegation>;
+}
+
+pub type PendingAnswer<'a> = BoxFuture<'a, Result<Answer, FileError>>;
 
 /// A file's size at a version of its inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,29 +36,11 @@ impl From<&Attr> for Size {
 
 /// The extent map of a file range up to `end`. Extents are sorted and do not overlap; gaps read as zeros.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RangeMap {
-    pub size: Size,
-    pub extents: Vec<FileExtent>,
-    pub slices: Vec<SliceInfo>,
-    pub end: u64,
-}
-
-/// Slices that become part of a file.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Commit {
-    pub slices: Vec<NewSlice>,
-    pub extents: Vec<FileExtent>,
-    pub mtime: WallTime,
-    pub terms: CommitTerms,
-}
-
-/// A range of `source` to copy to `offset` in the target file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RangeCopy {
-    pub source: InodeId,
-    pub source_offset: u64,
-    pub offset: u64,
-    pub length: u64,
+pub(super) struct RangeMap {
+    pub(super) size: Size,
+    pub(super) extents: Vec<FileExtent>,
+    pub(super) slices: Vec<SliceInfo>,
+    pub(super) end: u64,
 }
 
 /// The basis on which a client may cache a file's contents and buffer writes to it.
@@ -56,40 +52,56 @@ pub enum Delegation {
     CloseToOpen(u64),
 }
 
-/// Metadata operations on an open file. Permissions were checked at open.
-pub trait FileService: Send + Sync + 'static {
+impl dyn FileService + '_ {
     /// Grants 1 to `count` slice ids, usable by any file in this file's slot.
-    fn grant(
-        &self,
-        inode: InodeId,
-        count: u32,
-    ) -> impl Future<Output = Result<Vec<SliceId>, FileError>> + Send;
+    pub async fn grant(&self, inode: InodeId, count: u32) -> Result<Vec<SliceId>, FileError> {
+        match self.change(&Op::GrantSlices { inode, count }).await? {
+            Answer::Slices { first, count } => {
+                Ok((0..u64::from(count)).filter_map(|at| first.plus(at)).collect())
+            }
+            other => Err(unexpected_reply(&other)),
+        }
+    }
 
     /// Releases slices that will never be committed.
-    fn abandon(&self, slices: Vec<SliceId>) -> impl Future<Output = Result<(), FileError>> + Send;
+    pub(super) async fn abandon(&self, slices: Vec<SliceId>) -> Result<(), FileError> {
+        self.change(&Op::AbandonSlices { slices }).await.map(drop)
+    }
 
-    fn commit(&self, inode: InodeId, commit: Commit) -> impl Future<Output = Result<Size, FileError>> + Send;
+    /// Changes a file's contents or size. Returns the new size.
+    pub(super) async fn change_file(&self, op: &Op) -> Result<Size, FileError> {
+        match self.change(op).await? {
+            Answer::Attr(attr) => Ok((&attr).into()),
+            other => Err(unexpected_reply(&other)),
+        }
+    }
 
-    /// The file's current delegation. Without one, each write commits before it returns, and each read
-    /// fetches the map.
-    fn delegation(&self, inode: InodeId) -> Option<Delegation>;
+    pub(super) async fn map(&self, inode: InodeId, offset: u64, length: u64) -> Result<RangeMap, FileError> {
+        match self.ask(&Query::Map { inode, offset, length }).await? {
+            Answer::Map { attr, extents, slices, end } => {
+                Ok(RangeMap { size: (&attr).into(), extents, slices, end })
+            }
+            other => Err(unexpected_reply(&other)),
+        }
+    }
+}
 
-    fn map(
-        &self,
-        inode: InodeId,
-        offset: u64,
-        length: u64,
-    ) -> impl Future<Output = Result<RangeMap, FileError>> + Send;
+impl<E: Env> FileService for Session<E> {
+    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move { Ok(self.mutate(op).await?.outcome?) })
+    }
 
-    fn truncate(&self, inode: InodeId, size: u64) -> impl Future<Output = Result<Size, FileError>> + Send;
+    fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
+        Box::pin(async move { Ok(self.query(query).await?.outcome?) })
+    }
 
-    /// Extends the file to at least `size`.
-    fn lengthen(&self, inode: InodeId, size: u64) -> impl Future<Output = Result<Size, FileError>> + Send;
+    /// A session without a mount has close-to-open consistency.
+    fn delegation(&self, _: InodeId) -> Option<Delegation> {
+        Some(Delegation::CloseToOpen(u64::from(self.is_lost())))
+    }
+}
 
-    /// Copies by reference: both files share the slices afterwards.
-    fn copy_range(
-        &self,
-        inode: InodeId,
-        copy: RangeCopy,
-    ) -> impl Future<Output = Result<Size, FileError>> + Send;
+/// An error, not a panic: the service may run another version, or be faulty.
+fn unexpected_reply(answer: &Answer) -> FileError {
+    FileError::Io { what: format!("unexpected reply from the metadata service: {answer:?}") }
 }

@@ -6,7 +6,7 @@ use super::budget::{Budget, Permit};
 use super::dirty::Run;
 use super::error::FileError;
 use super::grants::Grants;
-use super::service::{FileService, RangeCopy, Size};
+use super::service::{FileService, Size};
 use super::state::FileState;
 use crate::data::Store;
 use futures::channel::oneshot;
@@ -14,6 +14,7 @@ use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{AttrChange, Op};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -23,11 +24,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const GROUP_COMMIT_UPLOADS: usize = 2;
 
 /// Resources shared by all files of a mount.
-pub(super) struct MountContext<E: Env, S> {
+pub(super) struct MountContext<E: Env> {
     pub(super) env: E,
     pub(super) config: FileConfig,
     pub(super) store: Store<E>,
-    pub(super) service: S,
+    pub(super) service: Arc<dyn FileService>,
     pub(super) grants: Grants,
     pub(super) unwritten: Arc<Budget>,
     pub(super) ahead: Arc<Budget>,
@@ -35,8 +36,8 @@ pub(super) struct MountContext<E: Env, S> {
     pub(super) inline_backoff: Mutex<BTreeMap<StorageClass, Instant>>,
 }
 
-pub(super) struct SharedFile<E: Env, S> {
-    pub(super) mount: Arc<MountContext<E, S>>,
+pub(super) struct SharedFile<E: Env> {
+    pub(super) mount: Arc<MountContext<E>>,
     pub(super) inode: InodeId,
     inner: Mutex<Inner>,
 }
@@ -94,13 +95,8 @@ pub(super) enum Blocked {
     EndUnknown,
 }
 
-impl<E: Env, S: FileService> SharedFile<E, S> {
-    pub(super) fn new(
-        mount: Arc<MountContext<E, S>>,
-        inode: InodeId,
-        class: StorageClass,
-        size: Size,
-    ) -> Self {
+impl<E: Env> SharedFile<E> {
+    pub(super) fn new(mount: Arc<MountContext<E>>, inode: InodeId, class: StorageClass, size: Size) -> Self {
         let state = FileState::new(size);
         let (permit, permits, timer) = (None, BTreeMap::new(), false);
         Self { mount, inode, inner: Mutex::new(Inner { state, class, permit, permits, timer }) }
@@ -340,59 +336,36 @@ impl<E: Env, S: FileService> SharedFile<E, S> {
             plant!("truncate-skips-dirty-data", inner.seal(), ());
             inner.state.queue_truncation(size)
         };
-        let truncate =
-            async move |file: Arc<Self>| file.mount.service.truncate(file.inode, size).await.map(Some);
-        self.resize(number, truncate).await
+        let change = AttrChange { size: Some(size), ..AttrChange::default() };
+        self.resize(number, Op::SetAttr { inode: self.inode, change }).await
     }
 
-    /// Extends the file to at least `size`, queued like a truncation. Never removes other clients' data.
-    pub(super) async fn lengthen(self: &Arc<Self>, size: u64) -> Result<(), FileError> {
-        self.grow(async move |file: Arc<Self>| file.mount.service.lengthen(file.inode, size).await).await
-    }
-
-    /// Copies a range into this file by reference, queued like a truncation.
-    pub(super) async fn copy_range(self: &Arc<Self>, copy: RangeCopy) -> Result<(), FileError> {
-        self.grow(async move |file: Arc<Self>| file.mount.service.copy_range(file.inode, copy).await).await
-    }
-
-    /// Queues a change that never shortens the file, and waits for it.
-    async fn grow<F>(
-        self: &Arc<Self>,
-        change: impl FnOnce(Arc<Self>) -> F + Send + 'static,
-    ) -> Result<(), FileError>
-    where
-        F: Future<Output = Result<Size, FileError>> + Send + 'static,
-    {
+    /// Queues a change that never shortens the file, like a truncation, and waits for it.
+    pub(super) async fn grow(self: &Arc<Self>, op: Op) -> Result<(), FileError> {
         let number = {
             let mut inner = self.lock();
             inner.state.has_space()?;
             inner.seal();
             inner.state.queue_lengthening()
         };
-        let grow = move |file: Arc<Self>| async move {
-            let size = change(file.clone()).await?;
-            // The reply may include another client's changes, so it must not simply become the base version.
-            file.on_local_change(size);
-            Ok(None)
-        };
-        self.resize(number, grow).await
+        self.resize(number, op).await
     }
 
-    /// Changes the size in its turn. The outcome is that of [`FileState::finished`].
-    async fn resize<F>(
-        self: &Arc<Self>,
-        number: u64,
-        change: impl FnOnce(Arc<Self>) -> F + Send + 'static,
-    ) -> Result<(), FileError>
-    where
-        F: Future<Output = Result<Option<Size>, FileError>> + Send + 'static,
-    {
+    /// Changes the size in its turn.
+    async fn resize(self: &Arc<Self>, number: u64, op: Op) -> Result<(), FileError> {
         self.start_uploads();
         let (report, reported) = oneshot::channel();
         let file = self.clone();
         self.mount.env.spawn("resize", async move {
             file.wait_for_turn(number).await;
-            let outcome = change(file.clone()).await;
+            let outcome = file.mount.service.change_file(&op).await.map(|size| {
+                if matches!(op, Op::SetAttr { .. }) {
+                    return Some(size);
+                }
+                // The reply may include another client's changes, so it must not simply become the base version.
+                file.on_local_change(size);
+                None
+            });
             file.finished(number, outcome.clone());
             let _ = report.send(outcome.map(|_| ()));
         });

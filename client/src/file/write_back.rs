@@ -5,7 +5,7 @@ use super::dirty::Run;
 use super::error::FileError;
 use super::inline;
 use super::pack::{Packed, pack};
-use super::service::{Commit, FileService, Size};
+use super::service::Size;
 use super::shared::{MountContext, SharedFile};
 use futures::future::try_join_all;
 use mooseng_core::class::StorageClass;
@@ -13,7 +13,7 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::{Event, LossCause};
 use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
 use mooseng_core::id::SliceId;
-use mooseng_core::namespace::Refusal;
+use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const EXTENTS_CHECKED_MAX: usize = 16;
 /// The slices (durable or inline) and extents of a set that is ready to commit.
 pub(super) type PreparedSet = (Vec<NewSlice>, Vec<FileExtent>);
 
-impl<E: Env, S: FileService> SharedFile<E, S> {
+impl<E: Env> SharedFile<E> {
     /// Starts uploading sealed sets, up to the concurrency limit.
     pub(super) fn start_uploads(self: &Arc<Self>) {
         while let Some((number, class, runs)) = self.next_upload() {
@@ -142,9 +142,9 @@ impl<E: Env, S: FileService> SharedFile<E, S> {
     /// Takes `count` granted slice ids.
     pub(super) async fn slice_ids(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
         let MountContext { service, grants, config, .. } = &*self.mount;
-        let slice_ids = grants.take(service, self.inode, count, config.grant_batch).await;
+        let slice_ids = grants.take(&**service, self.inode, count, config.grant_batch).await;
         if slice_ids == Err(FileError::SessionLost) {
-            grants.clear(service).await;
+            grants.clear(&**service).await;
         }
         slice_ids
     }
@@ -176,9 +176,9 @@ impl<E: Env, S: FileService> SharedFile<E, S> {
         let (terms, mtime) = self.with(|state| (state.terms(service.delegation(self.inode)), state.written));
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
-        let commit = Commit { slices, extents: extents.clone(), mtime, terms };
+        let commit = Op::Commit { inode: self.inode, slices, extents: extents.clone(), mtime, terms };
         let before = self.with(|state| state.committed().size());
-        match service.commit(self.inode, commit).await {
+        match service.change_file(&commit).await {
             Err(FileError::SessionLost) => {
                 self.release(granted, &FileError::SessionLost).await;
                 // It may have taken effect before the session was lost, and the leader does not remember.
@@ -257,7 +257,7 @@ impl<E: Env, S: FileService> SharedFile<E, S> {
         let MountContext { service, grants, .. } = &*self.mount;
         // A slice that is not pending for this session was granted to an earlier one.
         if matches!(error, FileError::SessionLost | FileError::Refused(Refusal::NotPending)) {
-            grants.clear(service).await;
+            grants.clear(&**service).await;
         } else {
             // If this fails, the slices are freed when the session ends.
             let _ = service.abandon(slices).await;

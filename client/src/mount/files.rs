@@ -1,7 +1,6 @@
 //! Opening files, and operations on file handles.
 
 use super::locks::Lockers;
-use super::service::MountService;
 use super::sharing::LeaseRequest;
 use super::sync_pattern::SyncPattern;
 use super::{FsError, HandleId, Mount, attr};
@@ -64,7 +63,7 @@ pub struct WriteMode {
 
 pub(super) struct File<E: Env> {
     pub(super) mode: OpenMode,
-    pub(super) open: OpenFile<E, MountService<E>>,
+    pub(super) open: OpenFile<E>,
     /// The leader's attributes as of the open or the last lease request.
     pub(super) committed: Mutex<Attr>,
     pub(super) last_request: Mutex<LeaseRequest>,

@@ -6,7 +6,6 @@
 //! Writes under a lock are committed before it is released. A grant returns the file's current attributes, so
 //! the new owner sees the previous owner's writes.
 
-use super::service::MountService;
 use super::sessions::Sessions;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use crate::file::{FileError, Files};
@@ -117,13 +116,13 @@ impl<E: Env> LockTable<E> {
 pub(super) struct Locks<E: Env> {
     env: E,
     sessions: Arc<Sessions<E>>,
-    files: Files<E, MountService<E>>,
+    files: Files<E>,
     /// The last number assigned to a lock wait.
     wait_last: AtomicU64,
 }
 
 impl<E: Env> Locks<E> {
-    pub(super) fn new(env: &E, sessions: Arc<Sessions<E>>, files: Files<E, MountService<E>>) -> Arc<Self> {
+    pub(super) fn new(env: &E, sessions: Arc<Sessions<E>>, files: Files<E>) -> Arc<Self> {
         Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0) })
     }
 

@@ -47,7 +47,6 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use service::MountService;
 use sessions::Sessions;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +88,7 @@ pub struct Mount<E: Env> {
     env: E,
     sessions: Arc<Sessions<E>>,
     /// Per-inode state, shared by all handles of a file.
-    open_files: Files<E, MountService<E>>,
+    open_files: Files<E>,
     files: Handles<File<E>>,
     directories: Handles<OpenDir>,
     locks: Arc<Locks<E>>,
@@ -101,8 +100,8 @@ impl<E: Env> Mount<E> {
     pub async fn open(env: &E, config: MountConfig) -> Result<Self, ClientError> {
         let operation_timeout = config.session.operation_timeout;
         let sessions = Arc::new(Sessions::open(env, config.session).await?);
-        let store = Store::new(env, config.store, MountService(sessions.clone()));
-        let open_files = Files::new(env, config.file, store, MountService(sessions.clone()));
+        let store = Store::new(env, config.store, sessions.clone());
+        let open_files = Files::new(env, config.file, store, sessions.clone());
         if let Some(cache) = sessions.cache() {
             cache.write_back_through(Arc::new(WriteBack(open_files.downgrade())));
         }

@@ -3,30 +3,30 @@
 use super::sessions::Sessions;
 use crate::data::{ChunkServer, ServerSource};
 use crate::error::ClientError;
-use crate::file::{Delegation, Metadata};
-use mooseng_core::env::Env;
+use crate::file::{Delegation, FileService, PendingAnswer};
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Op, Outcome, Query};
+use mooseng_core::namespace::{Caller, Op, Query};
 use std::sync::Arc;
 
-pub(super) struct MountService<E: Env>(pub(super) Arc<Sessions<E>>);
-
-impl<E: Env> ServerSource for MountService<E> {
+impl<E: Env> ServerSource for Arc<Sessions<E>> {
     async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
-        ServerSource::chunk_servers(&self.0.current().await?).await
+        ServerSource::chunk_servers(&self.current().await?).await
     }
 }
 
-impl<E: Env> Metadata for MountService<E> {
-    async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
-        Ok(self.0.mutate(&Caller::ROOT, op, false).await?.0)
+impl<E: Env> FileService for Sessions<E> {
+    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move { Ok(self.mutate(&Caller::ROOT, op, false).await?.0?) })
     }
 
-    async fn ask(&self, query: &Query) -> Result<Outcome, ClientError> {
-        Ok(self.0.retry(|session| async move { session.query(query).await }).await?.outcome)
+    fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
+        Box::pin(async move {
+            Ok(self.retry(|session| async move { session.query(query).await }).await?.outcome?)
+        })
     }
 
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {
-        self.0.delegation(inode)
+        self.cache()?.delegated_at(inode, self.env.clock().now()).map(Delegation::Leased)
     }
 }

@@ -10,7 +10,6 @@ use super::locks::LockTable;
 use super::pages::PageVersions;
 use super::{FsError, unexpected_reply};
 use crate::cache::Cache;
-use crate::file::Delegation;
 use crate::holds::Holds;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
@@ -35,7 +34,7 @@ struct Current<E: Env> {
 }
 
 pub(super) struct Sessions<E: Env> {
-    env: E,
+    pub(super) env: E,
     current: Mutex<Current<E>>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
@@ -130,12 +129,6 @@ impl<E: Env> Sessions<E> {
         (epoch, self.cache.as_ref().map_or(0, Cache::unattached_term))
     }
 
-    /// See [`crate::file::FileService::delegation`].
-    pub(super) fn delegation(&self, inode: InodeId) -> Option<Delegation> {
-        let now = self.env.clock().now();
-        self.cache.as_ref()?.delegated_at(inode, now).map(Delegation::Leased)
-    }
-
     pub(super) fn is_read_only(&self, inode: InodeId) -> bool {
         self.holds().is_read_only(inode)
     }
@@ -185,7 +178,7 @@ impl<E: Env> Sessions<E> {
         }
     }
 
-    pub(super) async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
+    pub(super) async fn server_statuses(&self) -> Result<ChunkServersReply, ClientError> {
         self.retry(|session| async move { session.chunk_servers().await }).await
     }
 

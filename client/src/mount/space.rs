@@ -35,7 +35,7 @@ impl<E: Env> Mount<E> {
     /// Returns the capacity for the storage class of `inode`, and the inode counts.
     pub async fn space(&self, inode: InodeId) -> Result<(FsSpace, Inodes), FsError> {
         let class = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.class;
-        let reply = self.sessions.chunk_servers().await?;
+        let reply = self.sessions.server_statuses().await?;
         let inodes = Inodes { used: reply.inodes, free: reply.inodes_free };
         Ok((space(&server_source::addressable(reply), class), inodes))
     }
@@ -43,7 +43,7 @@ impl<E: Env> Mount<E> {
     /// Fails if `bytes` of this storage class certainly do not fit.
     pub(super) async fn check_space(&self, class: StorageClass, bytes: u64) -> Result<(), FsError> {
         // If free space is unknown, leave the error to `write`.
-        let Ok(reply) = self.sessions.chunk_servers().await else { return Ok(()) };
+        let Ok(reply) = self.sessions.server_statuses().await else { return Ok(()) };
         match free_at_most(&server_source::addressable(reply), class) {
             Some(free) if free < bytes => {
                 Err(FsError::NoSpace { what: format!("{bytes} bytes requested, {free} free") })

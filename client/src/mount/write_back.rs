@@ -1,6 +1,5 @@
 //! Writes back dirty data of open files before the mount returns their delegations.
 
-use super::service::MountService;
 use crate::cache::{CacheListener, Invalidation};
 use crate::file::WeakFiles;
 use futures::future::{BoxFuture, FutureExt, join_all};
@@ -8,7 +7,7 @@ use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 
-pub(super) struct WriteBack<E: Env>(pub(super) WeakFiles<E, MountService<E>>);
+pub(super) struct WriteBack<E: Env>(pub(super) WeakFiles<E>);
 
 impl<E: Env> CacheListener for WriteBack<E> {
     /// Nothing to do: a local change has already flushed the writes that must precede it.

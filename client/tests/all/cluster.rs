@@ -95,7 +95,7 @@ pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<Chun
 /// The session and file layer of a mount, without its namespace layer.
 struct Mount {
     session: Session<SimEnv>,
-    files: Files<SimEnv, Session<SimEnv>>,
+    files: Files<SimEnv>,
 }
 
 impl Mount {
@@ -104,7 +104,7 @@ impl Mount {
         let session = Session::open(&env, SessionConfig::new(metadata)).await.unwrap();
         let store = Store::new(&env, StoreConfig::default(), FixedServers::new(servers));
         let config = FileConfig { flush_bytes: 600_000, slice_bytes_max: 600_000, ..FileConfig::default() };
-        Self { files: Files::new(&env, config, store, session.clone()), session }
+        Self { files: Files::new(&env, config, store, Arc::new(session.clone())), session }
     }
 
     async fn mutate(&self, op: Op) -> Attr {
@@ -114,7 +114,7 @@ impl Mount {
         }
     }
 
-    async fn create(&self, name: String, class: &str) -> OpenFile<SimEnv, Session<SimEnv>> {
+    async fn create(&self, name: String, class: &str) -> OpenFile<SimEnv> {
         let name = Name::new(name).unwrap();
         let created =
             self.mutate(Op::Create { parent: InodeId::ROOT, name, mode: 0o600, uid: 0, gid: 0 }).await;
@@ -131,7 +131,7 @@ impl Mount {
         }
     }
 
-    fn open(&self, attr: Attr) -> OpenFile<SimEnv, Session<SimEnv>> {
+    fn open(&self, attr: Attr) -> OpenFile<SimEnv> {
         self.files.open(attr.inode, attr.class, Size { bytes: attr.size, version: attr.version })
     }
 }
@@ -307,7 +307,7 @@ fn a_retried_inline_commit_respects_its_storage_class() {
     let env = sim.env(node);
     let retry = async move {
         let inode = mount.create(name(1), CLASS).await.inode();
-        let slice = mount.session.grant(inode, 1).await.unwrap()[0];
+        let slice = <dyn FileService>::grant(&mount.session, inode, 1).await.unwrap()[0];
         let stored = NewSlice::stored(slice, CLASS.parse().unwrap(), 5, Vec::new());
         let slices = vec![NewSlice { inline: "bytes".into(), ..stored }];
         let extents = vec![FileExtent { offset: 0, length: 5, slice, slice_offset: 0 }];

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-pub(crate) type TestFile = OpenFile<SimEnv, FakeMeta>;
+pub(crate) type TestFile = OpenFile<SimEnv>;
 
 pub(crate) struct Cluster {
     pub(crate) world: ChunkWorld,
@@ -27,7 +27,7 @@ pub(crate) struct Cluster {
 #[derive(Clone)]
 pub(crate) struct Mount {
     node: NodeId,
-    files: Files<SimEnv, FakeMeta>,
+    files: Files<SimEnv>,
     pub(crate) metadata: Arc<Mutex<MetaState>>,
 }
 
@@ -69,7 +69,7 @@ impl Cluster {
         let metadata = Arc::<Mutex<MetaState>>::default();
         let meta = FakeMeta::new(world.sim.env(world.client), metadata.clone(), world.servers.clone());
         let env = world.sim.env(world.client);
-        let files = Files::new(&env, config, world.store.clone(), meta);
+        let files = Files::new(&env, config, world.store.clone(), Arc::new(meta));
         let mount = Mount { node: world.client, files, metadata: metadata.clone() };
         Self { world, metadata, mount }
     }
@@ -81,7 +81,11 @@ impl Cluster {
         let env = self.world.sim.env(node);
         let store = Store::new(&env, StoreConfig::default(), self.world.server_source.clone());
         let meta = FakeMeta::new(env.clone(), self.metadata.clone(), self.world.servers.clone());
-        Mount { node, files: Files::new(&env, config, store, meta), metadata: self.metadata.clone() }
+        Mount {
+            node,
+            files: Files::new(&env, config, store, Arc::new(meta)),
+            metadata: self.metadata.clone(),
+        }
     }
 
     pub(crate) fn run<T, F>(&mut self, mount: &Mount, task: impl FnOnce(Mount) -> F) -> T

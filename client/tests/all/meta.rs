@@ -1,12 +1,14 @@
 //! A fake metadata service with random latency. It holds file maps in memory and checks each commit.
 
 use crate::chunk::Server;
-use mooseng_client::file::{Commit, Delegation, FileError, FileService, RangeCopy, RangeMap, Size};
+use mooseng_client::file::{Delegation, FileError, FileService, PendingAnswer};
+use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
-use mooseng_core::id::{InodeId, PartId, SliceId, Slot};
-use mooseng_core::namespace::Refusal;
+use mooseng_core::id::{InodeId, PartId, SliceId};
+use mooseng_core::namespace::{Answer, Attr, AttrChange, CommitTerms, FileKind, Op, Query, Refusal};
 use mooseng_core::random::Rng;
+use mooseng_core::time::WallTime;
 use mooseng_sim::machine::SimEnv;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -69,8 +71,24 @@ impl FakeMeta {
 }
 
 impl File {
-    fn size(&self) -> Size {
-        Size { bytes: self.size, version: self.version }
+    fn attr(&self, inode: InodeId) -> Attr {
+        let time = WallTime::default();
+        Attr {
+            inode,
+            kind: FileKind::Regular,
+            mode: 0o644,
+            links: 1,
+            uid: 0,
+            gid: 0,
+            size: self.size,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            version: self.version,
+            class: StorageClass::default(),
+            blocks: 0,
+            rdev: 0,
+        }
     }
 
     fn remove_range(&mut self, from: u64, to: u64) {
@@ -80,40 +98,80 @@ impl File {
 }
 
 impl FileService for FakeMeta {
-    async fn grant(&self, inode: InodeId, count: u32) -> Result<Vec<SliceId>, FileError> {
-        self.delay().await;
-        let mut metadata = self.metadata.lock().unwrap();
-        metadata.grant_requests += 1;
-        if metadata.pending_max.is_some_and(|max| metadata.pending.len() + count as usize > max) {
-            return Err(FileError::Refused(Refusal::TooManyPending));
-        }
-        let slot = Slot::new(inode.slot().get()).unwrap();
-        let first = metadata.granted + 1;
-        metadata.granted += u64::from(count);
-        let granted: Vec<SliceId> =
-            (first..=metadata.granted).map(|number| SliceId::new(0, slot, number).unwrap()).collect();
-        metadata.pending.extend(&granted);
-        Ok(granted)
+    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move {
+            self.delay().await;
+            self.apply(&mut self.metadata.lock().unwrap(), op.clone())
+        })
     }
 
-    async fn abandon(&self, slices: Vec<SliceId>) -> Result<(), FileError> {
-        self.delay().await;
-        let mut metadata = self.metadata.lock().unwrap();
-        for slice in slices {
-            assert!(metadata.pending.remove(&slice), "{slice} is not pending");
-            metadata.abandoned.push(slice);
-        }
-        Ok(())
+    fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
+        let &Query::Map { inode, offset, length } = query else { panic!("open files do not ask {query:?}") };
+        Box::pin(async move {
+            let (map, wait) = {
+                let mut metadata = self.metadata.lock().unwrap();
+                (metadata.map(inode, offset, length), u64::from(metadata.map_queries))
+            };
+            // Delay the reply, so that the map may be stale on arrival.
+            sleep(&self.env, Duration::from_micros(self.env.rng("map", wait).between(50, 1_000))).await;
+            Ok(map)
+        })
     }
 
-    async fn commit(&self, inode: InodeId, commit: Commit) -> Result<Size, FileError> {
-        self.delay().await;
-        let mut metadata = self.metadata.lock().unwrap();
-        let metadata = &mut *metadata;
+    fn delegation(&self, _: InodeId) -> Option<Delegation> {
+        let metadata = self.metadata.lock().unwrap();
+        (!metadata.shared).then_some(Delegation::CloseToOpen(metadata.sessions_lost))
+    }
+}
+
+impl FakeMeta {
+    fn apply(&self, metadata: &mut MetaState, op: Op) -> Result<Answer, FileError> {
+        let changed = match op {
+            Op::GrantSlices { inode, count } => return metadata.grant(inode, count),
+            Op::AbandonSlices { slices } => {
+                slices
+                    .iter()
+                    .for_each(|slice| assert!(metadata.pending.remove(slice), "{slice} is not pending"));
+                metadata.abandoned.extend(slices);
+                return Ok(Answer::Done);
+            }
+            Op::Commit { inode, slices, extents, terms, .. } => {
+                self.commit(metadata, inode, slices, extents, terms)?;
+                inode
+            }
+            Op::SetAttr { inode, change: AttrChange { size: Some(size), .. } } => {
+                let file = metadata.files.entry(inode).or_default();
+                file.remove_range(size, u64::MAX);
+                (file.size, file.version) = (size, file.version + 1);
+                inode
+            }
+            Op::Lengthen { inode, size } => {
+                let file = metadata.files.entry(inode).or_default();
+                if file.size < size {
+                    (file.size, file.version) = (size, file.version + 1);
+                }
+                inode
+            }
+            Op::CopyRange { source, source_offset, inode, offset, length } => {
+                metadata.copy((source, source_offset), (inode, offset), length);
+                inode
+            }
+            other => panic!("open files do not send {other:?}"),
+        };
+        Ok(Answer::Attr(metadata.files[&changed].attr(changed)))
+    }
+
+    fn commit(
+        &self,
+        metadata: &mut MetaState,
+        inode: InodeId,
+        slices: Vec<NewSlice>,
+        extents: Vec<FileExtent>,
+        terms: CommitTerms,
+    ) -> Result<(), FileError> {
         if let Some(error) = metadata.commit_error.take() {
             return Err(error);
         }
-        let Commit { slices, extents, terms, .. } = commit;
         let file = metadata.files.entry(inode).or_default();
         if terms.version.is_some_and(|version| version != file.version) {
             return Err(FileError::Refused(Refusal::Conflict));
@@ -147,72 +205,45 @@ impl FileService for FakeMeta {
             file.version += 1;
             return Err(FileError::SessionLost);
         }
-        Ok(file.size())
+        Ok(())
     }
+}
 
-    fn delegation(&self, _: InodeId) -> Option<Delegation> {
-        let metadata = self.metadata.lock().unwrap();
-        (!metadata.shared).then_some(Delegation::CloseToOpen(metadata.sessions_lost))
-    }
-
-    async fn map(&self, inode: InodeId, offset: u64, length: u64) -> Result<RangeMap, FileError> {
-        let (map, wait) = {
-            let mut metadata = self.metadata.lock().unwrap();
-            metadata.map_queries += 1;
-            let file = metadata.files.entry(inode).or_default();
-            let size = file.size();
-            let in_range = file.extents.iter().filter_map(|extent| extent.clipped(offset, offset + length));
-            let mut extents: Vec<FileExtent> = in_range.collect();
-            // Long maps are paginated.
-            let mut end = offset + length;
-            if extents.len() > 20 {
-                end = extents[20].offset;
-                extents.truncate(20);
-            }
-            let referenced: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-            let slices = referenced.iter().map(|slice| metadata.slices[slice].clone()).collect();
-            (RangeMap { size, extents, slices, end }, u64::from(metadata.map_queries))
-        };
-        // Delay the reply, so that the map may be stale on arrival.
-        sleep(&self.env, Duration::from_micros(self.env.rng("map", wait).between(50, 1_000))).await;
-        Ok(map)
-    }
-
-    async fn truncate(&self, inode: InodeId, size: u64) -> Result<Size, FileError> {
-        self.delay().await;
-        let mut metadata = self.metadata.lock().unwrap();
-        let file = metadata.files.entry(inode).or_default();
-        file.remove_range(size, u64::MAX);
-        file.size = size;
-        file.version += 1;
-        Ok(file.size())
-    }
-
-    async fn lengthen(&self, inode: InodeId, size: u64) -> Result<Size, FileError> {
-        self.delay().await;
-        let mut metadata = self.metadata.lock().unwrap();
-        let file = metadata.files.entry(inode).or_default();
-        if file.size < size {
-            (file.size, file.version) = (size, file.version + 1);
+impl MetaState {
+    fn grant(&mut self, inode: InodeId, count: u32) -> Result<Answer, FileError> {
+        self.grant_requests += 1;
+        if self.pending_max.is_some_and(|max| self.pending.len() + count as usize > max) {
+            return Err(FileError::Refused(Refusal::TooManyPending));
         }
-        Ok(file.size())
+        let first = SliceId::new(0, inode.slot(), self.granted + 1).unwrap();
+        self.granted += u64::from(count);
+        self.pending.extend((0..u64::from(count)).filter_map(|at| first.plus(at)));
+        Ok(Answer::Slices { first, count })
     }
 
-    async fn copy_range(&self, inode: InodeId, copy: RangeCopy) -> Result<Size, FileError> {
-        self.delay().await;
-        let mut metadata = self.metadata.lock().unwrap();
-        let (from, to) = (copy.source_offset, copy.source_offset + copy.length);
-        let source = metadata.files.entry(copy.source).or_default();
-        assert!(to <= source.size, "the source ends before {to}");
-        let in_range = source.extents.iter().filter_map(|extent| extent.clipped(from, to));
+    fn map(&mut self, inode: InodeId, offset: u64, length: u64) -> Answer {
+        self.map_queries += 1;
+        let file = self.files.entry(inode).or_default();
+        let in_range = file.extents.iter().filter_map(|extent| extent.clipped(offset, offset + length));
+        let mut extents: Vec<FileExtent> = in_range.collect();
+        // Long maps are paginated.
+        let end = extents.get(20).map_or(offset + length, |extent| extent.offset);
+        extents.truncate(20);
+        let referenced: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
+        let slices = referenced.iter().map(|slice| self.slices[slice].clone()).collect();
+        Answer::Map { attr: file.attr(inode), extents, slices, end }
+    }
+
+    fn copy(&mut self, (source, from): (InodeId, u64), (target, offset): (InodeId, u64), length: u64) {
+        let source = self.files.entry(source).or_default();
+        assert!(from + length <= source.size, "the source ends before {}", from + length);
+        let in_range = source.extents.iter().filter_map(|extent| extent.clipped(from, from + length));
         let copied: Vec<_> =
-            in_range.flat_map(|extent| extent.moved(extent.offset - from + copy.offset)).collect();
-        let file = metadata.files.entry(inode).or_default();
-        let end = copy.offset + copy.length;
-        file.remove_range(copy.offset, end);
+            in_range.flat_map(|extent| extent.moved(extent.offset - from + offset)).collect();
+        let file = self.files.entry(target).or_default();
+        file.remove_range(offset, offset + length);
         file.extents.extend(copied);
         file.extents.sort_unstable();
-        (file.size, file.version) = (file.size.max(end), file.version + 1);
-        Ok(file.size())
+        (file.size, file.version) = (file.size.max(offset + length), file.version + 1);
     }
 }

@@ -11,10 +11,10 @@ use futures::channel::oneshot;
 use futures::future::{pending, select};
 use mooseng_client::data::Store;
 use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, WorkerSession};
-use mooseng_client::file::{Delegation, Metadata};
+use mooseng_client::file::{Delegation, FileService, PendingAnswer};
 use mooseng_client::{Answered, ClientError, SessionConfig};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Op, Outcome, Query};
+use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_net::rpc::hello::Versions;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -112,17 +112,19 @@ struct Worker {
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl Metadata for Worker {
-    async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
-        let Some(record) = &self.shared.record else { return self.session.change(op).await };
-        let call = Call::begin(record, self.client, &Caller::ROOT, CallInput::Change(op.clone()));
-        let result = self.execute(op, &call).await;
-        call.end(&result);
-        Ok(result?.outcome)
+impl FileService for Worker {
+    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move {
+            let Some(record) = &self.shared.record else { return self.session.change(op).await };
+            let call = Call::begin(record, self.client, &Caller::ROOT, CallInput::Change(op.clone()));
+            let result = self.execute(op, &call).await;
+            call.end(&result);
+            Ok(result?.outcome?)
+        })
     }
 
-    async fn ask(&self, query: &Query) -> Result<Outcome, ClientError> {
-        self.session.ask(query).await
+    fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
+        self.session.ask(query)
     }
 
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {

@@ -6,14 +6,16 @@ use crate::machine::SimEnv;
 use crate::model::contents::{Change, ContentModel, Origin, Read, Tick, bytes_of};
 use crate::oracle::Fact;
 use crate::plan::{Action, Budget, Plan};
-use mooseng_client::ClientError;
 use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
-use mooseng_client::file::{CommitLimits, Delegation, FileConfig, FileError, Metadata, OpenFile};
+use mooseng_client::file::{
+    CommitLimits, Delegation, FileConfig, FileError, FileService, OpenFile, PendingAnswer,
+};
 use mooseng_client::mount::{AtimeConfig, AtimeMode};
+use mooseng_client::{Answered, ClientError};
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::hello::Versions;
@@ -92,24 +94,21 @@ impl SessionProxy {
         self.client.runner(&self.env, Caller::ROOT).await
     }
 
-    fn check_session(&self, result: &Result<Outcome, ClientError>) {
+    fn answer(&self, result: Result<Answered, ClientError>) -> Result<Answer, FileError> {
         if matches!(result, Err(ClientError::SessionLost)) {
             self.client.forget_session();
         }
+        Ok(result?.outcome?)
     }
 }
 
-impl Metadata for SessionProxy {
-    async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
-        let result = self.runner().await?.change(op.clone()).await.map(|answered| answered.outcome);
-        self.check_session(&result);
-        result
+impl FileService for SessionProxy {
+    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move { self.answer(self.runner().await?.change(op.clone()).await) })
     }
 
-    async fn ask(&self, query: &Query) -> Result<Outcome, ClientError> {
-        let result = self.runner().await?.query(query.clone()).await.map(|answered| answered.outcome);
-        self.check_session(&result);
-        result
+    fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
+        Box::pin(async move { self.answer(self.runner().await?.query(query.clone()).await) })
     }
 
     /// Clients without mounts write back at close and revalidate at open.
@@ -125,7 +124,7 @@ impl ServerSource for SessionProxy {
 }
 
 struct Open {
-    file: OpenFile<SimEnv, SessionProxy>,
+    file: OpenFile<SimEnv>,
     /// Unique among all opens of the run.
     handle: u64,
     /// When the open began.
@@ -138,7 +137,7 @@ struct Open {
 pub(super) struct Files {
     client: Arc<Client>,
     env: SimEnv,
-    files: mooseng_client::file::Files<SimEnv, SessionProxy>,
+    files: mooseng_client::file::Files<SimEnv>,
     open: Mutex<BTreeMap<InodeId, Arc<Open>>>,
     damaged_max: usize,
 }
@@ -147,7 +146,7 @@ impl Files {
     pub(super) fn new(client: &Arc<Client>, env: &SimEnv, config: &DataConfig) -> Self {
         let proxy = || SessionProxy { client: client.clone(), env: env.clone() };
         let store = Store::new(env, config.store.clone(), proxy());
-        let files = mooseng_client::file::Files::new(env, config.file.clone(), store, proxy());
+        let files = mooseng_client::file::Files::new(env, config.file.clone(), store, Arc::new(proxy()));
         let damaged_max = config.damaged_max;
         Self { client: client.clone(), env: env.clone(), files, open: Mutex::default(), damaged_max }
     }

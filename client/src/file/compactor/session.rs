@@ -1,14 +1,13 @@
 //! The compaction worker's interface to the leader, over a session that reopens when lost.
 
-use super::super::service::Delegation;
-use super::super::session::Metadata;
+use super::super::service::{Delegation, FileService, PendingAnswer};
 use crate::data::{ChunkServer, ServerSource};
 use crate::{ClientError, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::Env;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, Outcome, Query};
+use mooseng_core::namespace::{Op, Query};
 use std::future::Future;
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ pub struct NextJob {
 }
 
 /// The service that plans and commits compactions.
-pub trait Leader: Metadata {
+pub trait Leader: FileService {
     /// The next job; `finished` is the number of the one before, or 0.
     fn next_job(&self, finished: u64) -> impl Future<Output = Result<NextJob, ClientError>> + Send;
 }
@@ -77,13 +76,13 @@ impl<E: Env> ServerSource for WorkerSession<E> {
     }
 }
 
-impl<E: Env> Metadata for WorkerSession<E> {
-    async fn change(&self, op: &Op) -> Result<Outcome, ClientError> {
-        self.current().await?.change(op).await
+impl<E: Env> FileService for WorkerSession<E> {
+    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move { self.current().await?.change(op).await })
     }
 
-    async fn ask(&self, query: &Query) -> Result<Outcome, ClientError> {
-        Metadata::ask(&self.current().await?, query).await
+    fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
+        Box::pin(async move { self.current().await?.ask(query).await })
     }
 
     /// A worker caches nothing: it writes no file, and moves only extents that are unchanged.
