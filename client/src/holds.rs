@@ -3,11 +3,18 @@
 //!
 //! Changing a count and numbering its update are one step, so a reopen that races with a release gets the
 //! higher number.
+//!
+//! The last close of a delegated read-only file is *deferred*: the leader still counts the file as open, so the next
+//! open needs no request. The release follows when the lease ends.
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::OPENS_MAX;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// With this many open files, no close is deferred. That leaves time to report the deferred ones before the leader's
+/// limit is reached.
+const DEFERRED_MAX: usize = OPENS_MAX / 2;
 
 #[derive(Debug, Default)]
 struct Open {
@@ -35,6 +42,8 @@ pub(crate) struct Released {
 pub(crate) struct Holds {
     /// An open counts from before its request is sent.
     open: BTreeMap<InodeId, Open>,
+    /// The entries of `open` whose last close is deferred.
+    deferred: BTreeSet<InodeId>,
     /// Closed files that the leader may still consider open.
     to_release: BTreeSet<InodeId>,
     last: u64,
@@ -69,9 +78,13 @@ impl Holds {
 
     /// Counts an open and returns its update number. `None` if too many files are open.
     pub(crate) fn open(&mut self, inode: InodeId, writes: bool) -> Option<u64> {
+        if self.open.len() > DEFERRED_MAX + DEFERRED_MAX / 2 {
+            self.end_all_deferred();
+        }
         if self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode) {
             return None;
         }
+        self.deferred.remove(&inode);
         let open = self.open.entry(inode).or_default();
         (open.count, open.writes) = (open.count + 1, open.writes || writes);
         Some(self.begin_update())
@@ -114,6 +127,7 @@ impl Holds {
         let full = self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode);
         let open = !released && !full && self.attached < number;
         if open {
+            self.deferred.remove(&inode);
             let open = self.open.entry(inode).or_default();
             (open.count, open.granted, open.writes, open.is_writer) = (open.count + 1, true, true, true);
         } else {
@@ -145,20 +159,48 @@ impl Holds {
         }
     }
 
-    /// Counts a close and returns whether it was the last. `uncertain`: the leader may have granted the open
-    /// without a reply arriving.
-    pub(crate) fn close(&mut self, inode: InodeId, uncertain: bool) -> bool {
-        let Some(open) = self.open.get_mut(&inode) else { return false };
+    /// Counts a close. `uncertain`: the leader may have granted the open without a reply arriving.
+    ///
+    /// At the last close, `on_last` learns whether the close may be deferred, and returns whether it is.
+    pub(crate) fn close(&mut self, inode: InodeId, uncertain: bool, on_last: impl FnOnce(bool) -> bool) {
+        let has_capacity = self.open.len() <= DEFERRED_MAX;
+        let Some(open) = self.open.get_mut(&inode) else { return };
         open.count -= 1;
         open.granted |= uncertain;
-        let (is_last, granted) = (open.count == 0, open.granted);
-        if is_last {
-            self.open.remove(&inode);
+        if open.count > 0 {
+            return;
         }
-        if is_last && granted {
+        if on_last(has_capacity && !open.writes) {
+            self.deferred.insert(inode);
+        } else {
+            self.forget(inode);
+        }
+    }
+
+    fn forget(&mut self, inode: InodeId) {
+        if self.open.remove(&inode).is_some_and(|open| open.granted) {
             self.to_release.insert(inode);
         }
-        is_last
+    }
+
+    /// Counts an open of a file whose close is deferred, if `check` allows it.
+    pub(crate) fn reopen<T>(&mut self, inode: InodeId, check: impl FnOnce() -> Option<T>) -> Option<T> {
+        let open = self.open.get_mut(&inode).filter(|open| open.count == 0)?;
+        let allowed = check()?;
+        open.count = 1;
+        self.deferred.remove(&inode);
+        Some(allowed)
+    }
+
+    /// Queues the release of a file, if its close is deferred.
+    pub(crate) fn end_deferred(&mut self, inode: InodeId) {
+        if self.deferred.remove(&inode) {
+            self.forget(inode);
+        }
+    }
+
+    fn end_all_deferred(&mut self) {
+        std::mem::take(&mut self.deferred).into_iter().for_each(|inode| self.forget(inode));
     }
 
     fn queue_release(&mut self, inodes: &[InodeId]) {
@@ -193,6 +235,7 @@ impl Holds {
 
     /// Returns an update number, all open files, and those open for writing.
     pub(crate) fn attach(&mut self) -> (u64, Vec<InodeId>, Vec<InodeId>) {
+        self.end_all_deferred();
         self.open.values_mut().for_each(|open| open.granted = true);
         let all = self.open.keys().copied().collect();
         let writes = self.open.iter().filter(|(_, open)| open.writes).map(|(inode, _)| *inode).collect();
@@ -202,7 +245,7 @@ impl Holds {
 
     /// True if no file is open or being created.
     pub(crate) fn is_empty(&self) -> bool {
-        self.open.is_empty() && self.creating.is_empty()
+        self.open.len() == self.deferred.len() && self.creating.is_empty()
     }
 }
 
@@ -223,9 +266,9 @@ mod tests {
         let mut holds = Holds::default();
         assert_eq!((holds.open(inode(7), false), holds.open(inode(7), false)), (Some(1), Some(2)));
         holds.granted(inode(7));
-        holds.close(inode(7), false);
+        holds.close(inode(7), false, |_| false);
         assert_eq!((holds.release(), holds.is_empty()), (None, false));
-        holds.close(inode(7), false);
+        holds.close(inode(7), false, |_| false);
         assert!(holds.is_empty() && holds.has_pending_release());
         assert_eq!(holds.release(), released(3, 7));
         assert_eq!(holds.release(), None);
@@ -235,15 +278,41 @@ mod tests {
     fn an_uncertain_open_needs_a_release_but_a_refused_one_does_not() {
         let mut holds = Holds::default();
         holds.open(inode(7), false);
-        holds.close(inode(7), false);
+        holds.close(inode(7), false, |_| false);
         assert_eq!(holds.release(), None);
         holds.open(inode(7), false);
-        holds.close(inode(7), true);
+        holds.close(inode(7), true, |_| false);
         holds.open(inode(7), false);
         assert_eq!(holds.release(), None, "it is open again");
         holds.attach();
-        holds.close(inode(7), false);
+        holds.close(inode(7), false, |_| false);
         assert_eq!(holds.release(), released(5, 7), "the attach reported it as open");
+    }
+
+    #[test]
+    fn a_deferred_close_is_reported_when_it_ends() {
+        let mut holds = Holds::default();
+        holds.open(inode(7), false);
+        holds.granted(inode(7));
+        assert_eq!(holds.reopen(inode(7), || Some(())), None, "it is not closed");
+        holds.close(inode(7), false, |may_defer| may_defer);
+        assert_eq!(holds.reopen(inode(7), || Some(())), Some(()));
+        holds.end_deferred(inode(7));
+        holds.close(inode(7), false, |may_defer| may_defer);
+        assert_eq!((holds.release(), holds.is_empty()), (None, true));
+        holds.end_deferred(inode(7));
+        assert_eq!((holds.reopen(inode(7), || Some(())), holds.release()), (None, released(2, 7)));
+    }
+
+    #[test]
+    fn deferred_closes_do_not_count_against_the_limit_of_open_files() {
+        let mut holds = Holds::default();
+        for raw in 1..=2 * OPENS_MAX as u64 {
+            assert!(holds.open(inode(raw), false).is_some());
+            if raw <= OPENS_MAX as u64 {
+                holds.close(inode(raw), false, |may_defer| may_defer);
+            }
+        }
     }
 
     #[test]
@@ -273,7 +342,7 @@ mod tests {
         let first = holds.begin_create();
         assert_eq!(holds.low_water(), first);
         assert!(holds.created(inode(7), first));
-        holds.close(inode(7), false);
+        holds.close(inode(7), false, |_| false);
         let second = holds.begin_create();
         assert_eq!(holds.release(), released(3, 7), "the close of another file");
         assert!(holds.created(inode(8), second));
@@ -290,7 +359,7 @@ mod tests {
         let mut oldest = holds.begin_create();
         for raw in 1..=20 {
             holds.open(inode(raw), false);
-            holds.close(inode(raw), true);
+            holds.close(inode(raw), true, |_| false);
             let newer = holds.begin_create();
             holds.release();
             holds.create_failed(std::mem::replace(&mut oldest, newer), false);
@@ -305,7 +374,7 @@ mod tests {
         let number = holds.begin_create();
         holds.open(inode(7), false);
         holds.granted(inode(7));
-        holds.close(inode(7), false);
+        holds.close(inode(7), false, |_| false);
         holds.release();
         holds.created(inode(7), number)
     }

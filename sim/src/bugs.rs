@@ -42,6 +42,7 @@ pub const BUGS: &[Bug] = &[
         name: "damaged-journal-ignored",
         oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
     },
+    Bug { name: "deferred-close-never-reported", oracles: &["open-files"] },
     Bug { name: "ending-session-kept-alive", oracles: &["sessions"] },
     Bug { name: "enospc-leaves-half-an-inode", oracles: &["tree", "linearizable", "replicas", "durable"] },
     Bug {
@@ -200,6 +201,8 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("races", Bug { name: "size-answered-before-flush", oracles: MOUNT_ORACLES }),
     ("races", Bug { name: "read-lease-outlives-its-recall", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "attributes-older-than-commit", oracles: MOUNT_ORACLES }),
+    ("mounts", Bug { name: "deferred-close-outlives-its-lease", oracles: &["mounts", "open-files"] }),
+    ("mounts", Bug { name: "reopen-skips-permissions", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "epoch-outlives-its-leases", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "create-retried-in-removed-directory", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "late-atime-overwrites-setattr", oracles: MOUNT_ORACLES }),
@@ -481,6 +484,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
 
 /// The probes that the `mounts` scenario must reach.
 pub const MOUNT_PROBES: &[&str] = &[
+    "a file is opened under its lease",
     "a read lease is granted beside a writer",
     "a shared file is read again after a change of leader",
     "a read of a shared file fetches a fresh map",

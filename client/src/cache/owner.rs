@@ -6,7 +6,7 @@ use crate::Answered;
 use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::id::InodeId;
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{AccessTime, Attr, Caller, Name, Op, Query};
+use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, Name, Op, Query};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -231,9 +231,23 @@ impl CacheOwner {
         self.invalidate_with(|table| table.abandon_change(changing))
     }
 
-    /// Handles the last close of a file.
-    pub(crate) fn closed(&self, inode: InodeId) {
-        self.with(|table| table.closed(inode));
+    /// Handles the last close of a file. Returns whether the close is deferred.
+    pub(crate) fn closed(&self, inode: InodeId, may_defer: bool) -> bool {
+        self.with(|table| table.closed(inode, may_defer)) == Some(true)
+    }
+
+    pub(crate) fn reopen(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        access: Access,
+        now: Instant,
+    ) -> Option<Answered> {
+        self.with(|table| table.reopen(caller, inode, access, now)).flatten()
+    }
+
+    pub(crate) fn take_due_closes(&self) -> Vec<InodeId> {
+        self.with(CacheTable::take_due_closes).unwrap_or_default()
     }
 
     /// Clears the cache and gives up all leases.

@@ -85,6 +85,10 @@ pub struct CacheTable {
     delegated: BTreeMap<InodeId, u64>,
     /// Open files whose contents may be cached although other clients have them open for writing.
     read_leases: BTreeSet<InodeId>,
+    /// Closed files that are still delegated, because the leader counts them as open. They have a slot.
+    deferred_closes: BTreeMap<InodeId, u64>,
+    /// Deferred closes that must be reported now.
+    due_closes: Vec<InodeId>,
     recalled: BTreeMap<InodeId, Recall>,
     /// Number of the last recall received. `returned` lists the inodes of those recalls that are already
     /// handled.
@@ -121,6 +125,8 @@ impl CacheTable {
             slots,
             delegated,
             read_leases: BTreeSet::new(),
+            deferred_closes: BTreeMap::new(),
+            due_closes: Vec::new(),
             recalled: BTreeMap::new(),
             received: 0,
             returned: BTreeSet::new(),
@@ -275,11 +281,38 @@ impl CacheTable {
         }
     }
 
-    /// Handles the last close of a file, after its data are stored.
-    pub fn closed(&mut self, inode: InodeId) {
-        self.delegated.remove(&inode);
+    /// Handles the last close of a file, after its data are stored. Returns whether the close is deferred.
+    pub fn closed(&mut self, inode: InodeId, may_defer: bool) -> bool {
         self.read_leases.remove(&inode);
         self.recalled.remove(&inode);
+        self.deferred_closes.remove(&inode);
+        // A refused claim ends only the delegations of open files.
+        let defers = may_defer && self.claims.is_none() && self.slots.contains_key(&inode);
+        let delegated_at = self.delegated.remove(&inode).filter(|_| defers);
+        self.deferred_closes.extend(delegated_at.map(|index| (inode, index)));
+        delegated_at.is_some()
+    }
+
+    /// Opens a file whose close is deferred, if the cache shows that the caller has `access`.
+    pub fn reopen(
+        &mut self,
+        caller: &Caller,
+        inode: InodeId,
+        access: Access,
+        now: Instant,
+    ) -> Option<Answered> {
+        self.cached(inode)?.recent_attr(now)?;
+        let access = plant!("reopen-skips-permissions", access, Access::default());
+        let answered = self.answer(caller, &Query::Access { inode, access }, now)?;
+        answered.outcome.as_ref().ok()?;
+        self.delegated.insert(inode, self.deferred_closes.remove(&inode)?);
+        probe!("a file is opened under its lease");
+        Some(answered)
+    }
+
+    /// Takes the files whose close can no longer be deferred.
+    pub fn take_due_closes(&mut self) -> Vec<InodeId> {
+        std::mem::take(&mut self.due_closes)
     }
 
     // Queries sent to the service.
@@ -625,6 +658,7 @@ impl CacheTable {
         self.slots.clear();
         self.delegated.clear();
         self.read_leases.clear();
+        self.due_closes.extend(std::mem::take(&mut self.deferred_closes).into_keys());
         self.recalled.clear();
         self.returned.clear();
         self.received = 0;
@@ -634,6 +668,9 @@ impl CacheTable {
     }
 
     fn remove(&mut self, inode: InodeId) {
+        if plant!("deferred-close-outlives-its-lease", self.deferred_closes.remove(&inode).is_some(), false) {
+            self.due_closes.push(inode);
+        }
         if let Some(slot) = self.slots.remove(&inode) {
             self.oldest.remove(&slot.stamp);
             self.bytes -= slot.bytes;

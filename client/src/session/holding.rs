@@ -9,9 +9,10 @@ use super::{Answered, Session, SessionShared, answered};
 use crate::cache::{CacheOwner, Granted};
 use crate::error::ClientError;
 use crate::holds::{Holds, Released};
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Query, Refusal};
+use mooseng_core::plant;
 use mooseng_net::convert::write_caller;
 use mooseng_net::proto::metadata::{self as wire, hold_request::What};
 use mooseng_net::proto::namespace as proto;
@@ -41,9 +42,21 @@ pub struct Hold<E: Env> {
     uncertain: bool,
     /// Another client may have had the file open for writing when the leader answered.
     pub(crate) has_other_writer: bool,
+    /// The leader has granted this open, and knew no other writer.
+    may_defer_close: bool,
 }
 
 impl<E: Env> Hold<E> {
+    fn new(shared: &Arc<SessionShared<E>>, inode: InodeId) -> Self {
+        Self {
+            shared: shared.clone(),
+            inode,
+            uncertain: false,
+            has_other_writer: false,
+            may_defer_close: false,
+        }
+    }
+
     pub fn inode(&self) -> InodeId {
         self.inode
     }
@@ -51,10 +64,11 @@ impl<E: Env> Hold<E> {
 
 impl<E: Env> Drop for Hold<E> {
     fn drop(&mut self) {
-        let is_last = self.shared.holds().close(self.inode, self.uncertain);
-        if let Some(cache_owner) = self.shared.cache_owner.as_ref().filter(|_| is_last) {
-            cache_owner.closed(self.inode);
-        }
+        let on_last = |may_defer: bool| {
+            let cache_owner = self.shared.cache_owner.as_ref();
+            cache_owner.is_some_and(|owner| owner.closed(self.inode, may_defer && self.may_defer_close))
+        };
+        self.shared.holds().close(self.inode, self.uncertain, on_last);
     }
 }
 
@@ -106,7 +120,7 @@ impl<E: Env> PendingCreate<E> {
     pub(super) fn created(mut self, inode: InodeId) -> Option<Hold<E>> {
         self.pending = false;
         let open = self.shared.holds().created(inode, self.number);
-        open.then(|| Hold { shared: self.shared.clone(), inode, uncertain: false, has_other_writer: false })
+        open.then(|| Hold::new(&self.shared, inode))
     }
 
     /// The file was not created and never will be.
@@ -146,8 +160,14 @@ impl<E: Env> Session<E> {
         (access, writes): (Access, bool),
         on_attr: impl Fn(&Attr),
     ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
+        if !writes && let Some(answer) = self.shared.reopen(caller, inode, access) {
+            let mut hold = Hold::new(&self.shared, inode);
+            hold.may_defer_close = true;
+            return Ok((answer, Some(hold)));
+        }
         let number = self.shared.holds().open(inode, writes).ok_or(ClientError::TooManyOpen)?;
-        let mut hold = Hold { shared: self.shared.clone(), inode, uncertain: true, has_other_writer: false };
+        let mut hold = Hold::new(&self.shared, inode);
+        hold.uncertain = true;
         // A delegation covers all handles of the file, and the leader may not know the others.
         let writes = writes || !self.shared.holds().is_read_only(inode);
         let open = wire::HoldOpen { inode: inode.raw(), access: u32::from(access.bits()), writes };
@@ -176,6 +196,7 @@ impl<E: Env> Session<E> {
             return Ok((answer, None));
         }
         self.shared.holds().granted(inode);
+        hold.may_defer_close = !hold.has_other_writer;
         Ok((answer, Some(hold)))
     }
 
@@ -203,6 +224,12 @@ impl<E: Env> Session<E> {
 }
 
 impl<E: Env> SessionShared<E> {
+    /// Opens a file for reading without a request, if its last close is still deferred.
+    fn reopen(&self, caller: &Caller, inode: InodeId, access: Access) -> Option<Answered> {
+        let cache_owner = self.cache_owner.as_ref()?;
+        self.holds().reopen(inode, || cache_owner.reopen(caller, inode, access, self.env.clock().now()))
+    }
+
     async fn send_update(
         &self,
         number: u64,
@@ -230,6 +257,9 @@ impl<E: Env> SessionShared<E> {
         if let (Some(AttachReason::Requested(term)), Some(cache_owner)) = (attach_wanted, &shared.cache_owner)
         {
             cache_owner.set_unattached_term(term);
+        }
+        for inode in shared.cache_owner.iter().flat_map(CacheOwner::take_due_closes) {
+            plant!("deferred-close-never-reported", shared.holds().end_deferred(inode), ());
         }
         {
             let inner = &mut *shared.lock();

@@ -165,3 +165,29 @@ fn concurrent_opens_both_learn_of_another_writer() {
         assert!(writer.has_other_writer && reader.has_other_writer);
     });
 }
+
+#[test]
+fn a_file_is_opened_again_without_a_request_until_another_mount_writes() {
+    let mut world = MountWorld::new(1, 2);
+    let read_log = |world: &mut MountWorld| {
+        world.run(1, |hosts| async move {
+            let start = hosts[1].env.clock().now();
+            let file = open_log_to_read(&hosts[1]).await;
+            let is_local = hosts[1].env.clock().now() == start;
+            let number = read_number(&hosts[1], file, 0).await;
+            hosts[1].mount.release(file).await.unwrap();
+            (number, is_local)
+        })
+    };
+    for number in 1..4 {
+        let writer = world.run(0, |hosts| async move {
+            let file = open(&hosts[0], "log").await;
+            write_number(&hosts[0], file, 0, number).await;
+            file
+        });
+        assert_eq!([read_log(&mut world), read_log(&mut world)], [(number, false); 2]);
+        world.run(0, |hosts| async move { hosts[0].mount.release(writer).await.unwrap() });
+        world.sim.run_for(2 * SECOND);
+        assert_eq!([read_log(&mut world), read_log(&mut world)], [(number, false), (number, true)]);
+    }
+}
