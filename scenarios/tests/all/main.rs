@@ -3,6 +3,7 @@
 
 mod corpus;
 mod determinism;
+mod exhaustive;
 mod lists;
 mod output;
 mod stories;

@@ -51,7 +51,7 @@ const FAULTS_END: Duration = Duration::from_secs(3);
 
 /// A sequence of steps in plan syntax.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Workload(Vec<&'static str>);
+pub struct Workload(pub Vec<&'static str>);
 
 /// All workloads, shortest first.
 pub fn workloads(longest: usize) -> Vec<Workload> {
@@ -128,27 +128,5 @@ fn check(plan: &Plan, options: &RunOptions) -> Result<Report, String> {
             Err(format!("{} {}: {}\n{}", failure.promise, failure.oracle, failure.what, plan.to_text()))
         }
         None => Ok(report),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn crashes_of_every_single_operation_are_survived() {
-        let mut crashes = 0;
-        for (number, workload) in (0..).zip(workloads(1)) {
-            crashes += workload.check(number, 9).unwrap().expect("one operation is never skipped");
-        }
-        assert!(crashes > 300, "{crashes}");
-    }
-
-    #[test]
-    fn long_workloads_with_a_refused_step_are_skipped() {
-        let left_out = Workload(vec!["mkdir /a", "create /b", "create /b"]);
-        assert_eq!(left_out.check(1, u64::MAX), Ok(None));
-        let tried = Workload(vec!["mkdir /a", "create /b", "rename /b /a/x"]);
-        assert_eq!(tried.check(1, u64::MAX), Ok(Some(0)));
     }
 }
