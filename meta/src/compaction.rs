@@ -15,7 +15,7 @@
 
 mod inline;
 
-use crate::map_memory;
+use crate::files::map_memory;
 use crate::state::{Live, State, Usage};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};

@@ -17,8 +17,10 @@ mod restore;
 #[cfg(test)]
 mod tests;
 
+pub use crate::group::stream::{CHUNK_BYTES, CHUNK_BYTES_MIN};
 pub use restore::{ImageError, Restorer, restore};
 
+use crate::group::machine::ReplicatedState;
 use crate::state::{
     AnswerKey, EntryKey, Extent, ExtentKey, LockKey, Sink, State, StateRecord, StateTable, XattrKey,
 };
@@ -33,11 +35,6 @@ use std::borrow::Borrow;
 /// so that older builds can read them.
 pub const FORMAT: u8 = 3;
 const FORMAT_OLDEST: u8 = 2;
-/// Default chunk size.
-pub const CHUNK_BYTES: usize = 256 * 1024;
-/// Min configurable chunk size, enough for a few typical records. A longer record gets a chunk of its own.
-pub const CHUNK_BYTES_MIN: usize = 1_024;
-
 /// Length of the image prefix that identifies the format.
 pub const PREFIX_BYTES: usize = 8;
 
@@ -227,6 +224,26 @@ fn put_after<R: StateRecord>(
         last = Some(key.clone());
     }
     Ok(())
+}
+
+impl ReplicatedState for State {
+    type Restorer = Restorer;
+
+    fn hash(&self) -> u128 {
+        State::hash(self)
+    }
+
+    fn image(self, chunk_bytes: usize) -> impl Iterator<Item = Bytes> {
+        Image::new(self, chunk_bytes)
+    }
+
+    fn restore_chunk(restorer: &mut Restorer, chunk: &[u8]) -> Result<(), String> {
+        restorer.chunk(chunk).map_err(|error| error.to_string())
+    }
+
+    fn restored(restorer: Restorer) -> Result<Self, String> {
+        restorer.finish().map_err(|error| error.to_string())
+    }
 }
 
 impl Iterator for Image {

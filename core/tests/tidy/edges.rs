@@ -95,6 +95,16 @@ fn crates_import_in_one_direction() {
 }
 
 #[test]
+fn a_raft_group_knows_nothing_of_files() {
+    let group = crate::root().join("meta/src/group");
+    let names = ["crate::", "super::super::super", "::namespace", "::extent", "InodeId", "SliceId"];
+    crate::source::check("Move this code to `meta/src/files`, behind `StateMachine`.", |path, text| {
+        let text = path.starts_with(&group).then(|| text.replace("crate::group", ""))?;
+        names.iter().find(|name| text.contains(**name)).map(|name| format!("uses `{name}`"))
+    });
+}
+
+#[test]
 fn only_daemons_and_benches_use_system_crates() {
     let mut violations = Vec::new();
     for package in metadata().workspace_packages() {

@@ -129,9 +129,9 @@ fn server_config(settings: &Settings, address: Option<Address>) -> Result<Server
     config.cluster = settings.find("cluster")?;
     config.join = settings.find("join")?;
     config.rejoin = settings.get("rejoin")?;
-    config.driver.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
+    config.files.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
-    ByteSize(config.driver.inline_bytes_max) = settings.get("inline-budget")?;
+    ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
     config.journal = journal_config(settings)?;
     config.registry.lost_after = lost_after(settings)?;
     Ok(config)

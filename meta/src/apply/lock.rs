@@ -1,5 +1,5 @@
 //! File locks. Only this module grants them, and it never blocks: a blocking request is refused, waits at the
-//! leader (`group::lock_waits`), and is retried.
+//! leader (`files::lock_waits`), and is retried.
 
 use super::{ApplyContext, data};
 use crate::state::State;

@@ -1,70 +1,57 @@
 //! The task that runs one group on one server. It connects the replica, the journal, the network and the
-//! state, and leaves the decisions to them.
+//! state machine, and leaves the decisions to them.
 //!
 //! ```text
 //!   inbox ──┐                ┌──> journal ──> durable ──┐
 //!   ticks ──┼──> replica ────┼──> peers                 │
-//!   durable ┘    ^  outputs  └──> state ──> replies     │
+//!   durable ┘    ^  outputs  └──> state machine         │
 //!                └──────────────────────────────────────┘
 //! ```
 //!
 //! The task never blocks. Slow work (disks, peers, images) runs in a future that it polls, or in a helper
 //! task that reports through the inbox. So heartbeats continue while a disk stalls.
 
-mod apply;
 mod config;
-mod inline;
 pub mod inquire;
 mod leading;
-mod leasing;
-mod locking;
-mod maps;
 mod peers;
 mod persisting;
+mod proposals;
 mod reads;
 pub mod snapshots;
 mod space;
+mod task;
 
 pub use config::DriverConfig;
 pub use peers::Channels;
+pub use task::run;
 
-use super::contacts::Contacts;
 use super::disk_space::DiskUsage;
-use super::expired::ExpiredSessions;
-use super::handle::{ChangeReply, Denied, GroupHandle, GroupView, Input, ReadReply, Responder};
+use super::handle::{Denied, GroupHandle, GroupView, Input};
 use super::inbox::Inbox;
-use super::leases::Leases;
-use super::lock_waits::{LockWaits, WAITS_MAX};
+use super::machine::{ReplicatedState, StateMachine};
 use super::members::MEMBERS_MAX;
-use super::opens::Opens;
 use super::recent_hashes::RecentHashes;
-use super::replica::{Notice, Output, Refusal, Replica};
-use crate::back_pressure::BackPressure;
-use crate::state::State;
-use leasing::{ChangeInfo, Leasing, Proposal};
+use super::replica::{Refusal, Replica};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
-use mooseng_core::id::ReplicaId;
-use mooseng_core::time::{HybridClock, Instant};
-use mooseng_core::{plant, probe};
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
 use mooseng_net::rpc::Load;
 use mooseng_storage::{Journal, Manifest, StreamId};
 use peers::Peers;
 use persisting::{Durable, Persisting};
-use reads::Reads;
+use proposals::Waiter;
 use snapshots::Snapshots;
 use space::GroupSpace;
 use std::collections::VecDeque;
-use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 
 /// The initial state and resources of a group's task.
-pub struct DriverInit<E: Env> {
+pub struct GroupInit<E: Env, S> {
     pub replica: Replica,
-    pub state: State,
+    pub state: S,
     /// The snapshot the state came from.
     pub manifest: Option<Manifest>,
     pub journal: Journal<E>,
@@ -93,167 +80,102 @@ impl UncertainTail {
     }
 }
 
-enum Waiter {
-    Command(Responder<ChangeReply>, ChangeInfo),
-    Membership(Responder<u64>),
-}
-
-pub struct Driver<E: Env> {
-    env: E,
-    config: Arc<DriverConfig>,
+/// One replica with its state, journal and peers. A [`StateMachine`] owns it.
+pub struct RaftGroup<M: StateMachine> {
+    pub env: M::Env,
+    /// Only [`StateMachine::apply`] may change it.
+    pub state: M::State,
+    config: DriverConfig,
     replica: Replica,
-    state: State,
-    journal: Journal<E>,
-    stream: StreamId,
-    inbox: Arc<Inbox<Input>>,
-    peers: Peers<E>,
+    journal: Journal<M::Env>,
+    inbox: Arc<Inbox<Input<M::State, M::Request>>>,
+    peers: Peers<M::Env>,
     persisting: Persisting,
-    proposals: Vec<Proposal>,
     /// Proposed under (index, term) and not applied yet.
-    waiting: VecDeque<(u64, u64, Waiter)>,
-    reads: Reads,
-    contacts: Contacts,
-    expired: ExpiredSessions,
-    opens: Opens,
-    leasing: Leasing,
-    lock_waits: LockWaits<Responder<ReadReply>>,
+    waiting: VecDeque<(u64, u64, Waiter<M::Proposer>)>,
     recent_hashes: RecentHashes,
-    clock: HybridClock,
-    snapshots: Snapshots,
+    snapshots: Snapshots<M::State>,
     space: GroupSpace,
-    back_pressure: BackPressure,
     uncertain: Option<UncertainTail>,
     ticks: u64,
     last_tick: Instant,
     /// A clock that ignores jumps. Only a planted bug uses it.
     smooth: Instant,
-    deletion: maps::Deletion,
     /// The applied index whose state hash was last sent to followers for comparison.
     compared: u64,
-    fenced: Option<String>,
     /// The server is halting, so the task does no more work.
     halted: bool,
-    /// Once set, `run` returns this reason.
+    /// Once set, [`run`] returns this reason.
     ended: Option<String>,
 }
 
-enum Wake {
-    Tick,
-    Durable(Durable, u64),
-    Inbox,
-}
-
-impl<E: Env> Driver<E> {
-    pub fn new(env: E, config: Arc<DriverConfig>, init: DriverInit<E>) -> (Self, GroupHandle) {
-        let DriverInit {
-            replica,
-            state,
-            manifest,
-            journal,
-            channels,
-            directory,
-            disk,
-            segment_bytes,
-            uncertain,
-        } = init;
-        let inbox = Arc::new(Inbox::new(config.requests_max, config.messages_max));
-        let handle = GroupHandle::new(replica.group(), inbox.clone());
-        let peers = Peers::new(env.clone(), channels, replica.group(), replica.id());
-        let leasing = Leasing::new(Leases::new(config.leases, config.group.drift_ppm));
-        let contacts = Contacts::new(config.session_lifetime, config.group.drift_ppm);
+impl<M: StateMachine> RaftGroup<M> {
+    pub fn new(env: M::Env, config: DriverConfig, init: GroupInit<M::Env, M::State>) -> Self {
+        let GroupInit { replica, state, .. } = init;
         let mut recent_hashes = RecentHashes::default();
         recent_hashes.begin(replica.applied(), state.hash());
-        let lock_calls_max = config.lock_calls_max;
         let last_tick = env.clock().now();
-        let back_pressure = BackPressure::new(config.back_pressure);
-        let driver = Self {
-            stream: StreamId(replica.group().0),
-            snapshots: Snapshots::new(directory, manifest),
+        Self {
+            inbox: Arc::new(Inbox::new(config.requests_max, config.messages_max)),
+            peers: Peers::new(env.clone(), init.channels, replica.group(), replica.id()),
             env,
+            state,
             config,
             replica,
-            state,
-            journal,
-            inbox,
-            peers,
+            journal: init.journal,
             persisting: Persisting::default(),
-            proposals: Vec::new(),
             waiting: VecDeque::new(),
-            reads: Reads::default(),
-            contacts,
-            expired: ExpiredSessions::default(),
-            opens: Opens::default(),
-            leasing,
-            lock_waits: LockWaits::new(Responder::is_canceled, lock_calls_max),
             recent_hashes,
-            clock: HybridClock::default(),
-            space: GroupSpace::new(disk, segment_bytes),
-            back_pressure,
-            uncertain,
+            snapshots: Snapshots::new(init.directory, init.manifest),
+            space: GroupSpace::new(init.disk, init.segment_bytes),
+            uncertain: init.uncertain,
             ticks: 0,
             last_tick,
             smooth: last_tick,
-            deletion: maps::Deletion::default(),
             compared: 0,
-            fenced: None,
             halted: false,
             ended: None,
-        };
-        (driver, handle)
+        }
+    }
+
+    pub fn handle(&self) -> GroupHandle<M::State, M::Request> {
+        GroupHandle(self.inbox.clone())
+    }
+
+    pub fn config(&self) -> &DriverConfig {
+        &self.config
+    }
+
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    pub fn leads(&self) -> bool {
+        self.replica.leads().is_some()
+    }
+
+    /// See [`Replica::is_ready_leader`].
+    pub fn is_ready_leader(&self) -> bool {
+        self.replica.is_ready_leader()
+    }
+
+    /// The number of ticks since the task started.
+    pub fn ticks(&self) -> u64 {
+        self.ticks
     }
 
     /// The current time on the clock that measures leases.
-    fn now(&self) -> Instant {
+    pub fn now(&self) -> Instant {
         let clock = self.env.clock();
-        plant!(
-            "lease-on-wall-clock",
-            clock.now(),
-            Instant::from_nanos(u64::try_from(clock.wall().0).unwrap_or(0))
-        )
+        plant!("lease-on-wall-clock", clock.now(), Instant::from_nanos(clock.wall().0.max(0) as u64))
     }
 
-    /// Runs until the replica is fenced, and returns the reason.
-    pub async fn run(mut self) -> String {
-        let env = self.env.clone();
-        self.begin();
-        let tick = self.config.group.tick;
-        let mut timer = pin!(env.clock().sleep_until(env.clock().now() + tick));
-        loop {
-            self.pump();
-            if self.halted {
-                return futures::future::pending().await;
-            }
-            if let Some(reason) = self.ended.take() {
-                return reason;
-            }
-            match poll_fn(|context| self.poll(context, timer.as_mut())).await {
-                Wake::Tick => {
-                    self.tick();
-                    timer.set(env.clock().sleep_until(env.clock().now() + tick));
-                }
-                Wake::Durable(durable, position) => self.durable(durable, position),
-                Wake::Inbox => {}
-            }
-            self.drain();
-        }
+    fn stream(&self) -> StreamId {
+        StreamId(self.replica.group().0)
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, timer: Pin<&mut impl Future<Output = ()>>) -> Poll<Wake> {
-        match self.persisting.poll(context) {
-            Poll::Ready(Ok((durable, position))) => return Poll::Ready(Wake::Durable(durable, position)),
-            Poll::Ready(Err(why)) => {
-                self.halt(why);
-                return Poll::Pending;
-            }
-            Poll::Pending => {}
-        }
-        if timer.poll(context).is_ready() {
-            return Poll::Ready(Wake::Tick);
-        }
-        if self.persisting.len() < self.config.persisting_max && self.inbox.poll(context).is_ready() {
-            return Poll::Ready(Wake::Inbox);
-        }
-        Poll::Pending
+    fn is_fenced(&self) -> bool {
+        self.replica.fenced().is_some()
     }
 
     fn begin(&mut self) {
@@ -274,116 +196,8 @@ impl<E: Env> Driver<E> {
         self.replica.conclude(now);
     }
 
-    /// Handles one batch of inputs from the inbox.
-    fn drain(&mut self) {
-        let tiny = self.env.buggify("group takes one input at a time");
-        let count_max = if tiny { 1 } else { self.config.batch_inputs_max };
-        for _ in 0..count_max {
-            let Some(input) = self.inbox.take() else { break };
-            self.input(input);
-        }
-    }
-
-    fn input(&mut self, input: Input) {
-        let now = self.now();
-        match input {
-            // No record may follow the fence record in the journal.
-            Input::Step { .. } | Input::Answered { .. } | Input::SnapshotTaken(_) | Input::Fetched { .. }
-                if self.fenced.is_some() => {}
-            Input::Membership { reply, .. } if self.fenced.is_some() => {
-                drop(reply.send(Err(self.not_leader())))
-            }
-            Input::Transfer { reply, .. } if self.fenced.is_some() => {
-                drop(reply.send(Err(self.not_leader())));
-            }
-            Input::Step { message, sent, echo, full } => {
-                self.peers.on_message(ReplicaId(message.from), full, now);
-                self.step(message, sent, echo, now);
-            }
-            Input::Inquire { asker, reply } => {
-                let _ = reply.send(self.replica.answer());
-                if self.fenced.is_none() {
-                    self.replica.reset_progress(asker, now);
-                }
-            }
-            Input::Propose { kind, client, open, reply } => self.on_proposal(kind, client, open, reply),
-            Input::Read(read) if self.reads.count_like(&read.request) >= self.config.requests_max => {
-                probe!("too many queries in flight");
-                drop(read.reply.send(Err(Denied::Overloaded)));
-            }
-            Input::Read(read) => self.reads.push(read),
-            Input::Membership { request, reply } => self.change_members(request, reply),
-            Input::Transfer { target, reply } => {
-                let begun = self.hand_over_to(target, now).map_err(|refusal| self.denied(refusal));
-                let _ = reply.send(begun);
-            }
-            Input::FindAnswer { session, sequence, reply } => {
-                drop(reply.send(self.find_answer(session, sequence)))
-            }
-            Input::View { reply } => {
-                let _ = reply.send(self.view());
-            }
-            Input::Copy { reply } => {
-                let _ = reply.send((self.view(), self.state.clone()));
-            }
-            Input::Serving { index } => self.snapshots.serving(index, now),
-            Input::SnapshotDamaged { index } => self.snapshots.mark_damaged(index),
-            Input::Answered { peer, answer } => self.answered(peer, answer),
-            Input::SnapshotTaken(result) => self.snapshot_taken(result),
-            Input::Fetched { index, result } => self.snapshot_fetched(index, *result),
-        }
-    }
-
-    /// Executes the replica's outputs until none is left.
-    fn pump(&mut self) {
-        if self.fenced.is_some() {
-            return self.refuse_all();
-        }
-        self.flush_proposals();
-        self.begin_reads();
-        loop {
-            while let Some(output) = self.replica.take(self.now()) {
-                self.execute(output);
-                if self.halted {
-                    return;
-                }
-                if self.fenced.is_some() {
-                    return self.refuse_all();
-                }
-            }
-            if !self.resume_polls() && !self.retry_parked() {
-                self.finish_reads();
-                // A poll may have returned a lease that a parked change waits for.
-                if !self.resume_polls() && !self.retry_parked() && !self.propose_deletions() {
-                    break;
-                }
-            }
-            self.flush_proposals();
-        }
-        self.send_recalls();
-        self.report_unreachable();
-        self.snapshot_if_due();
-    }
-
-    fn execute(&mut self, output: Output) {
-        if !output.records.is_empty() {
-            self.write(output.records, Durable::Output);
-        }
-        self.send(output.send);
-        for notice in &output.notices {
-            self.notice(notice);
-        }
-        if let Some(index) = output.installed {
-            self.installed(index);
-        }
-        for committed in output.committed {
-            self.apply(committed);
-        }
-        self.reads.confirmed(&output.reads);
-    }
-
     fn write(&mut self, records: Vec<bytes::Bytes>, durable: Durable) {
-        self.persisting.begin(&self.env, &self.journal, self.stream, records, durable);
+        self.persisting.begin(&self.env, &self.journal, self.stream(), records, durable);
     }
 
     fn durable(&mut self, durable: Durable, position: u64) {
@@ -394,41 +208,7 @@ impl<E: Env> Driver<E> {
                 self.send(send);
             }
             Durable::Checkpoint { index } => self.checkpoint_durable(index, position),
-            Durable::Fence => self.ended = self.fenced.clone(),
-        }
-    }
-
-    fn notice(&mut self, notice: &Notice) {
-        let (group, replica) = (self.replica.group(), self.replica.id());
-        match notice {
-            Notice::Elected { term } => {
-                self.env.note(Event::Elected { group, replica, term: *term });
-                self.clock.witness(self.state.stamp());
-                self.deletion = maps::Deletion::default();
-                let now = self.now();
-                self.contacts.lead(self.state.sessions(), now);
-                self.opens.lead(*term, self.state.sessions());
-                self.leasing.table.lead(*term, self.state.caching_sessions(), now);
-            }
-            Notice::SteppedDown { term } => {
-                self.env.note(Event::SteppedDown { group, replica, term: *term });
-                self.fail_in_flight();
-                let denied = self.not_leader();
-                self.leasing.refuse(&denied);
-                self.refuse_lock_waits(&denied);
-            }
-            Notice::Committed { term, index, counted } => {
-                let (term, index, counted) = (*term, *index, *counted);
-                self.env.note(Event::Committed { group, replica, term, index, counted });
-            }
-            Notice::Cleared { end, vouched } => {
-                self.env.note(Event::Cleared { group, replica, end: *end, vouched: *vouched });
-                self.resolve_tail();
-            }
-            Notice::Members => {
-                self.peers.learn(self.replica.members());
-                self.note_members();
-            }
+            Durable::Fence => self.ended = self.replica.fenced().map(str::to_owned),
         }
     }
 
@@ -461,7 +241,6 @@ impl<E: Env> Driver<E> {
         self.env.note(Event::Fenced { group, replica, reason: reason.clone() });
         self.replica.fence(reason.clone());
         self.write(vec![super::records::encode_fenced(&reason)], Durable::Fence);
-        self.fenced = Some(reason);
     }
 
     fn halt(&mut self, why: impl std::fmt::Display) {
@@ -469,7 +248,7 @@ impl<E: Env> Driver<E> {
         self.env.halt(format!("{}: {why}", self.replica.group()));
     }
 
-    fn view(&self) -> GroupView {
+    fn view(&self, loads: Vec<Load>) -> GroupView {
         let leader = self.replica.leader();
         GroupView {
             answer: self.replica.answer(),
@@ -477,34 +256,25 @@ impl<E: Env> Driver<E> {
             committed: self.replica.committed(),
             applied: self.replica.applied(),
             snapshot: self.replica.checkpoint(),
-            sessions: self.state.sessions_count() as u64,
             state_hash: self.state.hash(),
             space_level: self.space.level(),
-            loads: self.loads(),
+            loads,
         }
     }
 
-    fn loads(&self) -> Vec<Load> {
-        let state = &self.state;
-        let requests_max = self.config.requests_max as u64;
+    fn loads(&self, queued: usize) -> [Load; 3] {
+        let requests_max = self.config.requests_max;
         let (requests, messages) = self.inbox.waiting();
         [
-            ("sessions", state.sessions_count() as u64, state.config().sessions_max),
-            ("cached replies", state.answers_count() as u64, state.answers_max()),
-            ("queued requests", requests as u64, requests_max),
-            ("queued messages", messages as u64, self.config.messages_max as u64),
-            ("changes in flight", self.in_flight() as u64, requests_max),
-            ("file extents", state.extents_count() as u64, self.extents_limit()),
-            ("recall polls", self.leasing.polls() as u64, state.config().sessions_max),
-            ("file lock waiters", self.lock_waits.len() as u64, WAITS_MAX as u64),
-            ("queries in flight", self.reads.queries() as u64, requests_max),
-            ("keep-alives in flight", self.reads.keep_alives as u64, requests_max),
+            ("queued requests", requests, requests_max),
+            ("queued messages", messages, self.config.messages_max),
+            ("changes in flight", self.in_flight(queued), requests_max),
         ]
-        .map(|(what, value, limit)| Load { what, value, limit })
-        .to_vec()
+        .map(|(what, value, limit)| Load { what, value: value as u64, limit: limit as u64 })
     }
 
-    fn not_leader(&self) -> Denied {
+    /// The reply to a request that only the leader can serve.
+    pub fn not_leader(&self) -> Denied {
         // Redirect only to a live leader. A dead one would cost the client a timeout.
         let leader = self.replica.live_leader(self.now()).filter(|leader| *leader != self.replica.id());
         Denied::NotLeader(leader.and_then(|leader| self.peers.address(leader)))

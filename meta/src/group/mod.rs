@@ -1,5 +1,6 @@
 //! A Raft group: replicas on different servers that apply the same log. [`replica::Replica`] and its parts
-//! are pure. [`driver`] connects them to the journal, the network and the state machine.
+//! are pure. [`driver`] connects them to the journal, the network and a [`machine::StateMachine`].
+//! A group does not know what its entries mean.
 //!
 //! The pure code uses no clock, randomness, disk or network: time is an argument, and actions are returned as
 //! values. raft-rs randomizes its own election timeouts, so they are overwritten after every call into it.
@@ -7,19 +8,16 @@
 pub mod ambiguity;
 pub mod check;
 pub mod config;
-pub mod contacts;
 pub mod disk_space;
 pub mod driver;
 pub mod election;
-pub mod expired;
 pub mod handle;
 pub mod inbox;
 pub mod lease;
-pub mod leases;
-pub mod lock_waits;
 pub mod log;
+pub mod machine;
 pub mod members;
-pub mod opens;
+pub mod read_queue;
 pub mod recent_hashes;
 pub mod records;
 pub mod recovery;

@@ -110,11 +110,9 @@ impl Replica {
             .expect("raft-rs accepts a recovered log and a validated configuration");
         let mode = match fenced {
             Some(reason) => Mode::Fenced(reason),
-            None if uncertain => plant!(
-                "ambiguous-tail-votes-at-once",
-                Mode::Inquiring(Inquiry::new(replica, members.clone(), hard_state.commit)),
-                Mode::Serving
-            ),
+            None if uncertain && plant!("ambiguous-tail-votes-at-once", true, false) => {
+                Mode::Inquiring(Inquiry::new(replica, members.clone(), hard_state.commit))
+            }
             None => Mode::Serving,
         };
         let started = plant!("restarted-voter-votes-at-once", (!fresh).then_some(now), None);

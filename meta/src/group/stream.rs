@@ -6,13 +6,16 @@
 //!   meta:   u128 hash of the state | members
 //! ```
 
+use super::machine::ReplicatedState;
 use super::members::Members;
 use super::wire::{Malformed, malformed};
-use crate::image::Restorer;
-use crate::state::State;
 use bytes::{Buf, Bytes, BytesMut};
 
 const CHUNK_BYTES_MAX: usize = 16 << 20;
+
+/// Smaller chunks would be mostly headers.
+pub const CHUNK_BYTES_MIN: usize = 1_024;
+pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// Size of a chunk's length prefix.
 pub const FRAME_BYTES: usize = 4;
@@ -40,17 +43,18 @@ pub fn decode_meta(meta: &Bytes) -> Result<(u128, Members), Malformed> {
 }
 
 /// Rebuilds a state from an image that arrives in pieces of any length.
-#[derive(Default)]
-pub struct Assembler {
+pub struct Assembler<S: ReplicatedState> {
     rest: BytesMut,
-    restorer: Restorer,
+    restorer: S::Restorer,
 }
 
-impl Assembler {
-    pub fn new() -> Self {
-        Self::default()
+impl<S: ReplicatedState> Default for Assembler<S> {
+    fn default() -> Self {
+        Self { rest: BytesMut::new(), restorer: S::Restorer::default() }
     }
+}
 
+impl<S: ReplicatedState> Assembler<S> {
     pub fn piece(&mut self, piece: &[u8]) -> Result<(), Malformed> {
         self.rest.extend_from_slice(piece);
         while let Some((length, _)) = self.rest.split_first_chunk::<4>() {
@@ -63,17 +67,17 @@ impl Assembler {
             }
             self.rest.advance(4);
             let chunk = self.rest.split_to(length);
-            self.restorer.chunk(&chunk).or_else(|error| malformed("snapshot.chunk", error.to_string()))?;
+            S::restore_chunk(&mut self.restorer, &chunk).or_else(|why| malformed("snapshot.chunk", why))?;
         }
         Ok(())
     }
 
     /// Returns the state if the image is complete and matches `hash`.
-    pub fn finish(self, hash: u128) -> Result<State, Malformed> {
+    pub fn finish(self, hash: u128) -> Result<S, Malformed> {
         if !self.rest.is_empty() {
             return malformed("snapshot.chunk", "the last chunk is truncated");
         }
-        let state = self.restorer.finish().or_else(|error| malformed("snapshot", error.to_string()))?;
+        let state = S::restored(self.restorer).or_else(|why| malformed("snapshot", why))?;
         if state.hash() != hash {
             return malformed("snapshot", "the state hash does not match the snapshot metadata");
         }
@@ -84,19 +88,38 @@ impl Assembler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::Image;
-    use crate::state::StateConfig;
 
-    fn image(state: &State) -> Vec<u8> {
-        Image::new(state.clone(), crate::image::CHUNK_BYTES_MIN).flat_map(|chunk| frame(&chunk)).collect()
+    impl ReplicatedState for Vec<u8> {
+        type Restorer = Self;
+
+        fn hash(&self) -> u128 {
+            self.iter().fold(0, |hash, byte| hash * 31 + u128::from(*byte))
+        }
+
+        fn image(self, _: usize) -> impl Iterator<Item = Bytes> {
+            self.into_iter().map(|byte| vec![byte].into())
+        }
+
+        fn restore_chunk(restorer: &mut Self, chunk: &[u8]) -> Result<(), String> {
+            restorer.extend(chunk);
+            Ok(())
+        }
+
+        fn restored(restorer: Self) -> Result<Self, String> {
+            Ok(restorer)
+        }
+    }
+
+    fn image(state: &[u8]) -> Vec<u8> {
+        state.to_vec().image(CHUNK_BYTES_MIN).flat_map(|chunk| frame(&chunk)).collect()
     }
 
     #[test]
     fn state_is_rebuilt_from_pieces_of_any_length() {
-        let state = State::new(StateConfig::default());
+        let state = b"a state".to_vec();
         let bytes = image(&state);
         for length in [1, 7, bytes.len()] {
-            let mut assembler = Assembler::new();
+            let mut assembler = Assembler::<Vec<u8>>::default();
             bytes.chunks(length).for_each(|piece| assembler.piece(piece).unwrap());
             assert_eq!(assembler.finish(state.hash()).unwrap().hash(), state.hash());
         }
@@ -104,15 +127,15 @@ mod tests {
 
     #[test]
     fn truncated_image_or_wrong_hash_is_rejected() {
-        let state = State::new(StateConfig::default());
+        let state = b"a state".to_vec();
         let bytes = image(&state);
-        let mut short = Assembler::new();
+        let mut short = Assembler::<Vec<u8>>::default();
         short.piece(&bytes[..bytes.len() - 1]).unwrap();
         assert!(short.finish(state.hash()).is_err());
-        let mut other = Assembler::new();
+        let mut other = Assembler::<Vec<u8>>::default();
         other.piece(&bytes).unwrap();
         assert!(other.finish(state.hash() + 1).is_err());
-        assert!(Assembler::new().piece(&[0xff; 8]).is_err());
+        assert!(Assembler::<Vec<u8>>::default().piece(&[0xff; 8]).is_err());
     }
 
     #[test]

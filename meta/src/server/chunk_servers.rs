@@ -1,10 +1,10 @@
 //! The leader's calls for chunk servers: registration, heartbeats, listing and compaction jobs.
 
 use super::Server;
-use super::metadata::status;
 use crate::command::{CommandKind, Reply};
-use crate::group::handle::{GroupHandle, GroupView};
-use crate::map_memory::EXTENT_BYTES;
+use crate::files::FileServiceHandle;
+use crate::files::map_memory::EXTENT_BYTES;
+use crate::group::handle::GroupView;
 use crate::registry::{Liveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
 use crate::state::{LOCATION_BYTES_MAX, State};
@@ -26,9 +26,9 @@ impl<E: Env> Server<E> {
     }
 
     /// Returns the group's state if this server leads. Only the leader receives heartbeats.
-    async fn leading(&self) -> Result<(GroupHandle, GroupView, State), Status> {
+    async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
         let handle = self.slots.serving(self.registry_group())?;
-        let (view, state) = handle.copy().await.map_err(status)?;
+        let (view, state) = handle.copy().await?;
         if !leads(&view) {
             let leader = view.leader.and_then(|(_, address)| address);
             return Err(Status::not_leader(leader));
@@ -63,7 +63,7 @@ impl<E: Env> Server<E> {
         if known.is_none_or(|known| *known.address != *address || *known.rack != *rack) {
             let (address, rack) = (address.into(), rack.into());
             let proposed = handle.propose(CommandKind::RegisterServer { server, address, rack }).await;
-            if let (Reply::Refused(refusal), _) = proposed.map_err(status)? {
+            if let (Reply::Refused(refusal), _) = proposed? {
                 return Err(Status::new(Code::Invalid, format!("registration refused: {refusal}")));
             }
         }

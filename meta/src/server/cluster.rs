@@ -1,12 +1,13 @@
 //! The `Cluster` service, used by operators and by joining servers.
 
 use super::Server;
-use super::metadata::status;
 use super::slots::Slot;
 use crate::command::{CommandKind, Reply};
+use crate::files::{FileServiceHandle, SESSIONS};
 use crate::group::ambiguity::ReplicaHealth;
 use crate::group::disk_space::SpaceLevel;
-use crate::group::handle::{GroupHandle, MemberRequest};
+use crate::group::handle::{GroupView, Input, MemberRequest};
+use crate::group::inbox::Lane;
 use crate::group::members::{ADDRESS_BYTES_MAX, Newcomer};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
@@ -54,7 +55,7 @@ impl<E: Env> ClusterService<E> {
     }
 }
 
-fn group_status(group: GroupId, view: &crate::group::handle::GroupView) -> GroupStatus {
+fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
     let state = match view.answer.health {
         ReplicaHealth::Serving => ReplicaState::Serving,
@@ -79,7 +80,7 @@ fn group_status(group: GroupId, view: &crate::group::handle::GroupView) -> Group
         voters: raw(view.answer.members.voters()),
         learners: raw(view.answer.members.learners()),
         snapshot_index: view.snapshot,
-        sessions: view.sessions,
+        sessions: view.loads.iter().find(|load| load.what == SESSIONS).map_or(0, |load| load.value),
         state_hash: view.state_hash.to_le_bytes().to_vec().into(),
         space_level: match view.space_level {
             SpaceLevel::Enough => DiskSpaceLevel::Enough,
@@ -97,11 +98,11 @@ fn replica(raw: u64) -> Result<ReplicaId, Status> {
 }
 
 async fn allocate_replica(
-    handle: &GroupHandle,
+    handle: &FileServiceHandle,
     server: ServerId,
     nonce: [u8; 16],
 ) -> Result<ReplicaId, Status> {
-    match handle.propose(CommandKind::AllotReplica { server, nonce }).await.map_err(status)? {
+    match handle.propose(CommandKind::AllotReplica { server, nonce }).await? {
         (Reply::Replica { replica }, _) => Ok(replica),
         (other, _) => Err(Status::new(Code::Internal, format!("expected a replica id, got {other:?}"))),
     }
@@ -130,7 +131,8 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         let replica = allocate_replica(&handle, server, nonce).await?;
         let address = Address::new(request.address);
         let newcomer = Newcomer { replica, server, address, auto_promote: true };
-        let index = handle.change_members(MemberRequest::Admit(newcomer)).await.map_err(status)?;
+        let request = MemberRequest::Admit(newcomer);
+        let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
         Ok(JoinReplicaReply { replica: replica.0, index })
     }
 
@@ -140,8 +142,8 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         request: RemoveReplicaRequest,
     ) -> Result<RemoveReplicaReply, Status> {
         let handle = self.server.slots.serving(GroupId(request.group))?;
-        let index =
-            handle.change_members(MemberRequest::Remove(replica(request.replica)?)).await.map_err(status)?;
+        let request = MemberRequest::Remove(replica(request.replica)?);
+        let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
         Ok(RemoveReplicaReply { index })
     }
 
@@ -151,7 +153,8 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         request: TransferLeaderRequest,
     ) -> Result<TransferLeaderReply, Status> {
         let handle = self.server.slots.serving(GroupId(request.group))?;
-        handle.transfer(replica(request.replica)?).await.map_err(status)?;
+        let target = replica(request.replica)?;
+        handle.ask(Lane::Request, |reply| Input::Transfer { target, reply }).await?;
         Ok(TransferLeaderReply {})
     }
 

@@ -2,8 +2,8 @@
 
 use super::maintenance::MaintenanceConfig;
 use crate::compaction::CompactionConfig;
+use crate::files::{FileServiceConfig, FileServiceHandle};
 use crate::group::driver::DriverConfig;
-use crate::group::handle::GroupHandle;
 use crate::group::members::ADDRESS_BYTES_MAX;
 use crate::registry::RegistryConfig;
 use crate::state::StateConfig;
@@ -28,6 +28,7 @@ pub struct ServerConfig {
     /// Whether to rejoin automatically as a new replica after losing the old one.
     pub rejoin: bool,
     pub driver: DriverConfig,
+    pub files: FileServiceConfig,
     pub journal: JournalConfig,
     pub channel: rpc::ChannelConfig,
     pub rpc: rpc::ServerConfig,
@@ -42,14 +43,14 @@ pub struct ServerConfig {
 #[derive(Clone, Default)]
 pub struct Tap(Option<Arc<TapFn>>);
 
-type TapFn = dyn Fn(GroupHandle, rpc::Admission) + Send + Sync;
+type TapFn = dyn Fn(FileServiceHandle, rpc::Admission) + Send + Sync;
 
 impl Tap {
-    pub fn new(hook: impl Fn(GroupHandle, rpc::Admission) + Send + Sync + 'static) -> Self {
+    pub fn new(hook: impl Fn(FileServiceHandle, rpc::Admission) + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(hook)))
     }
 
-    pub(super) fn notify(&self, handle: &GroupHandle, admission: &rpc::Admission) {
+    pub(super) fn notify(&self, handle: &FileServiceHandle, admission: &rpc::Admission) {
         if let Some(hook) = &self.0 {
             hook(handle.clone(), admission.clone());
         }
@@ -72,6 +73,7 @@ impl ServerConfig {
             join: None,
             rejoin: true,
             driver: DriverConfig::default(),
+            files: FileServiceConfig::default(),
             journal: JournalConfig::default(),
             channel: rpc::ChannelConfig::default(),
             rpc: rpc::ServerConfig::default(),
@@ -90,6 +92,7 @@ impl ServerConfig {
         check_address(&self.address)?;
         self.registry.check()?;
         self.compaction.check()?;
+        self.files.check()?;
         self.driver.check()
     }
 }

@@ -4,9 +4,11 @@ use super::address::{Reachability, reachability};
 use super::rejoin::{self, LostReplica};
 use super::slots::Slot;
 use super::{Server, ServerError, disk};
-use crate::group::driver::{Driver, DriverInit, UncertainTail};
+use crate::files::FileStateMachine;
+use crate::group::driver::{self, GroupInit, RaftGroup, UncertainTail};
+use crate::group::machine::StateMachine;
 use crate::group::recovery::{Recovered, Recovery, recover};
-use crate::group::{Replica, handle, stream};
+use crate::group::{Replica, stream};
 use crate::state::{State, StateConfig};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Env};
@@ -155,34 +157,36 @@ async fn supervise<E: Env>(
             }
             Err(LoadError::Failed(why)) => return env.halt(why),
         };
-        let (driver, handle) =
-            new_driver(&server, &journal, group, *recovered, (state, manifest), uncertain.clone());
+        let mut service =
+            new_service(&server, &journal, group, *recovered, (state, manifest), uncertain.clone());
+        let handle = service.group().handle();
         server.config.tap.notify(&handle, &server.admission);
         server.slots.set(group, Slot::Serving(handle));
-        let why = driver.run().await;
+        let why = driver::run(service).await;
         start = lost_replica(why, true);
     }
 }
 
-fn new_driver<E: Env>(
+fn new_service<E: Env>(
     server: &Server<E>,
     journal: &Journal<E>,
     group: GroupId,
     recovered: Recovered,
     (state, manifest): (State, Option<Manifest>),
     uncertain: Option<UncertainTail>,
-) -> (Driver<E>, handle::GroupHandle) {
+) -> FileStateMachine<E> {
     let env = &server.env;
     let mut config = server.config.driver.clone();
     config.group.record_bytes_max = config.group.record_bytes_max.min(journal.append_bytes_max() - 16);
     let clients = &server.config.rpc.clients;
-    config.lock_calls_max = config.lock_calls_max.min(clients.calls_max.min(clients.connections_max) / 4);
+    let mut files = server.config.files.clone();
+    files.lock_calls_max = files.lock_calls_max.min(clients.calls_max.min(clients.connections_max) / 4);
     // The journal frees only whole segments. A lower limit would trigger snapshots continuously.
     config.journal_pinned_bytes_max =
         config.journal_pinned_bytes_max.max(2 * server.config.journal.segment_bytes);
     let now = env.clock().now();
     let replica = Replica::new(group, recovered, uncertain.is_some(), config.group.clone(), now);
-    let init = DriverInit {
+    let init = GroupInit {
         replica,
         state,
         manifest,
@@ -193,7 +197,7 @@ fn new_driver<E: Env>(
         segment_bytes: server.config.journal.segment_bytes,
         uncertain,
     };
-    Driver::new(env.clone(), Arc::new(config), init)
+    FileStateMachine::new(RaftGroup::new(env.clone(), config, init), files)
 }
 
 /// Why a replica's state could not be loaded.
@@ -263,8 +267,8 @@ async fn read<E: Env>(
     }
     let undecodable =
         |why: String| LoadError::Failed(format!("{directory}: snapshot {index} is intact, but {why}"));
-    let (hash, _) = handle::meta(&manifest).map_err(undecodable)?;
-    let mut assembly = Ok(stream::Assembler::new());
+    let (hash, _) = stream::decode_meta(&manifest.meta).map_err(|error| undecodable(error.to_string()))?;
+    let mut assembly = Ok(stream::Assembler::default());
     // Keep reading after a decode error: the checksums show whether the file is damaged.
     while let Some(piece) = reader.next().await? {
         assembly = match assembly {

@@ -8,7 +8,7 @@ use super::Server;
 use super::chunk_servers::leads;
 use crate::collect::GarbageCollector;
 use crate::command::{CommandKind, Reply};
-use crate::group::handle::GroupHandle;
+use crate::files::FileServiceHandle;
 use crate::inventory::{self, StrayTracker};
 use crate::registry::Liveness;
 use crate::repair::{self, Failures, Order, RepairLimits, SliceCounts};
@@ -123,7 +123,7 @@ fn name(part: PartId, incarnation: u64) -> PartName {
 /// One round.
 struct Round<'a, E: Env> {
     server: &'a Server<E>,
-    handle: GroupHandle,
+    handle: FileServiceHandle,
     state: State,
     term: u64,
 }

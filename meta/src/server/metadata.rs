@@ -2,10 +2,11 @@
 
 use super::Server;
 use crate::command::{CommandKind, Reply};
-use crate::group::handle::{ChangeReply, ClientState, Denied, GroupHandle, ReadReply, ReadRequest};
-use crate::group::leases::Grant;
-use crate::group::lock_waits::LockWait;
-use crate::group::opens::{AttachTarget, OpenUpdate};
+use crate::files::FileServiceHandle;
+use crate::files::leases::Grant;
+use crate::files::lock_waits::LockWait;
+use crate::files::opens::{AttachTarget, OpenUpdate};
+use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
 use mooseng_core::env::Env;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Op, Query, RequestFate};
@@ -37,28 +38,13 @@ impl<E: Env> MetadataService<E> {
     }
 
     /// The group that holds all slots. For now there is only one group.
-    fn group(&self) -> Result<GroupHandle, Status> {
+    fn group(&self) -> Result<FileServiceHandle, Status> {
         let first = self.server.config.groups.first().copied().unwrap_or_default();
         self.server.slots.serving(first)
     }
 
     fn lifetime(&self) -> Duration {
-        self.server.config.driver.session_lifetime
-    }
-}
-
-pub(super) fn status(denied: Denied) -> Status {
-    match denied {
-        Denied::NotLeader(leader) => Status::not_leader(leader),
-        Denied::Overloaded => Status::overloaded("the group is overloaded"),
-        Denied::TooLarge => Status::new(Code::Invalid, "the request does not fit in a log entry"),
-        Denied::NoSpace => Status::new(
-            Code::NoSpace,
-            "metadata disk space or file map memory is low; remove files or add capacity",
-        ),
-        Denied::StoreFirst => Status::new(Code::StoreFirst, "store the data on chunk servers first"),
-        Denied::Unavailable(why) => Status::new(Code::Unavailable, why),
-        Denied::Uncertain => Status::new(Code::Uncertain, "leadership was lost during the request"),
+        self.server.config.files.session_lifetime
     }
 }
 
@@ -99,7 +85,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let nonce = convert::nonce("nonce", &request.nonce)?;
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
         let proposed = self.group()?.propose(kind).await;
-        match proposed.map_err(status)? {
+        match proposed? {
             (Reply::Session { session }, index) => {
                 let lifetime_ms = milliseconds(self.lifetime());
                 Ok(OpenSessionReply { session: session.0, lifetime_ms, index })
@@ -110,7 +96,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
 
     async fn keep_alive(&self, _: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
-        match split_attach(self.group()?.keep_alive(session).await.map_err(status)?) {
+        match split_attach(self.group()?.read(session, ReadRequest::KeepAlive).await?) {
             (ReadReply::Alive(lifetime), attach_term) => {
                 let lifetime_ms = milliseconds(lifetime);
                 Ok(KeepAliveReply { lifetime_ms, attach_wanted: attach_term != 0, attach_term })
@@ -126,7 +112,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     ) -> Result<CloseSessionReply, Status> {
         let session = convert::session("session", request.session)?;
         let proposed = self.group()?.propose(CommandKind::CloseSession { session }).await;
-        match proposed.map_err(status)? {
+        match proposed? {
             (Reply::Done, _) => Ok(CloseSessionReply {}),
             (reply, _) => Err(refused(&reply)),
         }
@@ -148,7 +134,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let client = ClientState { epoch: request.lease_epoch, given_up, inodes, uncertain };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (request.hold_number != 0).then_some(update);
-        match self.group()?.change(kind, client, open).await.map_err(status)? {
+        match self.group()?.change(kind, client, open).await? {
             ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
@@ -162,7 +148,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
 
     async fn find_answer(&self, _: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
         let session = convert::session("session", request.session)?;
-        Ok(match self.group()?.find_answer(session, request.sequence).await.map_err(status)? {
+        Ok(match self.group()?.find_answer(session, request.sequence).await? {
             RequestFate::Applied { outcome, index } => {
                 FindAnswerReply { known: true, outcome: Some((&outcome).into()), index }
             }
@@ -177,7 +163,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
-        match split_attach(self.group()?.read(session, read).await.map_err(status)?) {
+        match split_attach(self.group()?.read(session, read).await?) {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let attach_wanted = attach_term != 0;
                 let outcome = Some((&outcome).into());
@@ -216,7 +202,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 ReadRequest::Attach { update, inodes, writes, target }
             }
         };
-        match split_attach(self.group()?.read(session, read).await.map_err(status)?) {
+        match split_attach(self.group()?.read(session, read).await?) {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
@@ -231,7 +217,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let inode = convert::inode("inode", request.inode)?;
         let lock = convert::required("lock", request.lock)?.try_into()?;
         let read = ReadRequest::LockWait(LockWait { session, number: request.number, inode, lock });
-        match split_attach(self.group()?.read(session, read).await.map_err(status)?) {
+        match split_attach(self.group()?.read(session, read).await?) {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
         }
@@ -250,7 +236,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             returned,
             claims: request.claiming.then_some(claims),
         };
-        match split_attach(self.group()?.read(session, ReadRequest::Recalls(poll)).await.map_err(status)?) {
+        match split_attach(self.group()?.read(session, ReadRequest::Recalls(poll)).await?) {
             (ReadReply::Recalls(recalls), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));

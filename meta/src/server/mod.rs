@@ -26,9 +26,9 @@ pub use format::format;
 pub use maintenance::MaintenanceConfig;
 
 use crate::compaction::{CompactionConfig, Planner};
+use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::disk_space::DiskUsage;
 use crate::group::driver::Channels;
-use crate::map_memory::EXTENT_BYTES;
 use crate::registry::Registry;
 use maintenance::Progress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
@@ -90,8 +90,8 @@ pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError
     let registry = Mutex::new(Registry::new(config.registry));
     let own = admission.clone();
     let progress = Mutex::default();
-    let inline_bytes_urgent = config.driver.inline_bytes_max / 2;
-    let extents_urgent = config.driver.extent_bytes_max / EXTENT_BYTES / 2;
+    let inline_bytes_urgent = config.files.inline_bytes_max / 2;
+    let extents_urgent = config.files.extent_bytes_max / EXTENT_BYTES / 2;
     let planner = Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
     let planner = Arc::new(Mutex::new(planner));
     let disk = Arc::default();

@@ -4,6 +4,8 @@ use super::slots::{Slot, no_replica};
 use super::{Server, disk};
 use crate::group::ambiguity::ReplicaHealth;
 use crate::group::driver::inquire;
+use crate::group::handle::Input;
+use crate::group::inbox::Lane;
 use bytes::Bytes;
 use mooseng_core::env::{Body, Env, sleep};
 use mooseng_core::id::{GroupId, ReplicaId};
@@ -49,7 +51,12 @@ impl<E: Env> Raft<E> for RaftService<E> {
             if self.server.env.buggify("raft message handled late") {
                 sleep(&self.server.env, BUGGIFY_DELAY).await;
             }
-            handle.step(message, request.sent, request.echo, request.full);
+            handle.notify(Input::Step {
+                message,
+                sent: request.sent,
+                echo: request.echo,
+                full: request.full,
+            });
         }
     }
 
@@ -62,7 +69,9 @@ impl<E: Env> Raft<E> for RaftService<E> {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }
             Some(Slot::Serving(handle)) => {
-                handle.inquire(ReplicaId(request.replica)).await.map_err(super::metadata::status)?
+                handle
+                    .ask(Lane::Message, |reply| Input::Inquire { asker: ReplicaId(request.replica), reply })
+                    .await?
             }
         };
         Ok(inquire::to_reply(&answer))
@@ -78,7 +87,7 @@ impl<E: Env> Raft<E> for RaftService<E> {
         let gone = |error: StorageError| {
             if matches!(error, StorageError::Damaged { .. }) {
                 self.server.slots.drop_snapshot(group, index);
-                handle.snapshot_damaged(index);
+                handle.notify(Input::SnapshotDamaged { index });
             }
             Status::new(Code::NotHere, error.to_string())
         };
@@ -92,7 +101,7 @@ impl<E: Env> Raft<E> for RaftService<E> {
                 open
             }
         };
-        handle.serving(index);
+        handle.notify(Input::Serving { index });
         let (reader, manifest) = &*open;
         if request.offset >= manifest.bytes {
             return Err(Status::new(Code::Invalid, "offset: beyond the end of the snapshot"));

@@ -1,8 +1,8 @@
 //! The table of a server's replicas, in which the services look up a group's task.
 
+use crate::files::FileServiceHandle;
 use crate::group::Members;
 use crate::group::ambiguity::{Answer, LogEnd, ReplicaHealth};
-use crate::group::handle::GroupHandle;
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_net::rpc::{Code, Status};
@@ -17,7 +17,7 @@ pub(super) type OpenSnapshot<E> = Arc<(SnapshotReader<E>, Manifest)>;
 pub(super) enum Slot {
     /// Recovery is in progress, so the replica's state is unknown.
     Starting,
-    Serving(GroupHandle),
+    Serving(FileServiceHandle),
     /// The replica is lost. The server may be rejoining.
     Lost(Option<ReplicaId>),
 }
@@ -50,7 +50,7 @@ impl<E: Env> Slots<E> {
     }
 
     /// Returns the group's handle if its replica is serving.
-    pub(super) fn serving(&self, group: GroupId) -> Result<GroupHandle, Status> {
+    pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
         match self.get(group) {
             Some(Slot::Serving(handle)) => Ok(handle),
             Some(Slot::Starting) => Err(Status::new(Code::Unavailable, format!("{group} is starting"))),

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "the tests read the corpus and the source tree")]
 
 mod corpus;
+mod counter;
 mod determinism;
 mod exhaustive;
 mod lists;

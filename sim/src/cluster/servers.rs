@@ -13,8 +13,9 @@ use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::namespace::Name;
+use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
-use mooseng_meta::group::handle::{GroupHandle, GroupView};
+use mooseng_meta::group::handle::GroupView;
 use mooseng_meta::server::{self, FormatConfig, ServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig};
 use mooseng_net::rpc::hello::Versions;
@@ -35,7 +36,7 @@ const INSPECT_MAX: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Direct access to the state of each running server.
-pub(super) type Handles = Arc<Mutex<BTreeMap<NodeId, (GroupHandle, Admission)>>>;
+pub(super) type Handles = Arc<Mutex<BTreeMap<NodeId, (FileServiceHandle, Admission)>>>;
 
 pub(super) struct Servers {
     nodes: Vec<NodeId>,
@@ -193,7 +194,7 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
     })
 }
 
-pub(super) fn lock(handles: &Handles) -> MutexGuard<'_, BTreeMap<NodeId, (GroupHandle, Admission)>> {
+pub(super) fn lock(handles: &Handles) -> MutexGuard<'_, BTreeMap<NodeId, (FileServiceHandle, Admission)>> {
     handles.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -261,15 +262,15 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
     config.rpc.clients.calls_max = knobs.rpc_calls_max as usize;
     config.rpc.control.one_way_max = knobs.rpc_notices_max as usize;
     config.channel.queue_frames_max = knobs.rpc_queue_frames_max as usize;
-    let driver = &mut config.driver;
+    let (driver, files) = (&mut config.driver, &mut config.files);
     driver.requests_max = knobs.requests_max as usize;
     driver.messages_max = knobs.messages_max as usize;
-    driver.session_lifetime = Duration::from_millis(knobs.session_lifetime_ms);
-    driver.deleted_max = knobs.deleted_max;
-    driver.extent_bytes_max = knobs.extent_bytes_max;
-    driver.leases.lease = Duration::from_millis(knobs.kept_ms);
-    driver.leases.hold = Duration::from_millis(knobs.recalls_wait_ms);
-    driver.leases.contended = Duration::from_millis(knobs.contended_ms);
+    files.session_lifetime = Duration::from_millis(knobs.session_lifetime_ms);
+    files.deleted_max = knobs.deleted_max;
+    files.extent_bytes_max = knobs.extent_bytes_max;
+    files.leases.lease = Duration::from_millis(knobs.kept_ms);
+    files.leases.hold = Duration::from_millis(knobs.recalls_wait_ms);
+    files.leases.contended = Duration::from_millis(knobs.contended_ms);
     driver.snapshot_every_entries = knobs.snapshot_entries;
     driver.log_trailing_entries = driver.log_trailing_entries.min(knobs.snapshot_entries / 2);
     driver.journal_pinned_bytes_max = knobs.pinned_bytes_max;
@@ -284,8 +285,8 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
     config.compaction.extents_max = data.compaction_extents_max as usize;
     config.compaction.bytes_max = data.compaction_bytes_max;
     config.compaction.inline_age = Duration::from_millis(data.inline_age_ms);
-    driver.inline_bytes_max = data.inline_budget;
-    let pressure = &mut driver.back_pressure;
+    files.inline_bytes_max = data.inline_budget;
+    let pressure = &mut files.back_pressure;
     pressure.dead_bytes_free = data.pressure_dead_bytes;
     pressure.dead_permille_min = data.pressure_dead_permille;
     pressure.bytes_per_second = data.pressure_bytes_per_second;
@@ -308,6 +309,7 @@ mod tests {
     use super::*;
     use mooseng_core::env::Disk;
     use mooseng_meta::compaction::CompactionConfig;
+    use mooseng_meta::files::FileServiceConfig;
     use mooseng_meta::group::driver::DriverConfig;
     use mooseng_meta::registry::RegistryConfig;
     use mooseng_meta::server::MaintenanceConfig;
@@ -317,6 +319,7 @@ mod tests {
     fn default_knobs_match_the_daemon_defaults() {
         let config = server_config(&Plan::quiet("usual", 0), 1);
         assert_eq!(config.driver, DriverConfig::default());
+        assert_eq!(config.files, FileServiceConfig::default());
         assert_eq!(config.registry, RegistryConfig::default());
         assert_eq!(config.maintenance, MaintenanceConfig::default());
         assert_eq!(config.compaction, CompactionConfig::default());

@@ -14,7 +14,7 @@ use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, Stamp, WallTime};
 use mooseng_meta::apply::apply;
 use mooseng_meta::command::{Command, CommandKind, Reply};
-use mooseng_meta::group::leases::{ClientChange, Leases, LeasesConfig};
+use mooseng_meta::files::leases::{ClientChange, Leases, LeasesConfig};
 use mooseng_meta::query::query;
 use mooseng_meta::state::{State, StateConfig};
 use rand_chacha::ChaCha8Rng;

@@ -13,7 +13,7 @@ use crate::plan::{Member, Plan};
 use mooseng_core::event::Event;
 use mooseng_core::namespace::{Caller, LINKS_MAX};
 use mooseng_core::time::Instant;
-use mooseng_meta::map_memory::EXTENT_BYTES;
+use mooseng_meta::files::map_memory::EXTENT_BYTES;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 use super::data::DataKnobs;
 use mooseng_core::namespace::LINKS_MAX;
 use mooseng_core::random::Rng;
-use mooseng_meta::map_memory::EXTENT_BYTES;
+use mooseng_meta::files::map_memory::EXTENT_BYTES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};

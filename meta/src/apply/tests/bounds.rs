@@ -3,8 +3,8 @@
 use super::Shard;
 use super::data::{attr, named, stored};
 use crate::command::{CommandKind, Reply};
+use crate::files::map_memory::fits_limit;
 use crate::image::{image, restore};
-use crate::map_memory::fits_limit;
 use crate::state::{SliceState, StateConfig, check};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::id::{InodeId, SliceId};

@@ -1,35 +1,19 @@
 //! Configuration of a group's task, and its validation.
 
-use crate::back_pressure::BackPressureConfig;
 use crate::group::config::GroupConfig;
-use crate::group::leases::LeasesConfig;
+use crate::group::stream;
 use std::time::Duration;
 
 /// The limits of a group's task.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DriverConfig {
     pub group: GroupConfig,
-    /// The region recorded in each command.
-    pub region: u8,
     /// Max inputs handled before their outputs are executed.
     pub batch_inputs_max: usize,
     pub requests_max: usize,
     pub messages_max: usize,
-    /// Max calls that may block waiting for file locks.
-    pub lock_calls_max: usize,
     /// Max outputs in flight to the disk. At this limit, new input no longer wakes the task.
     pub persisting_max: usize,
-    pub session_lifetime: Duration,
-    /// Max extents that one log entry deletes. Replicas do nothing else meanwhile.
-    pub deleted_max: u32,
-    /// Memory limit for extents. Beyond it, commits that add extents are refused.
-    pub extent_bytes_max: u64,
-    /// Memory limit for inline slices. Beyond it, clients store data on chunk servers before they commit.
-    pub inline_bytes_max: u64,
-    /// When to throttle clients that overwrite data.
-    pub back_pressure: BackPressureConfig,
-    /// Timing of client leases.
-    pub leases: LeasesConfig,
     pub snapshot_every_entries: u64,
     /// The group takes a snapshot when it pins more journal bytes than this.
     pub journal_pinned_bytes_max: u64,
@@ -40,7 +24,7 @@ pub struct DriverConfig {
     /// An offered snapshot that is not fetched within this time is offered again.
     pub fetch_timeout: Duration,
     pub inquiry_ticks: u64,
-    /// Interval of the leader's periodic work on sessions, members and snapshots.
+    /// Interval of the leader's periodic work, such as promoting learners.
     pub housekeeping_ticks: u64,
     /// Interval at which an idle leader proposes a no-op, so that followers compare state hashes.
     pub compare_ticks: u64,
@@ -50,22 +34,14 @@ impl Default for DriverConfig {
     fn default() -> Self {
         Self {
             group: GroupConfig::default(),
-            region: 0,
             batch_inputs_max: 256,
             requests_max: 4096,
             messages_max: 4096,
-            lock_calls_max: 2048,
             persisting_max: 1024,
-            session_lifetime: Duration::from_secs(60),
-            deleted_max: 4096,
-            extent_bytes_max: 512 << 20,
-            inline_bytes_max: 64 << 20,
-            back_pressure: BackPressureConfig::default(),
-            leases: LeasesConfig::default(),
             snapshot_every_entries: 10_000,
             journal_pinned_bytes_max: 64 << 20,
             log_trailing_entries: 1_000,
-            image_chunk_bytes: crate::image::CHUNK_BYTES,
+            image_chunk_bytes: stream::CHUNK_BYTES,
             fetch_bytes: 256 << 10,
             fetch_timeout: Duration::from_secs(2),
             inquiry_ticks: 4,
@@ -83,7 +59,6 @@ impl DriverConfig {
             ("requests_max", self.requests_max as u64),
             ("messages_max", self.messages_max as u64),
             ("persisting_max", self.persisting_max as u64),
-            ("deleted_max", u64::from(self.deleted_max)),
             ("snapshot_every_entries", self.snapshot_every_entries),
             ("fetch_bytes", u64::from(self.fetch_bytes)),
             ("inquiry_ticks", self.inquiry_ticks),
@@ -93,11 +68,8 @@ impl DriverConfig {
         if let Some((name, _)) = zero.iter().find(|(_, value)| *value == 0) {
             return Err(format!("{name}: must be at least 1"));
         }
-        if self.image_chunk_bytes < crate::image::CHUNK_BYTES_MIN {
-            return Err(format!("image_chunk_bytes: must be at least {}", crate::image::CHUNK_BYTES_MIN));
-        }
-        if self.region >= 64 {
-            return Err("region: must be below 64".into());
+        if self.image_chunk_bytes < stream::CHUNK_BYTES_MIN {
+            return Err(format!("image_chunk_bytes: must be at least {}", stream::CHUNK_BYTES_MIN));
         }
         self.group.check()
     }

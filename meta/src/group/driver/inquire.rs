@@ -1,16 +1,17 @@
 //! Sends inquiries to other replicas: to resolve an uncertain log tail, or to learn the address of an unknown
 //! peer.
 
-use super::Driver;
+use super::RaftGroup;
 use crate::group::Members;
 use crate::group::ambiguity::{Answer, LogEnd, ReplicaHealth};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
+use crate::group::machine::StateMachine;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::ReplicaId;
 use mooseng_net::proto::raft::{InquireReply, InquireRequest, ReplicaState};
 
-impl<E: Env> Driver<E> {
+impl<M: StateMachine> RaftGroup<M> {
     /// Sends the pending inquiries every `inquiry_ticks`.
     pub(super) fn inquire(&mut self) {
         if !self.ticks.is_multiple_of(self.config.inquiry_ticks) {

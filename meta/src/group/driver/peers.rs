@@ -1,7 +1,8 @@
 //! Addresses of the other replicas, and the connections to them, which all groups of a server share.
 
-use super::Driver;
+use super::RaftGroup;
 use crate::group::Members;
+use crate::group::machine::StateMachine;
 use crate::group::replica::{Envelope, Stepped};
 use bytes::Bytes;
 use mooseng_core::env::{Address, Env};
@@ -61,7 +62,7 @@ pub(super) struct Peers<E: Env> {
     /// When the last message of each replica arrived.
     heard: BTreeMap<ReplicaId, Instant>,
     sent: u64,
-    /// The local disk is too full for the namespace to grow. `full_peers` have reported the same.
+    /// The local disk is too full for the state to grow. `full_peers` have reported the same.
     pub(super) full: bool,
     full_peers: BTreeSet<ReplicaId>,
 }
@@ -164,7 +165,7 @@ impl<E: Env> Peers<E> {
     }
 }
 
-impl<E: Env> Driver<E> {
+impl<M: StateMachine> RaftGroup<M> {
     pub(super) fn send(&mut self, envelopes: Vec<Envelope>) {
         for envelope in envelopes {
             if let Some(promise) = envelope.promise(self.replica.group(), self.replica.id()) {

@@ -1,14 +1,13 @@
 //! Takes snapshots in the background from a clone of the state, offers them to lagging replicas, and fetches
 //! and installs the leader's snapshots.
 
-use super::{Driver, DriverConfig, Durable};
-use crate::group::handle::{self, FetchedSnapshot, Input, LocalSnapshot};
+use super::{DriverConfig, Durable, RaftGroup};
+use crate::group::handle::{FetchedSnapshot, Input, LocalSnapshot};
 use crate::group::inbox::{Inbox, Lane};
 use crate::group::log::Offer;
+use crate::group::machine::{ReplicatedState, StateMachine};
 use crate::group::replica::Fetch;
 use crate::group::stream::{self, Assembler};
-use crate::image::Image;
-use crate::state::State;
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
@@ -28,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Max factor by which a large snapshot extends the interval to the next one.
 const INTERVAL_FACTOR_MAX: u64 = 16;
 
-pub(super) struct Snapshots {
+pub(super) struct Snapshots<S> {
     directory: String,
     /// The newest durable snapshot that the journal points to.
     newest: Option<Manifest>,
@@ -40,14 +39,14 @@ pub(super) struct Snapshots {
     fetching: Option<u64>,
     /// The offer to fetch after the current one.
     next: Option<Fetch>,
-    arrived: Option<Box<FetchedSnapshot>>,
+    arrived: Option<Box<FetchedSnapshot<S>>>,
     /// When each outstanding offer was made.
     offered: BTreeMap<ReplicaId, Instant>,
     /// Snapshot index and time of the last piece sent to a peer.
     served: Option<(u64, Instant)>,
 }
 
-impl Snapshots {
+impl<S> Snapshots<S> {
     pub(super) fn new(directory: String, newest: Option<Manifest>) -> Self {
         Self {
             directory,
@@ -111,7 +110,7 @@ fn offer(manifest: &Manifest, members: &crate::group::Members) -> Offer {
     Offer { index: manifest.index, term: manifest.term, conf_state, manifest: manifest.encode() }
 }
 
-impl<E: Env> Driver<E> {
+impl<M: StateMachine> RaftGroup<M> {
     pub(super) fn offer_recovered(&mut self) {
         if let Some(manifest) = &self.snapshots.newest {
             self.replica.offer(offer(manifest, self.replica.members()));
@@ -120,7 +119,7 @@ impl<E: Env> Driver<E> {
 
     /// Lets the journal discard the records that this group no longer needs.
     pub(super) fn release(&self) {
-        self.journal.release(self.stream, Position(self.replica.releasable()));
+        self.journal.release(self.stream(), Position(self.replica.releasable()));
     }
 
     pub(super) fn snapshot_if_due(&mut self) {
@@ -137,7 +136,7 @@ impl<E: Env> Driver<E> {
         }
         let growth = LogGrowth {
             entries: behind,
-            journal_bytes: self.journal.pinned_bytes(self.stream),
+            journal_bytes: self.journal.pinned_bytes(self.stream()),
             snapshot_bytes: self.snapshots.newest_bytes(),
             spacious: self.space.is_spacious(),
         };
@@ -255,8 +254,7 @@ impl<E: Env> Driver<E> {
             return;
         };
         self.snapshots.fetching = Some(fetch.index);
-        let index = fetch.index;
-        let job = FetchJob {
+        let job = FetchJob::<M> {
             env: self.env.clone(),
             client,
             directory: self.snapshots.directory.clone(),
@@ -266,15 +264,12 @@ impl<E: Env> Driver<E> {
             inbox: self.inbox.clone(),
         };
         self.env.spawn("snapshot fetched", async move {
-            let inbox = job.inbox.clone();
             let result = job.run().await;
-            if let Some(result) = result {
-                let _ = inbox.put(Lane::Report, Input::Fetched { index, result: Box::new(result) });
-            }
+            job.report(result);
         });
     }
 
-    pub(super) fn snapshot_fetched(&mut self, index: u64, result: Result<FetchedSnapshot, String>) {
+    pub(super) fn snapshot_fetched(&mut self, index: u64, result: Result<FetchedSnapshot<M::State>, String>) {
         self.snapshots.fetching = None;
         self.fetch_next();
         let fetched = match result {
@@ -309,13 +304,10 @@ impl<E: Env> Driver<E> {
         assert_eq!(manifest.index, index, "the snapshot that was announced is installed");
         self.state = state;
         self.recent_hashes.begin(index, hash);
-        self.contacts =
-            crate::group::contacts::Contacts::new(self.config.session_lifetime, self.config.group.drift_ppm);
         let (group, replica) = (self.replica.group(), self.replica.id());
         self.env.note(Event::SnapshotInstalled { group, replica, index, hash });
         self.replica.offer(offer(&manifest, &members));
         self.snapshots.newest = Some(manifest);
-        self.fail_in_flight();
     }
 }
 
@@ -325,13 +317,13 @@ pub async fn write_image<E: Env>(
     directory: &str,
     (group, index, term): (GroupId, u64, u64),
     meta: Bytes,
-    state: State,
+    state: impl ReplicatedState,
     chunk_bytes: usize,
 ) -> Result<Manifest, String> {
     let mut writer = SnapshotWriter::create(env, directory, group, index, term, meta)
         .await
         .map_err(|error| error.to_string())?;
-    let mut image = Image::new(state, chunk_bytes);
+    let mut image = state.image(chunk_bytes);
     loop {
         let (chunk, rest) = env.compute(chunk_bytes, move || (image.next(), image)).await;
         image = rest;
@@ -341,59 +333,61 @@ pub async fn write_image<E: Env>(
     writer.finish().await.map_err(|error| error.to_string())
 }
 
-struct FetchJob<E: Env> {
-    env: E,
-    client: RaftClient<E>,
+struct FetchJob<M: StateMachine> {
+    env: M::Env,
+    client: RaftClient<M::Env>,
     directory: String,
     manifest: Manifest,
     piece_bytes: u32,
     timeout: Duration,
-    inbox: Arc<Inbox<Input>>,
+    inbox: Arc<Inbox<Input<M::State, M::Request>>>,
 }
 
-impl<E: Env> FetchJob<E> {
-    /// `None` if the result was reported already.
-    async fn run(self) -> Option<Result<FetchedSnapshot, String>> {
-        let (group, index, term) = (self.manifest.group, self.manifest.index, self.manifest.term);
-        let (hash, members) = match handle::meta(&self.manifest) {
-            Ok(meta) => meta,
-            Err(why) => return Some(Err(why)),
-        };
+impl<M: StateMachine> FetchJob<M> {
+    fn report(&self, result: Result<FetchedSnapshot<M::State>, String>) {
+        let _ = self
+            .inbox
+            .put(Lane::Report, Input::Fetched { index: self.manifest.index, result: Box::new(result) });
+    }
+
+    async fn run(&self) -> Result<FetchedSnapshot<M::State>, String> {
+        let Manifest { group, index, term, .. } = self.manifest;
         let meta = self.manifest.meta.clone();
+        let (hash, members) = stream::decode_meta(&meta).map_err(|error| error.to_string())?;
         let writer = SnapshotWriter::create(&self.env, &self.directory, group, index, term, meta).await;
-        let mut writer = match writer {
-            Ok(writer) => writer,
-            Err(error) => return Some(Err(error.to_string())),
-        };
+        let mut writer = writer.map_err(|error| error.to_string())?;
         let state = match self.pieces(&mut writer, hash).await {
             Ok(state) => state,
             Err(why) => {
                 snapshot::discard(&self.env, &self.directory, index).await;
-                return Some(Err(why));
+                return Err(why);
             }
         };
         let fetched = FetchedSnapshot { manifest: self.manifest.clone(), hash, members, state };
-        let early = plant!("snapshot-installed-before-durable", false, true);
-        if early {
-            let _ = self.inbox.put(Lane::Report, Input::Fetched { index, result: Box::new(Ok(fetched)) });
-            let _ = writer.finish().await;
-            return None;
-        }
+        plant!("snapshot-installed-before-durable", (), return self.report_early(writer, fetched).await);
         match writer.finish().await {
-            Ok(written) if written == self.manifest => Some(Ok(fetched)),
+            Ok(written) if written == self.manifest => Ok(fetched),
             Ok(_) => {
                 let _ = snapshot::remove(&self.env, &self.directory, index).await;
-                Some(Err("the fetched snapshot does not match the offered manifest".into()))
+                Err("the fetched snapshot does not match the offered manifest".into())
             }
             Err(error) => {
                 snapshot::discard(&self.env, &self.directory, index).await;
-                Some(Err(error.to_string()))
+                Err(error.to_string())
             }
         }
     }
 
-    async fn pieces(&self, writer: &mut SnapshotWriter<E>, hash: u128) -> Result<State, String> {
-        let mut assembly = Assembler::new();
+    /// Planted bug: reports the snapshot before it is durable.
+    #[allow(dead_code, reason = "only a planted bug does it")]
+    async fn report_early<T>(&self, writer: SnapshotWriter<M::Env>, fetched: FetchedSnapshot<M::State>) -> T {
+        self.report(Ok(fetched));
+        let _ = writer.finish().await;
+        futures::future::pending().await
+    }
+
+    async fn pieces(&self, writer: &mut SnapshotWriter<M::Env>, hash: u128) -> Result<M::State, String> {
+        let mut assembly = Assembler::default();
         let mut offset = 0;
         while offset < self.manifest.bytes {
             let piece = self.piece(offset).await?;

@@ -1,12 +1,12 @@
-//! Decides whether the namespace may grow. That needs free space on the local disk and on a majority of the
+//! Decides whether the state may grow. That needs free space on the local disk and on a majority of the
 //! voters.
 
-use super::Driver;
-use crate::command::CommandKind;
+use super::RaftGroup;
 use crate::group::disk_space::{DiskUsage, Reserve, SpaceGauge, SpaceLevel, majority_has_space};
+use crate::group::machine::StateMachine;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use std::sync::Arc;
 
 pub(super) struct GroupSpace {
@@ -37,27 +37,20 @@ impl GroupSpace {
     pub(super) fn is_spacious(&self) -> bool {
         self.spacious
     }
-
-    /// Is growth refused, because of the local disk or those of other voters?
-    pub(super) fn is_short(&self) -> bool {
-        self.short
-    }
-
-    /// Must this change be refused for lack of space?
-    pub(super) fn refuses(&self, kind: &CommandKind) -> bool {
-        let CommandKind::Mutate { op, .. } = kind else { return false };
-        let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
-        grows && plant!("growth-taken-on-a-full-disk", self.short, false)
-    }
 }
 
-impl<E: Env> Driver<E> {
+impl<M: StateMachine> RaftGroup<M> {
+    /// Must the state stop growing, because of the local disk or those of other voters?
+    pub fn is_short_of_space(&self) -> bool {
+        self.space.short
+    }
+
     pub(super) fn update_space(&mut self) {
         let before = self.space.is_full();
         let reserve = Reserve {
             segment: self.space.segment_bytes,
             snapshot: self.snapshots.newest_bytes(),
-            journal: self.journal.pinned_bytes(self.stream),
+            journal: self.journal.pinned_bytes(self.stream()),
         };
         let free_bytes = self.space.disk.free();
         self.space.spacious = reserve.allow_long_journal(free_bytes);

@@ -2,6 +2,7 @@
 //! evaluates the pages.
 
 use super::{Round, ScanCursor, name};
+use crate::files::request::ReadRequest;
 use crate::inventory::{self, ListedPart, Page};
 use crate::repair::{Order, Reason};
 use crate::server::chunk_servers::leads;
@@ -94,7 +95,7 @@ impl<E: Env> Round<'_, E> {
         let mark = mark.filter(|_| !old.is_empty())?;
         // A read barrier: session 0 does not exist, but only a leader that has applied all earlier commits
         // replies.
-        self.handle.keep_alive(SessionId(0)).await.ok()?;
+        self.handle.read(SessionId(0), ReadRequest::KeepAlive).await.ok()?;
         let (view, state) = self.handle.copy().await.ok()?;
         if !leads(&view) || view.answer.term != self.term {
             return None;

@@ -1,7 +1,7 @@
 //! The packed table against a plain map, and its memory.
 
 use super::*;
-use crate::map_memory::EXTENT_BYTES;
+use crate::files::map_memory::EXTENT_BYTES;
 use mooseng_core::id::{IdKind, Slot};
 use mooseng_core::random::{Rng, stream};
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 
 use super::{Shard, attr, named, stored};
 use crate::command::CommandKind;
-use crate::inline_budget::drop_bytes;
+use crate::files::inline_budget::drop_bytes;
 use crate::state::{INLINE_RECORD_BYTES, SliceState, StateConfig, check};
 use bytes::Bytes;
 use mooseng_core::extent::INLINE_BYTES_MAX;

@@ -1,14 +1,15 @@
 //! Parks changes until conflicting leases are returned, grants leases, and serves the sessions' polls for
 //! recalls.
 
+use super::FileStateMachine;
+use super::inline_budget::inline_memory;
+use super::leases::{ClientChange, Grant, Leases, PollAction};
+use super::map_memory::added_max;
+use super::opens::OpenUpdate;
 use super::reads::with_attach_request;
-use super::{Driver, Waiter};
+use super::request::{ChangeReply, ClientState, ReadReply};
 use crate::command::{CommandKind, Reply};
-use crate::group::handle::{ChangeReply, ClientState, Denied, ReadReply, Responder};
-use crate::group::leases::{ClientChange, Grant, Leases, PollAction};
-use crate::group::opens::OpenUpdate;
-use crate::inline_budget::inline_memory;
-use crate::map_memory::added_max;
+use crate::group::handle::{Denied, Responder};
 use crate::sessions::{answered, is_abandoned};
 use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
@@ -29,7 +30,7 @@ pub(super) struct Proposal {
 
 /// The leader's bookkeeping for a change in flight.
 #[derive(Clone, Copy)]
-pub(super) struct ChangeInfo {
+pub struct ChangeInfo {
     /// If set, the inode that the change creates is also opened.
     pub(super) open: Option<OpenUpdate>,
     /// The change's number in the lease table; 0 if it is not tracked there.
@@ -124,13 +125,10 @@ impl Leasing {
     }
 }
 
-impl<E: Env> Driver<E> {
+impl<E: Env> FileStateMachine<E> {
     /// The changes that this leader has accepted and not applied yet.
     pub(super) fn changes_in_flight(&self) -> impl Iterator<Item = &ChangeInfo> {
-        let in_log = self.waiting.iter().filter_map(|(.., waiter)| match waiter {
-            Waiter::Command(_, change) => Some(change),
-            Waiter::Membership(_) => None,
-        });
+        let in_log = self.group.proposers().map(|(_, change)| change);
         in_log.chain(self.proposals.iter().chain(&self.leasing.parked).map(|proposal| &proposal.change))
     }
 
@@ -138,10 +136,10 @@ impl<E: Env> Driver<E> {
     /// check is skipped if no session caches.
     pub(super) fn admit(&mut self, proposal: Proposal) {
         // `flush_proposals` refuses it.
-        if self.replica.leads().is_none() {
+        if !self.group.leads() {
             return self.proposals.push(proposal);
         }
-        if self.leasing.early || (self.is_client_change(&proposal) && !self.replica.is_ready_leader()) {
+        if self.leasing.early || (self.is_client_change(&proposal) && !self.group.is_ready_leader()) {
             probe!("change waits until the leader is ready");
             self.leasing.early = true;
             return self.leasing.parked.push_back(proposal);
@@ -164,13 +162,13 @@ impl<E: Env> Driver<E> {
         let (session, sequence) = (*session, *sequence);
         // A parked or delayed duplicate of an applied request changes nothing. So no recall is needed, even
         // if its client has cached the inodes again.
-        if let Some(Reply::Outcome { outcome, index }) = answered(&self.state, session, sequence) {
+        if let Some(Reply::Outcome { outcome, index }) = answered(&self.group.state, session, sequence) {
             self.leasing.table.finish(proposal.change.number);
             let done = ChangeReply::cached(Reply::Outcome { outcome, index }, index);
             let _ = proposal.reply.send(Ok(done));
             return Ok(());
         }
-        let given_up = is_abandoned(&self.state, session, sequence);
+        let given_up = is_abandoned(&self.group.state, session, sequence);
         if let Op::Lock { inode, lock } = op
             && !given_up
             && self.lock_waits.is_reserved(*inode, session, lock)
@@ -189,14 +187,14 @@ impl<E: Env> Driver<E> {
             let number = self.leasing.table.track(op);
             proposal.change = ChangeInfo { number, session, epoch, ..proposal.change };
         }
-        let now = self.now();
+        let now = self.group.now();
         let request = ClientChange {
             session,
             op,
             given_up: proposal.client.given_up,
             dropped: &proposal.client.inodes,
         };
-        if self.leasing.table.may_propose(proposal.change.number, &request, &self.state, now) {
+        if self.leasing.table.may_propose(proposal.change.number, &request, &self.group.state, now) {
             if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind {
                 let since = terms.delegated_since;
                 if since != 0 && self.leasing.table.is_held_since(session, *inode, since, now) {
@@ -211,11 +209,11 @@ impl<E: Env> Driver<E> {
 
     /// Retries the parked changes if any may be unblocked. Returns true if there is something to propose.
     pub(super) fn retry_parked(&mut self) -> bool {
-        let late = self.leasing.early && self.replica.is_ready_leader();
+        let late = self.leasing.early && self.group.is_ready_leader();
         if self.leasing.parked.is_empty() || !(self.leasing.table.take_retry_due() || late) {
             return false;
         }
-        if !self.replica.is_ready_leader() {
+        if !self.group.is_ready_leader() {
             return false;
         }
         self.leasing.early = false;
@@ -250,10 +248,10 @@ impl<E: Env> Driver<E> {
         let replied = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
         let created = replied.filter(|replied| !touched.contains(replied));
         let mut inodes: Vec<InodeId> = touched.into_iter().chain(created).collect();
-        inodes.retain(|inode| self.state.attr(*inode).is_some());
+        inodes.retain(|inode| self.group.state.attr(*inode).is_some());
         let mut granted = self.grant_leases(change.session, inodes, index);
         let others = granted.inodes.iter().filter(|inode| replied != Some(**inode));
-        granted.attrs = others.filter_map(|inode| self.state.attr(*inode)).collect();
+        granted.attrs = others.filter_map(|inode| self.group.state.attr(*inode)).collect();
         granted
     }
 
@@ -267,9 +265,9 @@ impl<E: Env> Driver<E> {
         if self.leasing.table.is_idle() {
             return Grant::default();
         }
-        let exists = |inode: &InodeId| outcome.is_ok() || self.state.attr(*inode).is_some();
+        let exists = |inode: &InodeId| outcome.is_ok() || self.group.state.attr(*inode).is_some();
         let inodes: Vec<InodeId> = inodes.into_iter().flatten().filter(exists).collect();
-        self.grant_leases(session, inodes, self.replica.applied())
+        self.grant_leases(session, inodes, self.group.replica().applied())
     }
 
     /// Grants leases on a directory and its listed entries. Includes the entries' attributes, which clients
@@ -284,33 +282,33 @@ impl<E: Env> Driver<E> {
             return Grant::default();
         }
         let inodes =
-            entries.iter().map(|entry| entry.inode).filter(|inode| self.state.attr(*inode).is_some());
+            entries.iter().map(|entry| entry.inode).filter(|inode| self.group.state.attr(*inode).is_some());
         let inodes = std::iter::once(directory).chain(inodes).collect();
-        let mut granted = self.grant_leases(session, inodes, self.replica.applied());
+        let mut granted = self.grant_leases(session, inodes, self.group.replica().applied());
         let listed = granted.inodes.iter().filter(|inode| **inode != directory);
-        granted.attrs = listed.filter_map(|inode| self.state.attr(*inode)).collect();
+        granted.attrs = listed.filter_map(|inode| self.group.state.attr(*inode)).collect();
         assert!(granted.attrs.len() <= entries.len(), "more attributes than entries");
         granted
     }
 
     /// `index` is the log index of the reply that carries the leases.
     fn grant_leases(&mut self, session: SessionId, mut inodes: Vec<InodeId>, index: u64) -> Grant {
-        if inodes.is_empty() || self.env.buggify("lease kept back") {
+        if inodes.is_empty() || self.group.env.buggify("lease kept back") {
             return Grant::default();
         }
         // Collection deletes an inode without another recall, so it must not be leased.
         inodes.retain(|inode| !self.opens.is_collecting(*inode));
-        let now = self.now();
+        let now = self.group.now();
         self.leasing.table.grant(session, inodes, index, now)
     }
 
     /// Handles a session's poll, which acknowledges earlier recalls and waits for new ones.
     pub(super) fn on_poll(&mut self, session: SessionId, poll: Poll, reply: Responder<ReadReply>) {
         self.reads.unpark();
-        let now = self.now();
+        let now = self.group.now();
         let until = now + self.leasing.table.config().hold();
         // Until the leader is ready, an unapplied entry may disable caching for the session.
-        let polled = match self.replica.is_ready_leader() {
+        let polled = match self.group.is_ready_leader() {
             true => self.leasing.table.poll(session, &poll, now),
             false => PollAction::Defer,
         };
@@ -321,7 +319,7 @@ impl<E: Env> Driver<E> {
         // Simulates several polls that each proposed to enable caching.
         if poll.epoch == 0
             && !self.is_full()
-            && self.env.buggify("agreed twice that a session may hold leases")
+            && self.group.env.buggify("agreed twice that a session may hold leases")
         {
             self.propose_own(CommandKind::SetCaching { sessions: vec![session], caches: true });
         }
@@ -348,7 +346,7 @@ impl<E: Env> Driver<E> {
     /// Resumes deferred polls whose sessions may now cache, and proposes to enable caching for the others.
     /// Returns true if there is something to propose.
     pub(super) fn resume_polls(&mut self) -> bool {
-        if self.leasing.deferred.is_empty() || !self.replica.is_ready_leader() {
+        if self.leasing.deferred.is_empty() || !self.group.is_ready_leader() {
             return false;
         }
         let (enabled, disabled): (Vec<SessionId>, Vec<SessionId>) =
@@ -381,8 +379,8 @@ impl<E: Env> Driver<E> {
 
     /// Called when a log entry enables caching for a session.
     pub(super) fn on_caching_enabled(&mut self, session: SessionId, here: bool, index: u64) {
-        if self.replica.leads().is_some() {
-            let (last, now) = (self.replica.last().max(index), self.now());
+        if self.group.leads() {
+            let (last, now) = (self.group.replica().last().max(index), self.group.now());
             self.leasing.table.enable_caching(session, here, last, now);
         }
     }
@@ -391,7 +389,7 @@ impl<E: Env> Driver<E> {
     pub(super) fn send_recalls(&mut self) {
         for session in self.leasing.table.take_unnotified() {
             // If skipped here, the recall is sent when the poll times out.
-            if !self.env.buggify("recall told late") {
+            if !self.group.env.buggify("recall told late") {
                 self.reply_to_poll(session);
             }
         }
@@ -400,7 +398,7 @@ impl<E: Env> Driver<E> {
     /// Replies to polls that have timed out, and makes parked changes check for expired leases.
     pub(super) fn tick_leases(&mut self) {
         self.reads.unpark();
-        let now = self.now();
+        let now = self.group.now();
         self.time_out_parked(now);
         let Leasing { table, parked, waiting, deferred, .. } = &mut self.leasing;
         for (session, poll) in waiting.extract_if(.., |_, poll| poll.until <= now) {
@@ -438,7 +436,7 @@ impl<E: Env> Driver<E> {
 
     fn reply_to_poll(&mut self, session: SessionId) {
         let Some(poll) = self.leasing.waiting.remove(&session) else { return };
-        let now = self.now();
+        let now = self.group.now();
         let recalls = self.leasing.table.answer(session, now);
         let _ = poll.reply.send(Ok(with_attach_request(&self.opens, session, ReadReply::Recalls(recalls))));
     }

@@ -33,11 +33,8 @@ impl Contacts {
 
     /// Starts tracking the live sessions when this replica becomes leader.
     pub fn lead(&mut self, sessions: impl Iterator<Item = SessionId>, now: Instant) {
-        let previous: BTreeMap<SessionId, Instant> = plant!(
-            "session-expired-by-follower-clock",
-            BTreeMap::new(),
-            std::mem::take(&mut self.last_contact)
-        );
+        plant!("session-expired-by-follower-clock", self.last_contact.clear(), ());
+        let previous = std::mem::take(&mut self.last_contact);
         self.last_contact =
             sessions.map(|session| (session, previous.get(&session).copied().unwrap_or(now))).collect();
         self.ending.clear();

@@ -1,18 +1,19 @@
 //! Connects calls that wait for file locks to the leader's wait queues.
 
-use super::Driver;
+use super::FileStateMachine;
+use super::leases::Grant;
+use super::lock_waits::LockWait;
+use super::request::ReadReply;
 use crate::command::{CommandKind, Effect, Reply};
-use crate::group::handle::{Denied, ReadReply, Responder};
-use crate::group::leases::Grant;
-use crate::group::lock_waits::LockWait;
+use crate::group::handle::{Denied, Responder};
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Op, Outcome};
 
-impl<E: Env> Driver<E> {
+impl<E: Env> FileStateMachine<E> {
     pub(super) fn wait_for_lock(&mut self, wait: LockWait, reply: Responder<ReadReply>) {
-        let now = self.now();
-        let answers = self.lock_waits.wait(wait, reply, &self.state, now);
+        let now = self.group.now();
+        let answers = self.lock_waits.wait(wait, reply, &self.group.state, now);
         self.answer_lock_waits(answers);
     }
 
@@ -21,21 +22,21 @@ impl<E: Env> Driver<E> {
         if self.lock_waits.is_empty() {
             return;
         }
-        let now = self.now();
+        let now = self.group.now();
         let answers = match kind {
             CommandKind::Mutate { session, op: Op::Lock { inode, lock }, .. } => {
                 let granted = matches!(reply, Reply::Outcome { outcome: Ok(_), .. });
                 self.lock_waits.on_lock_applied(*inode, *session, lock, granted, now);
                 // Parked changes may have waited for this waiter's turn to end.
                 self.leasing.table.request_retry();
-                self.lock_waits.wake(*inode, &self.state, now)
+                self.lock_waits.wake(*inode, &self.group.state, now)
             }
             CommandKind::Mutate { op: Op::Unlock { inode, .. }, .. } => {
-                self.lock_waits.wake(*inode, &self.state, now)
+                self.lock_waits.wake(*inode, &self.group.state, now)
             }
-            CommandKind::Collect { .. } => self.lock_waits.wake_all(&self.state, now),
+            CommandKind::Collect { .. } => self.lock_waits.wake_all(&self.group.state, now),
             _ if effects.iter().any(|effect| matches!(effect, Effect::SessionEnded(_))) => {
-                self.lock_waits.wake_all(&self.state, now)
+                self.lock_waits.wake_all(&self.group.state, now)
             }
             _ => return,
         };
@@ -43,13 +44,13 @@ impl<E: Env> Driver<E> {
     }
 
     pub(super) fn tick_lock_waits(&mut self) {
-        let now = self.now();
-        let answers = self.lock_waits.tick(&self.state, now);
+        let now = self.group.now();
+        let answers = self.lock_waits.tick(&self.group.state, now);
         self.answer_lock_waits(answers);
     }
 
     fn answer_lock_waits(&self, answers: Vec<(Responder<ReadReply>, Outcome)>) {
-        let applied = self.replica.applied();
+        let applied = self.group.replica().applied();
         for (reply, outcome) in answers {
             let _ = reply.send(Ok(ReadReply::Outcome(outcome, applied, Grant::default())));
         }

@@ -1,13 +1,14 @@
 //! Decides whether a commit may carry inline data. Commits in flight count toward the budget.
 
-use super::Driver;
+use super::FileStateMachine;
+use super::inline_budget::{COMMIT_MEMORY_MAX, drop_bytes, fits_uncertain_commit, inline_memory, is_safe};
+use super::request::{ClientState, STORE_FIRST};
 use crate::command::CommandKind;
-use crate::group::handle::{ClientState, Denied};
-use crate::inline_budget::{COMMIT_MEMORY_MAX, drop_bytes, fits_uncertain_commit, inline_memory, is_safe};
+use crate::group::handle::Denied;
 use mooseng_core::env::Env;
 use mooseng_core::probe;
 
-impl<E: Env> Driver<E> {
+impl<E: Env> FileStateMachine<E> {
     /// Why the leader does not accept the inline bytes of a commit. A retry may exceed the budget, because an earlier
     /// attempt may be applied. But no commit may be less durable than its storage class requires.
     pub(super) fn inline_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {
@@ -16,24 +17,26 @@ impl<E: Env> Driver<E> {
         if wanted == 0 {
             return None;
         }
-        let allowed = self.config.inline_bytes_max > 0 && is_safe(self.replica.members().voters().len(), op);
-        if allowed && (client.uncertain || !self.space.is_short() && self.has_inline_budget(wanted)) {
+        let allowed =
+            self.config.inline_bytes_max > 0 && is_safe(self.group.replica().members().voters().len(), op);
+        if allowed && (client.uncertain || !self.group.is_short_of_space() && self.has_inline_budget(wanted))
+        {
             return None;
         }
         // An earlier attempt may have been accepted under other settings or voters. Refuse only if it cannot
         // apply.
         if client.uncertain {
             // If the session has ended, `apply` refuses the commit with that reason.
-            self.state.sessions.get(session)?;
+            self.group.state.sessions.get(session)?;
             let request = Some((*session, *sequence));
-            if !self.replica.is_ready_leader()
+            if !self.group.is_ready_leader()
                 || self.changes_in_flight().any(|change| change.request == request)
             {
                 return Some(Denied::Overloaded);
             }
         }
         probe!("a small write is stored on chunk servers first");
-        Some(Denied::StoreFirst)
+        Some(STORE_FIRST)
     }
 
     /// Drops the inline data of a retry that exceeds the budget by too much. Clients retry every commit to a
@@ -44,21 +47,20 @@ impl<E: Env> Driver<E> {
         if wanted == 0 || !client.uncertain {
             return;
         }
-        let held = self.state.inline_memory() + self.inline_in_flight();
+        let held = self.group.state.inline_memory() + self.inline_in_flight();
         if !fits_uncertain_commit(held + wanted, self.config.inline_bytes_max) {
             drop_bytes(op);
         }
     }
 
     fn has_inline_budget(&self, wanted: u64) -> bool {
-        let (held, limit) = (self.state.inline_memory(), self.config.inline_bytes_max);
+        let (held, limit) = (self.group.state.inline_memory(), self.config.inline_bytes_max);
         // Fast path: the budget suffices even if every change in flight has the maximum size.
-        let unapplied = self.replica.last().saturating_sub(self.replica.applied()) + self.in_flight() as u64;
-        if held + wanted + unapplied * COMMIT_MEMORY_MAX <= limit {
+        if held + wanted + self.unapplied_max() * COMMIT_MEMORY_MAX <= limit {
             return true;
         }
         // The size of an earlier leader's unapplied proposals is unknown.
-        self.replica.is_ready_leader() && held + wanted + self.inline_in_flight() <= limit
+        self.group.is_ready_leader() && held + wanted + self.inline_in_flight() <= limit
     }
 
     fn inline_in_flight(&self) -> u64 {

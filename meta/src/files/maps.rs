@@ -1,10 +1,11 @@
 //! Limits the cost of file maps: the memory of their extents, and the time spent deleting them.
 
-use super::Driver;
+use super::FileStateMachine;
+use super::map_memory::{EXTENT_BYTES, added_max, fits_limit, used};
+use super::request::NO_SPACE;
 use crate::apply::waits_for_deletion;
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
-use crate::map_memory::{EXTENT_BYTES, added_max, fits_limit, used};
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
@@ -26,13 +27,13 @@ pub(super) struct Deletion {
     awaited: Option<InodeId>,
 }
 
-impl<E: Env> Driver<E> {
+impl<E: Env> FileStateMachine<E> {
     /// Why the leader does not propose a change now. *Overloaded*: extents that it writes over are still being
     /// deleted, or changes in flight may fill the memory of extents. *No space*: that memory is full, and
     /// neither deletion nor compaction frees any.
     pub(super) fn map_refusal(&mut self, kind: &CommandKind) -> Option<Denied> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
-        if waits_for_deletion(&self.state, self.config.deleted_max, (*session, *sequence), op) {
+        if waits_for_deletion(&self.group.state, self.config.deleted_max, (*session, *sequence), op) {
             probe!("a write waits until extents are deleted");
             self.deletion.awaited = op.inodes()[0];
             return Some(Denied::Overloaded);
@@ -40,18 +41,18 @@ impl<E: Env> Driver<E> {
         if self.has_map_memory(op) {
             return None;
         }
-        let held = used(&self.state);
-        let fits = fits_limit(&self.state, op, held, self.extents_limit());
+        let held = used(&self.group.state);
+        let fits = fits_limit(&self.group.state, op, held, self.extents_limit());
         if !fits {
-            self.env.note(Event::MapsFull { session: *session, sequence: *sequence, extents: held });
+            self.group.env.note(Event::MapsFull { session: *session, sequence: *sequence, extents: held });
         }
-        let may_shrink = self.state.has_cuts() || self.back_pressure.is_compacting(self.now());
-        if may_shrink || !self.replica.is_ready_leader() || fits {
+        let may_shrink = self.group.state.has_cuts() || self.back_pressure.is_compacting(self.group.now());
+        if may_shrink || !self.group.is_ready_leader() || fits {
             probe!("a commit waits for memory of extents");
             return Some(Denied::Overloaded);
         }
         probe!("a commit is refused for lack of map memory");
-        Some(Denied::NoSpace)
+        Some(NO_SPACE)
     }
 
     /// How many extents the files of the group may have.
@@ -63,14 +64,14 @@ impl<E: Env> Driver<E> {
         if added_max(op) == 0 {
             return true;
         }
-        let (held, limit) = (used(&self.state), self.extents_limit());
+        let (held, limit) = (used(&self.group.state), self.extents_limit());
         // Fast path: the memory suffices even if every change in flight has the maximum size.
-        let unapplied = self.replica.last().saturating_sub(self.replica.applied()) + self.in_flight() as u64;
-        if held + (unapplied + 1) * 2 * COMMIT_EXTENTS_MAX as u64 <= limit / 2 {
+        if held + (self.unapplied_max() + 1) * 2 * COMMIT_EXTENTS_MAX as u64 <= limit / 2 {
             return true;
         }
         // The size of an earlier leader's unapplied proposals is unknown.
-        self.replica.is_ready_leader() && fits_limit(&self.state, op, held + self.extents_in_flight(), limit)
+        self.group.is_ready_leader()
+            && fits_limit(&self.group.state, op, held + self.extents_in_flight(), limit)
     }
 
     /// Max extents that the changes in flight can add.
@@ -81,9 +82,9 @@ impl<E: Env> Driver<E> {
     /// Deletes the extents that were cut out of files. Unless a write waits for it, one entry is in flight at a
     /// time, so that other changes get their turn. True if something is to be proposed.
     pub(super) fn propose_deletions(&mut self) -> bool {
-        let leads = self.replica.leads().is_some() && self.replica.is_ready_leader();
+        let leads = self.group.is_ready_leader();
         let window = if self.deletion.awaited.is_some() { URGENT_DELETIONS_MAX } else { 1 };
-        while leads && self.state.has_cuts() && self.deletion.in_flight < window && !self.is_full() {
+        while leads && self.group.state.has_cuts() && self.deletion.in_flight < window && !self.is_full() {
             self.deletion.in_flight += 1;
             self.propose_own(CommandKind::DeleteCut { first: self.deletion.awaited });
         }
@@ -98,10 +99,10 @@ impl<E: Env> Driver<E> {
                 self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
                 self.deletion
                     .awaited
-                    .take_if(|inode| !self.state.has_cuts_at_least(*inode, self.config.deleted_max));
+                    .take_if(|inode| !self.group.state.has_cuts_at_least(*inode, self.config.deleted_max));
             }
-            CommandKind::Collect { orphans } if self.replica.leads().is_some() => {
-                let left = orphans.into_iter().filter(|orphan| self.state.is_orphan(*orphan));
+            CommandKind::Collect { orphans } if self.group.leads() => {
+                let left = orphans.into_iter().filter(|orphan| self.group.state.is_orphan(*orphan));
                 let orphans: Vec<InodeId> = left.collect();
                 if !orphans.is_empty() {
                     self.propose_own(CommandKind::Collect { orphans });

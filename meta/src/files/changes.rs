@@ -1,0 +1,252 @@
+//! Proposes commands, applies committed entries to the state, and replies to the proposers.
+
+use super::opens::OpenUpdate;
+use super::request::{ChangeReply, ClientState, NO_SPACE, STORE_FIRST, TOO_LARGE};
+use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
+use crate::apply::apply;
+use crate::command::{Command, CommandKind, Effect, Reply};
+use crate::group::handle::{Denied, Responder};
+use crate::group::machine::{AppliedEntry, StateMachine};
+use crate::sessions::answered;
+use crate::state::Usage;
+use bytes::Bytes;
+use futures::channel::oneshot;
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::event::Event;
+use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::namespace::{Answer, RequestFate};
+use mooseng_core::{plant, probe};
+use std::time::Duration;
+
+impl<E: Env> FileStateMachine<E> {
+    /// Accepts or refuses a proposal.
+    ///
+    /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an
+    /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
+    /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
+    pub(super) fn on_proposal(
+        &mut self,
+        mut kind: CommandKind,
+        client: ClientState,
+        open: Option<OpenUpdate>,
+        reply: Responder<ChangeReply>,
+    ) {
+        let leads = plant!("follower-answers-retries", self.group.leads(), true);
+        if leads
+            && let CommandKind::Mutate { session, sequence, .. } = &kind
+            && let Some(known @ Reply::Outcome { index, .. }) =
+                answered(&self.group.state, *session, *sequence)
+        {
+            probe!("retry served from the reply cache");
+            return drop(reply.send(Ok(ChangeReply::cached(known, index))));
+        }
+        if leads && self.lacks_disk_space(&kind) {
+            probe!("growth refused for lack of disk space");
+            return drop(reply.send(Err(NO_SPACE)));
+        }
+        if self.is_full() {
+            probe!("too many changes in flight");
+            return drop(reply.send(Err(Denied::Overloaded)));
+        }
+        if leads && let Some(denied) = self.map_refusal(&kind) {
+            return drop(reply.send(Err(denied)));
+        }
+        if leads && let Some(denied) = self.inline_refusal(&kind, &client) {
+            return drop(reply.send(Err(denied)));
+        }
+        if leads {
+            self.limit_inline_retry(&mut kind, &client);
+        }
+        let change = ChangeInfo::new(open).with_command(&kind);
+        self.admit(Proposal { kind, client, change, reply, arrived: self.group.now() });
+    }
+
+    /// Must this change be refused, because it would use the disk space that the group reserves?
+    fn lacks_disk_space(&self, kind: &CommandKind) -> bool {
+        let CommandKind::Mutate { op, .. } = kind else { return false };
+        let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
+        grows && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false)
+    }
+
+    /// Queues an internal command, whose reply is discarded.
+    pub(super) fn propose_own(&mut self, kind: CommandKind) {
+        let (reply, _) = oneshot::channel();
+        let (client, change) = (ClientState::default(), ChangeInfo::UNTRACKED);
+        self.proposals.push(Proposal { kind, client, change, reply, arrived: self.group.now() });
+    }
+
+    /// Looks up the outcome of a request of an expired session.
+    pub(super) fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
+        if !self.group.leads() {
+            return Err(self.group.not_leader());
+        }
+        if !self.group.is_ready_leader() || self.group.state.sessions.get(&session).is_some() {
+            return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
+        }
+        Ok(self.expired.fate(session, sequence))
+    }
+
+    /// Proposes all queued proposals as one batch.
+    pub(super) fn flush_proposals(&mut self) {
+        if self.proposals.is_empty() {
+            return;
+        }
+        if !self.group.leads() {
+            return self.refuse_proposals(&self.group.not_leader());
+        }
+        let mut entries = Vec::with_capacity(self.proposals.len());
+        let mut disabling = Vec::new();
+        for Proposal { kind, change, reply, .. } in std::mem::take(&mut self.proposals) {
+            let sessions_disabled = match &kind {
+                CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
+                _ => Vec::new(),
+            };
+            let data = self.stamp(kind);
+            if data.len() > self.group.config().group.entry_bytes_max() {
+                self.leasing.cancel_disable(&sessions_disabled);
+                // The commit may fit without its inline data.
+                self.reply((reply, change), Err(if change.inline > 0 { STORE_FIRST } else { TOO_LARGE }));
+                continue;
+            }
+            disabling.extend(sessions_disabled);
+            entries.push((data, (reply, change)));
+        }
+        if !entries.is_empty()
+            && let Err((denied, proposers)) = self.group.propose(entries)
+        {
+            self.leasing.cancel_disable(&disabling);
+            proposers.into_iter().for_each(|proposer| self.reply(proposer, Err(denied.clone())));
+        }
+    }
+
+    pub(super) fn refuse_proposals(&mut self, denied: &Denied) {
+        for proposal in std::mem::take(&mut self.proposals) {
+            let _ = proposal.reply.send(Err(denied.clone()));
+        }
+    }
+
+    /// Timestamps a command and encodes it for the log.
+    pub(super) fn stamp(&mut self, kind: CommandKind) -> Bytes {
+        let time = self.group.env.clock().wall();
+        let stamp = self.clock.tick(time);
+        let FileServiceConfig { region, deleted_max, .. } = self.config;
+        Command { time, stamp, region, deleted_max, kind }.encode()
+    }
+
+    pub(super) fn apply_command(
+        &mut self,
+        index: u64,
+        term: u64,
+        data: Bytes,
+    ) -> Result<AppliedEntry<(Reply, Duration)>, String> {
+        let command = Command::decode(data).map_err(|error| error.to_string())?;
+        if let CommandKind::ExpireSessions { sessions } = &command.kind {
+            sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));
+        }
+        let before = self.group.state.usage();
+        let applied = apply(&mut self.group.state, index, &command);
+        let request = took_effect(&command.kind, &applied.reply, index);
+        let pause = self.pause(&command.kind, &applied.reply, index, before);
+        self.effects(&applied.effects, index, term);
+        self.wake_lock_waiters(&command.kind, &applied.reply, &applied.effects);
+        self.deleted(command.kind);
+        Ok(AppliedEntry { output: (applied.reply, pause), request })
+    }
+
+    /// For how long back pressure delays the client of a change that was applied at this index.
+    fn pause(&mut self, kind: &CommandKind, reply: &Reply, at: u64, before: Usage) -> Duration {
+        match (kind, reply) {
+            (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(_), index }) if *index == at => {
+                let (after, servers, now) =
+                    (self.group.state.usage(), self.group.state.chunk_servers.len(), self.group.now());
+                self.back_pressure.pause(op, (before, after), servers, now)
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn effects(&mut self, effects: &[Effect], index: u64, term: u64) {
+        for effect in effects {
+            let now = self.group.now();
+            match effect {
+                Effect::SessionOpened(session) => {
+                    self.contacts.heard(*session, now);
+                    let here = self.group.replica().leads() == Some(term);
+                    self.opens.began(*session, here);
+                    if self.group.state.caches(*session) {
+                        self.on_caching_enabled(*session, here, index);
+                    }
+                }
+                Effect::CachingEnabled(session) => {
+                    self.on_caching_enabled(*session, self.group.replica().leads() == Some(term), index);
+                }
+                Effect::CachingDisabled(session) => self.leasing.table.ended(*session),
+                Effect::SessionEnded(session) => {
+                    let (group, replica, session) =
+                        (self.group.replica().group(), self.group.replica().id(), *session);
+                    self.group.env.note(Event::SessionEnded { group, replica, index, session });
+                    self.contacts.ended(session);
+                    self.opens.ended(session);
+                    self.end_leases(session);
+                    self.end_lock_waits(session);
+                }
+            }
+        }
+    }
+
+    /// Completes the reply to a change that was applied at `index`.
+    pub(super) fn finish_change(
+        &mut self,
+        change: ChangeInfo,
+        reply: Reply,
+        index: u64,
+        pause: Duration,
+    ) -> Result<ChangeReply, Denied> {
+        let held = self.open_created(change, &reply, index);
+        let mut granted = self.grant_for_change(change, &reply, index);
+        // No other session can have opened a file that was just created.
+        granted.delegated = held && created(&reply).is_some_and(|created| granted.inodes.contains(&created));
+        self.renew_session(ChangeReply { reply, index, granted, held, pause })
+    }
+
+    /// Renews the session that a retried `OpenSession` returns. If that session is expiring, the client must
+    /// retry again.
+    fn renew_session(&mut self, done: ChangeReply) -> Result<ChangeReply, Denied> {
+        if let Reply::Session { session } = done.reply {
+            if self.contacts.is_ending(session) {
+                return Err(Denied::Unavailable("the session is about to expire".into()));
+            }
+            let now = self.group.now();
+            self.contacts.heard(session, now);
+        }
+        Ok(done)
+    }
+
+    /// Opens the inode that this entry created, if the client requested that. A retry opens nothing, because
+    /// the leader cannot know whether the inode should still be open.
+    fn open_created(&mut self, change: ChangeInfo, reply: &Reply, at: u64) -> bool {
+        let (Some(update), Reply::Outcome { outcome: Ok(Answer::Attr(attr)), index }) = (change.open, reply)
+        else {
+            return false;
+        };
+        let fresh = *index == at;
+        plant!("created-file-not-opened", fresh && self.opens.open(update, attr.inode, true).is_ok(), fresh)
+    }
+}
+
+fn created(reply: &Reply) -> Option<InodeId> {
+    match reply {
+        Reply::Outcome { outcome: Ok(Answer::Attr(attr)), .. } => Some(attr.inode),
+        _ => None,
+    }
+}
+
+/// Returns the request that took effect at exactly this index, if any.
+fn took_effect(kind: &CommandKind, reply: &Reply, index: u64) -> Option<(SessionId, u64)> {
+    match (kind, reply) {
+        (CommandKind::Mutate { session, sequence, .. }, Reply::Outcome { index: at, .. }) if *at == index => {
+            Some((*session, *sequence))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,79 @@
+//! The leader's periodic work: it expires sessions, disables idle caching and collects orphans.
+
+use super::FileStateMachine;
+use crate::command::CommandKind;
+use mooseng_core::env::Env;
+use mooseng_core::{plant, probe};
+use std::cell::Cell;
+
+/// Max session or inode ids in one command.
+const COMMAND_IDS_MAX: usize = 1_024;
+/// Upper bound on the encoded size of one id.
+const ID_BYTES_MAX: usize = 16;
+/// One command expires no further sessions once their cached replies and slices reach this count.
+const SESSION_RECORDS_MAX: usize = 4_096;
+/// Housekeeping rounds after which orphans that still exist are proposed for collection again.
+const REPROPOSE_ROUNDS: u64 = 32;
+
+impl<E: Env> FileStateMachine<E> {
+    /// Max ids that fit in one command.
+    pub(super) fn ids_per_command(&self) -> usize {
+        (self.group.config().group.entry_bytes_max() / ID_BYTES_MAX).clamp(1, COMMAND_IDS_MAX)
+    }
+
+    pub(super) fn expire_sessions(&mut self) {
+        if self.is_full() {
+            return;
+        }
+        let now = self.group.now();
+        let records = Cell::new(0);
+        let sessions = self.contacts.expire(now, self.ids_per_command(), |session| {
+            // Skip sessions that may still serve from their cache. Also bound the records that one entry
+            // deletes.
+            if self.leasing.table.is_alive(session, now) || records.get() >= SESSION_RECORDS_MAX {
+                return true;
+            }
+            records.set(records.get() + self.group.state.records_of(session));
+            false
+        });
+        if !sessions.is_empty() {
+            probe!("sessions expire");
+            self.propose_own(CommandKind::ExpireSessions { sessions });
+        }
+    }
+
+    pub(super) fn disable_idle_caching(&mut self) {
+        if self.is_full() {
+            return;
+        }
+        let sessions = self.leasing.table.begin_disable(self.group.now(), self.ids_per_command());
+        if plant!("caching-never-disabled", !sessions.is_empty(), false) {
+            probe!("caching disabled for idle sessions");
+            self.propose_own(CommandKind::SetCaching { sessions, caches: false });
+        }
+    }
+
+    pub(super) fn collect_orphans(&mut self) {
+        if self.is_full() {
+            return;
+        }
+        let now = self.group.now();
+        let ids_max = self.ids_per_command();
+        let (state, leases) = (&self.group.state, &mut self.leasing.table);
+        self.opens.forget_collected(|inode| state.is_orphan(inode));
+        let orphans =
+            state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
+        // Clients may serve an orphan from their cache until its leases are recalled.
+        let orphans = orphans.filter(|orphan| leases.is_idle() || leases.is_free(*orphan, now));
+        let mut free = self.opens.begin_collect(orphans, ids_max);
+        if free.is_empty()
+            && self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks * REPROPOSE_ROUNDS)
+        {
+            // The proposal may have been refused. Applying it twice is harmless.
+            free.extend(self.opens.collecting().take(ids_max));
+        }
+        if !free.is_empty() {
+            self.propose_own(CommandKind::Collect { orphans: free });
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! The file service: the state machine that a metadata group replicates, and the leader's tables of
+//! sessions, leases, open files and lock waiters. The tables are in memory only.
+//!
+//! This module does not know how a group elects leaders, stores its log or transfers snapshots.
+
+pub mod back_pressure;
+mod changes;
+mod config;
+pub mod contacts;
+mod expired;
+mod housekeeping;
+mod inline;
+pub mod inline_budget;
+pub mod leases;
+mod leasing;
+pub mod lock_waits;
+mod locking;
+pub mod map_memory;
+mod maps;
+pub mod opens;
+mod reads;
+pub mod request;
+
+pub use config::FileServiceConfig;
+pub use request::FileServiceHandle;
+
+use crate::command::{CommandKind, Reply};
+use crate::group::driver::RaftGroup;
+use crate::group::handle::{Denied, Responder};
+use crate::group::machine::{AppliedEntry, StateMachine};
+use crate::state::State;
+use back_pressure::BackPressure;
+use bytes::Bytes;
+use contacts::Contacts;
+use expired::ExpiredSessions;
+use leases::Leases;
+use leasing::{ChangeInfo, Leasing, Proposal};
+use lock_waits::{LockWaits, WAITS_MAX};
+use mooseng_core::env::Env;
+use mooseng_core::time::HybridClock;
+use mooseng_net::rpc::Load;
+use opens::Opens;
+use reads::Reads;
+use request::{ChangeReply, FileRequest, ReadReply};
+use std::time::Duration;
+
+/// The name of the [`Load`] that counts sessions.
+pub const SESSIONS: &str = "sessions";
+
+pub struct FileStateMachine<E: Env> {
+    group: RaftGroup<Self>,
+    config: FileServiceConfig,
+    /// The commands for the next batch of log entries.
+    proposals: Vec<Proposal>,
+    clock: HybridClock,
+    reads: Reads,
+    contacts: Contacts,
+    expired: ExpiredSessions,
+    opens: Opens,
+    leasing: Leasing,
+    lock_waits: LockWaits<Responder<ReadReply>>,
+    back_pressure: BackPressure,
+    deletion: maps::Deletion,
+}
+
+impl<E: Env> FileStateMachine<E> {
+    pub fn new(group: RaftGroup<Self>, config: FileServiceConfig) -> Self {
+        let drift_ppm = group.config().group.drift_ppm;
+        Self {
+            group,
+            proposals: Vec::new(),
+            clock: HybridClock::default(),
+            reads: Reads::default(),
+            contacts: Contacts::new(config.session_lifetime, drift_ppm),
+            expired: ExpiredSessions::default(),
+            opens: Opens::default(),
+            leasing: Leasing::new(Leases::new(config.leases, drift_ppm)),
+            lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
+            back_pressure: BackPressure::new(config.back_pressure),
+            deletion: maps::Deletion::default(),
+            config,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.group.is_full(self.queued())
+    }
+
+    /// An upper bound on the changes that are accepted, by any leader, and not applied yet.
+    fn unapplied_max(&self) -> u64 {
+        let replica = self.group.replica();
+        replica.last().saturating_sub(replica.applied()) + self.group.in_flight(self.queued()) as u64
+    }
+}
+
+impl<E: Env> StateMachine for FileStateMachine<E> {
+    type Env = E;
+    type State = State;
+    type Request = FileRequest;
+    type Proposer = (Responder<ChangeReply>, ChangeInfo);
+    /// The reply, and for how long back pressure delays the client.
+    type Output = (Reply, Duration);
+
+    fn group(&mut self) -> &mut RaftGroup<Self> {
+        &mut self.group
+    }
+
+    fn request(&mut self, request: FileRequest) {
+        match request {
+            FileRequest::Change { kind, client, open, reply } => self.on_proposal(kind, client, open, reply),
+            FileRequest::Read(read) => self.reads.push(read, self.group.config().requests_max),
+            FileRequest::FindAnswer { session, sequence, reply } => {
+                let _ = reply.send(self.find_answer(session, sequence));
+            }
+        }
+    }
+
+    fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<AppliedEntry<Self::Output>, String> {
+        if data.is_empty() {
+            return Ok(AppliedEntry { output: (Reply::Done, Duration::ZERO), request: None });
+        }
+        self.apply_command(index, term, data)
+    }
+
+    fn reply(&mut self, (sender, change): Self::Proposer, result: Result<(Self::Output, u64), Denied>) {
+        let result = result.inspect_err(|_| self.withdraw(change));
+        let _ = sender
+            .send(result.and_then(|((reply, pause), index)| self.finish_change(change, reply, index, pause)));
+    }
+
+    fn noop(&mut self) -> Bytes {
+        self.stamp(CommandKind::Noop)
+    }
+
+    fn queue_noop(&mut self) {
+        self.propose_own(CommandKind::Noop);
+    }
+
+    fn flush(&mut self) {
+        self.flush_proposals();
+        if !self.skips_leader_check() {
+            self.group.confirm_reads(&mut self.reads.queue);
+        }
+    }
+
+    fn resume(&mut self) -> bool {
+        if !self.resume_polls() && !self.retry_parked() {
+            self.finish_reads();
+            // A poll may have returned a lease that a parked change waits for.
+            if !self.resume_polls() && !self.retry_parked() && !self.propose_deletions() {
+                self.send_recalls();
+                return false;
+            }
+        }
+        self.flush_proposals();
+        true
+    }
+
+    fn queued(&self) -> usize {
+        self.proposals.len() + self.leasing.parked()
+    }
+
+    fn reads_confirmed(&mut self, rounds: &[(u64, u64)]) {
+        self.reads.queue.confirm(rounds);
+    }
+
+    fn tick(&mut self, paused: bool) {
+        if paused {
+            self.contacts.wake(self.group.now());
+        }
+        if self.group.leads() {
+            self.tick_leases();
+            self.tick_lock_waits();
+        }
+    }
+
+    fn housekeeping(&mut self) {
+        // A proposed deletion may have been refused.
+        self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
+        if self.group.is_ready_leader() {
+            self.expire_sessions();
+            self.disable_idle_caching();
+            self.collect_orphans();
+        }
+    }
+
+    fn elected(&mut self, term: u64) {
+        let (state, now) = (&self.group.state, self.group.now());
+        self.clock.witness(state.stamp());
+        self.deletion = maps::Deletion::default();
+        self.contacts.lead(state.sessions(), now);
+        self.opens.lead(term, state.sessions());
+        self.leasing.table.lead(term, state.caching_sessions(), now);
+    }
+
+    fn stepped_down(&mut self, denied: &Denied) {
+        self.leasing.refuse(denied);
+        self.refuse_lock_waits(denied);
+    }
+
+    fn fenced(&mut self, denied: &Denied) {
+        self.refuse_proposals(denied);
+        self.stepped_down(denied);
+        self.reads.refuse(denied);
+    }
+
+    fn installed(&mut self) {
+        self.contacts = Contacts::new(self.config.session_lifetime, self.group.config().group.drift_ppm);
+    }
+
+    fn loads(&self) -> Vec<Load> {
+        let (state, requests_max) = (&self.group.state, self.group.config().requests_max as u64);
+        [
+            (SESSIONS, state.sessions_count(), state.config().sessions_max),
+            ("cached replies", state.answers_count(), state.answers_max()),
+            ("file extents", state.extents_count(), self.extents_limit()),
+            ("recall polls", self.leasing.polls(), state.config().sessions_max),
+            ("file lock waiters", self.lock_waits.len(), WAITS_MAX as u64),
+            ("queries in flight", self.reads.queries(), requests_max),
+            ("keep-alives in flight", self.reads.keep_alives, requests_max),
+        ]
+        .map(|(what, value, limit)| Load { what, value: value as u64, limit })
+        .to_vec()
+    }
+}

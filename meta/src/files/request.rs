@@ -1,0 +1,160 @@
+//! The requests that the file service takes, and their replies.
+
+use super::leases::{Grant, Recalls};
+use super::lock_waits::LockWait;
+use super::opens::{AttachTarget, OpenUpdate};
+use crate::command::{CommandKind, Reply};
+use crate::group::handle::{Denied, GroupHandle, Input, Responder};
+use crate::group::inbox::Lane;
+use crate::state::State;
+use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::lease::Poll;
+use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
+use mooseng_net::rpc::Code;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+pub(super) const TOO_LARGE: Denied =
+    Denied::Refused(Code::Invalid, "the request does not fit in a log entry");
+pub(super) const NO_SPACE: Denied = Denied::Refused(
+    Code::NoSpace,
+    "metadata disk space or file map memory is low; remove files or add capacity",
+);
+pub(super) const STORE_FIRST: Denied =
+    Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");
+
+pub enum FileRequest {
+    Change { kind: CommandKind, client: ClientState, open: Option<OpenUpdate>, reply: Responder<ChangeReply> },
+    Read(Read),
+    FindAnswer { session: SessionId, sequence: u64, reply: Responder<RequestFate> },
+}
+
+/// Sends requests to the file service of a group.
+pub type FileServiceHandle = GroupHandle<State, FileRequest>;
+
+impl FileServiceHandle {
+    /// Proposes a command that needs no leases. Returns its reply and log index.
+    pub async fn propose(&self, kind: CommandKind) -> Result<(Reply, u64), Denied> {
+        let done = self.change(kind, ClientState::default(), None).await?;
+        Ok((done.reply, done.index))
+    }
+
+    /// Proposes a client's command. If `open` is set, the inode that the change creates is also opened.
+    pub async fn change(
+        &self,
+        kind: CommandKind,
+        client: ClientState,
+        open: Option<OpenUpdate>,
+    ) -> Result<ChangeReply, Denied> {
+        self.ask(Lane::Request, |reply| Input::Request(FileRequest::Change { kind, client, open, reply }))
+            .await
+    }
+
+    pub async fn read(&self, session: SessionId, request: ReadRequest) -> Result<ReadReply, Denied> {
+        let lane = if request.is_high_priority() { Lane::KeepAlive } else { Lane::Request };
+        self.ask(lane, |reply| Input::Request(FileRequest::Read(Read { session, request, reply }))).await
+    }
+
+    /// Looks up the outcome of a request of an expired session.
+    pub async fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
+        self.ask(Lane::Request, |reply| Input::Request(FileRequest::FindAnswer { session, sequence, reply }))
+            .await
+    }
+}
+
+/// The result of a [`Read`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReadReply {
+    /// The outcome, the applied index of the state that was read, and the leases granted with it.
+    Outcome(Outcome, u64, Grant),
+    /// The session was renewed for this long.
+    Alive(Duration),
+    /// Wraps a reply if the session must attach: the leader of this term does not know its open files.
+    Unattached(Box<ReadReply>, u64),
+    Recalls(Recalls),
+    UnknownSession,
+}
+
+/// A request that the leader serves without a log entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReadRequest {
+    /// Checks that the session exists, and renews it.
+    KeepAlive,
+    Query {
+        caller: Caller,
+        query: Query,
+        lease_wanted: bool,
+        /// For a directory listing with a lease: also return the entries' attributes, with leases.
+        attrs_wanted: bool,
+    },
+    /// A long poll for lease recalls.
+    Recalls(Poll),
+    Open {
+        update: OpenUpdate,
+        caller: Caller,
+        inode: InodeId,
+        access: Access,
+        /// Opens for writing.
+        writes: bool,
+    },
+    Release {
+        update: OpenUpdate,
+        inodes: Vec<InodeId>,
+        /// Also releases the inodes that were created and opened under these update numbers.
+        made: Vec<u64>,
+    },
+    Attach {
+        update: OpenUpdate,
+        inodes: Vec<InodeId>,
+        /// The subset of `inodes` that is open for writing.
+        writes: BTreeSet<InodeId>,
+        target: AttachTarget,
+    },
+    /// Waits until a file lock is free.
+    LockWait(LockWait),
+}
+
+impl ReadRequest {
+    /// True for requests that keep a session alive. They are few, and refusing them would worsen an overload.
+    pub fn is_high_priority(&self) -> bool {
+        matches!(self, Self::KeepAlive | Self::Recalls(_))
+    }
+}
+
+/// The client's state when it sent a change: its lease epoch, and the inodes whose affected cache entries it
+/// has invalidated. It does not cache those again before the reply arrives.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ClientState {
+    pub epoch: u64,
+    /// How many changes the client had abandoned.
+    pub given_up: u64,
+    pub inodes: Vec<InodeId>,
+    /// An earlier attempt of this request may take effect.
+    pub uncertain: bool,
+}
+
+/// The result of an applied command, or of a retry of one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ChangeReply {
+    pub reply: Reply,
+    pub index: u64,
+    pub granted: Grant,
+    /// The created inode was opened under the requested update number.
+    pub held: bool,
+    /// For how long back pressure delays its client.
+    pub pause: Duration,
+}
+
+impl ChangeReply {
+    /// A cached reply to a retry. It grants and opens nothing.
+    pub(super) fn cached(reply: Reply, index: u64) -> Self {
+        Self { reply, index, granted: Grant::default(), held: false, pause: Duration::ZERO }
+    }
+}
+
+#[derive(Debug)]
+pub struct Read {
+    pub session: SessionId,
+    pub request: ReadRequest,
+    pub reply: Responder<ReadReply>,
+}
