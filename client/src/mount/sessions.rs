@@ -4,7 +4,8 @@
 //! not applied, which the leader knows.
 //!
 //! Locks end with their session. One lock often guards many files, as a database's lock file does. So if another
-//! client holds a lock that was lost here, the mount fences every file that it has open for writing.
+//! client holds a lock that was lost here, the mount fences its buffered data and every file that it has open for
+//! writing.
 
 use super::locks::LockTable;
 use super::pages::PageVersions;
@@ -38,6 +39,8 @@ pub(super) struct Sessions<E: Env> {
     current: Mutex<Current<E>>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
+    /// The log index at which the mount last found a lost lock taken over. Data that were buffered before are fenced.
+    takeover_index: AtomicU64,
     cache: Option<Cache>,
     holds: Arc<std::sync::Mutex<Holds>>,
     pages: std::sync::Mutex<PageVersions>,
@@ -53,6 +56,7 @@ impl<E: Env> Sessions<E> {
             holds: session.holds(),
             current: Mutex::new(Current { session, takeover_queries: Vec::new() }),
             lost: AtomicU64::new(0),
+            takeover_index: AtomicU64::new(0),
             cache,
             pages,
             locks: LockTable::default(),
@@ -81,9 +85,9 @@ impl<E: Env> Sessions<E> {
                 self.lost.fetch_add(1, Ordering::Relaxed);
             }
             let Some(query) = takeover_queries.last() else { return Ok(session.clone()) };
-            match session.query(query).await.map(|answered| answered.outcome) {
-                Ok(Ok(Answer::Lock(Some(_)))) => {
-                    plant!("takeover-not-fenced", self.fence(query.inode()), ());
+            match session.query(query).await {
+                Ok(Answered { outcome: Ok(Answer::Lock(Some(_))), index, .. }) => {
+                    plant!("takeover-not-fenced", self.fence(query.inode(), index), ());
                     takeover_queries.clear();
                 }
                 Ok(_) => drop(takeover_queries.pop()),
@@ -93,7 +97,8 @@ impl<E: Env> Sessions<E> {
         }
     }
 
-    fn fence(&self, locked: InodeId) {
+    fn fence(&self, locked: InodeId, index: u64) {
+        self.takeover_index.store(index, Ordering::Relaxed);
         let count = self.holds().fence_writers();
         self.env.note(Event::Note(format!(
             "another client has taken over the lock on {locked:?}; writes to {count} open files fail until they are closed"
@@ -109,7 +114,11 @@ impl<E: Env> Sessions<E> {
             Op::Punch { inode, .. } | Op::CopyRange { inode, .. } => (*inode, false),
             _ => return Ok(()),
         };
-        let is_fenced = self.holds().is_fenced(inode);
+        // Data that wait for space stay buffered after the last close.
+        let before_takeover = 1..self.takeover_index.load(Ordering::Relaxed);
+        let is_older =
+            matches!(op, Op::Commit { terms, .. } if before_takeover.contains(&terms.delegated_since));
+        let is_fenced = self.holds().is_fenced(inode) || plant!("closed-file-not-fenced", is_older, false);
         if plant!("write-outlives-its-lock", is_fenced || !names_version && self.locks.has_lost(inode), false)
         {
             return Err(ClientError::Refused { what: "a file lock was lost with the session".to_owned() });

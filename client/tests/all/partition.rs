@@ -1,5 +1,6 @@
 //! A hard mount that is partitioned for longer than its session timeout.
 
+use crate::cluster::{METADATA_SERVERS, add_chunk_servers, metadata};
 use crate::locks::{Host, MountWorld, READ_AND_WRITE, fcntl};
 use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
@@ -198,6 +199,37 @@ fn dirty_data_survive(is_taken_over: bool) -> bool {
 
 pub(crate) fn only_a_takeover_fences_other_files() -> bool {
     dirty_data_survive(false) && !dirty_data_survive(true)
+}
+
+/// Like [`dirty_data_survive`], for a file that was closed while its data waited for space.
+fn data_of_a_closed_file_survive(is_taken_over: bool) -> bool {
+    let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
+    world.sim.run_for(Duration::from_secs(2));
+    world.run(0, |hosts| async move {
+        hosts[0].lock(0, fcntl(7), false).await.unwrap();
+        let table = open(&hosts[0], "table").await;
+        hosts[0].mount.write(table, 0, &[7; 100_000], WriteMode::default()).await.unwrap();
+        hosts[0].mount.release(table).await.expect_err("there is no chunk server");
+    });
+    across_partition(
+        &mut world,
+        Duration::ZERO,
+        |_| async {},
+        |world| {
+            add_chunk_servers(&mut world.sim, &(1..=METADATA_SERVERS).map(metadata).collect::<Vec<_>>());
+            if is_taken_over {
+                world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(7), true).await.unwrap() });
+            }
+        },
+    );
+    world.run(1, |hosts| async move {
+        let (parent, name) = in_root("table");
+        hosts[1].mount.lookup(&Caller::ROOT, parent, name).await.unwrap().size > 0
+    })
+}
+
+pub(crate) fn only_a_takeover_fences_closed_files() -> bool {
+    data_of_a_closed_file_survive(false) && !data_of_a_closed_file_survive(true)
 }
 
 #[test]

@@ -6,8 +6,9 @@ use crate::file::{Cluster, inode};
 use crate::locks::{self, READ_AND_WRITE};
 use crate::partition::{
     a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
-    late_data_do_not_overwrite_newer_data, only_a_takeover_fences_other_files,
-    the_kernel_drops_its_pages_within_a_lease, writes_wait_when_the_lease_has_expired,
+    late_data_do_not_overwrite_newer_data, only_a_takeover_fences_closed_files,
+    only_a_takeover_fences_other_files, the_kernel_drops_its_pages_within_a_lease,
+    writes_wait_when_the_lease_has_expired,
 };
 use crate::server_ids::a_live_server_keeps_its_id;
 use crate::sharing::a_recall_writes_mapped_pages_back;
@@ -43,6 +44,7 @@ const PLANTED: &[(&str, Check)] = &[
     ("fence-not-logged", late_data_do_not_overwrite_newer_data),
     ("write-lease-outlives-its-time", writes_wait_when_the_lease_has_expired),
     ("mapped-pages-not-written-back", a_recall_writes_mapped_pages_back),
+    ("closed-file-not-fenced", only_a_takeover_fences_closed_files),
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 
