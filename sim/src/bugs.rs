@@ -421,6 +421,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("write-lease-outlives-its-time", "client/tests/all/plants.rs"),
     ("mapped-pages-not-written-back", "client/tests/all/plants.rs"),
     ("closed-file-not-fenced", "client/tests/all/plants.rs"),
+    ("dropped-data-stay-counted", "client/tests/all/plants.rs"),
     ("takeover-not-fenced", "client/tests/all/plants.rs"),
     ("lock-outlives-its-handle", "client/tests/all/locks.rs"),
     ("late-release-drops-new-lock", "client/tests/all/locks.rs"),

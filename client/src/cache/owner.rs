@@ -60,6 +60,14 @@ impl Cache {
         self.lock().files = Some(files);
     }
 
+    /// Makes the kernel ask for the attributes again.
+    pub(crate) fn invalidate_kernel_attr(&self, inode: InodeId) {
+        let kernel = self.lock().kernel.clone();
+        if let Some(kernel) = kernel {
+            kernel.before_change(&[inode]);
+        }
+    }
+
     pub(crate) fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
         self.lock().table.delegated_at(inode, now)
     }

@@ -17,6 +17,9 @@ pub trait FileService: Send + Sync + 'static {
     /// The file's current delegation. Without one, each write commits before it returns, and each read
     /// fetches the map.
     fn delegation(&self, inode: InodeId) -> Option<Delegation>;
+
+    /// Called after buffered data of the file were dropped. Caches may still count them.
+    fn on_data_dropped(&self, _inode: InodeId) {}
 }
 
 pub type PendingAnswer<'a> = BoxFuture<'a, Result<Answer, FileError>>;

@@ -43,6 +43,7 @@ impl<E: Env> SharedFile<E> {
     }
 
     fn finish(self: &Arc<Self>, number: u64, started: Instant, outcome: Result<Option<Size>, FileError>) {
+        let is_dropped = outcome.is_err();
         if let Err(error) = &outcome {
             let env = &self.mount.env;
             let is_loss =
@@ -51,6 +52,9 @@ impl<E: Env> SharedFile<E> {
             env.note(Event::WriteBackFailed { file: self.inode, loss, why: error.to_string() });
         }
         self.finished(number, outcome);
+        if plant!("dropped-data-stay-counted", is_dropped, false) {
+            self.mount.service.on_data_dropped(self.inode);
+        }
     }
 
     /// Stores a set and commits it.

@@ -5,7 +5,7 @@ use super::sharing::LeaseRequest;
 use super::sync_pattern::SyncPattern;
 use super::{FsError, HandleId, Mount, attr};
 use crate::Hold;
-use crate::file::{FileError, OpenFile};
+use crate::file::{FileError, FileService, OpenFile};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
@@ -280,10 +280,10 @@ impl<E: Env> Mount<E> {
         if file.mode.write { self.check_flush(&file, file.open.flush().await) } else { Ok(()) }
     }
 
-    /// Invalidates the cached pages if a flush failed, because they no longer match the file.
+    /// Invalidates the cached pages and size if a flush failed, because they no longer match the file.
     fn check_flush(&self, file: &File<E>, flushed: Result<(), FileError>) -> Result<(), FsError> {
         if flushed.is_err() {
-            self.sessions.pages().invalidate(file.open.inode());
+            self.sessions.on_data_dropped(file.open.inode());
         }
         Ok(flushed?)
     }

@@ -29,4 +29,11 @@ impl<E: Env> FileService for Sessions<E> {
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {
         self.cache()?.delegated_at(inode, self.env.clock().now()).map(Delegation::Leased)
     }
+
+    fn on_data_dropped(&self, inode: InodeId) {
+        self.pages().invalidate(inode);
+        if let Some(cache) = self.cache() {
+            cache.invalidate_kernel_attr(inode);
+        }
+    }
 }

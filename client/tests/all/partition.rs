@@ -255,6 +255,33 @@ impl CacheListener for Kernel {
     }
 }
 
+/// A fake kernel that caches one file's size.
+struct CachedSize(Mutex<Option<u64>>);
+
+impl CacheListener for CachedSize {
+    fn before_change(&self, inodes: &[InodeId]) {
+        self.0.lock().unwrap().take_if(|_| !inodes.is_empty());
+    }
+
+    fn invalidate(&self, _: Invalidation) -> BoxFuture<'static, ()> {
+        *self.0.lock().unwrap() = None;
+        async {}.boxed()
+    }
+}
+
+/// A soft mount gives up on data for which there is no chunk server.
+pub(crate) fn the_kernel_forgets_the_size_of_dropped_data() -> bool {
+    let mut world = MountWorld::with_timeout(1, 1, Duration::from_secs(2));
+    world.sim.run_for(Duration::from_secs(2));
+    world.run(0, |hosts| async move {
+        let (mount, file) = (&hosts[0].mount, open(&hosts[0], "log").await);
+        mount.write(file, 0, &[7; 100_000], WriteMode::default()).await.unwrap();
+        let kernel = Arc::new(CachedSize(Mutex::new(Some(100_000))));
+        mount.cache().unwrap().set_listener(kernel.clone());
+        mount.flush_all(Duration::from_secs(60)).await.len() == 1 && kernel.0.lock().unwrap().is_none()
+    })
+}
+
 pub(crate) fn the_kernel_drops_its_pages_within_a_lease() -> bool {
     let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
     let watch = |host: Arc<Host>| async move {

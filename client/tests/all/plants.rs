@@ -8,7 +8,7 @@ use crate::partition::{
     a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
     late_data_do_not_overwrite_newer_data, only_a_takeover_fences_closed_files,
     only_a_takeover_fences_other_files, the_kernel_drops_its_pages_within_a_lease,
-    writes_wait_when_the_lease_has_expired,
+    the_kernel_forgets_the_size_of_dropped_data, writes_wait_when_the_lease_has_expired,
 };
 use crate::server_ids::a_live_server_keeps_its_id;
 use crate::sharing::a_recall_writes_mapped_pages_back;
@@ -45,6 +45,7 @@ const PLANTED: &[(&str, Check)] = &[
     ("write-lease-outlives-its-time", writes_wait_when_the_lease_has_expired),
     ("mapped-pages-not-written-back", a_recall_writes_mapped_pages_back),
     ("closed-file-not-fenced", only_a_takeover_fences_closed_files),
+    ("dropped-data-stay-counted", the_kernel_forgets_the_size_of_dropped_data),
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 
