@@ -487,6 +487,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
 /// The probes that the `mounts` scenario must reach.
 pub const MOUNT_PROBES: &[&str] = &[
     "a file is opened under its lease",
+    "a commit starts before its fsync",
     "a read lease is granted beside a writer",
     "a shared file is read again after a change of leader",
     "a read of a shared file fetches a fresh map",

@@ -256,7 +256,9 @@ impl<E: Env> Mount<E> {
         };
         if mode.sync {
             self.check_flush(&file, file.open.fsync().await)?;
-        } else if file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).write() {
+        } else if file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).write(self.sync_streak_min)
+        {
+            probe!("a commit starts before its fsync");
             file.open.commit_early();
         }
         Ok(offset)

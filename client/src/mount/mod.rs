@@ -69,6 +69,8 @@ pub struct MountConfig {
     pub atime: AtimeConfig,
     /// How many files, and how many directories, may be open at a time.
     pub handles_max: usize,
+    /// Min consecutive writes with their own fsync before commits start early.
+    pub sync_streak_min: u8,
 }
 
 impl MountConfig {
@@ -79,7 +81,14 @@ impl MountConfig {
         let store = StoreConfig::default();
         // Write-back retries, so each attempt must report its error within the timeout.
         let store = StoreConfig { write_max: store.write_max.min(operation_timeout), ..store };
-        Self { session, store, file, atime: AtimeConfig::default(), handles_max: 1 << 20 }
+        Self {
+            session,
+            store,
+            file,
+            atime: AtimeConfig::default(),
+            handles_max: 1 << 20,
+            sync_streak_min: 16,
+        }
     }
 }
 
@@ -94,6 +103,7 @@ pub struct Mount<E: Env> {
     locks: Arc<Locks<E>>,
     access_times: Arc<AccessTimes<E>>,
     operation_timeout: Duration,
+    sync_streak_min: u8,
 }
 
 impl<E: Env> Mount<E> {
@@ -109,6 +119,7 @@ impl<E: Env> Mount<E> {
             env: env.clone(),
             locks: Locks::new(env, sessions.clone(), open_files.clone()),
             operation_timeout,
+            sync_streak_min: config.sync_streak_min,
             access_times: AccessTimes::new(env, config.atime, sessions.clone()),
             open_files,
             sessions,

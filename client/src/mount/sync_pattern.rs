@@ -1,9 +1,6 @@
 //! Detects a handle that calls fsync after every write, as the log of a database does. The mount then starts each
 //! commit during the write, one FUSE round trip earlier. A wrong guess costs one extra commit.
 
-/// Min consecutive writes with their own fsync before commits start early.
-const STREAK_MIN: u8 = 16;
-
 #[derive(Default)]
 pub(super) struct SyncPattern {
     is_unsynced: bool,
@@ -12,11 +9,11 @@ pub(super) struct SyncPattern {
 
 impl SyncPattern {
     /// Records a write. Returns whether an fsync is likely to follow.
-    pub(super) fn write(&mut self) -> bool {
+    pub(super) fn write(&mut self, streak_min: u8) -> bool {
         if std::mem::replace(&mut self.is_unsynced, true) {
             self.streak = 0;
         }
-        self.streak >= STREAK_MIN
+        self.streak >= streak_min
     }
 
     pub(super) fn fsync(&mut self) {

@@ -29,6 +29,7 @@ pub(super) struct DataConfig {
     pub(super) store: StoreConfig,
     pub(super) file: FileConfig,
     pub(super) atime: AtimeConfig,
+    pub(super) sync_streak_min: u8,
     /// How many chunk servers the faults of the run may damage.
     damaged_max: usize,
 }
@@ -73,7 +74,7 @@ impl DataConfig {
         let atime = AtimeConfig { mode, delay: millis(data.atime_ms) };
         // Within the fault budget, no storage class loses more servers than it tolerates.
         let damaged_max = if plan.budget == Budget::Within { 0 } else { plan.chunk_servers_damaged() };
-        Self { store, file, atime, damaged_max }
+        Self { store, file, atime, sync_streak_min: data.sync_streak_min, damaged_max }
     }
 
     pub(super) fn with_versions(&self, versions: Versions) -> Self {

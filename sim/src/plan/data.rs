@@ -64,6 +64,8 @@ pub struct DataKnobs {
     /// updates them (`strictatime`).
     pub atime_ms: u64,
     pub atime_strict: bool,
+    /// Min consecutive writes with their own fsync before a mount starts commits early.
+    pub sync_streak_min: u8,
 
     /// Back pressure on clients that overwrite data: the thresholds of dead bytes and of their share in
     /// thousandths, the throttled rate per chunk server, and the longest pause.
@@ -111,6 +113,7 @@ impl Default for DataKnobs {
             inline_age_ms: 5_000,
             atime_ms: 0,
             atime_strict: false,
+            sync_streak_min: 16,
             pressure_dead_bytes: 128 << 20,
             pressure_dead_permille: 333,
             pressure_bytes_per_second: 8 << 20,
@@ -168,6 +171,7 @@ impl DataKnobs {
         self.inline_bytes_max = *rng.pick(&[0, 0, 0, 1_000, 10_000, 64 << 10]);
         self.inline_budget = *rng.pick(&[0, 10_000, 100_000, default.inline_budget, default.inline_budget]);
         self.inline_age_ms = *rng.pick(&[0, 100, 1_000, default.inline_age_ms]);
+        self.sync_streak_min = *rng.pick(&[1, 1, default.sync_streak_min]);
     }
 
     /// Draws whether and when mounts report access times.

@@ -161,6 +161,7 @@ impl MountClient {
             store: data.store.clone(),
             file: data.file.clone(),
             atime: data.atime,
+            sync_streak_min: data.sync_streak_min,
             ..MountConfig::new(session.clone())
         };
         // The plan may disable this mount's cache.
