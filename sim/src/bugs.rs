@@ -168,6 +168,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", Bug { name: "damage-heard-only-once", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "deficit-never-repaired", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "fsync-forgets-failed-flush", oracles: DATA_ORACLES }),
+    ("cluster", Bug { name: "upload-gives-up-on-hard-mount", oracles: &["kept"] }),
     ("cluster", Bug { name: "length-never-shrinks", oracles: DATA_ORACLES }),
     ("cluster", Bug { name: "open-keeps-old-map", oracles: DATA_ORACLES }),
     (
