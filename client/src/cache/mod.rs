@@ -12,7 +12,7 @@ mod tests;
 
 pub use leases::{Granted, PollReply, Ticket};
 pub(crate) use owner::CacheOwner;
-pub use owner::{Cache, CacheListener};
+pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT};
 pub use table::{CacheTable, Invalidation, PendingChange};
 
 /// Cache size limits.

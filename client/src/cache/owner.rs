@@ -12,6 +12,10 @@ use mooseng_core::{plant, probe};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+/// Max wait for the kernel to process an invalidation. It waits for locked pages, and a read that has locked one may
+/// wait for this recall.
+pub const INVALIDATE_TIMEOUT: Duration = Duration::from_millis(50);
+
 /// A downstream cache, such as the kernel's, that must follow invalidations. It may call [`Cache`] under its
 /// own lock, so it is never notified while the cache is locked.
 pub trait CacheListener: Send + Sync + 'static {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join, ready};
-use mooseng_client::cache::{CacheListener, Invalidation};
+use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
 use std::collections::BTreeSet;
@@ -26,8 +26,6 @@ use tokio::runtime;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Max wait for the kernel to process an invalidation.
-const INVALIDATE_TIMEOUT: Duration = Duration::from_millis(50);
 /// The kernel may apply a recent reply just after its invalidation, so that is repeated after this delay.
 const REPEAT_AFTER: Duration = Duration::from_millis(5);
 /// If dropping one file's pages takes this long, the remaining files do not wait for it.

@@ -1,17 +1,22 @@
 //! A reader that keeps a file open while other mounts write to it, and the page cache of its kernel.
 //!
 //! As Linux does, it ends a read at the size that `getattr` reports, and keeps pages until the mount recalls them.
+//! A read locks its pages, and an invalidation waits for locked pages.
 
 use super::super::workload::StepError;
 use super::MountClient;
+use crate::machine::SimEnv;
 use crate::model::Expected;
-use futures::future::{BoxFuture, FutureExt, ready};
-use mooseng_client::cache::{CacheListener, Invalidation};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::lock::Mutex as AsyncMutex;
+use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_client::mount::{FsError, HandleId, OpenMode};
+use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Caller, FileKind};
+use mooseng_core::probe;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The length of each read.
 const READ_BYTES: u64 = 300_000;
@@ -21,15 +26,22 @@ struct FollowedFile {
     /// The leases that cover the pages, or the read in flight.
     lease_generation: Option<u64>,
     pages: Option<Vec<u8>>,
+    page_lock: Arc<AsyncMutex<()>>,
 }
 
 /// The files that a mount follows.
-#[derive(Default)]
-pub(super) struct FollowedFiles(Mutex<BTreeMap<InodeId, FollowedFile>>);
+pub(super) struct FollowedFiles {
+    env: SimEnv,
+    files: Mutex<BTreeMap<InodeId, FollowedFile>>,
+}
 
 impl FollowedFiles {
+    pub(super) fn new(env: &SimEnv) -> Self {
+        Self { env: env.clone(), files: Mutex::default() }
+    }
+
     fn files(&self) -> MutexGuard<'_, BTreeMap<InodeId, FollowedFile>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn with<T>(&self, inode: InodeId, work: impl FnOnce(&mut FollowedFile) -> T) -> Option<T> {
@@ -50,12 +62,24 @@ impl CacheListener for FollowedFiles {
     }
 
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
-        self.invalidate(|inode| match &dropped {
+        let is_dropped = |inode: &InodeId| match &dropped {
             Invalidation::Inodes(inodes) => inodes.contains(inode),
             Invalidation::Everything => true,
             Invalidation::AllBut(kept) => !kept.contains(inode),
-        });
-        ready(()).boxed()
+        };
+        self.invalidate(is_dropped);
+        let files = self.files();
+        let locked =
+            files.iter().filter(|(inode, file)| is_dropped(inode) && file.page_lock.try_lock().is_none());
+        let unlocks: Vec<_> = locked.map(|(_, file)| file.page_lock.clone().lock_owned().map(drop)).collect();
+        let env = self.env.clone();
+        async move {
+            if !unlocks.is_empty() {
+                probe!("an invalidation waits for locked pages");
+                let _ = timeout(&env, INVALIDATE_TIMEOUT, join_all(unlocks)).await;
+            }
+        }
+        .boxed()
     }
 }
 
@@ -78,6 +102,8 @@ impl MountClient {
         }
         let size = self.getattr(inode).await?;
         self.judge_read(inode, start, (size, 1), &[])?;
+        let page_lock = self.followed.with(inode, |file| file.page_lock.clone()).unwrap_or_default();
+        let _locked = page_lock.lock().await;
         self.mount.lease_pages(handle).await.map_err(|_| StepError::Absent)?;
         let lease_generation = self
             .mount
@@ -130,7 +156,10 @@ impl MountClient {
         }
         self.check_open(inode, Access::READ, &opened)?;
         let handle = opened.map_err(|_| StepError::Absent)?.handle;
-        self.followed.files().insert(inode, FollowedFile { handle, lease_generation: None, pages: None });
+        self.followed.files().insert(
+            inode,
+            FollowedFile { handle, lease_generation: None, pages: None, page_lock: Arc::default() },
+        );
         Ok(handle)
     }
 

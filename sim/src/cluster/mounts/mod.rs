@@ -179,7 +179,7 @@ impl MountClient {
         let append_bytes_max = write_bytes_max.min(slice_bytes_max);
         let (mounts, env) = (mounts.clone(), env.clone());
         let turn = if mounts.model.is_some() { mounts.turn.clone() } else { Arc::default() };
-        let followed = Arc::<FollowedFiles>::default();
+        let followed = Arc::new(FollowedFiles::new(&env));
         if let Some(cache) = mount.cache() {
             cache.set_listener(followed.clone());
         }
