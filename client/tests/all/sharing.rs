@@ -191,3 +191,25 @@ fn a_file_is_opened_again_without_a_request_until_another_mount_writes() {
         assert_eq!([read_log(&mut world), read_log(&mut world)], [(number, false), (number, true)]);
     }
 }
+
+#[test]
+fn mounts_that_work_in_one_directory_never_wait_for_a_lease_to_expire() {
+    let mut world = MountWorld::new(1, 2);
+    let rounds = Arc::new(AtomicU64::new(0));
+    for mount in 0..2 {
+        let rounds = rounds.clone();
+        world.spawn(mount, move |host| async move {
+            for round in 0..60 {
+                let (start, name) = (host.env.clock().now(), Name::new(format!("{mount}-{round}")).unwrap());
+                host.mount.mkdir(&Caller::ROOT, InodeId::ROOT, name.clone(), 0o755).await.unwrap();
+                host.mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap();
+                let took = host.env.clock().now().since(start);
+                assert!(took < SECOND / 10, "round {round} of mount {mount} took {took:?}");
+                rounds.fetch_add(1, Relaxed);
+                host.pause(round * 40).await;
+            }
+        });
+    }
+    world.sim.run_for(90 * SECOND);
+    assert_eq!(rounds.load(Relaxed), 120);
+}

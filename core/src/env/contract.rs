@@ -42,7 +42,7 @@ macro_rules! contract_cases {
     ($alone:ident, $pair:ident) => {
         $crate::contract_cases! { @alone $alone,
             clock: time_is_monotonic, a_sleep_ends_at_its_deadline_or_later,
-                a_deadline_that_has_passed_does_not_wait, sleeps_end_in_the_order_of_their_deadlines,
+                a_deadline_that_has_passed_does_not_wait, sleeps_do_not_wait_for_each_other,
                 a_dropped_sleep_is_cancelled, the_max_deadline_never_expires;
             disk: reads_return_written_data, a_read_is_short_only_where_the_file_ends,
                 a_gap_reads_as_zeros, set_len_truncates_and_extends, handles_share_one_file,

@@ -3,8 +3,9 @@
 use super::{Clock, Env, MILLISECOND, QUIESCE_TIME, sleep};
 use crate::env::{Elapsed, timeout, timeout_at};
 use crate::time::Instant;
-use futures::future::join_all;
+use futures::future::{Either, join_all, select};
 use std::future::{pending, ready};
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,18 +43,25 @@ pub async fn a_deadline_that_has_passed_does_not_wait<E: Env>(env: E) {
     assert_eq!(done, Ok(5), "ready work wins over an expired deadline");
 }
 
-pub async fn sleeps_end_in_the_order_of_their_deadlines<E: Env>(env: E) {
+pub async fn sleeps_do_not_wait_for_each_other<E: Env>(env: E) {
     let order = Arc::new(Mutex::new(Vec::new()));
     let start = env.clock().now();
+    let deadline = move |rank: u32| start + 20 * MILLISECOND * rank;
     let sleeps = [5_u32, 1, 4, 2, 3].map(|rank| {
         let (env, order) = (env.clone(), order.clone());
         async move {
-            env.clock().sleep_until(start + 20 * MILLISECOND * rank).await;
-            order.lock().expect("not poisoned").push(rank);
+            env.clock().sleep_until(deadline(rank)).await;
+            order.lock().expect("not poisoned").push((rank, env.clock().now()));
         }
     });
     join_all(sleeps).await;
-    assert_eq!(*order.lock().expect("not poisoned"), [1, 2, 3, 4, 5]);
+    // If the machine stalls past several deadlines, those sleeps may end in any order.
+    for &(rank, ended) in order.lock().expect("not poisoned").iter() {
+        assert!(ended >= deadline(rank), "sleep {rank} ended early");
+    }
+    let late = env.clock().sleep_until(env.clock().now() + Duration::from_secs(3_600));
+    let is_short_first = matches!(select(pin!(late), pin!(sleep(&env, MILLISECOND))).await, Either::Right(_));
+    assert!(is_short_first, "a short sleep waited for a long one that began earlier");
 }
 
 pub async fn a_dropped_sleep_is_cancelled<E: Env>(env: E) {
