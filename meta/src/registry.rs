@@ -192,6 +192,11 @@ impl Registry {
         }
     }
 
+    /// Is this leader so new that a live server may not have reported to it yet?
+    pub fn awaits_first_heartbeats(&self, now: Instant) -> bool {
+        now.since(self.started) < self.config.silent_after
+    }
+
     pub fn space(&self, server: ServerId) -> ServerSpace {
         self.heartbeats.get(&server).map_or(ServerSpace::default(), |latest| latest.space)
     }

@@ -73,6 +73,8 @@ pub struct SliceCounts {
     pub under_replicated: u64,
     /// Under-replicated slices that cannot survive another loss.
     pub at_risk: u64,
+    /// Not lost, but unreadable until a silent server returns.
+    pub unavailable: u64,
     pub lost: u64,
 }
 
@@ -81,6 +83,7 @@ impl SliceCounts {
         self.live += more.live;
         self.under_replicated += more.under_replicated;
         self.at_risk += more.at_risk;
+        self.unavailable += more.unavailable;
         self.lost += more.lost;
     }
 }
@@ -187,6 +190,9 @@ fn plan_slice(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targe
     let data = info.class.data();
     let readable = healthy.iter().copied().filter(|(_, server)| view.liveness(*server) == Liveness::Alive);
     let from: Vec<(u8, ServerId)> = readable.collect();
+    let is_unavailable = from.len() < usize::from(data) && healthy.len() >= usize::from(data);
+    let is_unavailable = is_unavailable && !view.registry.awaits_first_heartbeats(view.now);
+    plan.counts.unavailable += u64::from(plant!("silent-servers-count-as-readable", is_unavailable, false));
     if missing.is_empty() {
         if from.len() == info.parts.len()
             && let Some((index, source, target)) = targets.spread(info, &from)

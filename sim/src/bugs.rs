@@ -423,6 +423,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("mapped-pages-not-written-back", "client/tests/all/plants.rs"),
     ("closed-file-not-fenced", "client/tests/all/plants.rs"),
     ("dropped-data-stay-counted", "client/tests/all/plants.rs"),
+    ("silent-servers-count-as-readable", "meta/src/repair/tests.rs"),
     ("takeover-not-fenced", "client/tests/all/plants.rs"),
     ("lock-outlives-its-handle", "client/tests/all/locks.rs"),
     ("late-release-drops-new-lock", "client/tests/all/locks.rs"),

@@ -41,6 +41,7 @@ impl<E: Env> SharedFile<E> {
         let clock = self.mount.env.clock();
         let deadline = clock.now() + self.mount.config.operation_timeout;
         let mut map = self.map(from, to).await?;
+        let mut is_reported = false;
         loop {
             let error = match self.read_with_map(&map, from, to).await {
                 Ok(bytes) => return Ok(bytes),
@@ -50,6 +51,10 @@ impl<E: Env> SharedFile<E> {
             if newer.agrees(&map, from, to) {
                 match error {
                     DataError::TimedOut { .. } if clock.now() < deadline => {
+                        if !std::mem::replace(&mut is_reported, true) {
+                            let line = format!("a read of {:?} waits for chunk servers: {error}", self.inode);
+                            self.mount.env.note(Event::Note(line));
+                        }
                         sleep(&self.mount.env, RETRY_DELAY).await
                     }
                     error => return Err(self.unreadable(error)),

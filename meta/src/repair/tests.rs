@@ -130,6 +130,23 @@ fn server_that_returns_in_time_causes_no_repair() {
 }
 
 #[test]
+fn a_slice_is_unavailable_as_soon_as_its_servers_are_silent() {
+    let unavailable = || {
+        let mut cluster = Cluster::new();
+        cluster.slice(1, "copies=2", &[1, 2]);
+        cluster.slice(2, "copies=2", &[1, 3]);
+        cluster.slice(3, "ec=2+1", &[1, 2, 3]);
+        cluster.wait(4, &[3, 4, 5, 6]);
+        cluster.plan().counts.unavailable
+    };
+    assert_eq!(unavailable(), 2);
+    mooseng_core::plant::activate(Some("silent-servers-count-as-readable"));
+    let planted = unavailable();
+    mooseng_core::plant::activate(None);
+    assert_eq!(planted, 0);
+}
+
+#[test]
 fn slices_most_at_risk_are_repaired_first() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=3", &[1, 2, 3]);
@@ -156,7 +173,10 @@ fn slices_most_at_risk_are_repaired_first() {
         .map(|order| order.target)
         .collect();
     assert_ne!(targets[0], targets[1], "two parts of one slice go to two servers");
-    assert_eq!(plan.counts, SliceCounts { live: 4, under_replicated: 4, at_risk: 3, lost: 0 });
+    assert_eq!(
+        plan.counts,
+        SliceCounts { live: 4, under_replicated: 4, at_risk: 3, unavailable: 0, lost: 0 }
+    );
     let few = cluster.plan_from(None, RepairLimits { orders_max: 1, ..WIDE });
     assert_eq!(ordered_parts(&few), [(2, 0, lost)]);
 }
@@ -173,7 +193,10 @@ fn lost_slices_are_reported_and_repair_waits_for_silent_servers() {
     cluster.wait(4, &[3, 4, 5, 6]);
     let plan = cluster.plan();
     assert!(plan.orders.is_empty() && plan.lost.is_empty(), "one of the two parts that are needed is silent");
-    assert_eq!(plan.counts, SliceCounts { live: 1, under_replicated: 1, at_risk: 1, lost: 0 });
+    assert_eq!(
+        plan.counts,
+        SliceCounts { live: 1, under_replicated: 1, at_risk: 1, unavailable: 1, lost: 0 }
+    );
 }
 
 #[test]
@@ -373,7 +396,10 @@ fn unrepairable_slices_do_not_block_other_repairs() {
     note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(1));
     let plan = cluster.plan_from(None, RepairLimits { slices_max: 100_000, ..WIDE });
     assert_eq!(ordered_parts(&plan), [(lost + 1, 0, Some(1))]);
-    assert_eq!(plan.counts, SliceCounts { live: lost + 1, under_replicated: 1, at_risk: 1, lost });
+    assert_eq!(
+        plan.counts,
+        SliceCounts { live: lost + 1, under_replicated: 1, at_risk: 1, unavailable: 0, lost }
+    );
 }
 
 #[test]

@@ -128,6 +128,7 @@ impl<E: Env> Server<E> {
             live: counts.live,
             under_replicated: counts.under_replicated,
             at_risk: counts.at_risk,
+            unavailable: counts.unavailable,
             lost: counts.lost,
             garbage: state.garbage_count() as u64,
             repaired: progress.repaired,

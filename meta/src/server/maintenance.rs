@@ -13,7 +13,7 @@ use crate::inventory::{self, StrayTracker};
 use crate::registry::Liveness;
 use crate::repair::{self, Failures, Order, RepairLimits, SliceCounts};
 use crate::state::State;
-use futures::future::join_all;
+use futures::future::{join_all, select};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{PartId, ServerId, SliceId};
@@ -23,6 +23,7 @@ use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{
     ChunkClient, DeletePartsRequest, PartName, PartOutcome, PartSource, RebuildMark, RebuildPartRequest,
 };
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -200,8 +201,28 @@ impl<E: Env> Round<'_, E> {
             self.server.env.note(Event::Note(text));
         }
         cursor.lost = count;
-        let rebuilt = join_all(plan.orders.iter().map(|order| self.rebuild(order))).await;
+        let rebuilds = join_all(plan.orders.iter().map(|order| self.rebuild(order)));
+        let (rebuilt, _) = select(pin!(rebuilds), pin!(self.keep_counting())).await.factor_first();
         cursor.failures.record(&plan.orders, &rebuilt, self.now());
+    }
+
+    /// Keeps the number of unavailable slices current. A rebuild may wait a minute for a server that has just failed.
+    async fn keep_counting<T>(&self) -> T {
+        let config = &self.server.config.maintenance;
+        let (mut from, mut unavailable) = (None, 0);
+        loop {
+            sleep(&self.server.env, config.pause).await;
+            let registry = self.server.with_registry(|registry| registry.clone());
+            let plan =
+                repair::plan(&self.state, &registry, &Failures::default(), self.now(), from, config.repair);
+            (from, unavailable) = (plan.next, unavailable + plan.counts.unavailable);
+            if from.is_none() {
+                let unavailable = std::mem::take(&mut unavailable);
+                self.server.with_progress(|progress| {
+                    progress.counts = progress.counts.map(|counts| SliceCounts { unavailable, ..counts });
+                });
+            }
+        }
     }
 
     /// Rebuilds a part on the target server, then commits its location. Returns whether the rebuild

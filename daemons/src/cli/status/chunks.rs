@@ -67,6 +67,7 @@ impl StorageReport {
                 live,
                 under_replicated,
                 at_risk,
+                unavailable,
                 lost,
                 garbage,
                 repaired,
@@ -74,7 +75,8 @@ impl StorageReport {
                 bytes_dead,
             }) => format!(
                 "slices: {live} live, {under_replicated} under-replicated ({at_risk} at risk), \
-                 {lost} lost, {garbage} pending deletion; {repaired} parts repaired; {} of {} reclaimable",
+                 {unavailable} unavailable, {lost} lost, {garbage} pending deletion; \
+                 {repaired} parts repaired; {} of {} reclaimable",
                 human_size(*bytes_dead),
                 human_size(*bytes)
             ),
@@ -99,6 +101,7 @@ impl StorageReport {
                 "live": slices.live,
                 "under_replicated": slices.under_replicated,
                 "at_risk": slices.at_risk,
+                "unavailable": slices.unavailable,
                 "lost": slices.lost,
                 "garbage": slices.garbage,
                 "repaired": slices.repaired,
