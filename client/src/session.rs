@@ -28,7 +28,7 @@ use mooseng_net::proto::cluster::{
 };
 use mooseng_net::proto::metadata::{self as wire, MetadataClient};
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
-use mooseng_net::rpc::route::{Miss, Route};
+use mooseng_net::rpc::route::{MemberList, Miss, Route};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, VecDeque};
@@ -50,6 +50,8 @@ pub const WITHOUT_LIMIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60
 pub struct SessionConfig {
     /// Where the metadata servers listen.
     pub servers: Vec<Address>,
+    /// The metadata servers that a leader last reported. They take precedence.
+    pub members: MemberList,
     /// How long an operation may take in all before it ends in
     /// [`ClientError::TimedOut`] or [`ClientError::NotReached`].
     pub operation_timeout: Duration,
@@ -68,6 +70,7 @@ impl SessionConfig {
     pub fn new(servers: Vec<Address>) -> Self {
         Self {
             servers,
+            members: MemberList::default(),
             operation_timeout: Duration::from_secs(60),
             attempt_timeout: Duration::from_millis(300),
             window: 128,
@@ -173,8 +176,10 @@ impl<E: Env> Session<E> {
         // Keying by time gives each session its own random stream, even after a restart.
         let mut rng = env.rng("session", env.clock().now().as_nanos());
         let nonce: Vec<u8> = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
+        let mut route = Route::new(config.servers.clone(), rng.word());
+        route.learn(&config.members);
         let inner = Inner {
-            route: Route::new(config.servers.clone(), rng.word()),
+            route,
             window: Window::new(config.window),
             rerouted: Vec::new(),
             waiting: VecDeque::new(),
@@ -278,13 +283,16 @@ impl<E: Env> Session<E> {
         }
     }
 
-    /// The chunk servers, as the leader sees them.
+    /// The chunk servers, as the leader sees them. Also updates the list of metadata servers.
     pub async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
         let call = self.shared.call(|client, deadline| async move {
             let cluster = ClusterClient::new(client.channel().clone());
             cluster.chunk_servers(&ChunkServersRequest {}, deadline).await
         });
-        Ok(call.await?.reply)
+        let reply = call.await?.reply;
+        self.shared.config.members.set(&reply.members);
+        self.shared.lock().route.learn(&self.shared.config.members);
+        Ok(reply)
     }
 
     /// Fetches the next compaction job. `finished` is the number of the previous job, or 0.

@@ -424,6 +424,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("closed-file-not-fenced", "client/tests/all/plants.rs"),
     ("dropped-data-stay-counted", "client/tests/all/plants.rs"),
     ("silent-servers-count-as-readable", "meta/src/repair/tests.rs"),
+    ("member-list-not-learned", "client/tests/all/plants.rs"),
     ("takeover-not-fenced", "client/tests/all/plants.rs"),
     ("lock-outlives-its-handle", "client/tests/all/locks.rs"),
     ("late-release-drops-new-lock", "client/tests/all/locks.rs"),

@@ -45,7 +45,8 @@ pub(super) async fn announce<E: Env>(server: Arc<Server<E>>) {
     }
     let env = server.env.clone();
     let mut rng = env.rng("announce", server.config.server.0);
-    let route = Route::new(server.config.metadata.clone(), rng.word());
+    let mut route = Route::new(server.config.metadata.clone(), rng.word());
+    route.learn(&server.config.members);
     let budget = RetryBudget::new(RetryConfig::default());
     let (presence, channels) = (Presence::default(), BTreeMap::new());
     let mut announcer =
@@ -138,6 +139,8 @@ impl<E: Env> Announcer<E> {
         if !reply.known {
             probe!("chunk server is unknown to the leader");
         }
+        self.server.config.members.set(&reply.members);
+        self.route.learn(&self.server.config.members);
         self.presence.on_heartbeat_reply(reply.term, reply.known, reported);
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
     }

@@ -3,6 +3,7 @@
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_net::rpc;
+use mooseng_net::rpc::route::MemberList;
 use mooseng_storage::StoreConfig;
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ pub struct ChunkServerConfig {
     pub disk: u64,
     /// The metadata servers. If empty, the server neither registers nor sends heartbeats.
     pub metadata: Vec<Address>,
+    /// The metadata servers that a leader last reported. They take precedence.
+    pub members: MemberList,
     /// How long to wait for a metadata server's reply before trying another.
     pub metadata_timeout: Duration,
     pub store: StoreConfig,
@@ -48,6 +51,7 @@ impl ChunkServerConfig {
             rack: String::new(),
             disk: 0,
             metadata: Vec::new(),
+            members: MemberList::default(),
             metadata_timeout: Duration::from_millis(500),
             store: StoreConfig::default(),
             channel: rpc::ChannelConfig::default(),

@@ -87,7 +87,7 @@ impl Cluster<SimEnv> for FakeMeta {
     ) -> Result<ChunkHeartbeatReply, Status> {
         self.if_leader(|meta| {
             meta.heartbeats.push(request);
-            ChunkHeartbeatReply { known: meta.known, heartbeat_ms: 200, term: meta.term }
+            ChunkHeartbeatReply { known: meta.known, heartbeat_ms: 200, term: meta.term, members: Vec::new() }
         })
     }
 

@@ -9,6 +9,7 @@ mod depth;
 mod file;
 mod inline;
 mod locks;
+mod members;
 mod meta;
 mod partition;
 mod plants;

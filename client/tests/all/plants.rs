@@ -4,6 +4,7 @@ use crate::chunk::ChunkWorld;
 use crate::data::{bytes, part, part_servers, read, write};
 use crate::file::{Cluster, inode};
 use crate::locks::{self, READ_AND_WRITE};
+use crate::members::the_configured_server_may_disappear;
 use crate::partition::{
     a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
     late_data_do_not_overwrite_newer_data, only_a_takeover_fences_closed_files,
@@ -46,6 +47,7 @@ const PLANTED: &[(&str, Check)] = &[
     ("mapped-pages-not-written-back", a_recall_writes_mapped_pages_back),
     ("closed-file-not-fenced", only_a_takeover_fences_closed_files),
     ("dropped-data-stay-counted", the_kernel_forgets_the_size_of_dropped_data),
+    ("member-list-not-learned", the_configured_server_may_disappear),
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 

@@ -4,6 +4,7 @@ mod compaction;
 mod health;
 
 use super::failure::Failure;
+use super::members_file;
 use super::process::{
     create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_until_signal,
     runtime,
@@ -76,6 +77,14 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         stderr::log(format_args!(
             "chunk server {server} starts at {address}, data directory {}",
             data.display()
+        ));
+        let path = data.join("metadata-servers");
+        config.members = members_file::load(&path).map(|(_, members)| members).unwrap_or_default();
+        tokio::spawn(members_file::keep(
+            path,
+            config.cluster,
+            config.members.clone(),
+            config.metadata.clone(),
         ));
         compaction::start(&env, &config, compaction as u32);
         run_until_signal(serve(env, config)).await

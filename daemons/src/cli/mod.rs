@@ -10,6 +10,7 @@ mod client;
 mod cluster;
 mod failure;
 mod file;
+mod members_file;
 mod meta;
 mod mount;
 mod ns;

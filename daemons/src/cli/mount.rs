@@ -6,6 +6,7 @@ mod health;
 
 use super::cluster;
 use super::failure::Failure;
+use super::members_file;
 use super::output::announce;
 use super::process::{
     exit_with_parent, listen, parent_argument, raise_open_files_limit, runtime, stop_signal,
@@ -20,6 +21,7 @@ use futures::future::{Either, select};
 use health::MountRole;
 use mooseng_client::mount::{Mount, MountConfig};
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::checksum::crc32c;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -58,6 +60,12 @@ pub(super) static SECTION: Section = Section {
             None,
             "Options of mount(8): ro, noexec, suid, dev, noatime, strictatime and others",
         ),
+        key(
+            "state",
+            "DIRECTORY",
+            Some("/var/lib/mooseng"),
+            "Where to save new addresses of the metadata servers",
+        ),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
     ],
 };
@@ -88,6 +96,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let options: KernelOptions = settings.find("options")?.unwrap_or_default();
     config.atime.mode = options.atime_mode();
     let source = config.session.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let state: PathBuf = settings.get("state")?;
+    let path = state.join(format!("metadata-servers-{:08x}", crc32c(source.as_bytes())));
     let place = MountPoint::prepare(point)?;
     if matches.get_flag("background") {
         let arguments = std::env::args_os().skip(1).filter(|argument| argument != "--background");
@@ -110,7 +120,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         let stop = stop_signal()?;
         let mut stop = pin!(stop);
         let open = async {
-            let cluster = Some(cluster::discover(&env, &config.session.servers, expected, timeout).await?);
+            let SessionConfig { servers, members, .. } = &mut config.session;
+            let found = cluster::rediscover(&env, servers, &path, expected, timeout).await?;
+            let cluster = Some(found.0);
+            *members = found.1;
+            tokio::spawn(members_file::keep(path, cluster, members.clone(), servers.clone()));
             config.session.channel.cluster = cluster;
             config.store.channel.cluster = cluster;
             Ok::<_, Failure>(Mount::open(&env, config).await?)

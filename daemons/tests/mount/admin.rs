@@ -129,3 +129,20 @@ pub(super) fn unmount_is_not_undone(mounted: &Mounted) {
     std::thread::sleep(Duration::from_millis(1_500));
     assert_eq!(mounted.process(), None, "the mount was restarted");
 }
+
+/// The mount is configured with one server, which is gone at its second start.
+pub(super) fn a_mount_finds_the_servers_that_it_has_saved(mounted: &Mounted) {
+    let (state, first) = (TempDir::fresh(), mounted.cluster.servers()[0].to_string());
+    let start = || ExtraMount::start_at(&first, &["--state", state.path().to_str().expect("UTF-8")]);
+    let (mount, end) = (start(), Instant::now() + Duration::from_secs(60));
+    let is_saved = |entry: fs::DirEntry| entry.path().extension().is_none();
+    while !fs::read_dir(state.path()).expect("readdir").flatten().any(is_saved) {
+        assert!(Instant::now() < end, "the mount saved no addresses");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    drop(mount);
+    let server = [mounted.cluster.process(1).expect("a live process")];
+    pause(&server);
+    fs::metadata(start().point.path()).expect("stat");
+    resume(&server);
+}

@@ -125,10 +125,13 @@ struct ExtraMount {
 
 impl ExtraMount {
     fn start(cluster: &Cluster, options: &[&str]) -> Self {
+        Self::start_at(&cluster.addresses(), options)
+    }
+
+    fn start_at(servers: &str, options: &[&str]) -> Self {
         let point = TempDir::fresh();
-        let servers = cluster.addresses();
         let mut process = Command::new(env!("CARGO_BIN_EXE_mooseng"))
-            .args(["mount", "--meta", &servers])
+            .args(["mount", "--meta", servers])
             .args(options)
             .arg(point.path())
             .stdout(Stdio::piped())
@@ -163,6 +166,7 @@ fn basic_file_system_operations_work() {
     open_files_survive_unlink(&mounted);
     xattrs_work(&mounted);
     handles::parents_are_listed(&mounted);
+    admin::a_mount_finds_the_servers_that_it_has_saved(&mounted);
     handles::handles_survive_inode_eviction(&mounted);
     admin::statfs_reports_capacity(&mounted);
     admin::http_reports_health(&mounted);

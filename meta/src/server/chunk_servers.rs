@@ -17,6 +17,7 @@ use mooseng_net::proto::cluster::{
     NextJobReply, NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, SlicesStatus,
 };
 use mooseng_net::rpc::{BodyOf, Code, Status};
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 impl<E: Env> Server<E> {
@@ -103,7 +104,7 @@ impl<E: Env> Server<E> {
             (known, registry.config().heartbeat)
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
-        Ok(ChunkHeartbeatReply { known, heartbeat_ms, term: view.answer.term })
+        Ok(ChunkHeartbeatReply { known, heartbeat_ms, term: view.answer.term, members: addresses(&view) })
     }
 
     pub(super) async fn chunk_servers(&self) -> Result<ChunkServersReply, Status> {
@@ -137,7 +138,7 @@ impl<E: Env> Server<E> {
         });
         let disk_free = self.disk.total_and_free().map_or(0, |(_, free)| free);
         let (inodes, inodes_free) = (state.inodes_count() as u64, view.space_level.inodes(disk_free));
-        Ok(ChunkServersReply { servers, slices, inodes, inodes_free })
+        Ok(ChunkServersReply { servers, slices, inodes, inodes_free, members: addresses(&view) })
     }
 }
 
@@ -169,6 +170,13 @@ impl<E: Env> Server<E> {
         let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
         Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, scanning }, body))
     }
+}
+
+/// The addresses of all replicas. Learners count, because they may lead soon.
+fn addresses(view: &GroupView) -> Vec<String> {
+    let addresses: BTreeSet<String> =
+        view.answer.members.iter().map(|(_, member)| member.address.to_string()).collect();
+    addresses.into_iter().collect()
 }
 
 /// Does this replica consider itself the leader?

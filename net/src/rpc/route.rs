@@ -4,7 +4,9 @@
 use super::backoff::{RetryBudget, Spent};
 use super::status::{CallError, Code};
 use mooseng_core::env::Address;
+use mooseng_core::plant;
 use mooseng_core::random::Rng;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Initial and max delay after a whole round of servers has failed.
@@ -12,6 +14,31 @@ const WAIT_FIRST: Duration = Duration::from_millis(10);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// The delay before a retry when the retry budget is exhausted.
 const WAIT_BEYOND_BUDGET: Duration = Duration::from_millis(400);
+
+/// Max servers that a caller keeps.
+const SERVERS_MAX: usize = 64;
+/// After this many rounds over the known members have failed, a caller also tries its other servers.
+const MEMBER_ROUNDS: usize = 10;
+
+/// The addresses of the metadata servers, as a leader last reported them. Clones share the list, so it outlives a
+/// session, and a daemon can save it.
+#[derive(Clone, Debug, Default)]
+pub struct MemberList(Arc<Mutex<Vec<Address>>>);
+
+impl MemberList {
+    pub fn get(&self) -> Vec<Address> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Ignores an empty list, which an older server sends.
+    pub fn set(&self, members: &[impl AsRef<str>]) {
+        let members = members.iter().map(AsRef::as_ref).filter(|address| !address.is_empty());
+        let members: Vec<Address> = members.take(SERVERS_MAX / 2).map(Address::new).collect();
+        if plant!("member-list-not-learned", !members.is_empty(), false) {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = members;
+        }
+    }
+}
 
 /// A failed attempt, classified for choosing the next server.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,31 +70,74 @@ impl Miss {
 /// A caller's list of servers and its current guess of the leader.
 #[derive(Debug)]
 pub struct Route {
+    /// The known members, then the other servers.
     servers: Vec<Address>,
+    configured: Vec<Address>,
+    /// How many of `servers` are known members. Until a leader reports them, all count as members.
+    members: usize,
     current: usize,
     /// Failures since the last success.
     misses: u32,
+    /// Servers tried since the last success. Concurrent requests fail together, and count once.
+    tried: usize,
+    has_succeeded: bool,
 }
 
 impl Route {
     pub fn new(servers: Vec<Address>, start: u64) -> Self {
         assert!(!servers.is_empty(), "a caller needs a server to talk to");
         let current = (start % servers.len() as u64) as usize;
-        Self { servers, current, misses: 0 }
+        Self {
+            members: servers.len(),
+            configured: servers.clone(),
+            servers,
+            current,
+            misses: 0,
+            tried: 0,
+            has_succeeded: false,
+        }
+    }
+
+    /// Prefers these servers from now on, because a removed one would delay each failover. The configured servers
+    /// remain as a fallback.
+    pub fn learn(&mut self, list: &MemberList) {
+        let (mut servers, current) = (list.get(), self.current().clone());
+        if servers.is_empty() {
+            return;
+        }
+        // Behind a port forward, the address that works may be none of the reported ones.
+        if self.has_succeeded && self.tried == 0 && !servers.contains(&current) {
+            servers.push(current.clone());
+        }
+        self.members = servers.len();
+        for other in self.configured.iter().chain([&current]) {
+            if !servers.contains(other) {
+                servers.push(other.clone());
+            }
+        }
+        self.current = servers.iter().position(|server| *server == current).unwrap_or(0);
+        self.servers = servers;
+    }
+
+    fn advance(&mut self) {
+        self.tried = self.tried.saturating_add(1);
+        let is_outdated = self.tried > MEMBER_ROUNDS * self.members;
+        let end = if is_outdated { self.servers.len() } else { self.members };
+        self.current = if self.current + 1 < end { self.current + 1 } else { 0 };
     }
 
     pub fn current(&self) -> &Address {
         &self.servers[self.current]
     }
 
-    /// The number of known servers.
+    /// The number of servers in a round.
     pub fn servers(&self) -> usize {
-        self.servers.len()
+        self.members
     }
 
     /// Records a successful call.
     pub fn hit(&mut self) {
-        self.misses = 0;
+        (self.misses, self.tried, self.has_succeeded) = (0, 0, true);
     }
 
     /// Like [`Route::miss`], but charges the retry to `budget`. An immediate redirect to the leader is free,
@@ -106,9 +176,9 @@ impl Route {
             }
             Miss::NotLeader(_) | Miss::Silent => {
                 if asked_current {
-                    self.current = (self.current + 1) % self.servers.len();
+                    self.advance();
                 }
-                let round = self.servers.len() as u32;
+                let round = self.members as u32;
                 if self.misses < round { Duration::ZERO } else { self.wait(rng) }
             }
             Miss::Overloaded => self.wait(rng),
@@ -117,21 +187,20 @@ impl Route {
 
     /// A hint may name a server that joined after the caller was configured.
     fn follow(&mut self, leader: Address) {
-        const SERVERS_MAX: usize = 64;
         match self.servers.iter().position(|server| *server == leader) {
             Some(index) => self.current = index,
             None if self.servers.len() < SERVERS_MAX => {
-                self.servers.push(leader);
-                self.current = self.servers.len() - 1;
+                self.servers.insert(self.members, leader);
+                (self.current, self.members) = (self.members, self.members + 1);
             }
-            None => self.current = (self.current + 1) % self.servers.len(),
+            None => self.advance(),
         }
     }
 
     /// The delay doubles with each round, up to a limit. It is jittered, so that callers that lost the same
     /// leader do not retry together.
     fn wait(&self, rng: &mut impl Rng) -> Duration {
-        let rounds = (self.misses / self.servers.len() as u32).min(16);
+        let rounds = (self.misses / self.members as u32).min(16);
         jitter((WAIT_FIRST * (1 << rounds.min(10))).min(WAIT_MAX), rng)
     }
 
@@ -192,6 +261,21 @@ mod tests {
         route.hit();
         route.miss(&old, Miss::Silent, &mut rng);
         assert_eq!(route.current().as_str(), "b:1");
+    }
+
+    #[test]
+    fn reported_members_come_first_and_configured_servers_remain_as_a_fallback() {
+        let (mut route, list, mut rng) =
+            (Route::new(servers(), 0), MemberList::default(), stream(0, "", 0, 0));
+        list.set(&["c:1", "", "d:1"]);
+        route.learn(&list);
+        let mut next = || {
+            let asked = route.current().clone();
+            route.miss(&asked, Miss::Silent, &mut rng);
+            asked.as_str()[..1].to_owned()
+        };
+        assert_eq!((0..7).map(|_| next()).collect::<String>(), "acdcdcd");
+        assert!((0..30).map(|_| next()).collect::<String>().contains("cdabcdab"));
     }
 
     #[test]

@@ -1,0 +1,36 @@
+//! Mounts and chunk servers that outlive the metadata servers of their configuration.
+
+use crate::cluster::{add_chunk_servers, add_metadata_servers, metadata};
+use mooseng_client::mount::{Mount, MountConfig};
+use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Caller, Name};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, Sim};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// All know one server, which dies for good. Then the mount loses its session, and the chunk servers restart.
+pub(crate) fn the_configured_server_may_disappear() -> bool {
+    let minute = Duration::from_secs(60);
+    let mut sim = Sim::new(1, MachineConfig::calm());
+    add_metadata_servers(&mut sim);
+    let chunk_servers = add_chunk_servers(&mut sim, &[metadata(1)]);
+    let node = sim.add_node("mount", NodeConfig::default());
+    sim.boot_idle(node);
+    let session = SessionConfig { operation_timeout: WITHOUT_LIMIT, ..SessionConfig::new(vec![metadata(1)]) };
+    let env = sim.env(node);
+    let open = async move { Mount::open(&env, MountConfig::new(session)).await.unwrap() };
+    let mount = Arc::new(sim.run(node, minute, open).expect("mounting finishes"));
+    sim.run_for(Duration::from_secs(5));
+    sim.apply(&Fault::Kill { node: "meta-1".into(), restart_ms: None }).unwrap();
+    sim.apply(&Fault::Isolate { node: "mount".into(), for_ms: Some(90_000) }).unwrap();
+    for number in 1..=chunk_servers.len() {
+        sim.apply(&Fault::Kill { node: format!("chunk-{number}"), restart_ms: Some(100) }).unwrap();
+    }
+    sim.run_for(2 * minute);
+    let work = async move {
+        mount.mkdir(&Caller::ROOT, InodeId::ROOT, Name::new("back").unwrap(), 0o755).await.unwrap();
+        mount.space(InodeId::ROOT).await.unwrap().0.free
+    };
+    sim.run(node, minute, work).is_some_and(|free_of_live_servers| free_of_live_servers > 0)
+}
