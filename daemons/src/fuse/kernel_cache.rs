@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 /// Max names and attributes tracked.
 const ITEMS_MAX: usize = 200_000;
+/// Min time between two scans of a full table. A scan for each reply would stall the mount.
+const PRUNE_PAUSE: Duration = Duration::from_millis(500);
 /// The kernel is assumed to have applied a reply after this long, so an invalidation cannot overtake it.
 const IN_FLIGHT_MAX: Duration = Duration::from_millis(5);
 
@@ -42,12 +44,14 @@ pub(super) struct KernelCache {
     contents: BTreeSet<InodeId>,
     /// Upper bound on the cached names and attributes.
     count: usize,
+    pruned: Option<Instant>,
 }
 
 impl KernelCache {
     /// Whether one more name and its attributes fit. Prunes expired items if the table is full.
     pub(super) fn has_capacity(&mut self, now: Instant) -> bool {
-        if self.count + 2 > ITEMS_MAX {
+        if self.count + 2 > ITEMS_MAX && self.pruned.is_none_or(|pruned| now >= pruned + PRUNE_PAUSE) {
+            self.pruned = Some(now);
             self.attributes.retain(|_, item| item.until > now);
             for names in self.names.values_mut() {
                 names.retain(|_, item| item.until > now);
@@ -212,9 +216,10 @@ mod tests {
     fn full_table_prunes_expired_items() {
         let (mut cache, start) = (KernelCache::default(), Instant::now());
         for raw in 1..=ITEMS_MAX as u64 - 1 {
-            cache.attributes(inode(raw), start, SECOND);
+            cache.attributes(inode(raw), start, PRUNE_PAUSE / 4);
         }
         assert!(!cache.has_capacity(start));
+        assert!(!cache.has_capacity(start + PRUNE_PAUSE / 2), "it is too early for another scan");
         assert!(cache.has_capacity(start + SECOND), "all items expired");
         assert_eq!(cache.count, 0);
     }
