@@ -23,6 +23,8 @@ struct Open {
     writes: bool,
     /// A leader has granted an open for writing.
     is_writer: bool,
+    /// The leader may still count an earlier open for writing.
+    follows_writer: bool,
     /// This client must not change the contents until the last close.
     is_fenced: bool,
     /// A leader has granted an open, so the last close must be reported.
@@ -46,6 +48,8 @@ pub(crate) struct Holds {
     deferred: BTreeSet<InodeId>,
     /// Closed files that the leader may still consider open.
     to_release: BTreeSet<InodeId>,
+    /// Those that were open for writing, until the leader confirms their release.
+    closed_writers: BTreeSet<InodeId>,
     last: u64,
     /// Numbers of the updates in flight.
     in_flight: BTreeSet<u64>,
@@ -87,6 +91,7 @@ impl Holds {
         self.deferred.remove(&inode);
         let open = self.open.entry(inode).or_default();
         (open.count, open.writes) = (open.count + 1, open.writes || writes);
+        open.follows_writer |= self.closed_writers.remove(&inode);
         Some(self.begin_update())
     }
 
@@ -170,7 +175,7 @@ impl Holds {
         if open.count > 0 {
             return;
         }
-        if on_last(has_capacity && !open.writes) {
+        if on_last(has_capacity && !open.writes && !open.follows_writer) {
             self.deferred.insert(inode);
         } else {
             self.forget(inode);
@@ -178,8 +183,12 @@ impl Holds {
     }
 
     fn forget(&mut self, inode: InodeId) {
-        if self.open.remove(&inode).is_some_and(|open| open.granted) {
-            self.to_release.insert(inode);
+        let Some(open) = self.open.remove(&inode).filter(|open| open.granted || open.follows_writer) else {
+            return;
+        };
+        self.to_release.insert(inode);
+        if open.writes || open.follows_writer {
+            self.closed_writers.insert(inode);
         }
     }
 
@@ -205,6 +214,12 @@ impl Holds {
 
     fn queue_release(&mut self, inodes: &[InodeId]) {
         self.to_release.extend(inodes);
+    }
+
+    pub(crate) fn confirmed(&mut self, released: &Released) {
+        for inode in released.inodes.iter().filter(|inode| !self.to_release.contains(inode)) {
+            self.closed_writers.remove(inode);
+        }
     }
 
     /// Queues a release again that the leader did not confirm.
@@ -302,6 +317,25 @@ mod tests {
         assert_eq!((holds.release(), holds.is_empty()), (None, true));
         holds.end_deferred(inode(7));
         assert_eq!((holds.reopen(inode(7), || Some(())), holds.release()), (None, released(2, 7)));
+    }
+
+    #[test]
+    fn a_close_is_not_deferred_while_the_leader_may_count_a_writer() {
+        let mut holds = Holds::default();
+        let is_deferred = |holds: &mut Holds, writes| {
+            holds.open(inode(7), writes);
+            holds.granted(inode(7));
+            holds.close(inode(7), false, |may_defer| may_defer);
+            !holds.has_pending_release()
+        };
+        assert!(!is_deferred(&mut holds, true));
+        let overtaken = holds.release().expect("a release is pending");
+        assert!(!is_deferred(&mut holds, false));
+        holds.confirmed(&overtaken);
+        assert!(!is_deferred(&mut holds, false));
+        let last = holds.release().expect("a release is pending");
+        holds.confirmed(&last);
+        assert!(is_deferred(&mut holds, false));
     }
 
     #[test]

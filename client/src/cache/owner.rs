@@ -245,7 +245,10 @@ impl CacheOwner {
 
     /// Handles the last close of a file. Returns whether the close is deferred.
     pub(crate) fn closed(&self, inode: InodeId, may_defer: bool) -> bool {
-        self.with(|table| table.closed(inode, may_defer)) == Some(true)
+        // A hold may outlive its session, and a later session may have the delegation.
+        let mut inner = self.cache.lock();
+        let is_owner = inner.owner_id == self.owner_id;
+        inner.table.closed(inode, may_defer && is_owner)
     }
 
     pub(crate) fn reopen(

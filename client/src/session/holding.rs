@@ -313,7 +313,7 @@ impl<E: Env> SessionShared<E> {
             let answer =
                 self.send_update(number, What::Release(wire::HoldRelease { inodes, made }), None).await;
             if answer.is_ok() {
-                guard.released = Released::default();
+                self.holds().confirmed(&std::mem::take(&mut guard.released));
             }
             succeeded &= answer.is_ok();
         }
