@@ -358,10 +358,7 @@ impl<E: Env> OpenFile<E> {
 
     /// Like [`OpenFile::fsync`]: closing a file makes its data durable.
     pub async fn flush(&self) -> Result<(), FileError> {
-        plant!("close-does-not-wait", self.fsync().await, {
-            self.file.start_write_back();
-            self.check_errors()
-        })
+        plant!("close-does-not-wait", self.fsync().await, planted::close_without_waiting(self))
     }
 
     /// Sets the file size.
@@ -429,5 +426,15 @@ impl<E: Env> OpenFile<E> {
 
     fn check_errors(&self) -> Result<(), FileError> {
         self.file.with(|state| state.error_since(self.errors_seen))
+    }
+}
+
+#[allow(dead_code, reason = "only simulations activate planted bugs")]
+mod planted {
+    use super::{Env, FileError, OpenFile};
+
+    pub(super) fn close_without_waiting<E: Env>(open: &OpenFile<E>) -> Result<(), FileError> {
+        open.file.start_write_back();
+        open.check_errors()
     }
 }

@@ -102,10 +102,8 @@ impl<E: Env> Mount<E> {
         let (answer, hold) = self.sessions.hold(caller, inode, (mode.access(), mode.write), on_attr).await?;
         let committed = attr(answer)?;
         // Open files must get the service's attributes, never the locally adjusted ones.
-        let committed = plant!("open-trusts-local-size", committed, {
-            let size = self.open_files.size(inode).map_or(committed.size, |local| local.max(committed.size));
-            Attr { size, ..committed }
-        });
+        let local_size = plant!("open-trusts-local-size", None, self.open_files.size(inode));
+        let committed = Attr { size: committed.size.max(local_size.unwrap_or(0)), ..committed };
         Ok((committed, hold))
     }
 
