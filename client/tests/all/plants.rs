@@ -12,7 +12,10 @@ use crate::partition::{
     the_kernel_forgets_the_size_of_dropped_data, writes_wait_when_the_lease_has_expired,
 };
 use crate::server_ids::a_live_server_keeps_its_id;
-use crate::sharing::a_recall_writes_mapped_pages_back;
+use crate::sharing::{
+    a_local_open_checks_permissions, a_recall_writes_mapped_pages_back,
+    a_removed_file_is_deleted_despite_a_deferred_close,
+};
 use mooseng_client::file::{FileConfig, FileError};
 use mooseng_client::mount::WriteMode;
 use mooseng_core::id::InodeId;
@@ -48,6 +51,8 @@ const PLANTED: &[(&str, Check)] = &[
     ("closed-file-not-fenced", only_a_takeover_fences_closed_files),
     ("dropped-data-stay-counted", the_kernel_forgets_the_size_of_dropped_data),
     ("member-list-not-learned", the_configured_server_may_disappear),
+    ("reopen-skips-permissions", a_local_open_checks_permissions),
+    ("deferred-close-never-reported", a_removed_file_is_deleted_despite_a_deferred_close),
     ("takeover-not-fenced", only_a_takeover_fences_other_files),
 ];
 

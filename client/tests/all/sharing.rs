@@ -1,6 +1,6 @@
 //! Mounts that use one file at the same time. Limits are in simulated time.
 
-use crate::locks::{Host, MountWorld, fcntl};
+use crate::locks::{Host, MountWorld, READ_AND_WRITE, fcntl};
 use crate::partition::open;
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
@@ -212,4 +212,42 @@ fn mounts_that_work_in_one_directory_never_wait_for_a_lease_to_expire() {
     }
     world.sim.run_for(90 * SECOND);
     assert_eq!(rounds.load(Relaxed), 120);
+}
+
+/// Mount 1 has read and closed a file that only root may read.
+fn with_a_deferred_close() -> (MountWorld, InodeId) {
+    let mut world = MountWorld::new(1, 2);
+    let inode = world.run(0, |hosts| async move {
+        let (mount, entry) = (&hosts[0].mount, (InodeId::ROOT, Name::new("log").unwrap()));
+        let (attr, file) = mount.create(&Caller::ROOT, entry, 0o600, READ_AND_WRITE, true).await.unwrap();
+        mount.release(file).await.unwrap();
+        attr.inode
+    });
+    world.sim.run_for(2 * SECOND);
+    world.run(
+        1,
+        |hosts| async move { hosts[1].mount.release(open_log_to_read(&hosts[1]).await).await.unwrap() },
+    );
+    (world, inode)
+}
+
+pub(crate) fn a_local_open_checks_permissions() -> bool {
+    let (mut world, inode) = with_a_deferred_close();
+    world.run(1, |hosts| async move {
+        let (user, mode) =
+            (Caller { uid: 7, gid: 7, groups: Vec::new() }, OpenMode { read: true, ..OpenMode::default() });
+        hosts[1].mount.open_file(&user, inode, mode).await.is_err()
+    })
+}
+
+pub(crate) fn a_removed_file_is_deleted_despite_a_deferred_close() -> bool {
+    (0..2).all(|remover| {
+        let (mut world, inode) = with_a_deferred_close();
+        world.run(remover, |hosts| async move {
+            let mount = &hosts[remover].mount;
+            mount.unlink(&Caller::ROOT, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
+            hosts[remover].pause(5_000).await;
+            mount.getattr(&Caller::ROOT, inode).await.is_err()
+        })
+    })
 }

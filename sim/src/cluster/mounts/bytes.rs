@@ -119,8 +119,10 @@ impl MountClient {
             }
             Action::CloseFile { file } => {
                 let inode = self.find(file).await?;
-                let open = self.take_open(inode).ok_or(StepError::Absent)?;
-                self.close(inode, open).await
+                match self.take_open(inode) {
+                    Some(open) => self.close(inode, open).await,
+                    None => self.close_followed(inode).await,
+                }
             }
             Action::Cut { file, size } => {
                 let inode = self.find(file).await?;

@@ -163,6 +163,11 @@ impl MountClient {
         Ok(handle)
     }
 
+    pub(super) async fn close_followed(&self, inode: InodeId) -> Result<(), StepError> {
+        let file = self.followed.files().remove(&inode).ok_or(StepError::Absent)?;
+        self.mount.release(file.handle).await.map_err(|_| StepError::Absent)
+    }
+
     pub(super) async fn stop_following(&self) {
         let files = std::mem::take(&mut *self.followed.files());
         for file in files.into_values() {

@@ -60,6 +60,8 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         let mut rng = random::stream(seed, "plan: follow", 0, number);
         if rng.chance(follows) {
             draw.follow(&mut rng);
+        } else if rng.chance(follows / 2) {
+            draw.reread(mount, &mut rng);
         }
     }
     draw.mounts
@@ -376,6 +378,24 @@ impl MountDraw {
             self.push_later(writer, change);
             self.push_later(self.other(0, rng), Action::Follow { file: file.clone() });
         }
+    }
+
+    /// Like `cat` in a loop: one mount opens, reads and closes a file that another one changes now and then.
+    fn reread(&mut self, reader: usize, rng: &mut ChaCha8Rng) {
+        let (file, writer) = (path("", "config"), self.other(reader, rng));
+        self.push(reader, Action::create(file.clone()));
+        self.push(reader, Action::CloseFile { file: file.clone() });
+        for _ in 0..rng.between(2, 4) {
+            self.push_later(reader, Action::Follow { file: file.clone() });
+            self.push(reader, Action::CloseFile { file: file.clone() });
+            if rng.chance(500_000) {
+                self.push_later(
+                    writer,
+                    Action::Append { file: file.clone(), length: rng.between(1, 500) as u32 },
+                );
+            }
+        }
+        self.push(writer, Action::CloseFile { file });
     }
 
     /// Like `cp`, from a file that was just written to.
