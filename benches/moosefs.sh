@@ -2,6 +2,7 @@
 # Compares a mounted cluster with MooseFS 3 from Debian's packages. Needs root, /dev/fuse and network namespaces.
 #
 #     benches/moosefs.sh [ROUNDS]     3 by default; about four minutes each
+#     benches/moosefs.sh --short      runs both systems at once, and compares them with alternate.py
 #
 # Both run on this machine with three chunk servers and two copies, and are measured alternately. The table
 # shows medians. MooseFS acknowledges data before it is on any disk; MooseNG waits for two disks.
@@ -14,7 +15,7 @@ die() {
     exit 1
 }
 
-[[ $rounds =~ ^[1-9][0-9]*$ ]] || die "$rounds: give the number of rounds"
+[[ $rounds =~ ^([1-9][0-9]*|--short)$ ]] || die "$rounds: give the number of rounds"
 [ "$(id -u)" = 0 ] || die 'only root can mount and drop the caches; run it as root'
 [ -e /dev/fuse ] || die 'there is no /dev/fuse'
 pgbench=$(ls /usr/lib/postgresql/*/bin/pgbench 2>/dev/null | tail -1)
@@ -106,6 +107,13 @@ run_pgbench() {
     as_postgres "$postgres/pg_ctl" -D "$data" -w stop >>"$work/postgres.log"
     rm -r "$data"
 }
+
+if [ "$rounds" = --short ]; then
+    start_moosefs
+    start_cluster
+    benches/alternate.py "$work/moosefs" "$work/cluster"
+    exit
+fi
 
 for round in $(seq "$rounds"); do
     for system in moosefs cluster; do
