@@ -7,6 +7,7 @@ mod field;
 mod lock;
 mod op;
 mod outcome;
+mod table;
 
 pub use data::{DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, server, slice};
 pub use field::{Malformed, NONCE_BYTES, count, inode, inodes, nonce, required, session, sessions, slot};

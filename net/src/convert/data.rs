@@ -2,6 +2,7 @@
 
 use super::Malformed;
 use super::field::inode;
+use super::table::Field;
 use crate::proto::cluster;
 use crate::proto::namespace as proto;
 use bytes::{Bytes, BytesMut};
@@ -45,14 +46,14 @@ pub fn put_job(mut job: CompactionJob) -> (cluster::CompactionJob, Bytes) {
         number: job.number,
         inode: job.inode.raw(),
         class: job.class.to_raw(),
-        extents: put_extents(&job.extents),
-        slices: put_slices(&job.slices),
+        extents: job.extents.put(),
+        slices: job.slices.put(),
     };
     (job, bytes.freeze())
 }
 
 pub fn job(job: cluster::CompactionJob, mut bytes: Bytes) -> Result<CompactionJob, Malformed> {
-    let mut slices = slices("job.slices", job.slices)?;
+    let mut slices: Vec<SliceInfo> = Field::take("job.slices", job.slices)?;
     for info in slices.iter_mut().filter(|info| info.is_inline()) {
         if bytes.len() < info.length as usize {
             return Err(Malformed::new("job.slices", "bytes of an inline slice are missing"));
@@ -63,74 +64,52 @@ pub fn job(job: cluster::CompactionJob, mut bytes: Bytes) -> Result<CompactionJo
         number: job.number,
         inode: inode("job.inode", job.inode)?,
         class: class("job.class", job.class)?,
-        extents: extents("job.extents", job.extents)?,
+        extents: Field::take("job.extents", job.extents)?,
         slices,
     })
 }
 
-pub(super) fn put_extents(extents: &[FileExtent]) -> Vec<proto::FileExtent> {
-    let put = |extent: &FileExtent| proto::FileExtent {
-        offset: extent.offset,
-        length: extent.length,
-        slice: extent.slice.raw(),
-        slice_offset: extent.slice_offset,
-    };
-    extents.iter().map(put).collect()
-}
-
 /// Accepts any range: the shard validates it.
-pub(super) fn extents(
-    field: &'static str,
-    extents: Vec<proto::FileExtent>,
-) -> Result<Vec<FileExtent>, Malformed> {
-    let take = |extent: proto::FileExtent| {
-        let slice = slice(field, extent.slice)?;
-        let proto::FileExtent { offset, length, slice_offset, .. } = extent;
-        Ok(FileExtent { offset, length, slice, slice_offset })
-    };
-    extents.into_iter().map(take).collect()
+impl Field<proto::FileExtent> for FileExtent {
+    fn put(&self) -> proto::FileExtent {
+        let Self { offset, length, slice, slice_offset } = *self;
+        proto::FileExtent { offset, length, slice: slice.raw(), slice_offset }
+    }
+
+    fn take(field: &'static str, wire: proto::FileExtent) -> Result<Self, Malformed> {
+        let proto::FileExtent { offset, length, slice_offset, .. } = wire;
+        Ok(Self { offset, length, slice: slice(field, wire.slice)?, slice_offset })
+    }
 }
 
-pub(super) fn put_slices(slices: &[SliceInfo]) -> Vec<proto::SliceInfo> {
-    let put = |info: &SliceInfo| proto::SliceInfo {
-        slice: info.slice.raw(),
-        class: info.class.to_raw(),
-        length: info.length,
-        parts: info.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect(),
-        inline: info.inline.clone(),
-    };
-    slices.iter().map(put).collect()
-}
+impl Field<proto::SliceInfo> for SliceInfo {
+    fn put(&self) -> proto::SliceInfo {
+        proto::SliceInfo {
+            slice: self.slice.raw(),
+            class: self.class.to_raw(),
+            length: self.length,
+            parts: self.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect(),
+            inline: self.inline.clone(),
+        }
+    }
 
-pub(super) fn slices(
-    field: &'static str,
-    slices: Vec<proto::SliceInfo>,
-) -> Result<Vec<SliceInfo>, Malformed> {
-    let take = |info: proto::SliceInfo| {
-        Ok(SliceInfo {
-            slice: slice(field, info.slice)?,
-            class: class(field, info.class)?,
-            length: info.length,
-            parts: info.parts.into_iter().map(server).collect(),
-            inline: info.inline,
+    fn take(field: &'static str, wire: proto::SliceInfo) -> Result<Self, Malformed> {
+        Ok(Self {
+            slice: slice(field, wire.slice)?,
+            class: class(field, wire.class)?,
+            length: wire.length,
+            parts: wire.parts.into_iter().map(server).collect(),
+            inline: wire.inline,
         })
-    };
-    slices.into_iter().map(take).collect()
+    }
 }
 
-pub(super) fn put_places(places: &[InlinePlace]) -> Vec<proto::InlinePlace> {
-    places
-        .iter()
-        .map(|place| proto::InlinePlace { inline: place.inline.raw(), offset: place.offset })
-        .collect()
-}
+impl Field<proto::InlinePlace> for InlinePlace {
+    fn put(&self) -> proto::InlinePlace {
+        proto::InlinePlace { inline: self.inline.raw(), offset: self.offset }
+    }
 
-pub(super) fn places(
-    field: &'static str,
-    places: Vec<proto::InlinePlace>,
-) -> Result<Vec<InlinePlace>, Malformed> {
-    let take = |place: proto::InlinePlace| {
-        Ok(InlinePlace { inline: slice(field, place.inline)?, offset: place.offset })
-    };
-    places.into_iter().map(take).collect()
+    fn take(field: &'static str, wire: proto::InlinePlace) -> Result<Self, Malformed> {
+        Ok(Self { inline: slice(field, wire.inline)?, offset: wire.offset })
+    }
 }
