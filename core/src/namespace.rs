@@ -117,49 +117,51 @@ pub struct CommitTerms {
 
 /// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the
 /// set-gid bit. Only root may create inodes for another user.
+///
+/// `Node` refers to an inode: by number in requests, and by path in the simulator's plans.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Op {
+pub enum Op<Node = InodeId> {
     Mkdir {
-        parent: InodeId,
+        parent: Node,
         name: Name,
         mode: u16,
         uid: u32,
         gid: u32,
     },
     Create {
-        parent: InodeId,
+        parent: Node,
         name: Name,
         mode: u16,
         uid: u32,
         gid: u32,
     },
     Unlink {
-        parent: InodeId,
+        parent: Node,
         name: Name,
     },
     Rmdir {
-        parent: InodeId,
+        parent: Node,
         name: Name,
     },
     Rename {
-        source_parent: InodeId,
+        source_parent: Node,
         source_name: Name,
-        target_parent: InodeId,
+        target_parent: Node,
         target_name: Name,
         mode: RenameMode,
     },
     Link {
-        inode: InodeId,
-        parent: InodeId,
+        inode: Node,
+        parent: Node,
         name: Name,
     },
     SetAttr {
-        inode: InodeId,
+        inode: Node,
         change: AttrChange,
     },
     /// Allocates slice ids for writing this file. They are pending and owned by the session.
     GrantSlices {
-        inode: InodeId,
+        inode: Node,
         count: u32,
     },
     /// Releases pending slices that will never be committed. All must be in one slot.
@@ -169,7 +171,7 @@ pub enum Op {
     /// Writes extents into a file, extending it if needed. Later extents overwrite earlier ones. Every slice
     /// must be pending for this session, be in the file's slot, and appear in an extent.
     Commit {
-        inode: InodeId,
+        inode: Node,
         slices: Vec<NewSlice>,
         extents: Vec<FileExtent>,
         mtime: WallTime,
@@ -179,7 +181,7 @@ pub enum Op {
     /// ranges; both are sorted. Writers always win: ranges written, truncated or punched since the copy are
     /// skipped. Size, times and version do not change.
     Compact {
-        inode: InodeId,
+        inode: Node,
         replaced: Vec<FileExtent>,
         slices: Vec<NewSlice>,
         extents: Vec<FileExtent>,
@@ -192,13 +194,13 @@ pub enum Op {
     },
     /// Punches a hole, which reads as zeros. The size does not change.
     Punch {
-        inode: InodeId,
+        inode: Node,
         offset: u64,
         length: u64,
     },
     /// Extends a file to at least `size` bytes, like fallocate(2).
     Lengthen {
-        inode: InodeId,
+        inode: Node,
         size: u64,
     },
     /// Copies a range by reference, so that both files share slices. Overwrites the target range, preserves
@@ -208,19 +210,19 @@ pub enum Op {
     /// has inline slices that cannot be shared. Fails with [`Refusal::Conflict`] if the source is too short
     /// or has too many extents.
     CopyRange {
-        source: InodeId,
+        source: Node,
         source_offset: u64,
-        inode: InodeId,
+        inode: Node,
         offset: u64,
         length: u64,
     },
     /// Sets the storage class of future writes or, for a directory, of new files.
     SetClass {
-        inode: InodeId,
+        inode: Node,
         class: StorageClass,
     },
     Symlink {
-        parent: InodeId,
+        parent: Node,
         name: Name,
         target: Target,
         uid: u32,
@@ -228,7 +230,7 @@ pub enum Op {
     },
     /// Creates a regular file, FIFO, socket or device.
     Mknod {
-        parent: InodeId,
+        parent: Node,
         name: Name,
         kind: FileKind,
         mode: u16,
@@ -238,24 +240,24 @@ pub enum Op {
         gid: u32,
     },
     SetXattr {
-        inode: InodeId,
+        inode: Node,
         name: XattrName,
         value: Bytes,
         mode: XattrMode,
     },
     RemoveXattr {
-        inode: InodeId,
+        inode: Node,
         name: XattrName,
     },
     /// Locks a range of a regular file, replacing the owner's existing locks in it. Fails immediately with
     /// [`Refusal::Locked`] on a conflict.
     Lock {
-        inode: InodeId,
+        inode: Node,
         lock: FileLock,
     },
     /// Releases the owner's locks in a range, if any.
     Unlock {
-        inode: InodeId,
+        inode: Node,
         owner: LockOwner,
         range: LockRange,
     },
@@ -264,6 +266,59 @@ pub enum Op {
     SetAccessTimes {
         times: Vec<AccessTime>,
     },
+}
+
+impl<Node> Op<Node> {
+    /// Replaces each reference to an inode, in the order of the fields.
+    pub fn map<Other>(self, mut node: impl FnMut(Node) -> Other) -> Op<Other> {
+        match self {
+            Op::Mkdir { parent, name, mode, uid, gid } => {
+                Op::Mkdir { parent: node(parent), name, mode, uid, gid }
+            }
+            Op::Create { parent, name, mode, uid, gid } => {
+                Op::Create { parent: node(parent), name, mode, uid, gid }
+            }
+            Op::Unlink { parent, name } => Op::Unlink { parent: node(parent), name },
+            Op::Rmdir { parent, name } => Op::Rmdir { parent: node(parent), name },
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => Op::Rename {
+                source_parent: node(source_parent),
+                source_name,
+                target_parent: node(target_parent),
+                target_name,
+                mode,
+            },
+            Op::Link { inode, parent, name } => Op::Link { inode: node(inode), parent: node(parent), name },
+            Op::SetAttr { inode, change } => Op::SetAttr { inode: node(inode), change },
+            Op::GrantSlices { inode, count } => Op::GrantSlices { inode: node(inode), count },
+            Op::AbandonSlices { slices } => Op::AbandonSlices { slices },
+            Op::Commit { inode, slices, extents, mtime, terms } => {
+                Op::Commit { inode: node(inode), slices, extents, mtime, terms }
+            }
+            Op::Compact { inode, replaced, slices, extents } => {
+                Op::Compact { inode: node(inode), replaced, slices, extents }
+            }
+            Op::StoreInline { slice, places } => Op::StoreInline { slice, places },
+            Op::Punch { inode, offset, length } => Op::Punch { inode: node(inode), offset, length },
+            Op::Lengthen { inode, size } => Op::Lengthen { inode: node(inode), size },
+            Op::CopyRange { source, source_offset, inode, offset, length } => {
+                Op::CopyRange { source: node(source), source_offset, inode: node(inode), offset, length }
+            }
+            Op::SetClass { inode, class } => Op::SetClass { inode: node(inode), class },
+            Op::Symlink { parent, name, target, uid, gid } => {
+                Op::Symlink { parent: node(parent), name, target, uid, gid }
+            }
+            Op::Mknod { parent, name, kind, mode, rdev, uid, gid } => {
+                Op::Mknod { parent: node(parent), name, kind, mode, rdev, uid, gid }
+            }
+            Op::SetXattr { inode, name, value, mode } => {
+                Op::SetXattr { inode: node(inode), name, value, mode }
+            }
+            Op::RemoveXattr { inode, name } => Op::RemoveXattr { inode: node(inode), name },
+            Op::Lock { inode, lock } => Op::Lock { inode: node(inode), lock },
+            Op::Unlock { inode, owner, range } => Op::Unlock { inode: node(inode), owner, range },
+            Op::SetAccessTimes { times } => Op::SetAccessTimes { times },
+        }
+    }
 }
 
 impl Op {
@@ -284,31 +339,17 @@ impl Op {
     /// Whether the operation grows the namespace. Commits do not count: their slices are already granted and
     /// written.
     pub fn grows(&self) -> bool {
-        match self {
+        matches!(
+            self,
             Op::Mkdir { .. }
-            | Op::Create { .. }
-            | Op::Symlink { .. }
-            | Op::Mknod { .. }
-            | Op::Link { .. }
-            | Op::SetXattr { .. }
-            | Op::GrantSlices { .. }
-            | Op::CopyRange { .. } => true,
-            Op::Unlink { .. }
-            | Op::Rmdir { .. }
-            | Op::Rename { .. }
-            | Op::SetAttr { .. }
-            | Op::AbandonSlices { .. }
-            | Op::Commit { .. }
-            | Op::Compact { .. }
-            | Op::StoreInline { .. }
-            | Op::Punch { .. }
-            | Op::Lengthen { .. }
-            | Op::SetClass { .. }
-            | Op::RemoveXattr { .. }
-            | Op::Lock { .. }
-            | Op::Unlock { .. }
-            | Op::SetAccessTimes { .. } => false,
-        }
+                | Op::Create { .. }
+                | Op::Symlink { .. }
+                | Op::Mknod { .. }
+                | Op::Link { .. }
+                | Op::SetXattr { .. }
+                | Op::GrantSlices { .. }
+                | Op::CopyRange { .. }
+        )
     }
 
     /// The inodes referenced by id. The first one determines the slot.
@@ -359,21 +400,7 @@ impl Op {
             Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
                 [Some((*source_parent, source_name)), Some((*target_parent, target_name))]
             }
-            Op::SetAttr { .. }
-            | Op::GrantSlices { .. }
-            | Op::AbandonSlices { .. }
-            | Op::Commit { .. }
-            | Op::Compact { .. }
-            | Op::StoreInline { .. }
-            | Op::Punch { .. }
-            | Op::Lengthen { .. }
-            | Op::CopyRange { .. }
-            | Op::SetClass { .. }
-            | Op::SetXattr { .. }
-            | Op::RemoveXattr { .. }
-            | Op::Lock { .. }
-            | Op::Unlock { .. }
-            | Op::SetAccessTimes { .. } => [None, None],
+            _ => [None, None],
         }
     }
 
@@ -396,54 +423,54 @@ impl Op {
 /// Max open inodes per session.
 pub const OPENS_MAX: usize = 65_536;
 
-/// A read-only request.
+/// A read-only request. `Node` refers to an inode, as in [`Op`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Query {
+pub enum Query<Node = InodeId> {
     Lookup {
-        parent: InodeId,
+        parent: Node,
         name: Name,
     },
     GetAttr {
-        inode: InodeId,
+        inode: Node,
     },
     /// Lists up to `limit` entries after `cookie` (0 starts a listing). An entry that exists throughout the
     /// listing appears exactly once, despite concurrent changes. The client adds `.` and `..`.
     ReadDir {
-        directory: InodeId,
+        directory: Node,
         cookie: u64,
         limit: u32,
     },
     /// The extents and slices of a file range.
     Map {
-        inode: InodeId,
+        inode: Node,
         offset: u64,
         length: u64,
     },
     /// The target of a symbolic link.
     ReadLink {
-        inode: InodeId,
+        inode: Node,
     },
     /// The parent of a directory (`..`). The root is its own parent.
     Parent {
-        directory: InodeId,
+        directory: Node,
     },
     /// Checks the caller's permissions, like access(2). Returns the attributes.
     Access {
-        inode: InodeId,
+        inode: Node,
         access: Access,
     },
     /// The value of an extended attribute.
     GetXattr {
-        inode: InodeId,
+        inode: Node,
         name: XattrName,
     },
     /// The names of the extended attributes visible to the caller.
     ListXattr {
-        inode: InodeId,
+        inode: Node,
     },
     /// The first lock that would conflict if `session` requested `lock` (F_GETLK).
     GetLock {
-        inode: InodeId,
+        inode: Node,
         session: SessionId,
         lock: FileLock,
     },
@@ -454,9 +481,29 @@ impl Query {
     pub fn slot(&self) -> Slot {
         self.inode().slot()
     }
+}
+
+impl<Node: Clone> Query<Node> {
+    /// Replaces the reference to the queried inode.
+    pub fn map<Other>(self, node: impl FnOnce(Node) -> Other) -> Query<Other> {
+        match self {
+            Query::Lookup { parent, name } => Query::Lookup { parent: node(parent), name },
+            Query::GetAttr { inode } => Query::GetAttr { inode: node(inode) },
+            Query::ReadDir { directory, cookie, limit } => {
+                Query::ReadDir { directory: node(directory), cookie, limit }
+            }
+            Query::Map { inode, offset, length } => Query::Map { inode: node(inode), offset, length },
+            Query::ReadLink { inode } => Query::ReadLink { inode: node(inode) },
+            Query::Parent { directory } => Query::Parent { directory: node(directory) },
+            Query::Access { inode, access } => Query::Access { inode: node(inode), access },
+            Query::GetXattr { inode, name } => Query::GetXattr { inode: node(inode), name },
+            Query::ListXattr { inode } => Query::ListXattr { inode: node(inode) },
+            Query::GetLock { inode, session, lock } => Query::GetLock { inode: node(inode), session, lock },
+        }
+    }
 
     /// The queried inode.
-    pub fn inode(&self) -> InodeId {
+    pub fn inode(&self) -> Node {
         match self {
             Query::Lookup { parent: inode, .. }
             | Query::ReadDir { directory: inode, .. }
@@ -467,7 +514,7 @@ impl Query {
             | Query::GetXattr { inode, .. }
             | Query::ListXattr { inode }
             | Query::GetLock { inode, .. }
-            | Query::Map { inode, .. } => *inode,
+            | Query::Map { inode, .. } => inode.clone(),
         }
     }
 }

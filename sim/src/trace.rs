@@ -5,10 +5,10 @@
 
 use crate::history::{CallInput, Ending, History, Operation};
 use crate::machine::{Fault, MachineEvent, NodeId, Observed, TraceEvent, TraceLine};
-use crate::plan::Member;
+use crate::plan::{Action, Member, StepPath};
 use crate::run::Failure;
 use mooseng_core::event::Event;
-use mooseng_core::namespace::{Answer, FileExtent, FileLock, HeldRange, Op, Outcome, Query, RenameMode};
+use mooseng_core::namespace::{Answer, FileExtent, FileLock, HeldRange, Op, Outcome, Query};
 use mooseng_core::time::Instant;
 use std::fmt;
 
@@ -243,28 +243,10 @@ pub fn describe_fault(fault: &Fault) -> String {
     label
 }
 
-/// Describes a change or query.
+/// Describes a change or query. If a plan can contain it, it has the same form as there.
 pub fn describe_input(input: &CallInput) -> String {
     match input {
         CallInput::Change(change) => match change {
-            Op::Mkdir { parent, name, mode, .. } => format!("mkdir {name:?} in {parent:?}, mode {mode:o}"),
-            Op::Create { parent, name, mode, .. } => format!("create {name:?} in {parent:?}, mode {mode:o}"),
-            Op::Unlink { parent, name } => format!("unlink {name:?} in {parent:?}"),
-            Op::Rmdir { parent, name } => format!("rmdir {name:?} in {parent:?}"),
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
-                let verb = match mode {
-                    RenameMode::Replace => "rename",
-                    RenameMode::Keep => "rename without replacing",
-                    RenameMode::Exchange => "exchange",
-                };
-                format!("{verb} {source_name:?} in {source_parent:?} to {target_name:?} in {target_parent:?}")
-            }
-            Op::Link { inode, parent, name } => format!("link {inode:?} as {name:?} in {parent:?}"),
-            Op::Symlink { parent, name, target, .. } => format!("symlink {name:?} in {parent:?} {target:?}"),
-            Op::Mknod { parent, name, kind, mode, .. } => {
-                format!("mknod {kind:?} {name:?} in {parent:?}, mode {mode:o}")
-            }
-            Op::SetAttr { inode, change } => format!("set attributes of {inode:?}: {change:?}"),
             Op::GrantSlices { inode, count } => format!("request {count} slices for {inode:?}"),
             Op::AbandonSlices { slices } => format!("abandon {slices:?}"),
             Op::Commit { inode, extents, .. } => format!("commit {} to {inode:?}", describe_extents(extents)),
@@ -276,43 +258,21 @@ pub fn describe_input(input: &CallInput) -> String {
             Op::StoreInline { slice, places } => {
                 format!("store {} slices as {:?}", places.len(), slice.slice)
             }
-            Op::Punch { inode, offset, length } => {
-                format!("punch {length} bytes at {offset} out of {inode:?}")
-            }
             Op::Lengthen { inode, size } => format!("lengthen {inode:?} to {size} bytes"),
-            Op::CopyRange { source, source_offset, inode, offset, length } => {
-                format!("copy {length} bytes at {source_offset} of {source:?} to {offset} of {inode:?}")
-            }
-            Op::SetClass { inode, class } => format!("store {inode:?} as {class}"),
-            Op::SetXattr { inode, name, value, mode } => {
-                format!("{mode:?} attribute {name:?} of {inode:?}, {} bytes", value.len())
-            }
-            Op::RemoveXattr { inode, name } => format!("remove attribute {name:?} of {inode:?}"),
             Op::Lock { inode, lock } => format!("lock {} of {inode:?}", describe_lock(lock)),
-            Op::Unlock { inode, owner, range } => {
-                format!("unlock {range:?} of {inode:?} for {owner:?}")
-            }
             Op::SetAccessTimes { times } => {
                 let times: Vec<_> = times.iter().map(|time| (time.inode, time.atime.0)).collect();
                 format!("report reads {times:?}")
             }
+            other => Action::Change(other.clone().map(StepPath::from)).to_string(),
         },
-        CallInput::Query(query) => match query {
-            Query::Lookup { parent, name } => format!("look up {name:?} in {parent:?}"),
-            Query::GetAttr { inode } => format!("attributes of {inode:?}"),
-            Query::ReadLink { inode } => format!("readlink {inode:?}"),
-            Query::Parent { directory } => format!("parent of {directory:?}"),
-            Query::GetXattr { inode, name } => format!("attribute {name:?} of {inode:?}"),
-            Query::ListXattr { inode } => format!("names of attributes of {inode:?}"),
-            Query::Access { inode, access } => format!("access {:o} to {inode:?}", access.bits()),
-            Query::ReadDir { directory, cookie, limit } => {
-                format!("list {directory:?} after {cookie}, at most {limit}")
-            }
-            Query::Map { inode, offset, length } => format!("map {length} bytes at {offset} of {inode:?}"),
-            Query::GetLock { inode, lock, .. } => {
-                format!("test lock {} of {inode:?}", describe_lock(lock))
-            }
-        },
+        CallInput::Query(Query::ReadDir { directory, cookie, limit }) => {
+            format!("list {directory:?} after {cookie}, at most {limit}")
+        }
+        CallInput::Query(Query::GetLock { inode, lock, .. }) => {
+            format!("test lock {} of {inode:?}", describe_lock(lock))
+        }
+        CallInput::Query(other) => Action::Query(other.clone().map(StepPath::from)).to_string(),
     }
 }
 
@@ -408,7 +368,7 @@ mod tests {
                 "+  1.000000  meta-1    r1 is elected leader of g1, term 4",
                 "+  1.000000  meta-1    applied 7 (term 4): request n1.1",
                 "+  1.000000  meta-2    FAULT crash node=meta-2 restart_ms=80",
-                "+  1.500000  client-1  [0] mkdir \"a\" in d1, mode 755",
+                "+  1.500000  client-1  [0] mkdir d1/a",
                 "+  1.500001  client-1  [0] = d2: Directory, mode 755, 2 links, 0:0, 0 bytes, version 1 (index 1)",
             ]
         );

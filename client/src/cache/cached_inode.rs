@@ -90,7 +90,11 @@ impl CachedInode {
         match op {
             Op::SetAttr { .. } => self.permissions = None,
             Op::SetXattr { .. } | Op::RemoveXattr { .. } => self.xattrs = None,
-            _ => {}
+            Op::Commit { .. } | Op::Punch { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => {}
+            Op::SetClass { .. } => {}
+            _ if op.names()[0].is_some() || op.changes_nothing_cached() => {}
+            // Safe for any other operation.
+            _ => (self.permissions, self.xattrs) = (None, None),
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod access_times;
 mod attributes;
+mod changes;
 mod directories;
 mod error;
 mod files;
@@ -28,7 +29,6 @@ pub use error::FsError;
 pub use files::{OpenMode, Opened, WriteMode};
 pub use handles::HandleId;
 pub use listing::ListEntry;
-pub use names::NewInode;
 pub use ranges::{Reserve, Seek};
 pub use space::{FsSpace, Inodes, MountStats};
 pub use xattrs::xattr_lookup_name;
@@ -44,7 +44,7 @@ use handles::Handles;
 use locks::Locks;
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
+use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use sessions::Sessions;
@@ -175,50 +175,6 @@ impl<E: Env> Mount<E> {
     pub fn entry_ttl(&self, parent: InodeId, name: &Name, child: Option<InodeId>) -> Duration {
         let now = self.env.clock().now();
         self.cache().map_or(Duration::ZERO, |cache| cache.entry_ttl(parent, name, child, now))
-    }
-
-    async fn change_attr(&self, caller: &Caller, op: &Op) -> Result<Attr, FsError> {
-        let changed = attr(self.sessions.change(caller, op).await?)?;
-        self.open_files.on_local_change(changed.inode, (&changed).into());
-        Ok(self.current_attr(changed).await)
-    }
-
-    async fn change_done(&self, caller: &Caller, op: &Op) -> Result<(), FsError> {
-        let mut written: Vec<_> = op.inodes().into_iter().flatten().collect();
-        for (parent, name) in op.names().into_iter().flatten() {
-            written.extend(self.inode_to_flush(parent, name).await?);
-        }
-        written.retain(|inode| self.open_files.buffers_writes(*inode));
-        // After an outage this change could overtake a commit, which would then take it for another client's.
-        for inode in &written {
-            self.open_files.flush(*inode).await;
-        }
-        match self.sessions.change(caller, op).await? {
-            Answer::Done => {}
-            other => return Err(unexpected_reply(&other)),
-        }
-        // The change created new versions of these files, usually already cached from the reply. Record them
-        // as local, so that after a disconnect buffered writes are committed instead of discarded as
-        // conflicting.
-        for inode in written {
-            if let Ok(Answer::Attr(now)) = self.sessions.query(&Caller::ROOT, &Query::GetAttr { inode }).await
-            {
-                self.open_files.on_local_change(inode, (&now).into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Resolves a name that is about to change. Asks the leader only if this mount has unwritten data.
-    async fn inode_to_flush(&self, parent: InodeId, name: &Name) -> Result<Option<InodeId>, FsError> {
-        let cached = self.cache().and_then(|cache| cache.resolve(parent, name));
-        if cached.is_some() || self.open_files.unwritten_bytes() == 0 {
-            return Ok(cached);
-        }
-        match self.sessions.query(&Caller::ROOT, &Query::Lookup { parent, name: name.clone() }).await {
-            Err(FsError::Refused(_)) => Ok(None),
-            answer => Ok(Some(attr(answer?)?.inode)),
-        }
     }
 
     async fn query_attr(&self, caller: &Caller, query: &Query) -> Result<Attr, FsError> {

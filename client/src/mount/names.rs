@@ -1,21 +1,12 @@
-//! Namespace operations: lookup, create, link, rename and remove.
+//! Lookups by name, by inode number and of a parent directory.
 
 use super::{FsError, Mount, unexpected_reply};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, Refusal, RenameMode, Target};
+use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query, Refusal};
 
 /// How many moves of a directory are followed while its parent is looked up.
 const MOVES_MAX: u32 = 8;
-
-/// The inode that [`Mount::mknod`] creates.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NewInode {
-    pub kind: FileKind,
-    pub mode: u16,
-    /// The device number, or 0.
-    pub rdev: u32,
-}
 
 impl<E: Env> Mount<E> {
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<Attr, FsError> {
@@ -50,69 +41,5 @@ impl<E: Env> Mount<E> {
             Answer::Parent(parent) => Ok(parent),
             other => Err(unexpected_reply(&other)),
         }
-    }
-
-    pub async fn mkdir(
-        &self,
-        caller: &Caller,
-        parent: InodeId,
-        name: Name,
-        mode: u16,
-    ) -> Result<Attr, FsError> {
-        let Caller { uid, gid, .. } = *caller;
-        self.change_attr(caller, &Op::Mkdir { parent, name, mode, uid, gid }).await
-    }
-
-    pub async fn mknod(
-        &self,
-        caller: &Caller,
-        parent: InodeId,
-        name: Name,
-        new: NewInode,
-    ) -> Result<Attr, FsError> {
-        let Caller { uid, gid, .. } = *caller;
-        let NewInode { kind, mode, rdev } = new;
-        self.change_attr(caller, &Op::Mknod { parent, name, kind, mode, rdev, uid, gid }).await
-    }
-
-    pub async fn symlink(
-        &self,
-        caller: &Caller,
-        parent: InodeId,
-        name: Name,
-        target: Target,
-    ) -> Result<Attr, FsError> {
-        let Caller { uid, gid, .. } = *caller;
-        self.change_attr(caller, &Op::Symlink { parent, name, target, uid, gid }).await
-    }
-
-    pub async fn link(
-        &self,
-        caller: &Caller,
-        inode: InodeId,
-        parent: InodeId,
-        name: Name,
-    ) -> Result<Attr, FsError> {
-        self.open_files.flush(inode).await;
-        self.change_attr(caller, &Op::Link { inode, parent, name }).await
-    }
-
-    pub async fn unlink(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<(), FsError> {
-        self.change_done(caller, &Op::Unlink { parent, name }).await
-    }
-
-    pub async fn rmdir(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<(), FsError> {
-        self.change_done(caller, &Op::Rmdir { parent, name }).await
-    }
-
-    pub async fn rename(
-        &self,
-        caller: &Caller,
-        (source_parent, source_name): (InodeId, Name),
-        (target_parent, target_name): (InodeId, Name),
-        mode: RenameMode,
-    ) -> Result<(), FsError> {
-        let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode };
-        self.change_done(caller, &op).await
     }
 }

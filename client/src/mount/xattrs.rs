@@ -1,27 +1,12 @@
-//! Extended attributes.
+//! Reads extended attributes.
 
 use super::{FsError, Mount, unexpected_reply};
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Caller, Op, Query, Refusal, XattrMode, XattrName};
+use mooseng_core::namespace::{Answer, Caller, Query, Refusal, XattrName};
 
 impl<E: Env> Mount<E> {
-    pub async fn setxattr(
-        &self,
-        caller: &Caller,
-        inode: InodeId,
-        name: XattrName,
-        value: Bytes,
-        mode: XattrMode,
-    ) -> Result<(), FsError> {
-        self.change_done(caller, &Op::SetXattr { inode, name, value, mode }).await
-    }
-
-    pub async fn removexattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<(), FsError> {
-        self.change_done(caller, &Op::RemoveXattr { inode, name }).await
-    }
-
     pub async fn getxattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {
         match self.sessions.query(caller, &Query::GetXattr { inode, name }).await? {
             Answer::Value(value) => Ok(value),

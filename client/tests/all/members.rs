@@ -4,7 +4,7 @@ use crate::cluster::{add_chunk_servers, add_metadata_servers, metadata};
 use mooseng_client::mount::{Mount, MountConfig};
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Name};
+use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, Sim};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,9 @@ pub(crate) fn the_configured_server_may_disappear() -> bool {
     }
     sim.run_for(2 * minute);
     let work = async move {
-        mount.mkdir(&Caller::ROOT, InodeId::ROOT, Name::new("back").unwrap(), 0o755).await.unwrap();
+        let name = Name::new("back").unwrap();
+        let mkdir = Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, uid: 0, gid: 0 };
+        mount.change(&Caller::ROOT, &mkdir).await.unwrap();
         mount.space(InodeId::ROOT).await.unwrap().0.free
     };
     sim.run(node, minute, work).is_some_and(|free_of_live_servers| free_of_live_servers > 0)

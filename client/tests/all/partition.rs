@@ -8,10 +8,21 @@ use mooseng_client::cache::{CacheListener, Invalidation};
 use mooseng_client::mount::{FsError, HandleId, WriteMode};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Name, RenameMode};
+use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
 use mooseng_sim::machine::Fault;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+async fn mkdir(host: &Host, parent: InodeId, name: String) -> Result<InodeId, FsError> {
+    let op = Op::Mkdir { parent, name: Name::new(name)?, mode: 0o755, uid: 0, gid: 0 };
+    Ok(host.mount.change_inode(&Caller::ROOT, &op).await?.inode)
+}
+
+async fn rename(host: &Host, source: &'static str, target: &'static str) -> Result<(), FsError> {
+    let ((source_parent, source_name), (target_parent, target_name)) = (in_root(source), in_root(target));
+    let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode: RenameMode::Replace };
+    host.mount.change(&Caller::ROOT, &op).await.map(drop)
+}
 
 /// Starts `call` on mount 0 and, after `delay`, isolates the mount for two minutes. Runs `meanwhile`, and
 /// returns the result of the call.
@@ -43,8 +54,7 @@ pub(crate) fn changes_are_applied_once() -> bool {
         let mut world = MountWorld::with_timeout(step, 1, WITHOUT_LIMIT);
         let mkdirs = |host: Arc<Host>| async move {
             for number in 0..20 {
-                let name = Name::new(format!("d{number}")).unwrap();
-                host.mount.mkdir(&Caller::ROOT, InodeId::ROOT, name, 0o755).await?;
+                mkdir(&host, InodeId::ROOT, format!("d{number}")).await?;
             }
             Ok::<_, FsError>(host.mount.getattr(&Caller::ROOT, InodeId::ROOT).await?.links)
         };
@@ -296,11 +306,9 @@ pub(crate) fn the_kernel_drops_its_pages_within_a_lease() -> bool {
 
 /// A `mkdir` waits for the lease of an isolated mount. More changes than the window holds overtake it.
 pub(crate) fn a_waiting_change_blocks_no_others() -> bool {
-    async fn mkdir(host: &Host, parent: InodeId, name: String) -> InodeId {
-        host.mount.mkdir(&Caller::ROOT, parent, Name::new(name).unwrap(), 0o755).await.unwrap().inode
-    }
     let mut world = MountWorld::new(1, 2);
-    let free = world.run(1, |hosts| async move { mkdir(&hosts[1], InodeId::ROOT, "free".into()).await });
+    let free =
+        world.run(1, |hosts| async move { mkdir(&hosts[1], InodeId::ROOT, "free".into()).await.unwrap() });
     world.run(0, |hosts| async move {
         // A recalled inode is not leased for a second.
         hosts[0].pause(2_000).await;
@@ -311,7 +319,7 @@ pub(crate) fn a_waiting_change_blocks_no_others() -> bool {
         let waiting = mkdir(&hosts[1], InodeId::ROOT, "waiting".into());
         let others = async {
             for number in 0..200 {
-                mkdir(&hosts[1], free, number.to_string()).await;
+                mkdir(&hosts[1], free, number.to_string()).await.unwrap();
             }
         };
         matches!(select(waiting.boxed(), others.boxed()).await, Either::Right(_))
@@ -338,7 +346,7 @@ fn a_rename_flushes_a_file_whose_name_is_not_cached() {
         let mount = &hosts[0].mount;
         assert!(mount.is_delegated(file));
         mount.write(file, 0, b"saved", WriteMode::default()).await.unwrap();
-        mount.rename(&Caller::ROOT, in_root("temp"), in_root("final"), RenameMode::Replace).await.unwrap();
+        rename(&hosts[0], "temp", "final").await.unwrap();
     });
     world.sim.apply(&Fault::Kill { node: "mount-0".into(), restart_ms: None }).unwrap();
     let read =
@@ -356,9 +364,7 @@ fn a_rename_during_an_outage_keeps_the_dirty_data_of_its_mount() {
         let mount = &host.mount;
         assert!(mount.is_delegated(file));
         mount.write(file, 0, b"saved", WriteMode::default()).await?;
-        let root = Caller::ROOT;
-        let rename = mount.rename(&root, in_root("temp"), in_root("final"), RenameMode::Replace);
-        futures::future::try_join(rename, mount.fsync(file)).await?;
+        futures::future::try_join(rename(&host, "temp", "final"), mount.fsync(file)).await?;
         mount.read(file, 0, 9).await
     };
     assert_eq!(across_partition(&mut world, Duration::ZERO, save, |_| {}).unwrap(), "saved");
@@ -369,10 +375,8 @@ fn changes_that_wait_for_the_window_outlast_their_session() {
     let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
     let calls = |host: Arc<Host>| async move {
         host.pause(1).await;
-        let root = Caller::ROOT;
-        let names = (0..300).map(|number| Name::new(format!("d{number}")).unwrap());
-        futures::future::try_join_all(names.map(|name| host.mount.mkdir(&root, InodeId::ROOT, name, 0o755)))
-            .await
+        let calls = (0..300).map(|number| mkdir(&host, InodeId::ROOT, format!("d{number}")));
+        futures::future::try_join_all(calls).await
     };
     across_partition(&mut world, Duration::ZERO, calls, |_| {}).unwrap();
 }

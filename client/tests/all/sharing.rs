@@ -8,7 +8,7 @@ use mooseng_client::cache::{CacheListener, Invalidation};
 use mooseng_client::mount::{HandleId, OpenMode, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Name};
+use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_sim::machine::Fault;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
@@ -201,7 +201,9 @@ fn mounts_that_work_in_one_directory_never_wait_for_a_lease_to_expire() {
         world.spawn(mount, move |host| async move {
             for round in 0..60 {
                 let (start, name) = (host.env.clock().now(), Name::new(format!("{mount}-{round}")).unwrap());
-                host.mount.mkdir(&Caller::ROOT, InodeId::ROOT, name.clone(), 0o755).await.unwrap();
+                let mkdir =
+                    Op::Mkdir { parent: InodeId::ROOT, name: name.clone(), mode: 0o755, uid: 0, gid: 0 };
+                host.mount.change(&Caller::ROOT, &mkdir).await.unwrap();
                 host.mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap();
                 let took = host.env.clock().now().since(start);
                 assert!(took < SECOND / 10, "round {round} of mount {mount} took {took:?}");
@@ -245,7 +247,8 @@ pub(crate) fn a_removed_file_is_deleted_despite_a_deferred_close() -> bool {
         let (mut world, inode) = with_a_deferred_close();
         world.run(remover, |hosts| async move {
             let mount = &hosts[remover].mount;
-            mount.unlink(&Caller::ROOT, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
+            let unlink = Op::Unlink { parent: InodeId::ROOT, name: Name::new("log").unwrap() };
+            mount.change(&Caller::ROOT, &unlink).await.unwrap();
             hosts[remover].pause(5_000).await;
             mount.getattr(&Caller::ROOT, inode).await.is_err()
         })

@@ -15,7 +15,7 @@ use futures::FutureExt;
 use futures::future::{Either, select};
 use mooseng_client::mount::{FsError, HandleId, ListEntry, Mount};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, Caller, Name, Refusal};
+use mooseng_core::namespace::{Attr, Caller, Name, Op, Refusal};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -144,6 +144,12 @@ impl Adapter {
             }
             Err(error) => respond(Err(errno(&error))),
         }
+    }
+
+    /// Makes a change whose reply is only success or an error.
+    pub(super) fn serve_change(&self, request: &Request, op: Result<Op, FsError>, reply: ReplyEmpty) {
+        let work = |mount: MountRef, caller, op| async move { mount.change(&caller, &op).await.map(drop) };
+        self.serve_with(request, op, work, |result| reply_empty(reply, result));
     }
 
     /// Like [`Self::serve_with`], for requests that reply with a directory entry.

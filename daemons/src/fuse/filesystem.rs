@@ -15,9 +15,9 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
     ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use mooseng_client::mount::{FsError, FsSpace, HandleId, NewInode, WriteMode, xattr_lookup_name};
+use mooseng_client::mount::{FsError, FsSpace, HandleId, WriteMode, xattr_lookup_name};
 use mooseng_core::namespace::{
-    Access, AttrChange, Caller, NAME_BYTES_MAX, Refusal, RenameMode, SET_GID, Target, XattrName,
+    Access, AttrChange, Caller, NAME_BYTES_MAX, Op, Refusal, RenameMode, SET_GID, Target, XattrName,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -150,9 +150,10 @@ impl Filesystem for Adapter {
         rdev: u32,
         reply: ReplyEntry,
     ) {
-        let work = move |mount: MountRef, caller, (parent, name)| async move {
+        let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let kind = kind_of(mode).ok_or(FsError::Refused(Refusal::Invalid))?;
-            mount.mknod(&caller, parent, name, NewInode { kind, mode: permissions(mode), rdev }).await
+            let (mode, uid, gid) = (permissions(mode), caller.uid, caller.gid);
+            mount.change_inode(&caller, &Op::Mknod { parent, name, kind, mode, rdev, uid, gid }).await
         };
         self.serve_entry(request, entry_key(parent, name), work, reply);
     }
@@ -166,24 +167,27 @@ impl Filesystem for Adapter {
         _umask: u32,
         reply: ReplyEntry,
     ) {
-        let work = move |mount: MountRef, caller, (parent, name)| async move {
-            mount.mkdir(&caller, parent, name, permissions(mode)).await
+        let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
+            let (mode, uid, gid) = (permissions(mode), caller.uid, caller.gid);
+            mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, uid, gid }).await
         };
         self.serve_entry(request, entry_key(parent, name), work, reply);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let work = move |mount: MountRef, caller, (parent, name)| async move {
-            mount.unlink(&caller, parent, name).await
-        };
-        self.serve_with(request, entry_key(parent, name), work, |result| reply_empty(reply, result));
+        self.serve_change(
+            request,
+            entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name }),
+            reply,
+        );
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let work = move |mount: MountRef, caller, (parent, name)| async move {
-            mount.rmdir(&caller, parent, name).await
-        };
-        self.serve_with(request, entry_key(parent, name), work, |result| reply_empty(reply, result));
+        self.serve_change(
+            request,
+            entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name }),
+            reply,
+        );
     }
 
     fn symlink(
@@ -195,9 +199,10 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let target = Target::new(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
-        let work = move |mount: MountRef, caller, (parent, name)| {
-            let target = target.clone();
-            async move { mount.symlink(&caller, parent, name, target?).await }
+        let work = move |mount: MountRef, caller: Caller, (parent, name)| {
+            let (uid, gid) = (caller.uid, caller.gid);
+            let op = target.clone().map(|target| Op::Symlink { parent, name, target, uid, gid });
+            async move { mount.change_inode(&caller, &op?).await }
         };
         self.serve_entry(request, entry_key(parent, link_name), work, reply);
     }
@@ -224,15 +229,19 @@ impl Filesystem for Adapter {
         if let Ok((source, target, mode)) = &args {
             self.kernel.before_rename(source, target, *mode == RenameMode::Exchange);
         }
-        let work = move |mount: MountRef, caller, (source, target, mode)| async move {
-            mount.rename(&caller, source, target, mode).await
-        };
-        self.serve_with(request, args, work, |result| reply_empty(reply, result));
+        let op = args.map(|((source_parent, source_name), (target_parent, target_name), mode)| Op::Rename {
+            source_parent,
+            source_name,
+            target_parent,
+            target_name,
+            mode,
+        });
+        self.serve_change(request, op, reply);
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let work = move |mount: MountRef, caller, (parent, name)| async move {
-            mount.link(&caller, inode_id(ino)?, parent, name).await
+            mount.change_inode(&caller, &Op::Link { inode: inode_id(ino)?, parent, name }).await
         };
         self.serve_entry(request, entry_key(newparent, newname), work, reply);
     }
@@ -247,15 +256,12 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let args = || {
+        let op = || {
             let mode = xattr_mode(flags).ok_or(FsError::Refused(Refusal::Invalid))?;
             let name = XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?;
-            Ok((name, Bytes::copy_from_slice(value), mode))
+            Ok(Op::SetXattr { inode: inode_id(ino)?, name, value: Bytes::copy_from_slice(value), mode })
         };
-        let work = move |mount: MountRef, caller, (name, value, mode)| async move {
-            mount.setxattr(&caller, inode_id(ino)?, name, value, mode).await
-        };
-        self.serve_with(request, args(), work, |result| reply_empty(reply, result));
+        self.serve_change(request, op(), reply);
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -274,12 +280,8 @@ impl Filesystem for Adapter {
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let work = move |mount: MountRef, caller, name| async move {
-            mount.removexattr(&caller, inode_id(ino)?, name).await
-        };
-        self.serve_with(request, xattr_lookup_name(name.as_bytes()), work, |result| {
-            reply_empty(reply, result)
-        });
+        let op = || Ok(Op::RemoveXattr { name: xattr_lookup_name(name.as_bytes())?, inode: inode_id(ino)? });
+        self.serve_change(request, op(), reply);
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {

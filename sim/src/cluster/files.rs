@@ -208,7 +208,7 @@ impl Files {
                 let open = self.ensure_open(runner, runner.find(file).await?).await?;
                 self.truncate(&open, *size).await;
             }
-            Action::Copy { source, from, file, offset, length } => {
+            Action::Change(Op::CopyRange { source, source_offset: from, inode: file, offset, length }) => {
                 let source = self.ensure_open(runner, runner.find(source).await?).await?;
                 let open = self.ensure_open(runner, runner.find(file).await?).await?;
                 self.copy(&source, *from, &open, (*offset, *length)).await;

@@ -15,7 +15,7 @@ use crate::plan::{Action, Base, Plan, Step, StepPath};
 use mooseng_client::{ClientError, Hold, Session, SessionConfig};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{InodeId, SessionId, SliceId};
-use mooseng_core::namespace::{Caller, Name};
+use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -170,7 +170,10 @@ impl Client {
         let Ok(runner) = self.runner(env, step.caller.clone()).await else { return };
         let act = async {
             match files {
-                Some(files) if step.action.uses_open_file() || matches!(step.action, Action::Copy { .. }) => {
+                Some(files)
+                    if step.action.uses_open_file()
+                        || matches!(step.action, Action::Change(Op::CopyRange { .. })) =>
+                {
                     files.act(&runner, &step.action).await
                 }
                 _ => runner.act(&step.action, step.label).await,

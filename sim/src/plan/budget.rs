@@ -8,6 +8,7 @@ use super::{Action, Member, Plan, PlannedFault, StepPath};
 use crate::machine::Fault;
 use crate::oracle::FaultLevel;
 use mooseng_core::class::StorageClass;
+use mooseng_core::namespace::Op;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -169,7 +170,7 @@ impl Plan {
     /// their own use the root's class, or else the default.
     fn chunk_server_losses_tolerated(&self) -> usize {
         let of = |action: &Action| match action {
-            Action::SetClass { inode, class } => {
+            Action::Change(Op::SetClass { inode, class }) => {
                 Some((inode == &StepPath::root(), usize::from(class.parity())))
             }
             _ => None,

@@ -3,6 +3,7 @@
 
 mod faults;
 mod files;
+pub(super) mod kinds;
 mod mounts;
 mod races;
 mod scenes;

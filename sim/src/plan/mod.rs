@@ -27,6 +27,7 @@ pub use path::{Base, StepPath};
 pub use text::BadPlan;
 pub use weights::Weights;
 pub use workload::{Action, Step};
+pub(crate) use workload::{paths_of, with_inodes};
 
 use crate::machine::MachineConfig;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! The paths that steps operate on, relative to the root or to a labeled inode. A path is resolved when its
 //! step runs. By design, a labeled inode may have been deleted by then.
 
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
 use std::fmt;
 use std::str::FromStr;
@@ -12,6 +13,8 @@ pub enum Base {
     /// The inode created by the step with this label, on any client. A step that needs it is skipped if it
     /// has not been created yet.
     Label(u32),
+    /// An inode by number. Only traces use it.
+    Inode(InodeId),
 }
 
 /// `/a/b` is resolved from the root, and `@7/x` from the inode that step `@7` created. `@7` is that inode.
@@ -37,12 +40,19 @@ impl StepPath {
     }
 }
 
+impl From<InodeId> for StepPath {
+    fn from(inode: InodeId) -> Self {
+        Self { base: Base::Inode(inode), names: Vec::new() }
+    }
+}
+
 impl fmt::Display for StepPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.base {
             Base::Root if self.names.is_empty() => f.write_str("/")?,
             Base::Root => {}
             Base::Label(label) => write!(f, "@{label}")?,
+            Base::Inode(inode) => write!(f, "{inode:?}")?,
         }
         for name in &self.names {
             f.write_str("/")?;

@@ -7,6 +7,7 @@ use super::workload::{Action, Step, read_duration, write_duration};
 use super::{Member, Plan, VERSION};
 use crate::machine::{Fault, MachineConfig, OperationKind, Timing};
 use mooseng_core::class::StorageClass;
+use mooseng_core::namespace::Op;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -196,7 +197,7 @@ impl Plan {
     /// Checks that there is one chunk server for each part of the widest class.
     fn check_classes(&self) -> Result<(), String> {
         let classes = self.clients.iter().flatten().filter_map(|step| match step.action {
-            Action::SetClass { class, .. } => Some(class),
+            Action::Change(Op::SetClass { class, .. }) => Some(class),
             _ => None,
         });
         let default = u32::from(StorageClass::default().parts());

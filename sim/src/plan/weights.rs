@@ -2,42 +2,8 @@
 //! (swarm testing), which makes rare combinations of the others common.
 
 use super::Budget;
+use super::draw::kinds;
 use std::time::Duration;
-
-/// Metadata operations and their weights.
-const OPERATIONS: [(&str, u32); 31] = [
-    ("mkdir", 12),
-    ("create", 18),
-    ("unlink", 8),
-    ("rmdir", 8),
-    ("rename", 14),
-    ("rename-keep", 3),
-    ("exchange", 4),
-    ("link", 8),
-    ("setattr", 6),
-    ("write", 20),
-    ("truncate", 3),
-    ("punch", 3),
-    ("compact", 3),
-    ("set-class", 2),
-    ("map", 8),
-    ("leave", 2),
-    ("lookup", 14),
-    ("getattr", 8),
-    ("readdir", 8),
-    ("symlink", 4),
-    ("mknod", 2),
-    ("readlink", 4),
-    ("access", 3),
-    ("open", 8),
-    ("close", 4),
-    ("look-at-open", 6),
-    ("set-xattr", 5),
-    ("remove-xattr", 2),
-    ("get-xattr", 4),
-    ("list-xattr", 2),
-    ("parent", 4),
-];
 
 /// Fault kinds and their weights.
 const FAULTS: [(&str, u32); 42] = [
@@ -168,43 +134,6 @@ const CLUSTER_FAULTS: [(&str, u32); 62] = [
     ("client-slow-link", 2),
 ];
 
-/// Operations on mounts. Some expand to several steps.
-const MOUNT_OPERATIONS: [(&str, u32); 33] = [
-    ("create", 16),
-    ("mkdir", 4),
-    ("unlink", 10),
-    ("rmdir", 3),
-    ("rename", 8),
-    ("rename-keep", 2),
-    ("exchange", 2),
-    ("link", 4),
-    ("symlink", 3),
-    ("readlink", 3),
-    ("set-xattr", 4),
-    ("remove-xattr", 2),
-    ("get-xattr", 4),
-    ("list-xattr", 2),
-    ("lookup", 8),
-    ("getattr", 14),
-    ("readdir", 5),
-    ("list-on", 12),
-    ("open", 6),
-    ("put", 20),
-    ("append", 8),
-    ("get", 12),
-    ("fsync", 5),
-    ("flush", 4),
-    ("close", 10),
-    ("cut", 6),
-    ("setattr", 12),
-    ("punch", 4),
-    ("seek", 5),
-    ("reserve", 4),
-    ("scene", 36),
-    ("access", 2),
-    ("parent", 4),
-];
-
 /// Faults for a cluster whose clients are mounts.
 const MOUNT_FAULTS: [(&str, u32); 16] = [
     ("crash", 3),
@@ -292,7 +221,7 @@ impl Weights {
             clients_max: 4,
             steps_min: 100,
             steps_max: 500,
-            operations: OPERATIONS.to_vec(),
+            operations: kinds::weights(kinds::SESSION),
             bursts: vec![100_000, 500_000, 900_000],
             faults_min: 2,
             faults_max: 12,
@@ -346,7 +275,7 @@ impl Weights {
             clients_max: 3,
             steps_min: 60,
             steps_max: 240,
-            operations: MOUNT_OPERATIONS.to_vec(),
+            operations: kinds::weights(kinds::MOUNT),
             faults_min: 0,
             faults_max: 6,
             fault_span_max: Duration::from_millis(2_000),

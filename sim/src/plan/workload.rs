@@ -1,14 +1,14 @@
 //! The steps that clients execute.
 
+mod forms;
+mod syntax;
 mod text;
 
 pub(super) use text::{read_duration, write_duration};
 
 use super::path::StepPath;
-use mooseng_core::class::StorageClass;
-use mooseng_core::namespace::{
-    Access, AttrChange, Caller, FileLock, LockOwner, LockRange, RenameMode, Target, XattrMode,
-};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{AttrChange, Caller, FileLock, Name, Op, Query, RenameMode};
 use std::time::Duration;
 
 const MODE_DIRECTORY: u16 = 0o755;
@@ -17,68 +17,19 @@ const MODE_FILE: u16 = 0o644;
 /// A client operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    Mkdir {
-        at: StepPath,
-        mode: u16,
-    },
-    Create {
-        at: StepPath,
-        mode: u16,
-    },
-    Unlink {
-        at: StepPath,
-    },
-    Rmdir {
-        at: StepPath,
-    },
-    Rename {
-        source: StepPath,
-        target: StepPath,
-        mode: RenameMode,
-    },
-    Link {
-        inode: StepPath,
-        at: StepPath,
-    },
-    SetAttr {
-        inode: StepPath,
-        change: AttrChange,
-    },
-    Symlink {
-        at: StepPath,
-        target: Target,
-    },
-    /// Creates a FIFO, or a character device if `rdev` is set.
-    Mknod {
-        at: StepPath,
-        rdev: Option<u32>,
-    },
+    /// One metadata operation. The caller decides who owns a new inode, so `uid` and `gid` are 0 here. In runs with
+    /// file data, a copy uses open files. So does a hole punched through a mount.
+    Change(Op<StepPath>),
+    Query(Query<StepPath>),
     /// Commits one new slice over a byte range of the file.
     Write {
         file: StepPath,
         offset: u64,
         length: u32,
     },
-    Punch {
-        file: StepPath,
-        offset: u64,
-        length: u64,
-    },
-    /// Copies a range by reference, between files or within one. Uses open files in runs with file data.
-    Copy {
-        source: StepPath,
-        from: u64,
-        file: StepPath,
-        offset: u64,
-        length: u64,
-    },
     /// Merges the extents of the file's first chunk into one slice.
     Compact {
         file: StepPath,
-    },
-    SetClass {
-        inode: StepPath,
-        class: StorageClass,
     },
     /// Opens or reopens a file as a program does. Later steps on the file use this handle.
     OpenFile {
@@ -153,46 +104,10 @@ pub enum Action {
     RemoveServer {
         server: u32,
     },
-    Map {
-        file: StepPath,
-        offset: u64,
-        length: u64,
-    },
-    Lookup {
-        at: StepPath,
-    },
-    GetAttr {
-        inode: StepPath,
-    },
     /// Lists the whole directory, in pages of at most `page` entries.
     ReadDir {
         directory: StepPath,
         page: u32,
-    },
-    ReadLink {
-        inode: StepPath,
-    },
-    /// Asks for the parent of a directory.
-    Parent {
-        directory: StepPath,
-    },
-    /// Sets an extended attribute. `value` has no spaces; `text*N` expands to N bytes.
-    SetXattr {
-        inode: StepPath,
-        name: String,
-        value: String,
-        mode: XattrMode,
-    },
-    RemoveXattr {
-        inode: StepPath,
-        name: String,
-    },
-    GetXattr {
-        inode: StepPath,
-        name: String,
-    },
-    ListXattr {
-        inode: StepPath,
     },
     /// Locks a byte range for one of the client's lock owners. With `waits`, blocks for a while on a
     /// conflict.
@@ -201,11 +116,6 @@ pub enum Action {
         lock: FileLock,
         waits: bool,
     },
-    Unlock {
-        file: StepPath,
-        owner: LockOwner,
-        range: LockRange,
-    },
     Open {
         inode: StepPath,
     },
@@ -213,10 +123,6 @@ pub enum Action {
     Close,
     /// Queries every inode that the client has open, by inode number.
     LookAtOpen,
-    Access {
-        inode: StepPath,
-        access: Access,
-    },
     /// Reports a read that happened `later` nanoseconds after the inode's current access time.
     ReportRead {
         inode: StepPath,
@@ -239,11 +145,47 @@ pub struct Step {
 
 impl Action {
     pub fn mkdir(at: StepPath) -> Self {
-        Action::Mkdir { at, mode: MODE_DIRECTORY }
+        Self::mkdir_with_mode(at, MODE_DIRECTORY)
+    }
+
+    pub fn mkdir_with_mode(at: StepPath, mode: u16) -> Self {
+        Self::on_entry(at, |parent, name| Op::Mkdir { parent, name, mode, uid: 0, gid: 0 })
     }
 
     pub fn create(at: StepPath) -> Self {
-        Action::Create { at, mode: MODE_FILE }
+        Self::on_entry(at, |parent, name| Op::Create { parent, name, mode: MODE_FILE, uid: 0, gid: 0 })
+    }
+
+    pub fn unlink(at: StepPath) -> Self {
+        Self::on_entry(at, |parent, name| Op::Unlink { parent, name })
+    }
+
+    pub fn link(inode: StepPath, at: StepPath) -> Self {
+        Self::on_entry(at, |parent, name| Op::Link { inode, parent, name })
+    }
+
+    pub fn rename(source: StepPath, target: StepPath, mode: RenameMode) -> Self {
+        let ((source_parent, source_name), (target_parent, target_name)) = (entry(&source), entry(&target));
+        Action::Change(Op::Rename { source_parent, source_name, target_parent, target_name, mode })
+    }
+
+    pub fn setattr(inode: StepPath, change: AttrChange) -> Self {
+        Action::Change(Op::SetAttr { inode, change })
+    }
+
+    pub fn lookup(at: StepPath) -> Self {
+        let (parent, name) = entry(&at);
+        Action::Query(Query::Lookup { parent, name })
+    }
+
+    pub fn getattr(inode: StepPath) -> Self {
+        Action::Query(Query::GetAttr { inode })
+    }
+
+    /// An operation on the directory entry that `at` names.
+    pub fn on_entry(at: StepPath, op: impl FnOnce(StepPath, Name) -> Op<StepPath>) -> Self {
+        let (parent, name) = entry(&at);
+        Action::Change(op(parent, name))
     }
 
     /// Does the action use an open file's data, and so need chunk servers?
@@ -278,10 +220,9 @@ impl Action {
             self,
             Action::Write { .. }
                 | Action::Compact { .. }
-                | Action::SetClass { .. }
-                | Action::Map { .. }
+                | Action::Change(Op::SetClass { .. } | Op::Unlock { .. })
+                | Action::Query(Query::Map { .. })
                 | Action::Lock { .. }
-                | Action::Unlock { .. }
                 | Action::Open { .. }
                 | Action::Close
                 | Action::LookAtOpen
@@ -302,20 +243,31 @@ impl Action {
     pub fn is_query(&self) -> bool {
         matches!(
             self,
-            Action::Lookup { .. }
-                | Action::GetAttr { .. }
+            Action::Query(_)
                 | Action::ReadDir { .. }
-                | Action::ReadLink { .. }
-                | Action::Parent { .. }
-                | Action::GetXattr { .. }
-                | Action::ListXattr { .. }
                 | Action::Open { .. }
                 | Action::Close
                 | Action::LookAtOpen
-                | Action::Access { .. }
-                | Action::Map { .. }
                 | Action::Seek { .. }
                 | Action::ListOn { .. }
         )
     }
+}
+
+fn entry(at: &StepPath) -> (StepPath, Name) {
+    let (parent, name) = at.split().expect("the path ends in a name");
+    (parent, name.clone())
+}
+
+/// The paths in an operation, in the order in which a client resolves them.
+pub(crate) fn paths_of(op: &Op<StepPath>) -> Vec<StepPath> {
+    let mut paths = Vec::new();
+    op.clone().map(|path| paths.push(path));
+    paths
+}
+
+/// Replaces the paths in an operation with the inodes that [`paths_of`] resolved to.
+pub(crate) fn with_inodes(op: &Op<StepPath>, inodes: Vec<InodeId>) -> Op {
+    let mut inodes = inodes.into_iter();
+    op.clone().map(|_| inodes.next().expect("each path has an inode"))
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::machine::Fault;
 use crate::plan::{Action, PlannedFault, Step, When};
+use mooseng_core::namespace::Op;
 
 fn failure(oracle: &str) -> Failure {
     let (oracle, promise) = (oracle.to_owned(), "G1".to_owned());
@@ -24,7 +25,7 @@ fn large() -> Plan {
 }
 
 fn is_rename(step: &Step) -> bool {
-    matches!(step.action, Action::Rename { .. })
+    matches!(step.action, Action::Change(Op::Rename { .. }))
 }
 
 fn renames(plan: &Plan) -> usize {

@@ -130,14 +130,6 @@ impl MountClient {
                 let change = AttrChange { size: Some(*size), by_handle: true, ..AttrChange::default() };
                 self.setattr(inode, change).await
             }
-            Action::Punch { file, offset, length } => {
-                let inode = self.find(file).await?;
-                self.punch(inode, *offset, *length).await
-            }
-            Action::Copy { source, from, file, offset, length } => {
-                let (source, inode) = (self.find(source).await?, self.find(file).await?);
-                self.copy((source, *from), (inode, *offset), *length).await
-            }
             Action::Reserve { file, offset, length } => {
                 let inode = self.find(file).await?;
                 self.reserve(inode, *offset, *length).await
@@ -249,7 +241,7 @@ impl MountClient {
         self.pages().invalidate(inode);
     }
 
-    async fn punch(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), StepError> {
+    pub(super) async fn punch(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), StepError> {
         let open = self.ensure_open(inode).await?;
         let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
         let change = Change::Punch { offset, length };
@@ -271,7 +263,7 @@ impl MountClient {
         Ok(())
     }
 
-    async fn copy(
+    pub(super) async fn copy(
         &self,
         (source, from): (InodeId, u64),
         (inode, offset): (InodeId, u64),

@@ -4,15 +4,14 @@ use super::super::record::RunRecord;
 use super::{Client, StepError};
 use crate::history::{CallInput, Ending, Request};
 use crate::machine::SimEnv;
-use crate::plan::{Action, Base, StepPath};
-use bytes::Bytes;
+use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
 use mooseng_client::{Answered, ClientError, Hold, Session};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::timeout;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
-    Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange, LockKind,
-    LockOwner, LockRange, Name, NewSlice, Op, Query, Refusal, XATTR_BYTES_MAX, XattrName,
+    Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
+    LockRange, NewSlice, Op, Query, Refusal,
 };
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::BTreeSet;
@@ -42,12 +41,10 @@ pub(in crate::cluster) struct StepRunner<'a> {
 impl StepRunner<'_> {
     pub(super) async fn act(&self, action: &Action, label: Option<u32>) -> Result<(), StepError> {
         let answered = match action {
-            Action::Lookup { at } => {
-                let (parent, name) = self.resolve_parent(at).await?;
-                self.query(Query::Lookup { parent, name }).await?
-            }
-            Action::GetAttr { inode } => {
-                self.query(Query::GetAttr { inode: self.find(inode).await? }).await?
+            Action::Change(op) => self.change(self.resolve(op).await?).await?,
+            Action::Query(query) => {
+                let inode = self.find(&query.inode()).await?;
+                self.query(query.clone().map(|_| inode)).await?
             }
             Action::Open { inode } => return self.open(self.find(inode).await?).await,
             Action::Close => {
@@ -55,30 +52,10 @@ impl StepRunner<'_> {
                 return Ok(());
             }
             Action::LookAtOpen => return self.check_open_files().await,
-            Action::ReadLink { inode } => {
-                self.query(Query::ReadLink { inode: self.find(inode).await? }).await?
-            }
-            Action::Parent { directory } => {
-                self.query(Query::Parent { directory: self.find(directory).await? }).await?
-            }
-            Action::GetXattr { inode, name } => {
-                let inode = self.find(inode).await?;
-                self.query(Query::GetXattr { inode, name: xattr_name(name)? }).await?
-            }
-            Action::ListXattr { inode } => {
-                self.query(Query::ListXattr { inode: self.find(inode).await? }).await?
-            }
-            Action::Access { inode, access } => {
-                self.query(Query::Access { inode: self.find(inode).await?, access: *access }).await?
-            }
             Action::ReadDir { directory, page } => {
                 let directory = self.find(directory).await?;
                 self.list(directory, *page).await?;
                 return Ok(());
-            }
-            Action::Map { file, offset, length } => {
-                let inode = self.find(file).await?;
-                self.query(Query::Map { inode, offset: *offset, length: *length }).await?
             }
             Action::Write { file, offset, length } => {
                 let inode = self.find(file).await?;
@@ -95,14 +72,7 @@ impl StepRunner<'_> {
                 let wait_max = if *waits { LOCK_TIMEOUT } else { Duration::ZERO };
                 return self.lock(self.find(file).await?, *lock, wait_max).await;
             }
-            Action::Unlock { file, owner, range } => {
-                let (owner, range) = (*owner, *range);
-                self.change(Op::Unlock { inode: self.find(file).await?, owner, range }).await?
-            }
-            change => {
-                let op = self.op(change).await?;
-                self.change(op).await?
-            }
+            _ => unreachable!("`{action}` needs more than a session"),
         };
         if let (Some(label), Ok(Answer::Attr(attr))) = (label, &answered.outcome) {
             self.client.monitor.record.created(label, attr.inode);
@@ -110,106 +80,22 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm per action")]
-    async fn op(&self, action: &Action) -> Result<Op, StepError> {
-        let root = self.caller.is_root();
-        let (uid, gid) = if root { (UID, GID) } else { (self.caller.uid, self.caller.gid) };
-        Ok(match action {
-            Action::Mkdir { at, mode } => {
-                let (parent, name) = self.resolve_parent(at).await?;
-                Op::Mkdir { parent, name, mode: *mode, uid, gid }
-            }
-            Action::Create { at, mode } => {
-                let (parent, name) = self.resolve_parent(at).await?;
-                Op::Create { parent, name, mode: *mode, uid, gid }
-            }
-            Action::Unlink { at } => {
-                let (parent, name) = self.resolve_parent(at).await?;
-                Op::Unlink { parent, name }
-            }
-            Action::Rmdir { at } => {
-                let (parent, name) = self.resolve_parent(at).await?;
-                Op::Rmdir { parent, name }
-            }
-            Action::Rename { source, target, mode } => {
-                let (source_parent, source_name) = self.resolve_parent(source).await?;
-                let (target_parent, target_name) = self.resolve_parent(target).await?;
-                Op::Rename { source_parent, source_name, target_parent, target_name, mode: *mode }
-            }
-            Action::Link { inode, at } => {
-                let inode = self.find(inode).await?;
-                let (parent, name) = self.resolve_parent(at).await?;
-                Op::Link { inode, parent, name }
-            }
-            Action::SetAttr { inode, change } => {
-                Op::SetAttr { inode: self.find(inode).await?, change: *change }
-            }
-            Action::Symlink { at, target } => {
-                let (parent, name) = self.resolve_parent(at).await?;
-                Op::Symlink { parent, name, target: target.clone(), uid, gid }
-            }
-            Action::Mknod { at, rdev } => {
-                let (parent, name) = self.resolve_parent(at).await?;
-                let kind = rdev.map_or(FileKind::Fifo, |_| FileKind::CharDevice);
-                let rdev = rdev.unwrap_or_default();
-                Op::Mknod { parent, name, kind, mode: 0o644, rdev, uid, gid }
-            }
-            Action::Punch { file, offset, length } => {
-                Op::Punch { inode: self.find(file).await?, offset: *offset, length: *length }
-            }
-            Action::Copy { source, from, file, offset, length } => Op::CopyRange {
-                source: self.find(source).await?,
-                source_offset: *from,
-                inode: self.find(file).await?,
-                offset: *offset,
-                length: *length,
-            },
-            Action::SetClass { inode, class } => {
-                Op::SetClass { inode: self.find(inode).await?, class: *class }
-            }
-            Action::SetXattr { inode, name, value, mode } => Op::SetXattr {
-                inode: self.find(inode).await?,
-                name: xattr_name(name)?,
-                value: xattr_value(value)?,
-                mode: *mode,
-            },
-            Action::RemoveXattr { inode, name } => {
-                Op::RemoveXattr { inode: self.find(inode).await?, name: xattr_name(name)? }
-            }
-            Action::Lookup { .. }
-            | Action::GetXattr { .. }
-            | Action::ListXattr { .. }
-            | Action::GetAttr { .. }
-            | Action::ReadDir { .. }
-            | Action::ReadLink { .. }
-            | Action::Parent { .. }
-            | Action::Access { .. }
-            | Action::Map { .. }
-            | Action::Write { .. }
-            | Action::Compact { .. }
-            | Action::Lock { .. }
-            | Action::Unlock { .. }
-            | Action::Open { .. }
-            | Action::Close
-            | Action::LookAtOpen
-            | Action::OpenFile { .. }
-            | Action::Follow { .. }
-            | Action::Put { .. }
-            | Action::Get { .. }
-            | Action::Fsync { .. }
-            | Action::CloseFile { .. }
-            | Action::Cut { .. }
-            | Action::Append { .. }
-            | Action::Flush { .. }
-            | Action::Reserve { .. }
-            | Action::Seek { .. }
-            | Action::ListOn { .. }
-            | Action::WaitUntil { .. }
-            | Action::ReportRead { .. }
-            | Action::AddServer { .. }
-            | Action::RemoveServer { .. }
-            | Action::Leave => unreachable!("this action does not map to a single Op"),
-        })
+    /// Looks up an operation's paths, and chooses the owner of a new inode.
+    async fn resolve(&self, op: &Op<StepPath>) -> Result<Op, StepError> {
+        let mut inodes = Vec::new();
+        for path in paths_of(op) {
+            inodes.push(self.find(&path).await?);
+        }
+        let mut op = with_inodes(op, inodes);
+        if let Op::Mkdir { uid, gid, .. }
+        | Op::Create { uid, gid, .. }
+        | Op::Symlink { uid, gid, .. }
+        | Op::Mknod { uid, gid, .. } = &mut op
+        {
+            (*uid, *gid) =
+                if self.caller.is_root() { (UID, GID) } else { (self.caller.uid, self.caller.gid) };
+        }
+        Ok(op)
     }
 
     /// Takes a granted slice for the file and describes it for a commit of `length` bytes.
@@ -336,14 +222,10 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    async fn resolve_parent(&self, path: &StepPath) -> Result<(InodeId, Name), StepError> {
-        let (directory, name) = path.split().ok_or(StepError::Absent)?;
-        Ok((self.find(&directory).await?, name.clone()))
-    }
-
     pub(in crate::cluster) async fn find(&self, path: &StepPath) -> Result<InodeId, StepError> {
         let mut inode = match path.base {
             Base::Root => InodeId::ROOT,
+            Base::Inode(inode) => inode,
             Base::Label(label) => {
                 self.client.monitor.record.labelled_inode(label).ok_or(StepError::Absent)?
             }
@@ -446,20 +328,6 @@ impl StepRunner<'_> {
         self.client.monitor.record.open_changed(session, hold.inode(), true);
         self.client.progress().open.push((session, hold));
     }
-}
-
-/// Expands a plan's shorthand for long values: `ab*5` is `ababa`.
-fn xattr_value(text: &str) -> Result<Bytes, StepError> {
-    let Some((word, bytes)) = text.rsplit_once('*').filter(|(word, _)| !word.is_empty()) else {
-        return Ok(text.to_owned().into());
-    };
-    let bytes = bytes.parse().ok().filter(|bytes| *bytes <= XATTR_BYTES_MAX).ok_or(StepError::Absent)?;
-    Ok(word.bytes().cycle().take(bytes).collect())
-}
-
-/// A plan may contain an invalid attribute name.
-fn xattr_name(name: &str) -> Result<XattrName, StepError> {
-    XattrName::new(name.to_owned()).map_err(|_| StepError::Absent)
 }
 
 /// A call in flight. If it is interrupted or its client crashes, dropping it records an unknown outcome.

@@ -3,7 +3,7 @@
 use super::super::{Action, Base, Step, StepPath, Weights};
 use super::random_subset;
 use mooseng_core::class::StorageClass;
-use mooseng_core::namespace::{Caller, Name, RenameMode};
+use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -70,7 +70,7 @@ struct FileDraw {
 
 impl FileDraw {
     fn push(&mut self, client: usize, action: Action) -> StepPath {
-        let creates = matches!(action, Action::Create { .. } | Action::Mkdir { .. });
+        let creates = matches!(action, Action::Change(Op::Create { .. } | Op::Mkdir { .. }));
         let label = creates.then_some(self.labels);
         self.labels += u32::from(creates);
         let wait = Duration::ZERO;
@@ -82,12 +82,12 @@ impl FileDraw {
     fn create_files(&mut self, rng: &mut ChaCha8Rng, files: &[&str]) {
         let classes = ["copies=2", "copies=2", "copies=3", "ec=2+1", "ec=3+1", "ec=2+2"];
         let root: StorageClass = classes[rng.below(3) as usize].parse().expect("the class is valid");
-        self.push(0, Action::SetClass { inode: StepPath::root(), class: root });
+        self.push(0, Action::Change(Op::SetClass { inode: StepPath::root(), class: root }));
         for file in files {
             let inode = self.push(0, Action::create(in_root(file)));
             if rng.chance(700_000) {
                 let class = rng.pick(&classes).parse().expect("the class is valid");
-                self.push(0, Action::SetClass { inode, class });
+                self.push(0, Action::Change(Op::SetClass { inode, class }));
             }
         }
     }
@@ -137,7 +137,7 @@ impl FileDraw {
             "append" => self.append(client, file, rng),
             "update" => self.update(client, file, rng),
             "rewrite" => self.rewrite(client, file, rng),
-            _ => drop(self.push(client, Action::Unlink { at: in_root(&format!("s{}", rng.below(20))) })),
+            _ => drop(self.push(client, Action::unlink(in_root(&format!("s{}", rng.below(20)))))),
         }
     }
 
@@ -166,7 +166,7 @@ impl FileDraw {
             Action::CloseFile { file: created.clone() }
         };
         self.push(client, sync);
-        let rename = Action::Rename { source: other, target: file.clone(), mode: RenameMode::Replace };
+        let rename = Action::rename(other, file.clone(), RenameMode::Replace);
         self.push(client, rename);
         self.push(client, Action::CloseFile { file: created });
         self.push(client, Action::Get { file, offset: 0, length: length + 1 });
@@ -218,13 +218,13 @@ impl FileDraw {
         let (first, offset) = (from / 2, from + u64::from(length));
         self.push(
             client,
-            Action::Copy {
+            Action::Change(Op::CopyRange {
                 source: source.clone(),
-                from: first,
-                file: file.clone(),
+                source_offset: first,
+                inode: file.clone(),
                 offset,
                 length: offset - first,
-            },
+            }),
         );
         match rng.below(3) {
             0 => drop(self.push(client, Action::Cut { file: source, size: 0 })),

@@ -2,8 +2,9 @@
 //! changes.
 
 use super::super::{Action, Base, Plan, Step, StepPath, Weights};
+use super::kinds::{self, MOUNT, MOUNT_EXTRAS, MountStep};
 use super::random_subset;
-use mooseng_core::namespace::{Access, AttrChange, Caller, Name, NewTime, RenameMode, Target, XattrMode};
+use mooseng_core::namespace::{AttrChange, Caller, Name, NewTime, Op, RenameMode};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use rand_chacha::ChaCha8Rng;
@@ -36,8 +37,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let pause = (2 * span / paused).max(2);
     let interrupted = *rng.pick(&[0, 0, 0, 20_000]);
     let files = rng.between(1, NAMES);
-    let copies = *random::stream(seed, "plan: copying", 0, 0).pick(&[0, 30_000, 100_000]);
-    let follows = *random::stream(seed, "plan: following", 0, 0).pick(&[0, 0, 50_000]);
+    let extras: Vec<_> = MOUNT_EXTRAS.iter().map(|extra| (extra, extra.rate(seed))).collect();
     let mut draw =
         MountDraw { mounts: vec![Vec::new(); mounts], due: 0, last_due: vec![0; mounts], files, labels: 0 };
     draw.begin(&mut rng);
@@ -48,20 +48,17 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         let within = rng.chance(interrupted).then_some(timeout);
         let mount = rng.below(mounts as u64) as usize;
         let before = draw.mounts[mount].len();
-        let kind = kinds[rng.weighted(&kind_weights)];
-        draw.action(kind, mount, &mut rng);
+        match kinds::find(MOUNT, kinds[rng.weighted(&kind_weights)]) {
+            MountStep::One(action) => draw.push(mount, action(&draw, &mut rng)),
+            MountStep::Scene(scene) => scene(&mut draw, mount, &mut rng),
+        }
         if let [only] = &mut draw.mounts[mount][before..] {
             only.within = within;
         }
-        let mut rng = random::stream(seed, "plan: copy", 0, number);
-        if rng.chance(copies) {
-            draw.copy(mount, &mut rng);
-        }
-        let mut rng = random::stream(seed, "plan: follow", 0, number);
-        if rng.chance(follows) {
-            draw.follow(&mut rng);
-        } else if rng.chance(follows / 2) {
-            draw.reread(mount, &mut rng);
+        for (extra, rate) in &extras {
+            if let Some(mut rng) = extra.follows(seed, *rate, number) {
+                (extra.draw)(&mut draw, mount, &mut rng);
+            }
         }
     }
     draw.mounts
@@ -73,7 +70,8 @@ pub(super) fn path(directory: &str, name: &str) -> StepPath {
     StepPath { base: Base::Root, names: names.collect() }
 }
 
-struct MountDraw {
+/// Draws the steps of all mounts.
+pub(in crate::plan) struct MountDraw {
     mounts: Vec<Vec<Step>>,
     /// When the next step is due in µs, assuming instant replies. Mounts take turns in the order drawn.
     due: u64,
@@ -87,7 +85,7 @@ struct MountDraw {
 impl MountDraw {
     fn push(&mut self, mount: usize, action: Action) {
         let wait = Duration::from_micros(self.due - std::mem::replace(&mut self.last_due[mount], self.due));
-        let label = matches!(action, Action::Mkdir { .. }).then_some(self.labels);
+        let label = matches!(action, Action::Change(Op::Mkdir { .. })).then_some(self.labels);
         self.labels += u32::from(label.is_some());
         self.mounts[mount].push(Step { wait, action, caller: Caller::ROOT, label, within: None });
     }
@@ -109,7 +107,7 @@ impl MountDraw {
         }
     }
 
-    fn name(&self, rng: &mut ChaCha8Rng) -> StepPath {
+    pub(super) fn name(&self, rng: &mut ChaCha8Rng) -> StepPath {
         // Like a path relative to a process's working directory.
         if self.labels > 0 && rng.chance(120_000) {
             let created = StepPath::labeled(rng.below(u64::from(self.labels)) as u32);
@@ -120,7 +118,7 @@ impl MountDraw {
     }
 
     /// A directory that may have been moved or removed.
-    fn labeled_directory(&self, rng: &mut ChaCha8Rng) -> StepPath {
+    pub(super) fn labeled_directory(&self, rng: &mut ChaCha8Rng) -> StepPath {
         match self.labels {
             0 => self.name(rng),
             labels => StepPath::labeled(rng.below(u64::from(labels)) as u32),
@@ -128,11 +126,15 @@ impl MountDraw {
     }
 
     /// One of the few files that get most file operations.
-    fn file(&self, rng: &mut ChaCha8Rng) -> StepPath {
+    pub(super) fn file(&self, rng: &mut ChaCha8Rng) -> StepPath {
         path(DIRECTORIES[rng.below(2) as usize], &format!("n{}", rng.below(self.files)))
     }
 
-    fn directory(&self, rng: &mut ChaCha8Rng) -> StepPath {
+    pub(super) fn mostly_file(&self, rng: &mut ChaCha8Rng) -> StepPath {
+        if rng.chance(150_000) { self.directory(rng) } else { self.file(rng) }
+    }
+
+    pub(super) fn directory(&self, rng: &mut ChaCha8Rng) -> StepPath {
         path("", rng.pick::<&str>(&DIRECTORIES))
     }
 
@@ -141,12 +143,12 @@ impl MountDraw {
         (mount + 1 + rng.below(others) as usize) % self.mounts.len()
     }
 
-    fn length(&self, rng: &mut ChaCha8Rng) -> u32 {
+    pub(super) fn length(&self, rng: &mut ChaCha8Rng) -> u32 {
         let max = *rng.pick(&[10, 3_000, 3_000, 20_000]);
         rng.between(1, max) as u32
     }
 
-    fn offset(&self, rng: &mut ChaCha8Rng) -> u64 {
+    pub(super) fn offset(&self, rng: &mut ChaCha8Rng) -> u64 {
         match rng.below(4) {
             0 => 0,
             1 => 4_096 * rng.below(8),
@@ -155,7 +157,7 @@ impl MountDraw {
         }
     }
 
-    fn change(&self, rng: &mut ChaCha8Rng) -> AttrChange {
+    pub(super) fn change(&self, rng: &mut ChaCha8Rng) -> AttrChange {
         let time = |rng: &mut ChaCha8Rng| {
             let at = NewTime::At(WallTime(1_000_000_000_000_000_000 + rng.below(1_000_000_000) as i64));
             if rng.chance(850_000) { at } else { NewTime::Now }
@@ -172,7 +174,7 @@ impl MountDraw {
         }
     }
 
-    fn size(&self, rng: &mut ChaCha8Rng) -> u64 {
+    pub(super) fn size(&self, rng: &mut ChaCha8Rng) -> u64 {
         match rng.below(3) {
             0 => 0,
             1 => *rng.pick(&[1, 4_096, 10_000]),
@@ -180,82 +182,7 @@ impl MountDraw {
         }
     }
 
-    fn action(&mut self, kind: &str, mount: usize, rng: &mut ChaCha8Rng) {
-        let action = match kind {
-            "scene" => return self.scene(mount, rng),
-            "create" => Action::create(self.name(rng)),
-            "mkdir" => Action::mkdir(self.name(rng)),
-            "unlink" => Action::Unlink { at: self.name(rng) },
-            "rmdir" => Action::Rmdir { at: self.name(rng) },
-            "rename" | "rename-keep" | "exchange" => {
-                let mode = match kind {
-                    "rename" => RenameMode::Replace,
-                    "exchange" => RenameMode::Exchange,
-                    _ => RenameMode::Keep,
-                };
-                Action::Rename { source: self.name(rng), target: self.name(rng), mode }
-            }
-            "link" => Action::Link { inode: self.name(rng), at: self.name(rng) },
-            "symlink" => {
-                let target = Target::new(format!("to-{}", rng.below(100))).expect("drawn targets are valid");
-                Action::Symlink { at: self.name(rng), target }
-            }
-            "readlink" => Action::ReadLink { inode: self.name(rng) },
-            "parent" => Action::Parent { directory: self.labeled_directory(rng) },
-            "lookup" => Action::Lookup { at: self.name(rng) },
-            "getattr" if rng.chance(150_000) => Action::GetAttr { inode: self.directory(rng) },
-            "getattr" => Action::GetAttr { inode: self.file(rng) },
-            "access" => Action::Access { inode: self.file(rng), access: Access::READ },
-            "readdir" => Action::ReadDir { directory: self.directory(rng), page: *rng.pick(&[1, 2, 64]) },
-            "list-on" => {
-                Action::ListOn { directory: self.directory(rng), lines: *rng.pick(&[1, 1, 2, 3, 64]) }
-            }
-            "setattr" => Action::SetAttr { inode: self.file(rng), change: self.change(rng) },
-            kind if kind.ends_with("xattr") => self.xattr(kind, rng),
-            kind => self.file_action(kind, rng),
-        };
-        self.push(mount, action);
-    }
-
-    fn xattr(&self, kind: &str, rng: &mut ChaCha8Rng) -> Action {
-        let inode = self.file(rng);
-        let name = (*rng.pick(&["user.a", "user.b"])).to_owned();
-        match kind {
-            "set-xattr" => {
-                let mode =
-                    *rng.pick(&[XattrMode::Set, XattrMode::Set, XattrMode::Create, XattrMode::Replace]);
-                Action::SetXattr { inode, name, value: format!("v{}", rng.below(1_000)), mode }
-            }
-            "remove-xattr" => Action::RemoveXattr { inode, name },
-            "get-xattr" => Action::GetXattr { inode, name },
-            _ => Action::ListXattr { inode },
-        }
-    }
-
-    fn file_action(&self, kind: &str, rng: &mut ChaCha8Rng) -> Action {
-        let file = self.file(rng);
-        match kind {
-            "open" => Action::OpenFile { file },
-            "put" => Action::Put { file, offset: self.offset(rng), length: self.length(rng) },
-            "append" => Action::Append { file, length: self.length(rng) },
-            "get" => Action::Get { file, offset: 0, length: 300_000 },
-            "fsync" => Action::Fsync { file },
-            "flush" => Action::Flush { file },
-            "cut" => Action::Cut { file, size: self.size(rng) },
-            "punch" => {
-                let (offset, length) = (self.offset(rng), u64::from(self.length(rng)));
-                Action::Punch { file, offset, length }
-            }
-            "reserve" => {
-                let (offset, length) = (self.offset(rng), u64::from(self.length(rng)));
-                Action::Reserve { file, offset, length }
-            }
-            "seek" => Action::Seek { file, offset: self.offset(rng), hole: rng.chance(500_000) },
-            _ => Action::CloseFile { file },
-        }
-    }
-
-    fn scene(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
+    pub(super) fn scene(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
         let (file, other) = (self.file(rng), self.other(mount, rng));
         match rng.below(6) {
             0 => self.archive(mount, other, file, rng),
@@ -274,13 +201,13 @@ impl MountDraw {
         self.push(mount, Action::Put { file: file.clone(), offset: 0, length: self.length(rng) });
         let by_handle = rng.chance(500_000);
         let change = AttrChange { mtime, by_handle, ..AttrChange::default() };
-        self.push(mount, Action::SetAttr { inode: file.clone(), change });
+        self.push(mount, Action::setattr(file.clone(), change));
         if rng.chance(500_000) {
-            self.push(mount, Action::GetAttr { inode: file.clone() });
+            self.push(mount, Action::getattr(file.clone()));
         }
         self.push(mount, Action::CloseFile { file: file.clone() });
         let reader = if rng.chance(500_000) { mount } else { other };
-        self.push_later(reader, Action::GetAttr { inode: file });
+        self.push_later(reader, Action::getattr(file));
     }
 
     /// One mount lists a directory while another empties it.
@@ -308,9 +235,9 @@ impl MountDraw {
                 let source = path("", &format!("r{}", rng.below(100)));
                 self.push(other, Action::create(source.clone()));
                 self.push(other, Action::CloseFile { file: source.clone() });
-                self.push(other, Action::Rename { source, target: at, mode: RenameMode::Replace });
+                self.push(other, Action::rename(source, at, RenameMode::Replace));
             } else {
-                self.push(other, Action::Unlink { at });
+                self.push(other, Action::unlink(at));
             }
         }
         self.due += 5_000;
@@ -336,7 +263,7 @@ impl MountDraw {
         if rng.chance(500_000) {
             self.push(mount, Action::OpenFile { file: file.clone() });
         }
-        self.push(mount, Action::GetAttr { inode: file.clone() });
+        self.push(mount, Action::getattr(file.clone()));
         self.push(mount, Action::Get { file, offset: 0, length: 300_000 });
     }
 
@@ -346,7 +273,7 @@ impl MountDraw {
         self.push(mount, Action::Put { file: file.clone(), offset, length });
         self.push(mount, Action::CloseFile { file: file.clone() });
         self.push_later(other, Action::OpenFile { file: file.clone() });
-        self.push(other, Action::GetAttr { inode: file.clone() });
+        self.push(other, Action::getattr(file.clone()));
         self.push(other, Action::Get { file, offset: 0, length: 300_000 });
     }
 
@@ -358,12 +285,12 @@ impl MountDraw {
         );
         self.due += *rng.pick(&[0, 1_000, 50_000]);
         for _ in 0..rng.between(3, 8) {
-            self.push(mount, Action::GetAttr { inode: file.clone() });
+            self.push(mount, Action::getattr(file.clone()));
         }
     }
 
     /// Like `tail -f`: the other mounts follow a log that mostly the first mount writes.
-    fn follow(&mut self, rng: &mut ChaCha8Rng) {
+    pub(super) fn follow(&mut self, _mount: usize, rng: &mut ChaCha8Rng) {
         let file = path("", "log");
         self.push(0, Action::create(file.clone()));
         for _ in 0..rng.between(1, 4) {
@@ -381,7 +308,7 @@ impl MountDraw {
     }
 
     /// Like `cat` in a loop: one mount opens, reads and closes a file that another one changes now and then.
-    fn reread(&mut self, reader: usize, rng: &mut ChaCha8Rng) {
+    pub(super) fn reread(&mut self, reader: usize, rng: &mut ChaCha8Rng) {
         let (file, writer) = (path("", "config"), self.other(reader, rng));
         self.push(reader, Action::create(file.clone()));
         self.push(reader, Action::CloseFile { file: file.clone() });
@@ -399,7 +326,7 @@ impl MountDraw {
     }
 
     /// Like `cp`, from a file that was just written to.
-    fn copy(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
+    pub(super) fn copy(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
         let directory = DIRECTORIES[rng.below(2) as usize];
         let mut file = || path(directory, &format!("n{}", rng.below(self.files)));
         let (source, file) = (file(), file());
@@ -410,7 +337,16 @@ impl MountDraw {
         } else {
             (0, 0, 1 << 20)
         };
-        self.push(mount, Action::Copy { source, from, file: file.clone(), offset, length });
+        self.push(
+            mount,
+            Action::Change(Op::CopyRange {
+                source,
+                source_offset: from,
+                inode: file.clone(),
+                offset,
+                length,
+            }),
+        );
         self.push(mount, Action::Get { file: file.clone(), offset: 0, length: 300_000 });
         if rng.chance(500_000) {
             self.push(mount, Action::CloseFile { file });
@@ -428,6 +364,6 @@ impl MountDraw {
             };
             self.push(writer, sync);
         }
-        self.push_later(other, Action::GetAttr { inode: file });
+        self.push_later(other, Action::getattr(file));
     }
 }

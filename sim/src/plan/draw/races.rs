@@ -6,7 +6,7 @@
 
 use super::super::{Action, Step, StepPath};
 use super::mounts::path;
-use mooseng_core::namespace::{Caller, RenameMode};
+use mooseng_core::namespace::{Caller, Op, RenameMode};
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -62,7 +62,11 @@ impl Scenes {
         let actions = self.at(0, 0);
         actions.push(Action::create(file.clone()));
         actions.extend(writes(&file, 3_000, rng));
-        actions.push(Action::Punch { file: file.clone(), offset: 0, length: rng.between(1, 3_000) });
+        actions.push(Action::Change(Op::Punch {
+            inode: file.clone(),
+            offset: 0,
+            length: rng.between(1, 3_000),
+        }));
         actions.push(Action::Fsync { file: file.clone() });
         actions.extend(read_and_close(&file));
     }
@@ -88,11 +92,7 @@ impl Scenes {
             self.at(mount, 0).push(Action::create(old(mount)));
             let actions = self.at(mount, 20);
             actions.extend(writes(&old(mount), 20_000, rng));
-            actions.push(Action::Rename {
-                source: old(other),
-                target: new(other),
-                mode: RenameMode::Replace,
-            });
+            actions.push(Action::rename(old(other), new(other), RenameMode::Replace));
             actions.extend(read_and_close(&new(other)));
             actions.push(Action::CloseFile { file: new(mount) });
         }

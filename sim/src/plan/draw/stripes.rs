@@ -5,7 +5,7 @@ use super::super::{Action, Base, Budget, DataKnobs, Plan, PlannedFault, Step, St
 use crate::machine::{Fault, MachineConfig, Spot};
 use crate::plan::Member;
 use mooseng_core::class::StorageClass;
-use mooseng_core::namespace::{Caller, Name};
+use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -73,12 +73,13 @@ fn clients(classes: [StorageClass; 2], rng: &mut ChaCha8Rng) -> Vec<Vec<Step>> {
         label,
         within: None,
     };
-    let mut writer = vec![step(0, Action::SetClass { inode: StepPath::root(), class: classes[0] }, None)];
+    let mut writer =
+        vec![step(0, Action::Change(Op::SetClass { inode: StepPath::root(), class: classes[0] }), None)];
     let mut longest = 0;
     for (label, (class, small)) in (0..).zip([(classes[0], false), (classes[1], false), (classes[1], true)]) {
         let file = StepPath::labeled(label);
         writer.push(step(0, Action::create(at(&format!("f{}", label + 1))), Some(label)));
-        writer.push(step(0, Action::SetClass { inode: file.clone(), class }, None));
+        writer.push(step(0, Action::Change(Op::SetClass { inode: file.clone(), class }), None));
         let stripe = PART_BYTES_MIN * u64::from(class.data());
         let length = if small { rng.between(1, 20_000) } else { stripe + rng.below(stripe / 2 + 5_000) };
         longest = longest.max(length);

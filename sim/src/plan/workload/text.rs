@@ -1,19 +1,12 @@
 //! Formats and parses a step as one line: `12ms: mkdir /a mode=700 as @3`.
 
-use super::super::member::Member;
-use super::super::path::StepPath;
-use super::{Action, MODE_DIRECTORY, MODE_FILE, Step};
-use mooseng_core::class::ParseClassError;
-use mooseng_core::namespace::{
-    Access, AttrChange, CALLER_GROUPS_MAX, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange,
-    NewTime, RenameMode, Target, XattrMode, XattrName,
-};
-use mooseng_core::time::WallTime;
+use super::Step;
+use super::forms::read_action;
+use super::syntax::Words;
+use mooseng_core::namespace::{CALLER_GROUPS_MAX, Caller};
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
-
-const MODE_MAX: u16 = 0o7777;
 
 pub(in crate::plan) fn write_duration(span: Duration) -> String {
     let micros = span.as_micros();
@@ -37,129 +30,6 @@ pub(in crate::plan) fn read_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-impl Action {
-    fn write_open_file_action(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Action::Follow { file } => write!(f, "follow {file}"),
-            Action::OpenFile { file } => write!(f, "open-file {file}"),
-            Action::Put { file, offset, length } => write!(f, "put {file} offset={offset} length={length}"),
-            Action::Get { file, offset, length } => write!(f, "get {file} offset={offset} length={length}"),
-            Action::Fsync { file } => write!(f, "fsync {file}"),
-            Action::CloseFile { file } => write!(f, "close-file {file}"),
-            Action::Cut { file, size } => write!(f, "cut {file} size={size}"),
-            Action::Append { file, length } => write!(f, "append {file} length={length}"),
-            Action::Flush { file } => write!(f, "flush {file}"),
-            Action::Reserve { file, offset, length } => {
-                write!(f, "reserve {file} offset={offset} length={length}")
-            }
-            Action::Seek { file, offset, hole } => {
-                write!(f, "{} {file} offset={offset}", if *hole { "seek-hole" } else { "seek-data" })
-            }
-            Action::ListOn { directory, lines } => write!(f, "list-on {directory} lines={lines}"),
-            _ => unreachable!("not an action on an open file"),
-        }
-    }
-}
-
-impl fmt::Display for Action {
-    #[expect(clippy::too_many_lines, reason = "one arm for each action there is")]
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mode_unless = |mode: u16, default| match mode {
-            mode if mode == default => String::new(),
-            mode => format!(" mode={mode:o}"),
-        };
-        match self {
-            Action::Mkdir { at, mode } => write!(f, "mkdir {at}{}", mode_unless(*mode, MODE_DIRECTORY)),
-            Action::Create { at, mode } => write!(f, "create {at}{}", mode_unless(*mode, MODE_FILE)),
-            Action::Unlink { at } => write!(f, "unlink {at}"),
-            Action::Rmdir { at } => write!(f, "rmdir {at}"),
-            Action::Rename { source, target, mode } => {
-                let verb = match mode {
-                    RenameMode::Replace => "rename",
-                    RenameMode::Keep => "rename-keep",
-                    RenameMode::Exchange => "exchange",
-                };
-                write!(f, "{verb} {source} {target}")
-            }
-            Action::Link { inode, at } => write!(f, "link {inode} {at}"),
-            Action::SetAttr { inode, change } => {
-                write!(f, "setattr {inode}")?;
-                let AttrChange { mode, uid, gid, size, atime, mtime, by_handle } = change;
-                if let Some(mode) = mode {
-                    write!(f, " mode={mode:o}")?;
-                }
-                let time = |time: &NewTime| match time {
-                    NewTime::At(time) => time.0.to_string(),
-                    NewTime::Now => "now".to_owned(),
-                };
-                let plain = [
-                    ("uid", uid.map(|uid| uid.to_string())),
-                    ("gid", gid.map(|gid| gid.to_string())),
-                    ("size", size.map(|size| size.to_string())),
-                    ("atime", atime.as_ref().map(time)),
-                    ("mtime", mtime.as_ref().map(time)),
-                    ("handle", by_handle.then(|| "1".to_owned())),
-                ];
-                plain.iter().try_for_each(|(key, value)| match value {
-                    Some(value) => write!(f, " {key}={value}"),
-                    None => Ok(()),
-                })
-            }
-            Action::Symlink { at, target } => {
-                write!(f, "symlink {at} {}", String::from_utf8_lossy(target.as_bytes()))
-            }
-            Action::Mknod { at, rdev: None } => write!(f, "mknod {at}"),
-            Action::Mknod { at, rdev: Some(rdev) } => write!(f, "mknod {at} rdev={rdev}"),
-            Action::ReadLink { inode } => write!(f, "readlink {inode}"),
-            Action::Parent { directory } => write!(f, "parent {directory}"),
-            Action::SetXattr { inode, name, value, mode } => {
-                let mode = match mode {
-                    XattrMode::Set => "set",
-                    XattrMode::Create => "create",
-                    XattrMode::Replace => "replace",
-                };
-                write!(f, "{mode}-xattr {inode} {name} {value}")
-            }
-            Action::RemoveXattr { inode, name } => write!(f, "remove-xattr {inode} {name}"),
-            Action::GetXattr { inode, name } => write!(f, "get-xattr {inode} {name}"),
-            Action::ListXattr { inode } => write!(f, "list-xattr {inode}"),
-            Action::Open { inode } => write!(f, "open {inode}"),
-            Action::Close => write!(f, "close"),
-            Action::LookAtOpen => write!(f, "look-at-open"),
-            Action::Access { inode, access } => write!(f, "access {inode} bits={}", access.bits()),
-            Action::Write { file, offset, length } => {
-                write!(f, "write {file} offset={offset} length={length}")
-            }
-            Action::Punch { file, offset, length } => {
-                write!(f, "punch {file} offset={offset} length={length}")
-            }
-            Action::Copy { source, from, file, offset, length } => {
-                write!(f, "copy {source} {file} from={from} offset={offset} length={length}")
-            }
-            Action::Compact { file } => write!(f, "compact {file}"),
-            Action::ReportRead { inode, later } => write!(f, "report-read {inode} later={later}"),
-            Action::WaitUntil { ms } => write!(f, "wait-until ms={ms}"),
-            Action::Leave => f.write_str("leave"),
-            Action::AddServer { server } => write!(f, "add-server {}", Member::Server(*server)),
-            Action::RemoveServer { server } => write!(f, "remove-server {}", Member::Server(*server)),
-            Action::SetClass { inode, class } => write!(f, "set-class {inode} {class}"),
-            Action::Map { file, offset, length } => write!(f, "map {file} offset={offset} length={length}"),
-            Action::Lock { file, lock: FileLock { owner, held }, waits } => {
-                write!(f, "lock {file}{}", format_lock(*owner, held.range))?;
-                let flags = [(held.exclusive, " alone=1"), (*waits, " wait=1")];
-                flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, flag)| f.write_str(flag))
-            }
-            Action::Unlock { file, owner, range } => {
-                write!(f, "unlock {file}{}", format_lock(*owner, *range))
-            }
-            Action::Lookup { at } => write!(f, "lookup {at}"),
-            Action::GetAttr { inode } => write!(f, "getattr {inode}"),
-            Action::ReadDir { directory, page } => write!(f, "readdir {directory} page={page}"),
-            _ => self.write_open_file_action(f),
-        }
-    }
-}
-
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.wait.is_zero() {
@@ -172,16 +42,6 @@ impl fmt::Display for Step {
         self.label.map_or(Ok(()), |label| write!(f, " as @{label}"))?;
         self.within.map_or(Ok(()), |within| write!(f, " within {}", write_duration(within)))
     }
-}
-
-/// Formats a lock's owner and range. The range is omitted if it covers the whole file.
-fn format_lock(owner: LockOwner, range: LockRange) -> String {
-    let kind = if owner.kind == LockKind::Flock { "flock" } else { "fcntl" };
-    let bytes = match range {
-        LockRange::ALL => String::new(),
-        range => format!(" first={} last={}", range.first(), range.last()),
-    };
-    format!(" {kind}={}{bytes}", owner.number)
 }
 
 /// `1001:1001,5`: the user, the group, the other groups.
@@ -197,260 +57,6 @@ fn read_caller(text: &str) -> Option<Caller> {
     let (uid, gid) = (uid.parse().ok()?, groups.next()??);
     let groups: Vec<u32> = groups.collect::<Option<_>>()?;
     (groups.len() <= CALLER_GROUPS_MAX).then_some(Caller { uid, gid, groups })
-}
-
-/// The words of a step that have not been read yet.
-struct Words<'a> {
-    verb: &'a str,
-    left: Vec<&'a str>,
-}
-
-impl<'a> Words<'a> {
-    fn next(&mut self, what: &str) -> Result<&'a str, String> {
-        if self.left.is_empty() {
-            return Err(format!("`{}` needs {what}", self.verb));
-        }
-        Ok(self.left.remove(0))
-    }
-
-    fn path(&mut self) -> Result<StepPath, String> {
-        self.next("a path, such as `/a/b`")?.parse()
-    }
-
-    fn server(&mut self) -> Result<u32, String> {
-        let name = self.next("a metadata server, such as `meta-4`")?;
-        match name.parse()? {
-            Member::Server(number) => Ok(number),
-            _ => Err(format!("`{name}` is not a metadata server: write `meta-4`")),
-        }
-    }
-
-    fn xattr_name(&mut self) -> Result<String, String> {
-        let name = self.next("the name of an attribute, such as `user.a`")?.to_owned();
-        XattrName::new(name.clone()).map_err(|why| format!("`{name}` is not an attribute name: {why}"))?;
-        Ok(name)
-    }
-
-    /// Parses a path that ends in a name.
-    fn named(&mut self) -> Result<StepPath, String> {
-        let path = self.path()?;
-        match path.names.is_empty() {
-            false => Ok(path),
-            true => Err(format!("`{}` needs a name in a directory, such as `{path}/x`", self.verb)),
-        }
-    }
-
-    fn value<T: FromStr>(&mut self, key: &str) -> Result<Option<T>, String> {
-        self.digits(key, |digits| digits.parse().ok())
-    }
-
-    fn mode(&mut self) -> Result<Option<u16>, String> {
-        self.digits("mode", |digits| u16::from_str_radix(digits, 8).ok().filter(|mode| *mode <= MODE_MAX))
-    }
-
-    fn time(&mut self, key: &str) -> Result<Option<NewTime>, String> {
-        let now = format!("{key}=now");
-        if let Some(at) = self.left.iter().position(|word| *word == now) {
-            self.left.remove(at);
-            return Ok(Some(NewTime::Now));
-        }
-        Ok(self.value(key)?.map(|time| NewTime::At(WallTime(time))))
-    }
-
-    fn caller(&mut self) -> Result<Caller, String> {
-        let Some(at) = self.left.iter().position(|word| word.starts_with("by=")) else {
-            return Ok(Caller::ROOT);
-        };
-        let word = self.left.remove(at);
-        read_caller(&word[3..])
-            .ok_or_else(|| format!("`{word}`: write `by=1001:1001`, with further groups after commas"))
-    }
-
-    fn digits<T>(&mut self, key: &str, read: impl Fn(&str) -> Option<T>) -> Result<Option<T>, String> {
-        let value = |word: &&'a str| word.strip_prefix(key).and_then(|rest| rest.strip_prefix('='));
-        let Some(at) = self.left.iter().position(|word| value(word).is_some()) else { return Ok(None) };
-        let word = self.left.remove(at);
-        let digits = value(&word).expect("it was just found");
-        let plain = digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
-        match read(digits).filter(|_| plain) {
-            Some(value) => Ok(Some(value)),
-            None => Err(format!("`{word}`: `{key}` needs a number in its valid range")),
-        }
-    }
-}
-
-/// Parses an action on a file's extents or class, or an access time report.
-fn read_data(words: &mut Words<'_>) -> Result<Action, String> {
-    match words.verb {
-        "write" => {
-            let (offset, length) = (words.value("offset")?.unwrap_or(0), words.value("length")?);
-            Ok(Action::Write { file: words.path()?, offset, length: length.unwrap_or(1) })
-        }
-        "punch" | "map" => {
-            let (offset, length) = (words.value("offset")?.unwrap_or(0), words.value("length")?);
-            let (file, length) = (words.path()?, length.unwrap_or(1));
-            Ok(match words.verb {
-                "punch" => Action::Punch { file, offset, length },
-                _ => Action::Map { file, offset, length },
-            })
-        }
-        "copy" => {
-            let (from, offset) = (words.value("from")?.unwrap_or(0), words.value("offset")?.unwrap_or(0));
-            let length = words.value("length")?.unwrap_or(1);
-            Ok(Action::Copy { source: words.path()?, from, file: words.path()?, offset, length })
-        }
-        "compact" => Ok(Action::Compact { file: words.path()? }),
-        "report-read" => {
-            let later = words.value("later")?.unwrap_or(1);
-            Ok(Action::ReportRead { inode: words.path()?, later })
-        }
-        _ => {
-            let inode = words.path()?;
-            let class = words.next("a storage class, such as `copies=2`")?.parse();
-            Ok(Action::SetClass {
-                inode,
-                class: class.map_err(|unknown: ParseClassError| unknown.to_string())?,
-            })
-        }
-    }
-}
-
-/// Parses an action on an open file or directory.
-fn read_open_file_action(words: &mut Words<'_>) -> Result<Action, String> {
-    let verb = words.verb;
-    let offset = match verb {
-        "put" | "get" | "reserve" | "seek-data" | "seek-hole" => words.value("offset")?.unwrap_or(0),
-        _ => 0,
-    };
-    let length = match verb {
-        "put" | "get" | "reserve" | "append" => words.value("length")?.unwrap_or(1),
-        _ => 0,
-    };
-    let lines = if verb == "list-on" { words.value("lines")?.unwrap_or(64) } else { 1 };
-    if lines == 0 {
-        return Err("`lines=0`: must be at least 1".to_owned());
-    }
-    let size = if verb == "cut" { words.value("size")?.unwrap_or(0) } else { 0 };
-    let file = words.path()?;
-    Ok(match verb {
-        "put" => Action::Put { file, offset, length },
-        "get" => Action::Get { file, offset, length },
-        "follow" => Action::Follow { file },
-        "open-file" => Action::OpenFile { file },
-        "fsync" => Action::Fsync { file },
-        "close-file" => Action::CloseFile { file },
-        "append" => Action::Append { file, length },
-        "flush" => Action::Flush { file },
-        "reserve" => Action::Reserve { file, offset, length: u64::from(length) },
-        "seek-data" | "seek-hole" => Action::Seek { file, offset, hole: verb == "seek-hole" },
-        "list-on" => Action::ListOn { directory: file, lines },
-        _ => Action::Cut { file, size },
-    })
-}
-
-fn read_lock(words: &mut Words<'_>) -> Result<Action, String> {
-    let owner = match (words.value("flock")?, words.value("fcntl")?) {
-        (Some(number), None) => LockOwner { kind: LockKind::Flock, number },
-        (None, number) => LockOwner { kind: LockKind::Fcntl, number: number.unwrap_or(1) },
-        _ => return Err("set either `flock` or `fcntl`, not both".to_owned()),
-    };
-    let (first, last) = (words.value("first")?.unwrap_or(0), words.value("last")?.unwrap_or(u64::MAX));
-    let range = LockRange::new(first, last).ok_or("`last`: must not be less than `first`")?;
-    let exclusive = words.value::<u8>("alone")?.is_some();
-    let waits = words.value::<u8>("wait")?.is_some();
-    let file = words.path()?;
-    Ok(match words.verb {
-        "lock" => Action::Lock {
-            file,
-            lock: FileLock { owner, held: HeldRange { range, exclusive, pid: 0 } },
-            waits,
-        },
-        _ => Action::Unlock { file, owner, range },
-    })
-}
-
-fn read_xattr(words: &mut Words<'_>, mode: XattrMode) -> Result<Action, String> {
-    let (inode, name) = (words.path()?, words.xattr_name()?);
-    Ok(Action::SetXattr { inode, name, value: words.next("a value")?.to_owned(), mode })
-}
-
-fn read_pages(words: &mut Words<'_>) -> Result<Action, String> {
-    let page = words.value("page")?.unwrap_or(64);
-    if page == 0 {
-        return Err("`page=0`: a page holds at least one entry".to_owned());
-    }
-    Ok(Action::ReadDir { directory: words.path()?, page })
-}
-
-fn read_action(words: &mut Words<'_>) -> Result<Action, String> {
-    let rename = |mode, words: &mut Words<'_>| {
-        Ok(Action::Rename { source: words.named()?, target: words.named()?, mode })
-    };
-    match words.verb {
-        "mkdir" => Ok(Action::Mkdir { at: words.named()?, mode: words.mode()?.unwrap_or(MODE_DIRECTORY) }),
-        "create" => Ok(Action::Create { at: words.named()?, mode: words.mode()?.unwrap_or(MODE_FILE) }),
-        "unlink" => Ok(Action::Unlink { at: words.named()? }),
-        "rmdir" => Ok(Action::Rmdir { at: words.named()? }),
-        "rename" => rename(RenameMode::Replace, words),
-        "rename-keep" => rename(RenameMode::Keep, words),
-        "exchange" => rename(RenameMode::Exchange, words),
-        "link" => Ok(Action::Link { inode: words.path()?, at: words.named()? }),
-        "setattr" => {
-            let change = AttrChange {
-                mode: words.mode()?,
-                uid: words.value("uid")?,
-                gid: words.value("gid")?,
-                size: words.value("size")?,
-                atime: words.time("atime")?,
-                mtime: words.time("mtime")?,
-                by_handle: words.value::<u8>("handle")?.is_some(),
-            };
-            Ok(Action::SetAttr { inode: words.path()?, change })
-        }
-        "symlink" => {
-            let at = words.named()?;
-            let target = words.next("a target, such as `../b`")?.as_bytes().to_vec();
-            let target = Target::new(target).map_err(|why| format!("`symlink`: {why}"))?;
-            Ok(Action::Symlink { at, target })
-        }
-        "mknod" => Ok(Action::Mknod { rdev: words.value("rdev")?, at: words.named()? }),
-        "open" => Ok(Action::Open { inode: words.path()? }),
-        "close" => Ok(Action::Close),
-        "look-at-open" => Ok(Action::LookAtOpen),
-        "readlink" => Ok(Action::ReadLink { inode: words.path()? }),
-        "parent" => Ok(Action::Parent { directory: words.path()? }),
-        "set-xattr" => read_xattr(words, XattrMode::Set),
-        "create-xattr" => read_xattr(words, XattrMode::Create),
-        "replace-xattr" => read_xattr(words, XattrMode::Replace),
-        "remove-xattr" => Ok(Action::RemoveXattr { inode: words.path()?, name: words.xattr_name()? }),
-        "get-xattr" => Ok(Action::GetXattr { inode: words.path()?, name: words.xattr_name()? }),
-        "list-xattr" => Ok(Action::ListXattr { inode: words.path()? }),
-        "access" => {
-            let bits = words.value("bits")?.unwrap_or(0);
-            let access =
-                Access::new(bits).ok_or("`bits`: must be a sum of 4 (read), 2 (write), 1 (execute)")?;
-            Ok(Action::Access { inode: words.path()?, access })
-        }
-        "write" | "punch" | "map" | "copy" | "compact" | "set-class" | "report-read" => read_data(words),
-        "open-file" | "follow" | "put" | "get" | "fsync" | "close-file" | "cut" | "append" | "flush"
-        | "reserve" | "seek-data" | "seek-hole" | "list-on" => read_open_file_action(words),
-        "lock" | "unlock" => read_lock(words),
-        "wait-until" => Ok(Action::WaitUntil { ms: words.value("ms")?.unwrap_or(0) }),
-        "leave" => Ok(Action::Leave),
-        "add-server" => Ok(Action::AddServer { server: words.server()? }),
-        "remove-server" => Ok(Action::RemoveServer { server: words.server()? }),
-        "lookup" => Ok(Action::Lookup { at: words.named()? }),
-        "getattr" => Ok(Action::GetAttr { inode: words.path()? }),
-        "readdir" => read_pages(words),
-        verb => Err(format!(
-            "unknown operation `{verb}`: use mkdir, create, unlink, rmdir, rename, rename-keep, exchange, link, \
-             setattr, write, punch, copy, compact, leave, set-class, symlink, mknod, set-xattr, create-xattr, \
-             replace-xattr, remove-xattr, get-xattr, list-xattr, map, lookup, getattr, readdir, readlink, \
-             parent, access, open, close, look-at-open, open-file, put, get, follow, fsync, close-file, cut, \
-             append, flush, reserve, seek-data, seek-hole, list-on, lock, unlock, report-read, add-server \
-             or remove-server"
-        )),
-    }
 }
 
 impl FromStr for Step {
@@ -480,8 +86,9 @@ impl FromStr for Step {
         if left.is_empty() {
             return Err("empty step: write an operation, such as `mkdir /a`".to_owned());
         }
-        let mut words = Words { verb: left.remove(0), left };
-        let caller = words.caller()?;
+        let mut words = Words { verb: left.remove(0), left, name: None };
+        let caller = words.take("by").map_or(Some(Caller::ROOT), read_caller);
+        let caller = caller.ok_or("`by`: write `by=1001:1001`, with further groups after commas")?;
         let action = read_action(&mut words)?;
         match words.left.first() {
             None => Ok(Self { wait, action, caller, label, within }),
@@ -529,7 +136,7 @@ mod tests {
             "map @4 offset=67108864 length=5",
             "2ms: rmdir /a",
             "symlink /s ../b by=1001:1001",
-            "mknod /n by=1:2,3,4 as @9",
+            "mkfifo /n by=1:2,3,4 as @9",
             "mknod /n rdev=259",
             "setattr /a atime=now mtime=now handle=1",
             "readlink @4/s",
@@ -543,11 +150,23 @@ mod tests {
             "list-xattr @4/s",
             "access /a bits=5",
             "report-read @4 later=5",
+            "set-xattr /a user.a v1*4096",
+            "lock /f flock=2 exclusive=1",
+            "lock /f fcntl=1 first=3 last=9 wait=1",
+            "unlock /f fcntl=1",
+            "seek-hole /f offset=9",
         ] {
             let step: Step = text.parse().unwrap();
             assert_eq!(step.to_string(), text);
         }
         assert_eq!("2s: rmdir /a".parse::<Step>().unwrap().wait, Duration::from_secs(2));
+    }
+
+    #[test]
+    fn a_switch_that_is_zero_is_off() {
+        let printed = |text: &str| text.parse::<Step>().unwrap().to_string();
+        assert_eq!(printed("lock /f flock=1 exclusive=0 wait=0"), "lock /f flock=1");
+        assert_eq!(printed("setattr /f handle=0"), "setattr /f");
     }
 
     #[test]
@@ -574,6 +193,7 @@ mod tests {
             ("remove-server client-1", "is not a metadata server"),
             ("mkdir /a by=me", "write `by=1001:1001`"),
             ("symlink /a", "a target"),
+            ("lock /f wait=2", "write 0 or 1"),
             ("access /a bits=8", "4 (read)"),
         ] {
             let line = bad.parse::<Step>().unwrap_err();

@@ -1,0 +1,75 @@
+//! Changes of names and attributes, ordered after this mount's buffered writes.
+
+use super::{FsError, Mount, attr};
+use mooseng_core::env::Env;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
+
+impl<E: Env> Mount<E> {
+    /// Makes a change that needs no handle. Data and locks change through the methods that take one.
+    pub async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
+        let attr = match op {
+            Op::SetAttr { inode, change } => self.setattr(caller, *inode, None, *change).await,
+            // These affect no existing file.
+            Op::Mkdir { .. } | Op::Create { .. } | Op::Symlink { .. } | Op::Mknod { .. } => {
+                self.change_attr(caller, op).await
+            }
+            Op::Link { inode, .. } => {
+                self.open_files.flush(*inode).await;
+                self.change_attr(caller, op).await
+            }
+            _ => return self.change_after_writes(caller, op).await,
+        };
+        attr.map(Answer::Attr)
+    }
+
+    /// Like [`Self::change`], for an operation that replies with attributes.
+    pub async fn change_inode(&self, caller: &Caller, op: &Op) -> Result<Attr, FsError> {
+        attr(self.change(caller, op).await?)
+    }
+
+    pub(super) async fn change_attr(&self, caller: &Caller, op: &Op) -> Result<Attr, FsError> {
+        let changed = attr(self.sessions.change(caller, op).await?)?;
+        self.open_files.on_local_change(changed.inode, (&changed).into());
+        Ok(self.current_attr(changed).await)
+    }
+
+    /// Flushes the files that `op` refers to by number or by name, and then sends it.
+    async fn change_after_writes(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
+        let mut written: Vec<_> = op.inodes().into_iter().flatten().collect();
+        for (parent, name) in op.names().into_iter().flatten() {
+            written.extend(self.inode_to_flush(parent, name).await?);
+        }
+        written.retain(|inode| self.open_files.buffers_writes(*inode));
+        // After an outage this change could overtake a commit, which would then take it for another client's.
+        for inode in &written {
+            self.open_files.flush(*inode).await;
+        }
+        let answer = self.sessions.change(caller, op).await?;
+        // The change created new versions of these files, usually already cached from the reply. Record them
+        // as local, so that after a disconnect buffered writes are committed instead of discarded as
+        // conflicting.
+        for inode in written {
+            if let Ok(Answer::Attr(now)) = self.sessions.query(&Caller::ROOT, &Query::GetAttr { inode }).await
+            {
+                self.open_files.on_local_change(inode, (&now).into());
+            }
+        }
+        match answer {
+            Answer::Attr(changed) => Ok(Answer::Attr(self.current_attr(changed).await)),
+            other => Ok(other),
+        }
+    }
+
+    /// Resolves a name that is about to change. Asks the leader only if this mount has unwritten data.
+    async fn inode_to_flush(&self, parent: InodeId, name: &Name) -> Result<Option<InodeId>, FsError> {
+        let cached = self.cache().and_then(|cache| cache.resolve(parent, name));
+        if cached.is_some() || self.open_files.unwritten_bytes() == 0 {
+            return Ok(cached);
+        }
+        match self.sessions.query(&Caller::ROOT, &Query::Lookup { parent, name: name.clone() }).await {
+            Err(FsError::Refused(_)) => Ok(None),
+            answer => Ok(Some(attr(answer?)?.inode)),
+        }
+    }
+}
