@@ -6,6 +6,7 @@ pub mod bugs;
 pub mod determinism;
 pub mod exhaustive;
 pub mod output;
+pub mod source;
 pub mod story;
 pub mod sweep;
 pub mod tally;

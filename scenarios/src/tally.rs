@@ -79,7 +79,7 @@ impl Tally {
 
     /// Probes that no run reached.
     pub fn probes_missing(&self) -> Vec<&'static str> {
-        mooseng_sim::run::PROBES.iter().copied().filter(|probe| !self.probes.contains_key(*probe)).collect()
+        crate::source::swarm_probes().into_iter().filter(|probe| !self.probes.contains_key(*probe)).collect()
     }
 }
 

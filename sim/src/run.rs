@@ -13,8 +13,6 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use crate::bugs::PROBES;
-
 /// The fault kinds that runs within the fault budget inject. Each must occur at least once.
 pub const FAULT_KINDS: &[&str] = &[
     "bit-rot",
