@@ -4,7 +4,7 @@
 //! This module only collects and formats events.
 
 use crate::history::{CallInput, Ending, History, Operation};
-use crate::machine::{Fault, MachineEvent, NodeId, Observed, TraceEvent, TraceLine};
+use crate::machine::{Fault, MachineEvent, NodeId, SimEvent, TraceLine};
 use crate::plan::{Action, Member, StepPath};
 use crate::run::Failure;
 use mooseng_core::event::Event;
@@ -15,24 +15,7 @@ use std::fmt;
 /// The contents of a trace line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LineKind {
-    /// `serial` numbers the messages from one node to another. The matching `Received` has the same value.
-    Sent {
-        target: Member,
-        serial: u64,
-        bytes: u64,
-    },
-    Received {
-        source: Member,
-        serial: u64,
-    },
-    /// A connection was established, lost or refused.
-    Connection {
-        peer: Member,
-        what: String,
-    },
-    Disk(String),
-    Event(Event),
-    Machine(MachineEvent),
+    Event(SimEvent<Member>),
     Called {
         number: usize,
         text: String,
@@ -60,41 +43,15 @@ pub struct TraceRecorder {
 }
 
 impl TraceRecorder {
-    /// Records an event that the machine reported to its observers.
-    pub fn record(&mut self, at: Instant, who: Option<Member>, seen: &Observed) {
-        let what = match seen {
-            Observed::Logic(event) => LineKind::Event(event.clone()),
-            Observed::Machine(event) => LineKind::Machine(event.clone()),
-        };
-        self.lines.push(Line { at, who, what });
+    pub fn record(&mut self, at: Instant, who: Option<Member>, event: SimEvent<Member>) {
+        self.lines.push(Line { at, who, what: LineKind::Event(event) });
     }
 
-    /// Adds the message, connection and disk events from the machine's trace after the run. Skips polls,
-    /// timers and the events that observers already received.
+    /// Adds the machine's trace after the run, without polls and timers.
     pub fn machine(&mut self, lines: &[TraceLine], member: impl Fn(NodeId) -> Member) {
-        for line in lines {
-            let what = match &line.what {
-                TraceEvent::Sent { target, serial, bytes } => {
-                    LineKind::Sent { target: member(*target), serial: *serial, bytes: *bytes }
-                }
-                TraceEvent::Delivered { source, serial } => {
-                    LineKind::Received { source: member(*source), serial: *serial }
-                }
-                TraceEvent::Connection { what, peer } => {
-                    LineKind::Connection { peer: member(*peer), what: (*what).to_owned() }
-                }
-                TraceEvent::DiskBegun { what, path, offset, bytes } if *bytes > 0 => {
-                    LineKind::Disk(format!("{what} {path} at {offset}, {bytes} bytes"))
-                }
-                TraceEvent::DiskBegun { what, path, .. } => LineKind::Disk(format!("{what} {path}")),
-                TraceEvent::DiskDone { what, error: None } => LineKind::Disk(format!("{what} done")),
-                TraceEvent::DiskDone { what, error: Some(error) } => {
-                    LineKind::Disk(format!("{what} failed: {error}"))
-                }
-                TraceEvent::Poll { .. } | TraceEvent::Timer => continue,
-                TraceEvent::Noted(_) | TraceEvent::Machine(_) => continue,
-            };
-            self.lines.push(Line { at: line.time, who: line.node.map(&member), what });
+        for line in lines.iter().filter(|line| !matches!(line.what, SimEvent::Poll { .. } | SimEvent::Timer))
+        {
+            self.record(line.time, line.node.map(&member), line.what.clone().with_names(&member));
         }
     }
 
@@ -137,12 +94,9 @@ impl fmt::Display for Line {
 impl fmt::Display for LineKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LineKind::Sent { target, serial, bytes } => write!(f, "-> {target} #{serial}, {bytes} bytes"),
-            LineKind::Received { source, serial } => write!(f, "<- {source} #{serial}"),
-            LineKind::Connection { peer, what } => write!(f, "{what} ({peer})"),
-            LineKind::Disk(what) => f.write_str(what),
-            LineKind::Event(event) => f.write_str(&describe_event(event)),
-            LineKind::Machine(event) => f.write_str(&describe_machine_event(event)),
+            LineKind::Event(SimEvent::Logic(event)) => f.write_str(&describe_event(event)),
+            LineKind::Event(SimEvent::Machine(event)) => f.write_str(&describe_machine_event(event)),
+            LineKind::Event(other) => other.fmt(f),
             LineKind::Called { number, text } => write!(f, "[{number}] {text}"),
             LineKind::Ended { number, text } => write!(f, "[{number}] = {text}"),
             LineKind::Violation(text) => write!(f, "VIOLATION: {text}"),
@@ -211,7 +165,7 @@ pub fn describe_event(event: &Event) -> String {
     }
 }
 
-fn describe_machine_event(event: &MachineEvent) -> String {
+pub(crate) fn describe_machine_event(event: &MachineEvent) -> String {
     match event {
         MachineEvent::Booted { incarnation: 1 } => "boots".to_owned(),
         MachineEvent::Booted { incarnation } => format!("boots again (incarnation {incarnation})"),
@@ -345,19 +299,19 @@ mod tests {
         let one = Some(Member::Server(1));
         let at = Instant::from_nanos(1_000_000_000);
         let elected = Event::Elected { group: GROUP, replica: ReplicaId(1), term: 4 };
-        recorder.record(at, one, &Observed::Logic(elected));
+        recorder.record(at, one, SimEvent::Logic(elected));
         let request = Some((SessionId(1), 1));
         let (index, term, hash, replica) = (7, 4, 0, ReplicaId(1));
         let applied = Event::Applied { group: GROUP, replica, index, term, hash, request };
-        recorder.record(at, one, &Observed::Logic(applied));
+        recorder.record(at, one, SimEvent::Logic(applied));
         let fault = Fault::Crash { node: "meta-2".to_owned(), restart_ms: Some(80) };
-        recorder.record(at, Some(Member::Server(2)), &Observed::Machine(MachineEvent::Fault(fault)));
+        recorder.record(at, Some(Member::Server(2)), SimEvent::Machine(MachineEvent::Fault(fault)));
         let node = Some(NodeId(0));
         let line = |what| TraceLine { time: Instant::from_nanos(1_250_000), node, what, hash: 0 };
         let lines = [
-            line(TraceEvent::Timer),
-            line(TraceEvent::Sent { target: NodeId(1), serial: 3, bytes: 120 }),
-            line(TraceEvent::DiskBegun { what: "sync", path: "journal/1".to_owned(), offset: 0, bytes: 0 }),
+            line(SimEvent::Timer),
+            line(SimEvent::Sent { target: NodeId(1), serial: 3, bytes: 120 }),
+            line(SimEvent::DiskBegun { what: "sync", path: "journal/1".to_owned(), offset: 0, bytes: 0 }),
         ];
         recorder.machine(&lines, |node| Member::Server(node.0 + 1));
         assert_eq!(

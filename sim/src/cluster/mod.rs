@@ -17,6 +17,7 @@ use crate::oracle::parts::find_mismatch;
 use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, Settings};
 use crate::plan::{Budget, Member, Plan, WIRE_VERSION};
 use crate::run::{Failure, Reached, Report, RunOptions, RunTrace};
+use crate::trace::TraceRecorder;
 use chunks::{ChunkServers, Depth};
 use compactors::Compactors;
 use files::DataConfig;
@@ -476,7 +477,7 @@ impl<'a> Run<'a> {
     fn build_trace(&mut self, failure: Option<&Failure>) -> RunTrace {
         let history = self.record.judge(|judge| (judge.history().clone(), Ok(())));
         let lines = self.sim.take_lines();
-        let mut recorder = self.monitor.trace();
+        let mut recorder = TraceRecorder::default();
         recorder.machine(&lines, |node| self.monitor.member(node));
         recorder.history(&history);
         if let Some(failure) = failure {

@@ -4,10 +4,9 @@
 use super::record::RunRecord;
 use super::schedule::{Due, FaultSchedule, Roles};
 use crate::history::{Committed, Request};
-use crate::machine::{Control, Fault, MachineEvent, NodeId, Observation, Observed};
+use crate::machine::{Control, Fault, MachineEvent, NodeId, SimEvent, TimedEvent};
 use crate::oracle::{Down, Fact};
 use crate::plan::{Harm, Member, Milestone, harm};
-use crate::trace::TraceRecorder;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
@@ -16,8 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(super) struct Monitor {
     pub(super) record: Arc<RunRecord>,
     inner: Mutex<Inner>,
-    /// Records every event if tracing is enabled.
-    trace: Option<Mutex<TraceRecorder>>,
+    is_tracing: bool,
 }
 
 struct Inner {
@@ -42,7 +40,7 @@ impl Monitor {
         schedule: FaultSchedule,
         servers: Vec<String>,
         chunk_servers: u32,
-        tracing: bool,
+        is_tracing: bool,
     ) -> Self {
         let roles = Roles { servers, leader: None };
         let inner = Inner {
@@ -56,8 +54,7 @@ impl Monitor {
             version_changed: BTreeSet::new(),
             healed: false,
         };
-        let trace = tracing.then(Mutex::default);
-        Self { record, inner: Mutex::new(inner), trace }
+        Self { record, inner: Mutex::new(inner), is_tracing }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -66,13 +63,6 @@ impl Monitor {
 
     pub(super) fn elections(&self) -> u64 {
         self.lock().elections
-    }
-
-    /// A copy of the trace so far.
-    pub(super) fn trace(&self) -> TraceRecorder {
-        let copy =
-            self.trace.as_ref().map(|trace| trace.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        copy.unwrap_or_default()
     }
 
     pub(super) fn swapped(&self) -> BTreeSet<String> {
@@ -94,7 +84,7 @@ impl Monitor {
     }
 
     pub(super) fn is_tracing(&self) -> bool {
-        self.trace.is_some()
+        self.is_tracing
     }
 
     /// Whether the safety phase has ended.
@@ -141,16 +131,13 @@ impl Monitor {
     }
 
     /// Handles an event from the simulator.
-    pub(super) fn observe(&self, observation: &Observation) {
+    pub(super) fn observe(&self, observation: &TimedEvent) {
         let at = observation.time;
         let member = observation.node.map(|node| self.member(node));
-        if let Some(trace) = &self.trace {
-            trace.lock().unwrap_or_else(PoisonError::into_inner).record(at, member, &observation.event);
-        }
         match (&observation.event, member) {
-            (Observed::Logic(event), Some(member)) => self.on_logic_event(at, member, event),
-            (Observed::Logic(_), None) => {}
-            (Observed::Machine(event), member) => self.on_machine_event(at, member, event),
+            (SimEvent::Logic(event), Some(member)) => self.on_logic_event(at, member, event),
+            (SimEvent::Machine(event), member) => self.on_machine_event(at, member, event),
+            _ => {}
         }
     }
 

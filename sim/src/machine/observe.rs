@@ -1,4 +1,4 @@
-//! Events reported to observers: those noted by the code under test, and those of the simulated machine.
+//! Everything that happens in a simulation. Observers, the trace and the timeline all use these events.
 
 use super::control::Control;
 use super::fault::Fault;
@@ -6,19 +6,91 @@ use super::node::NodeId;
 use super::trigger::Trigger;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
+use std::fmt;
 
 /// An event with its true time and node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Observation {
+pub struct TimedEvent {
     pub time: Instant,
     pub node: Option<NodeId>,
-    pub event: Observed,
+    pub event: SimEvent,
 }
 
+/// An event on one node. `Node` identifies its peer. Observers receive only `Logic` and `Machine`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Observed {
+pub enum SimEvent<Node = NodeId> {
+    /// The code under test reported a state change.
     Logic(Event),
     Machine(MachineEvent),
+    Poll {
+        task: &'static str,
+    },
+    Timer,
+    /// The node sent a frame. `serial` numbers the frames on this link and matches `Delivered`.
+    Sent {
+        target: Node,
+        serial: u64,
+        bytes: u64,
+    },
+    Delivered {
+        source: Node,
+        serial: u64,
+    },
+    /// A connection to `peer` changed state.
+    Connection {
+        what: &'static str,
+        peer: Node,
+    },
+    DiskBegun {
+        what: &'static str,
+        path: String,
+        offset: u64,
+        bytes: u64,
+    },
+    DiskDone {
+        what: &'static str,
+        error: Option<String>,
+    },
+}
+
+impl SimEvent {
+    /// Replaces the peer's id with its name.
+    pub fn with_names<Name>(self, name: impl Fn(NodeId) -> Name) -> SimEvent<Name> {
+        match self {
+            Self::Logic(event) => SimEvent::Logic(event),
+            Self::Machine(event) => SimEvent::Machine(event),
+            Self::Poll { task } => SimEvent::Poll { task },
+            Self::Timer => SimEvent::Timer,
+            Self::Sent { target, serial, bytes } => SimEvent::Sent { target: name(target), serial, bytes },
+            Self::Delivered { source, serial } => SimEvent::Delivered { source: name(source), serial },
+            Self::Connection { what, peer } => SimEvent::Connection { what, peer: name(peer) },
+            Self::DiskBegun { what, path, offset, bytes } => {
+                SimEvent::DiskBegun { what, path, offset, bytes }
+            }
+            Self::DiskDone { what, error } => SimEvent::DiskDone { what, error },
+        }
+    }
+}
+
+/// Prints every field of `Logic` and `Machine`, so that two runs can be compared.
+impl<Node: fmt::Display> fmt::Display for SimEvent<Node> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Logic(event) => write!(f, "{event:?}"),
+            Self::Machine(event) => write!(f, "{event:?}"),
+            Self::Poll { task } => write!(f, "poll {task}"),
+            Self::Timer => write!(f, "timer"),
+            Self::Sent { target, serial, bytes } => write!(f, "-> {target} #{serial}, {bytes} bytes"),
+            Self::Delivered { source, serial } => write!(f, "<- {source} #{serial}"),
+            Self::Connection { what, peer } => write!(f, "{what} ({peer})"),
+            Self::DiskBegun { what, path, offset: 0, bytes: 0 } => write!(f, "{what} {path}"),
+            Self::DiskBegun { what, path, offset, bytes } => {
+                write!(f, "{what} {path} at {offset}, {bytes} bytes")
+            }
+            Self::DiskDone { what, error: None } => write!(f, "{what} done"),
+            Self::DiskDone { what, error: Some(error) } => write!(f, "{what} failed: {error}"),
+        }
+    }
 }
 
 /// An event of the simulated machine.
@@ -57,6 +129,6 @@ pub enum MachineEvent {
     Healed,
 }
 
-/// Called synchronously for every observation, before any task continues. It may inject faults and arm
+/// Called synchronously for every observed event, before any task continues. It may inject faults and arm
 /// triggers through the `Control`.
-pub type Observer = Box<dyn FnMut(&Observation, &Control) + Send>;
+pub type Observer = Box<dyn FnMut(&TimedEvent, &Control) + Send>;

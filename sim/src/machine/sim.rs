@@ -5,12 +5,13 @@ use super::config::MachineConfig;
 use super::control::Control;
 use super::env::SimEnv;
 use super::node::{NodeConfig, NodeId};
+use super::observe::SimEvent;
 use super::observe::{MachineEvent, Observer};
 use super::rng::TimedRng;
 use super::slab::{Key, Slab};
 use super::stats::Stats;
 use super::task::{Ready, Task};
-use super::trace::{Tag, TraceEvent, TraceLine};
+use super::trace::{Tag, TraceLine};
 use super::world::{SharedWorld, SimWorld, Spawned};
 use futures::FutureExt;
 use mooseng_core::random::Rng;
@@ -263,7 +264,7 @@ impl Sim {
             let name = task.name;
             world
                 .trace
-                .absorb(Tag::Poll, world.now, Some(task.node), details, || TraceEvent::Poll { task: name });
+                .absorb(Tag::Poll, world.now, Some(task.node), details, || SimEvent::Poll { task: name });
             drop(guard);
             self.poll(key);
             return true;

@@ -2,6 +2,7 @@
 //! their hashes are equal. If they differ, the lines show the first divergence.
 
 use super::node::NodeId;
+use super::observe::SimEvent;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::fmt;
@@ -11,44 +12,9 @@ use std::fmt;
 pub struct TraceLine {
     pub time: Instant,
     pub node: Option<NodeId>,
-    pub what: TraceEvent,
+    pub what: SimEvent,
     /// The rolling hash after it.
     pub hash: u128,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum TraceEvent {
-    Poll {
-        task: &'static str,
-    },
-    Timer,
-    /// The node sent a frame. `serial` numbers the frames on this link and matches `Delivered`.
-    Sent {
-        target: NodeId,
-        serial: u64,
-        bytes: u64,
-    },
-    Delivered {
-        source: NodeId,
-        serial: u64,
-    },
-    /// A connection to `peer` changed state.
-    Connection {
-        what: &'static str,
-        peer: NodeId,
-    },
-    DiskBegun {
-        what: &'static str,
-        path: String,
-        offset: u64,
-        bytes: u64,
-    },
-    DiskDone {
-        what: &'static str,
-        error: Option<String>,
-    },
-    Noted(Event),
-    Machine(String),
 }
 
 impl fmt::Display for TraceLine {
@@ -59,22 +25,7 @@ impl fmt::Display for TraceLine {
             Some(node) => write!(f, "n{:<3} ", node.0)?,
             None => write!(f, "     ")?,
         }
-        match &self.what {
-            TraceEvent::Poll { task } => write!(f, "poll {task}"),
-            TraceEvent::Timer => write!(f, "timer"),
-            TraceEvent::Sent { target, serial, bytes } => {
-                write!(f, "sent #{serial} to n{}, {bytes} bytes", target.0)
-            }
-            TraceEvent::Delivered { source, serial } => write!(f, "got #{serial} from n{}", source.0),
-            TraceEvent::Connection { what, peer } => write!(f, "{what} (n{})", peer.0),
-            TraceEvent::DiskBegun { what, path, offset, bytes } => {
-                write!(f, "{what} {path} at {offset}, {bytes} bytes")
-            }
-            TraceEvent::DiskDone { what, error: None } => write!(f, "{what} done"),
-            TraceEvent::DiskDone { what, error: Some(error) } => write!(f, "{what} failed: {error}"),
-            TraceEvent::Noted(event) => write!(f, "noted {event:?}"),
-            TraceEvent::Machine(what) => f.write_str(what),
-        }
+        write!(f, "{}", self.what.clone().with_names(|node| format!("n{}", node.0)))
     }
 }
 
@@ -123,7 +74,7 @@ impl Trace {
         time: u64,
         node: Option<NodeId>,
         details: [u64; 2],
-        line: impl FnOnce() -> TraceEvent,
+        line: impl FnOnce() -> SimEvent,
     ) {
         let tag_and_node = (tag as u64) << 32 | node.map_or(0xffff_ffff, |node| u64::from(node.0));
         self.low = fold(self.low ^ time, LOW ^ tag_and_node);
@@ -193,7 +144,7 @@ mod tests {
     fn hash_of(events: &[(u64, u32, [u64; 2])]) -> u128 {
         let mut trace = Trace::new();
         for (time, node, details) in events {
-            trace.absorb(Tag::Timer, *time, Some(NodeId(*node)), *details, || TraceEvent::Timer);
+            trace.absorb(Tag::Timer, *time, Some(NodeId(*node)), *details, || SimEvent::Timer);
         }
         trace.hash()
     }
@@ -218,7 +169,7 @@ mod tests {
         let mut trace = Trace::new();
         trace.absorb(Tag::Timer, 1, None, [0, 0], || unreachable!("lines are not being recorded"));
         trace.record();
-        trace.absorb(Tag::Poll, 2_000_000_001, Some(NodeId(1)), [0, 0], || TraceEvent::Poll { task: "main" });
+        trace.absorb(Tag::Poll, 2_000_000_001, Some(NodeId(1)), [0, 0], || SimEvent::Poll { task: "main" });
         let lines = trace.take_lines();
         assert_eq!(lines[0].to_string(), "+2.000000001s n1   poll main");
         assert_eq!(lines[0].hash, trace.hash());

@@ -9,12 +9,12 @@ use super::disk::{Disk, Operation};
 use super::fault::Fault;
 use super::network::Network;
 use super::node::{Node, NodeConfig, NodeId, StopCause};
-use super::observe::{MachineEvent, Observation, Observed, Observer};
+use super::observe::{MachineEvent, Observer, SimEvent, TimedEvent};
 use super::queue::{Queue, Scheduled};
 use super::rng::TimedRng;
 use super::slab::{Key, Slab};
 use super::stats::Stats;
-use super::trace::{Tag, Trace, TraceEvent, event_details, text_hash};
+use super::trace::{Tag, Trace, event_details, text_hash};
 use super::trigger::{OperationKind, Timing, Trigger, Triggers};
 use futures::future::BoxFuture;
 use mooseng_core::event::Event;
@@ -114,7 +114,7 @@ pub(crate) struct SimWorld {
     /// `None` while the observers are running.
     pub(crate) observers: Option<Vec<Observer>>,
     pub(crate) observed: bool,
-    pub(crate) observations: VecDeque<Observation>,
+    pub(crate) observations: VecDeque<TimedEvent>,
 }
 
 /// The world and its lock.
@@ -257,9 +257,8 @@ impl SimWorld {
             return;
         }
         let Some(Timer { node, waker, .. }) = self.timers.remove(key) else { return };
-        self.trace.absorb(Tag::Timer, self.now, Some(NodeId(node)), [u64::from(key.index), 0], || {
-            TraceEvent::Timer
-        });
+        self.trace
+            .absorb(Tag::Timer, self.now, Some(NodeId(node)), [u64::from(key.index), 0], || SimEvent::Timer);
         self.actions.wake(&mut Some(waker));
     }
 
@@ -355,9 +354,8 @@ impl SimWorld {
     /// Reports a machine event to the trace and the observers.
     pub(crate) fn emit(&mut self, node: Option<NodeId>, event: MachineEvent) {
         let details = [text_hash(format_args!("{event:?}")), 0];
-        self.trace
-            .absorb(Tag::Machine, self.now, node, details, || TraceEvent::Machine(format!("{event:?}")));
-        self.observe(node, Observed::Machine(event));
+        self.trace.absorb(Tag::Machine, self.now, node, details, || SimEvent::Machine(event.clone()));
+        self.observe(node, SimEvent::Machine(event));
     }
 
     /// Records that a pending fault took effect.
@@ -368,14 +366,14 @@ impl SimWorld {
 
     pub(crate) fn note(&mut self, node: NodeId, event: Event) {
         self.trace.absorb(Tag::Noted, self.now, Some(node), event_details(&event), || {
-            TraceEvent::Noted(event.clone())
+            SimEvent::Logic(event.clone())
         });
-        self.observe(Some(node), Observed::Logic(event));
+        self.observe(Some(node), SimEvent::Logic(event));
     }
 
-    fn observe(&mut self, node: Option<NodeId>, event: Observed) {
+    fn observe(&mut self, node: Option<NodeId>, event: SimEvent) {
         if self.observed {
-            self.observations.push_back(Observation { time: Instant::from_nanos(self.now), node, event });
+            self.observations.push_back(TimedEvent { time: Instant::from_nanos(self.now), node, event });
             self.actions.pending = true;
         }
     }

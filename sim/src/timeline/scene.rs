@@ -2,7 +2,7 @@
 
 use super::Timeline;
 use crate::history::Ending;
-use crate::machine::{Fault, MachineEvent};
+use crate::machine::{Fault, MachineEvent, SimEvent};
 use crate::plan::Member;
 use crate::trace::{Line, LineKind, describe_ending, describe_fault, describe_input};
 use mooseng_core::event::Event;
@@ -125,7 +125,7 @@ impl SceneBuilder<'_> {
             MachineEvent::Fault(fault) => self.fault(at, fault),
             MachineEvent::FaultOver(fault) => self.finish("fault", describe_fault(fault), at),
             MachineEvent::Struck { .. } => {
-                let text = LineKind::Machine(event.clone()).to_string();
+                let text = crate::trace::describe_machine_event(event);
                 self.marks.extend(lane.map(|lane| Mark { lane, at, kind: "fault", text }));
             }
             MachineEvent::Triggered(_) => {}
@@ -182,19 +182,20 @@ impl SceneBuilder<'_> {
 
     fn line(&mut self, line: &Line) {
         let at = micros(line.at);
-        match (&line.what, line.who) {
-            (LineKind::Sent { target, serial, bytes }, Some(source)) => {
+        let LineKind::Event(event) = &line.what else { return };
+        match (event, line.who) {
+            (SimEvent::Sent { target, serial, bytes }, Some(source)) => {
                 let (Some(from), Some(to)) = (self.lane(source), self.lane(*target)) else { return };
                 self.in_flight.insert((source, *target, *serial), self.arrows.len());
                 self.arrows.push(Arrow { from, to, sent: at, got: None, bytes: *bytes });
             }
-            (LineKind::Received { source, serial }, Some(target)) => {
+            (SimEvent::Delivered { source, serial }, Some(target)) => {
                 if let Some(number) = self.in_flight.remove(&(*source, target, *serial)) {
                     self.arrows[number].got = Some(at);
                 }
             }
-            (LineKind::Event(event), Some(who)) => self.event(at, who, event),
-            (LineKind::Machine(event), who) => self.machine(at, who, event),
+            (SimEvent::Logic(event), Some(who)) => self.event(at, who, event),
+            (SimEvent::Machine(event), who) => self.machine(at, who, event),
             _ => {}
         }
     }
@@ -218,10 +219,9 @@ impl Scene {
         let SceneBuilder { open, mut bands, marks, mut arrows, .. } = builder;
         bands.extend(open.into_values());
         arrows.drain(..arrows.len().saturating_sub(ARROWS_MAX));
-        let listed = timeline
-            .lines
-            .iter()
-            .filter(|line| !matches!(line.what, LineKind::Sent { .. } | LineKind::Received { .. }));
+        let listed = timeline.lines.iter().filter(|line| {
+            !matches!(line.what, LineKind::Event(SimEvent::Sent { .. } | SimEvent::Delivered { .. }))
+        });
         let mut lines: Vec<(u64, String)> = listed.map(|line| (micros(line.at), line.to_string())).collect();
         lines.drain(..lines.len().saturating_sub(LINES_MAX));
         let first_arrow = if arrows.len() == ARROWS_MAX { arrows[0].sent } else { 0 };

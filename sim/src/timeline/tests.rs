@@ -1,7 +1,7 @@
 //! Tests that the page is complete, well-formed and self-contained.
 
 use super::*;
-use crate::machine::{Fault, MachineEvent, NodeId, Observed, TraceEvent, TraceLine};
+use crate::machine::{Fault, MachineEvent, NodeId, SimEvent, TraceLine};
 use crate::oracle::testing::{GROUP, Script};
 use crate::trace::TraceRecorder;
 use mooseng_core::event::Event;
@@ -17,7 +17,7 @@ pub(crate) fn example() -> Timeline {
     let millis = |millis: u64| Instant::from_nanos(millis * 1_000_000);
     let (one, two) = (Some(Member::Server(1)), Some(Member::Server(2)));
     let elected =
-        |replica, term| Observed::Logic(Event::Elected { group: GROUP, replica: ReplicaId(replica), term });
+        |replica, term| SimEvent::Logic(Event::Elected { group: GROUP, replica: ReplicaId(replica), term });
     let mut lines = Vec::new();
     for serial in 0..300 {
         let (at, ends) = (serial * 6_000_000 + rng.below(1_000_000), [(0, 1), (1, 0), (2, 0), (0, 2)]);
@@ -28,20 +28,20 @@ pub(crate) fn example() -> Timeline {
             what,
             hash: 0,
         };
-        lines.push(line(at, source, TraceEvent::Sent { target: NodeId(target), serial, bytes: 90 }));
+        lines.push(line(at, source, SimEvent::Sent { target: NodeId(target), serial, bytes: 90 }));
         if rng.chance(950_000) {
             let late = at + 200_000 + rng.below(900_000);
-            lines.push(line(late, target, TraceEvent::Delivered { source: NodeId(source), serial }));
+            lines.push(line(late, target, SimEvent::Delivered { source: NodeId(source), serial }));
         }
     }
     recorder.machine(&lines, |node| if node.0 < 2 { Member::Server(node.0 + 1) } else { Member::Client(1) });
-    recorder.record(millis(20), one, &elected(1, 1));
+    recorder.record(millis(20), one, elected(1, 1));
     let cut = Fault::Cut { source: "meta-1".to_owned(), target: "meta-2".to_owned(), for_ms: Some(300) };
-    recorder.record(millis(600), None, &Observed::Machine(MachineEvent::Fault(cut.clone())));
-    recorder.record(millis(900), None, &Observed::Machine(MachineEvent::FaultOver(cut)));
-    recorder.record(millis(1_000), one, &Observed::Machine(MachineEvent::Crashed));
-    recorder.record(millis(1_400), one, &Observed::Machine(MachineEvent::Booted { incarnation: 2 }));
-    recorder.record(millis(1_350), two, &elected(2, 2));
+    recorder.record(millis(600), None, SimEvent::Machine(MachineEvent::Fault(cut.clone())));
+    recorder.record(millis(900), None, SimEvent::Machine(MachineEvent::FaultOver(cut)));
+    recorder.record(millis(1_000), one, SimEvent::Machine(MachineEvent::Crashed));
+    recorder.record(millis(1_400), one, SimEvent::Machine(MachineEvent::Booted { incarnation: 2 }));
+    recorder.record(millis(1_350), two, elected(2, 2));
     for child in ["a", "b", "<script>alert('&\"')</script>"] {
         script.wait(Duration::from_millis(350));
         let number = script.call_mkdir(0, &child.replace('/', "\\"));

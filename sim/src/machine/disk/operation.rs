@@ -4,9 +4,10 @@
 use super::super::config::Span;
 use super::super::env::SimEnv;
 use super::super::node::NodeId;
+use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
 use super::super::slab::Key;
-use super::super::trace::{Tag, TraceEvent};
+use super::super::trace::Tag;
 use super::super::trigger::{OperationKind, Trigger};
 use super::super::world::SimWorld;
 use super::SimExtent;
@@ -116,7 +117,7 @@ impl SimWorld {
         self.stats.disk_bytes += bytes;
         let name = op.name();
         let details = [offset.wrapping_mul(31) ^ bytes, latency];
-        self.trace.absorb(Tag::DiskBegun, now, Some(node), details, || TraceEvent::DiskBegun {
+        self.trace.absorb(Tag::DiskBegun, now, Some(node), details, || SimEvent::DiskBegun {
             what: name,
             path: path.to_string(),
             offset,
@@ -180,7 +181,7 @@ impl SimWorld {
         let result = self.perform(node, &path, op);
         self.stats.late_writes += u64::from(late);
         let details = [u64::from(key.index), u64::from(result.is_err())];
-        self.trace.absorb(Tag::DiskDone, self.now, Some(node), details, || TraceEvent::DiskDone {
+        self.trace.absorb(Tag::DiskDone, self.now, Some(node), details, || SimEvent::DiskDone {
             what: name,
             error: result.as_ref().err().map(ToString::to_string),
         });

@@ -3,9 +3,10 @@
 //! connections.
 
 use super::super::node::NodeId;
+use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
 use super::super::slab::Key;
-use super::super::trace::{Tag, TraceEvent, text_hash};
+use super::super::trace::{Tag, text_hash};
 use super::super::world::SimWorld;
 use super::packet::{Packet, Payload};
 use mooseng_core::random::Rng;
@@ -80,7 +81,7 @@ impl Connection {
 impl SimWorld {
     pub(super) fn trace_connection(&mut self, node: NodeId, peer: NodeId, what: &'static str, key: Key) {
         let details = [u64::from(key.index) << 32 | u64::from(peer.0), text_hash(format_args!("{what}"))];
-        let line = || TraceEvent::Connection { what, peer };
+        let line = || SimEvent::Connection { what, peer };
         self.trace.absorb(Tag::Connection, self.now, Some(node), details, line);
     }
 
@@ -143,7 +144,7 @@ impl SimWorld {
         }
         self.actions.wake(&mut pipe.receiver);
         let details = [serial, u64::from(key.index)];
-        let line = || TraceEvent::Delivered { source, serial };
+        let line = || SimEvent::Delivered { source, serial };
         self.trace.absorb(Tag::Delivered, self.now, Some(target), details, line);
     }
 

@@ -3,9 +3,10 @@
 use super::super::disk::SimExtent;
 use super::super::env::SimEnv;
 use super::super::node::NodeId;
+use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
 use super::super::slab::Key;
-use super::super::trace::{Tag, TraceEvent};
+use super::super::trace::Tag;
 use super::super::trigger::OperationKind;
 use super::super::world::SimWorld;
 use super::packet::{Packet, Payload, wire_bytes};
@@ -182,7 +183,7 @@ impl SimWorld {
         self.stats.frames += 1;
         self.stats.frame_bytes += bytes;
         self.push_packet(key, side, Packet { arrival, serial, bytes, payload });
-        let line = || TraceEvent::Sent { target, serial, bytes };
+        let line = || SimEvent::Sent { target, serial, bytes };
         self.trace.absorb(Tag::Sent, now, Some(source), [serial, bytes << 32 | u64::from(target.0)], line);
         Ok(())
     }

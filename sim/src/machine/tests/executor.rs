@@ -1,6 +1,6 @@
 //! Task scheduling, virtual time and the process lifecycle.
 
-use super::super::{Fault, MachineConfig, MachineEvent, NodeConfig, Observed, Sim};
+use super::super::{Fault, MachineConfig, MachineEvent, NodeConfig, Sim, SimEvent};
 use super::{LIMIT, millis, world};
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
@@ -116,8 +116,8 @@ fn a_halted_server_does_nothing_more() {
     assert_eq!(ran_after_halt.load(Ordering::Relaxed), 0);
     assert_eq!(sim.halted(node).as_deref(), Some("a sync failed"));
     let seen = seen.lock().unwrap().clone();
-    let halted = Observed::Machine(MachineEvent::Halted { reason: "a sync failed".into() });
-    assert_eq!(seen, [Observed::Machine(MachineEvent::Booted { incarnation: 1 }), halted]);
+    let halted = SimEvent::Machine(MachineEvent::Halted { reason: "a sync failed".into() });
+    assert_eq!(seen, [SimEvent::Machine(MachineEvent::Booted { incarnation: 1 }), halted]);
     sim.apply(&Fault::Restart { node: "a".into() }).unwrap();
     sim.run_for(millis(1));
     assert_eq!(sim.stats().faults["restart"].struck, 1);

@@ -1,7 +1,7 @@
 //! Triggers, observers that arm them, and buggify points.
 
 use super::super::{
-    Fault, MachineConfig, MachineEvent, NodeConfig, Observed, OperationKind, Sim, Timing, Trigger,
+    Fault, MachineConfig, MachineEvent, NodeConfig, OperationKind, Sim, SimEvent, Timing, Trigger,
 };
 use super::disk::{SEEDS, create_durable, read_all};
 use super::{LIMIT, millis, world, world_of};
@@ -60,7 +60,7 @@ fn an_observer_arms_a_trigger_during_a_poll() {
     let keep = seen.clone();
     sim.on_event(Box::new(move |observation, control| {
         keep.lock().unwrap().push(observation.event.clone());
-        if observation.event == Observed::Logic(Event::Note("elected".into())) {
+        if observation.event == SimEvent::Logic(Event::Note("elected".into())) {
             control.arm(trigger(OperationKind::Write, 1, Timing::Before, "")).unwrap();
         }
     }));
@@ -74,8 +74,8 @@ fn an_observer_arms_a_trigger_during_a_poll() {
     });
     sim.run_for(millis(5));
     let seen = seen.lock().unwrap().clone();
-    assert!(seen.contains(&Observed::Machine(MachineEvent::Crashed)), "{seen:?}");
-    assert!(!seen.contains(&Observed::Logic(Event::Note("unreachable".into()))));
+    assert!(seen.contains(&SimEvent::Machine(MachineEvent::Crashed)), "{seen:?}");
+    assert!(!seen.contains(&SimEvent::Logic(Event::Note("unreachable".into()))));
     assert!(!sim.is_up(node));
     assert_eq!(sim.counts(node).of(OperationKind::Write), 2);
 }
