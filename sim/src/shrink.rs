@@ -298,7 +298,7 @@ impl Shrinker<'_> {
             self.fails(&Plan { machine: default.1, ..self.best.clone() }, Under::AnySchedule);
             self.fails(&Plan { knobs: default.0, ..self.best.clone() }, Under::AnySchedule);
             // Concurrent steps make the order of events unstable, which hinders all later reductions.
-            let knobs = Knobs { client_hands: 1, ..self.best.knobs.clone() };
+            let knobs = Knobs { concurrent_steps: 1, ..self.best.knobs.clone() };
             self.fails(&Plan { knobs, ..self.best.clone() }, Under::AnySchedule);
             // A failure that needs a snapshot then needs fewer changes.
             if self.best.knobs.snapshot_entries != Knobs::default().snapshot_entries {

@@ -241,7 +241,7 @@ fn state_config(knobs: &Knobs) -> StateConfig {
         name_hash_bits: knobs.name_hash_bits,
         first_counter: knobs.inode_start,
         links_max: knobs.links_max,
-        session_window: u64::from(knobs.answers_max),
+        session_window: u64::from(knobs.cached_replies_max),
         sessions_max: knobs.sessions_max,
         commit_extents_max: knobs.data.commit_extents_max,
         ..StateConfig::default()
@@ -260,20 +260,20 @@ fn server_config(plan: &Plan, number: u32) -> ServerConfig {
     };
     config.rpc.clients.connections_max = knobs.rpc_connections_max as usize;
     config.rpc.clients.calls_max = knobs.rpc_calls_max as usize;
-    config.rpc.control.one_way_max = knobs.rpc_notices_max as usize;
+    config.rpc.control.one_way_max = knobs.rpc_one_way_calls_max as usize;
     config.channel.queue_frames_max = knobs.rpc_queue_frames_max as usize;
     let (driver, files) = (&mut config.driver, &mut config.files);
     driver.requests_max = knobs.requests_max as usize;
     driver.messages_max = knobs.messages_max as usize;
     files.session_lifetime = Duration::from_millis(knobs.session_lifetime_ms);
-    files.deleted_max = knobs.deleted_max;
+    files.deleted_max = knobs.deleted_extents_max;
     files.extent_bytes_max = knobs.extent_bytes_max;
-    files.leases.lease = Duration::from_millis(knobs.kept_ms);
-    files.leases.hold = Duration::from_millis(knobs.recalls_wait_ms);
-    files.leases.contended = Duration::from_millis(knobs.contended_ms);
+    files.leases.lease = Duration::from_millis(knobs.cache_lease_ms);
+    files.leases.hold = Duration::from_millis(knobs.recall_poll_ms);
+    files.leases.contended = Duration::from_millis(knobs.uncacheable_ms);
     driver.snapshot_every_entries = knobs.snapshot_entries;
     driver.log_trailing_entries = driver.log_trailing_entries.min(knobs.snapshot_entries / 2);
-    driver.journal_pinned_bytes_max = knobs.pinned_bytes_max;
+    driver.journal_pinned_bytes_max = knobs.journal_pinned_bytes_max;
     driver.image_chunk_bytes = knobs.snapshot_chunk_bytes as usize;
     let data = &knobs.data;
     config.registry.silent_after = Duration::from_millis(data.silent_after_ms);

@@ -77,7 +77,7 @@ impl Client {
         operator: Arc<Operator>,
     ) -> Self {
         let steps = plan.clients[number].clone();
-        let workers = plan.knobs.client_hands;
+        let workers = plan.knobs.concurrent_steps;
         let (progress, opening) = (Mutex::default(), futures::lock::Mutex::default());
         Self { number, steps, config, monitor, operator, data, mounts, workers, progress, opening }
     }

@@ -78,7 +78,7 @@ impl Settings {
                 numbers_max: (1 << 44) - plan.knobs.inode_start,
             },
             extents_max: plan.knobs.extent_bytes_max / EXTENT_BYTES,
-            window: u64::from(plan.knobs.client_window.min(plan.knobs.answers_max)),
+            window: u64::from(plan.knobs.client_window.min(plan.knobs.cached_replies_max)),
             servers: plan.topology.servers,
             clients: plan.clients.len(),
             poll_burst_max: spin::burst_max(plan.operations()),

@@ -61,25 +61,25 @@ pub struct Knobs {
     /// A snapshot is taken when the log holds this many applied entries.
     pub snapshot_entries: u64,
     pub snapshot_chunk_bytes: u64,
-    pub pinned_bytes_max: u64,
+    pub journal_pinned_bytes_max: u64,
 
     pub session_lifetime_ms: u64,
     pub deadline_ms: u64,
-    pub answers_max: u32,
+    pub cached_replies_max: u32,
     /// Max changes in flight per client, independent of the servers' reply cache, and the number of steps
     /// that a client runs concurrently.
     pub client_window: u32,
-    pub client_hands: u32,
+    pub concurrent_steps: u32,
     /// The number of clients that cache metadata, starting from the first.
     pub clients_caching: u32,
     /// The cache lease duration, how long clients wait for recalls, and how long a recalled item stays
     /// uncacheable.
-    pub kept_ms: u64,
-    pub recalls_wait_ms: u64,
-    pub contended_ms: u64,
+    pub cache_lease_ms: u64,
+    pub recall_poll_ms: u64,
+    pub uncacheable_ms: u64,
 
     /// Max extents deleted per log entry, and max memory for extents.
-    pub deleted_max: u32,
+    pub deleted_extents_max: u32,
     pub extent_bytes_max: u64,
 
     pub sessions_max: u64,
@@ -90,7 +90,7 @@ pub struct Knobs {
     /// Limits per server: client connections, client calls in flight, and one-way calls from servers.
     pub rpc_connections_max: u32,
     pub rpc_calls_max: u32,
-    pub rpc_notices_max: u32,
+    pub rpc_one_way_calls_max: u32,
     /// Max frames in the send queue of one peer.
     pub rpc_queue_frames_max: u32,
 
@@ -121,24 +121,24 @@ impl Default for Knobs {
             inflight_messages_max: 64,
             snapshot_entries: 10_000,
             snapshot_chunk_bytes: 1 << 18,
-            pinned_bytes_max: 64 << 20,
+            journal_pinned_bytes_max: 64 << 20,
             session_lifetime_ms: 60_000,
             deadline_ms: 10_000,
-            answers_max: 1_024,
+            cached_replies_max: 1_024,
             client_window: 128,
-            client_hands: 1,
+            concurrent_steps: 1,
             clients_caching: 0,
-            kept_ms: 5_000,
-            recalls_wait_ms: 250,
-            contended_ms: 1_000,
-            deleted_max: 4_096,
+            cache_lease_ms: 5_000,
+            recall_poll_ms: 250,
+            uncacheable_ms: 1_000,
+            deleted_extents_max: 4_096,
             extent_bytes_max: 512 << 20,
             sessions_max: 100_000,
             requests_max: 4_096,
             messages_max: 4_096,
             rpc_connections_max: 4_096,
             rpc_calls_max: 8_192,
-            rpc_notices_max: 8_192,
+            rpc_one_way_calls_max: 8_192,
             rpc_queue_frames_max: 4_096,
             links_max: LINKS_MAX,
             name_hash_bits: 55,
@@ -177,25 +177,25 @@ impl Knobs {
             inflight_messages_max: *rng.pick(&[1, 4, default.inflight_messages_max]),
             snapshot_entries: *rng.pick(&[4, 16, 64, default.snapshot_entries]),
             snapshot_chunk_bytes: *rng.pick(&[1 << 10, 4 << 10, default.snapshot_chunk_bytes]),
-            pinned_bytes_max: *rng.pick(&[256 << 10, 1 << 20, default.pinned_bytes_max]),
+            journal_pinned_bytes_max: *rng.pick(&[256 << 10, 1 << 20, default.journal_pinned_bytes_max]),
             session_lifetime_ms: *rng.pick(&[2_000, 5_000, default.session_lifetime_ms]),
             deadline_ms: if low_limits { default.deadline_ms } else { deadline_ms },
-            answers_max: *rng.pick(&[4, 64, default.answers_max]),
+            cached_replies_max: *rng.pick(&[4, 64, default.cached_replies_max]),
             client_window: *rng.pick(&[2, 4, default.client_window]),
             // Concurrent steps delay each other.
-            client_hands: if long_deadline { concurrency } else { 1 },
+            concurrent_steps: if long_deadline { concurrency } else { 1 },
             clients_caching: default.clients_caching,
-            kept_ms: default.kept_ms,
-            recalls_wait_ms: default.recalls_wait_ms,
-            contended_ms: default.contended_ms,
-            deleted_max: default.deleted_max,
+            cache_lease_ms: default.cache_lease_ms,
+            recall_poll_ms: default.recall_poll_ms,
+            uncacheable_ms: default.uncacheable_ms,
+            deleted_extents_max: default.deleted_extents_max,
             extent_bytes_max: default.extent_bytes_max,
             sessions_max: default.sessions_max,
             requests_max,
             messages_max: *rng.pick(&[16, default.messages_max]),
             rpc_connections_max,
             rpc_calls_max,
-            rpc_notices_max: *rng.pick(&[2, default.rpc_notices_max]),
+            rpc_one_way_calls_max: *rng.pick(&[2, default.rpc_one_way_calls_max]),
             rpc_queue_frames_max: *rng.pick(&[2, 16, default.rpc_queue_frames_max]),
             links_max: *rng.pick(&[3, 4, default.links_max, default.links_max]),
             name_hash_bits: *rng.pick(&[0, 2, default.name_hash_bits]),
@@ -209,9 +209,9 @@ impl Knobs {
         knobs
     }
 
-    /// Mostly draws a tiny `deleted_max`, so that deleting a cut takes several entries even in small files.
+    /// Mostly draws a tiny `deleted_extents_max`, so that deleting a cut takes several entries even in small files.
     pub(super) fn draw_extents(&mut self, rng: &mut impl Rng) {
-        self.deleted_max = *rng.pick(&[1, 1, 2, 5, self.deleted_max]);
+        self.deleted_extents_max = *rng.pick(&[1, 1, 2, 5, self.deleted_extents_max]);
     }
 
     /// In one run of four, limits map memory to so few extents that the run can fill it.
@@ -230,9 +230,9 @@ impl Knobs {
         if ordinary {
             return;
         }
-        self.kept_ms = *rng.pick(&[100, 1_000, self.kept_ms]);
-        self.recalls_wait_ms = *rng.pick(&[20, 100, self.recalls_wait_ms]);
-        self.contended_ms = *rng.pick(&[0, 0, 50, self.contended_ms]);
+        self.cache_lease_ms = *rng.pick(&[100, 1_000, self.cache_lease_ms]);
+        self.recall_poll_ms = *rng.pick(&[20, 100, self.recall_poll_ms]);
+        self.uncacheable_ms = *rng.pick(&[0, 0, 50, self.uncacheable_ms]);
     }
 
     /// Validates the knobs. The error names the first invalid one and its remedy.
@@ -249,17 +249,17 @@ impl Knobs {
             ("snapshot_chunk_bytes", self.snapshot_chunk_bytes),
             ("session_lifetime_ms", self.session_lifetime_ms),
             ("deadline_ms", self.deadline_ms),
-            ("answers_max", u64::from(self.answers_max)),
+            ("cached_replies_max", u64::from(self.cached_replies_max)),
             ("client_window", u64::from(self.client_window)),
-            ("client_hands", u64::from(self.client_hands)),
-            ("kept_ms", self.kept_ms),
-            ("deleted_max", u64::from(self.deleted_max)),
+            ("concurrent_steps", u64::from(self.concurrent_steps)),
+            ("cache_lease_ms", self.cache_lease_ms),
+            ("deleted_extents_max", u64::from(self.deleted_extents_max)),
             ("sessions_max", self.sessions_max),
             ("requests_max", u64::from(self.requests_max)),
             ("messages_max", u64::from(self.messages_max)),
             ("rpc_connections_max", u64::from(self.rpc_connections_max)),
             ("rpc_calls_max", u64::from(self.rpc_calls_max)),
-            ("rpc_notices_max", u64::from(self.rpc_notices_max)),
+            ("rpc_one_way_calls_max", u64::from(self.rpc_one_way_calls_max)),
             ("rpc_queue_frames_max", u64::from(self.rpc_queue_frames_max)),
         ];
         self.data.check()?;

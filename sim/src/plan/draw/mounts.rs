@@ -20,7 +20,7 @@ const OFFSET_MAX: u64 = 100 << 10;
 pub(super) fn adjust_knobs(plan: &mut Plan, rng: &mut impl Rng) {
     let knobs = &mut plan.knobs;
     knobs.deadline_ms = *rng.pick(&[3_000, 10_000, 10_000, 10_000]);
-    knobs.client_hands = 1;
+    knobs.concurrent_steps = 1;
     // Mounts nearly always cache.
     let all = plan.clients.len() as u32;
     knobs.clients_caching = if rng.chance(900_000) { all } else { knobs.clients_caching };
