@@ -102,35 +102,7 @@ impl Image {
     pub fn new(state: State, chunk_bytes: usize) -> Self {
         assert!(chunk_bytes >= CHUNK_BYTES_MIN, "chunk size below the minimum");
         let chunk_bytes = plant!("control-small-chunks", chunk_bytes, CHUNK_BYTES_MIN);
-        let state = plant!("snapshot-without-sessions", state, {
-            let mut state = state;
-            (state.sessions, state.answers) = (StateTable::default(), StateTable::default());
-            state.caching = StateTable::default();
-            state.locks = crate::state::Locks::default();
-            state
-        });
-        let state = plant!("snapshot-without-counters", state, {
-            let mut state = state;
-            state.counters = StateTable::default();
-            state
-        });
-        let state = plant!("snapshot-drops-links", state, {
-            let mut state = state;
-            let linked = |(id, inode): (&InodeId, &crate::state::Inode)| {
-                (!inode.is_directory() && inode.links > 1).then_some(*id)
-            };
-            let linked: Vec<InodeId> = state.inodes.iter().filter_map(linked).collect();
-            for id in linked {
-                state.inodes.change(&id, |inode| inode.links = 1);
-            }
-            state
-        });
-        let state = plant!("image-without-inline-data", state, {
-            let mut state = state;
-            state.inline = StateTable::default();
-            state
-        });
-        Self { state, chunk_bytes, ordinal: 0, at: At::Preamble }
+        Self { state: crate::planted::in_image(state), chunk_bytes, ordinal: 0, at: At::Preamble }
     }
 
     /// Writes the next section, or as much of it as fits. Returns whether the chunk is full.

@@ -9,6 +9,7 @@ pub mod group;
 pub mod image;
 pub mod inventory;
 mod permission;
+mod planted;
 pub mod query;
 pub mod registry;
 pub mod repair;

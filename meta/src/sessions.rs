@@ -99,15 +99,11 @@ pub(crate) fn execute_once(
     let Request { session, sequence, low_water } = *request;
     let Some(record) = state.sessions.get(&session) else {
         probe!("request of a session that is gone");
-        return plant!("expired-session-recreated", Reply::UnknownSession, {
-            state.scalars.next_session = state.scalars.next_session.max(session.0 + 1);
-            let mut nonce = [0; 16];
-            nonce[..8].copy_from_slice(&session.0.to_le_bytes());
-            state.nonces.insert(nonce, session);
-            state.sessions.insert(session, Session { nonce, low_water: 1 });
-            let outcome = execute(state);
-            Reply::Outcome { outcome, index }
-        });
+        return plant!(
+            "expired-session-recreated",
+            Reply::UnknownSession,
+            crate::planted::recreate(state, session, index, execute)
+        );
     };
     // A client whose low water mark is above its own request wants no reply to it.
     if sequence < record.low_water.max(low_water) {

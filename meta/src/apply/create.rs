@@ -43,10 +43,8 @@ pub(super) fn symlink(
 ) -> Outcome {
     let outcome = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time));
     if let Ok(Answer::Attr(attr)) = &outcome {
-        let stored = plant!("symlink-target-truncated", SymlinkTarget::new(target), {
-            let bytes = target.as_bytes();
-            SymlinkTarget::new(&Target::new(bytes[..bytes.len().min(9)].to_vec())?)
-        });
+        let stored =
+            plant!("symlink-target-truncated", SymlinkTarget::new(target), crate::planted::truncated(target));
         state.targets.insert(attr.inode, stored);
     }
     outcome
@@ -97,10 +95,11 @@ fn create(
     let kind = if is_directory { IdKind::Directory } else { IdKind::File };
     let Some(id) = state.next_id(ctx.region, kind, parent.slot()) else {
         probe!("inode counter exhausted");
-        plant!("enospc-leaves-half-an-inode", (), {
-            let dangling = InodeId::new(ctx.region, IdKind::File, parent.slot(), 1).unwrap_or(parent);
-            state.entries.insert(key, Entry::new(name, dangling, FileKind::Regular));
-        });
+        plant!(
+            "enospc-leaves-half-an-inode",
+            (),
+            crate::planted::add_dangling_entry(state, ctx.region, key, name)
+        );
         return Err(Refusal::NoSpace);
     };
     state.reserve_id(id);

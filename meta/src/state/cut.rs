@@ -95,9 +95,7 @@ impl Iterator for VisibleExtents<'_> {
 impl State {
     /// Are any cuts left to delete?
     pub fn has_cuts(&self) -> bool {
-        plant!("collection-stops-halfway", self.cuts.len() > 0, {
-            self.cuts.iter().any(|(border, _)| self.inodes.get(&border.inode).is_some())
-        })
+        plant!("collection-stops-halfway", self.cuts.len() > 0, crate::planted::has_cuts_in_files(self))
     }
 
     /// Does this file have `count` cuts or more?

@@ -235,10 +235,8 @@ impl State {
         match (left.is_some(), right.is_some()) {
             (true, true) => plant!("slice-freed-while-referenced", self.add_ref(extent.slice), ()),
             (false, false) => {
-                let gone = plant!("slice-freed-with-a-page-live", 1, {
-                    let has_one_page = |live: &Live| live.extents == 2 && live.referred <= 4_096;
-                    1 + u32::from(self.live.get(&extent.slice).is_some_and(has_one_page))
-                });
+                let gone =
+                    plant!("slice-freed-with-a-page-live", 1, crate::planted::references(self, extent.slice));
                 (0..gone).for_each(|_| self.release(extent.slice));
             }
             _ => {}

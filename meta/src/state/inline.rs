@@ -102,11 +102,9 @@ impl State {
     /// This frees the inline slice.
     pub(crate) fn store_inline(&mut self, slice: SliceId, target: SliceId, offset: u32) {
         let extents: Vec<ExtentKey> = self.extents_of_inline(slice).collect();
-        let extents = plant!("inline-dropped-before-it-is-moved", extents, {
-            self.drop_inline(slice);
-            extents.into_iter().take(1).collect()
-        });
-        for key in extents {
+        plant!("inline-dropped-before-it-is-moved", (), self.drop_inline(slice));
+        let count = plant!("inline-dropped-before-it-is-moved", extents.len(), 1);
+        for key in extents.into_iter().take(count) {
             let Extent { slice_offset, length, .. } = self.extents.remove(&key).expect("the index lists it");
             self.extents.insert(key, Extent { slice: target, slice_offset: slice_offset + offset, length });
             self.unindex_inline(slice, key);

@@ -105,14 +105,8 @@ impl SlotPool {
     pub(super) fn admit(self: &Arc<Self>, now: Instant) -> Option<ConnectionSlot> {
         let mut inner = self.lock();
         if inner.slots.len() >= self.quota.connections_max {
-            let evictable = |one: &&SlotState| {
-                plant!(
-                    "new-connections-evict-each-other",
-                    now.since(one.admitted_at) >= EVICTION_AGE_MIN,
-                    true
-                )
-            };
-            let idle = inner.slots.iter().filter(|(_, one)| evictable(one));
+            let age_min = plant!("new-connections-evict-each-other", EVICTION_AGE_MIN, Duration::ZERO);
+            let idle = inner.slots.iter().filter(|(_, one)| now.since(one.admitted_at) >= age_min);
             let idle = idle.filter_map(|(number, one)| Some((one.idle_since?, *number)));
             let longest = idle.min().map(|(_, number)| number);
             if longest.is_none() {

@@ -114,11 +114,7 @@ impl<X: Extent> CallTable<X> {
 
     /// Completes a call with the peer's reply. Returns false if the call was abandoned.
     pub(super) fn end(&mut self, number: u64, result: CallResult) -> bool {
-        let number = plant!(
-            "answer-to-wrong-call",
-            number,
-            self.waiting.iter().find(|(_, call)| call.sent).map_or(number, |(oldest, _)| *oldest)
-        );
+        let number = plant!("answer-to-wrong-call", number, self.oldest_sent().unwrap_or(number));
         let Some(waiting) = self.waiting.remove(&number) else {
             probe!("rpc reply to an abandoned call");
             return false;
@@ -202,13 +198,19 @@ impl<X: Extent> CallTable<X> {
     }
 
     fn fresh_number(&mut self) -> u64 {
-        let number = plant!(
-            "call-number-reused",
-            self.number_next,
-            (1..).find(|number| !self.waiting.contains_key(number)).unwrap_or(self.number_next)
-        );
+        let number = plant!("call-number-reused", self.number_next, self.lowest_free());
         self.number_next = self.number_next.max(number + 1);
         number
+    }
+
+    #[allow(dead_code, reason = "only for a planted bug")]
+    fn oldest_sent(&self) -> Option<u64> {
+        self.waiting.iter().find(|(_, call)| call.sent).map(|(number, _)| *number)
+    }
+
+    #[allow(dead_code, reason = "only for a planted bug")]
+    fn lowest_free(&self) -> u64 {
+        (1..).find(|number| !self.waiting.contains_key(number)).unwrap_or(self.number_next)
     }
 
     fn enqueue(&mut self, outgoing: Outgoing<X>) -> Result<(), CallError> {

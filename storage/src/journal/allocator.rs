@@ -135,12 +135,8 @@ pub(super) async fn prepare<E: Env>(
         probe!("journal segment used again");
     }
     // Zero a reused file, so that stale batches cannot be mistaken for new ones.
-    let whole = header.segment_bytes;
-    let length = plant!(
-        "journal-stale-epoch-accepted",
-        whole,
-        if reused { u64::from(header.sector_bytes) } else { whole }
-    );
+    let keeps_old_batches = plant!("journal-stale-epoch-accepted", false, reused);
+    let length = if keeps_old_batches { u64::from(header.sector_bytes) } else { header.segment_bytes };
     fill(&file, &header.encode(), length).await?;
     file.sync().await?;
     disk.rename(&spare, &join(directory, &segment_name(header.sequence))).await?;

@@ -293,11 +293,8 @@ impl Batch {
         }
         let checksum = fields.u32()?;
         let (position, epoch, proven) = (fields.u64()?, fields.u64()?, Position(fields.u64()?));
-        let belongs_here = plant!(
-            "journal-stale-epoch-accepted",
-            (position, epoch) == (expected.0, header.epoch) && proven <= expected,
-            true
-        );
+        let is_expected = (position, epoch) == (expected.0, header.epoch) && proven <= expected;
+        let belongs_here = plant!("journal-stale-epoch-accepted", is_expected, true);
         let (length, count) = (fields.u32()? as usize, fields.u32()?);
         let (flags, zero) = (fields.u32()?, fields.u32()?);
         let padded = length.checked_next_multiple_of(header.sector_bytes as usize)?;

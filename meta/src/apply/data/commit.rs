@@ -92,11 +92,10 @@ pub(super) fn overlay(
     slices.iter().for_each(|info| state.make_live(info));
     for extent in extents {
         let (from, to) = (extent.offset, extent.end());
-        plant!("map-order-oldest-on-top", cleared += clear(state, inode, from, to), {
-            if state.extents_in(inode, from, to).next().is_some() {
-                continue;
-            }
-        });
+        if plant!("map-order-oldest-on-top", false, state.extents_in(inode, from, to).next().is_some()) {
+            continue;
+        }
+        cleared += clear(state, inode, from, to);
         state.insert_extent(inode, extent);
         added += u64::from(extent.length);
     }

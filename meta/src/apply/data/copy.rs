@@ -37,14 +37,11 @@ pub(in super::super) fn copy_range(
     }
     probe!("a range is copied by reference");
     let end = offset + length;
-    let cleared = plant!("copy-ignores-holes", clear(state, inode, offset, end), {
-        extents.iter().map(|extent| clear(state, inode, extent.offset, extent.end())).sum::<u64>()
-    });
+    let cleared =
+        plant!("copy-ignores-holes", clear(state, inode, offset, end), clear_under(state, inode, &extents));
     for extent in &extents {
-        plant!("copied-slice-not-counted", state.insert_extent(inode, extent), {
-            state.insert_extent(inode, extent);
-            state.release(extent.slice);
-        });
+        state.insert_extent(inode, extent);
+        plant!("copied-slice-not-counted", (), state.release(extent.slice));
     }
     let added: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
     if added < length {
@@ -103,4 +100,9 @@ fn target_extents(
         }
     }
     Ok(moved)
+}
+
+#[allow(dead_code, reason = "only for a planted bug")]
+fn clear_under(state: &mut State, inode: InodeId, extents: &[FileExtent]) -> u64 {
+    extents.iter().map(|extent| clear(state, inode, extent.offset, extent.end())).sum()
 }

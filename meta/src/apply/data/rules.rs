@@ -66,11 +66,7 @@ fn has_too_few_parts(info: &NewSlice) -> bool {
 
 fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
     let own = state.slice_state(slice) == SliceState::Pending(session);
-    plant!(
-        "commit-accepts-garbage-slice",
-        own,
-        !matches!(state.slice_state(slice), SliceState::Unknown | SliceState::Live | SliceState::Inline)
-    )
+    plant!("commit-accepts-garbage-slice", own, crate::planted::is_pending_or_garbage(state, slice))
 }
 
 /// A stored slice has one entry per part of its class, on distinct servers. An inline slice has its bytes
