@@ -14,6 +14,7 @@ use prost::Message;
 
 /// The newest command format this build supports. Format 2 added the deletion limit, 3 [`Op::Lengthen`], 4
 /// the `first` field of `DeleteCut`, 5 [`Op::CopyRange`], 6 [`Op::SetAccessTimes`], and 7 inline slices.
+/// A new operation needs no new format, because a build stops at an operation that it does not know.
 pub const FORMAT: u32 = 7;
 
 /// Why a command cannot be decoded.
@@ -74,6 +75,11 @@ impl Command {
             .ok_or_else(|| Malformed::new("command.region", format!("{} is not below 64", record.region)))?;
         // A kind that this build does not know was skipped as an unknown field.
         let kind = record.kind.ok_or_else(|| DecodeError::Newer("unknown kind".into()))?;
+        if let proto::command_record::Kind::Mutate(mutate) = &kind
+            && mutate.op.as_ref().is_some_and(|op| op.kind.is_none())
+        {
+            return Err(DecodeError::Newer("unknown operation".into()));
+        }
         let (time, stamp) = (WallTime(record.time), Stamp(record.stamp));
         Ok(Self { time, stamp, region, deleted_max: record.deleted_max, kind: decode_kind(kind)? })
     }

@@ -167,6 +167,9 @@ fn a_command_from_a_newer_build_asks_for_an_upgrade() {
     assert_eq!(error, "command from a newer version (format 8, this build supports 7): upgrade this server");
     let error = decode_error(|record| record.kind = None);
     assert_eq!(error, "command from a newer version (unknown kind): upgrade this server");
+    let mutate = proto::MutateCommand { op: Some(Default::default()), ..Default::default() };
+    let error = decode_error(|record| record.kind = Some(proto::command_record::Kind::Mutate(mutate)));
+    assert_eq!(error, "command from a newer version (unknown operation): upgrade this server");
 }
 
 /// An older build stops at a command that it would apply differently, and only there.
