@@ -48,10 +48,10 @@ pub fn place(slice: SliceId, class: StorageClass, candidates: &[Candidate], take
 
 /// All usable servers, best score first, ignoring racks.
 pub fn ranked(slice: SliceId, candidates: &[Candidate]) -> Vec<ServerId> {
-    let mut scores: Vec<(Score, ServerId)> = candidates
+    let mut scores: Vec<(PlacementScore, ServerId)> = candidates
         .iter()
         .filter(|candidate| may_hold(candidate))
-        .map(|one| (Score::new(slice, one), one.server))
+        .map(|one| (PlacementScore::new(slice, one), one.server))
         .collect();
     scores.sort_by(|left, right| left.0.order(&right.0).then(left.1.cmp(&right.1)));
     scores.dedup_by_key(|(_, server)| *server);
@@ -64,7 +64,7 @@ fn may_hold(candidate: &Candidate) -> bool {
 
 struct Racks<'a> {
     /// Available servers by rack, best last.
-    free: BTreeMap<&'a str, Vec<(Score, ServerId)>>,
+    free: BTreeMap<&'a str, Vec<(PlacementScore, ServerId)>>,
     /// How many parts each rack holds.
     held: BTreeMap<&'a str, usize>,
     distinct: bool,
@@ -80,7 +80,7 @@ impl<'a> Racks<'a> {
             if taken.contains(&candidate.server) {
                 racks.hold(&candidate.rack);
             } else if may_hold(candidate) {
-                let score = Score::new(slice, candidate);
+                let score = PlacementScore::new(slice, candidate);
                 racks.free.entry(&candidate.rack).or_default().push((score, candidate.server));
             }
         }
@@ -114,19 +114,19 @@ impl<'a> Racks<'a> {
 
 /// A server's score for a slice: an exponentially distributed wait whose rate is the server's weight. The
 /// probability of having the shortest wait equals the server's share of the total weight.
-struct Score {
+struct PlacementScore {
     wait: u64,
     weight: u64,
 }
 
-impl Score {
+impl PlacementScore {
     fn new(slice: SliceId, candidate: &Candidate) -> Self {
         let word = mix(mix(slice.raw()).wrapping_add(candidate.server.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
         Self { wait: negative_log2(mix(word)), weight: candidate.weight }
     }
 
     /// Compares `wait / weight` without dividing. Lower is better.
-    fn order(&self, other: &Score) -> std::cmp::Ordering {
+    fn order(&self, other: &PlacementScore) -> std::cmp::Ordering {
         let left = u128::from(self.wait) * u128::from(other.weight);
         left.cmp(&(u128::from(other.wait) * u128::from(self.weight)))
     }

@@ -146,11 +146,11 @@ pub fn can_delete_stray(
 /// Tracks stray parts and when they were first observed.
 #[derive(Debug, Default)]
 pub struct StrayTracker {
-    parts: BTreeMap<(ServerId, PartId), Observation>,
+    parts: BTreeMap<(ServerId, PartId), PartObservation>,
 }
 
 #[derive(Debug)]
-struct Observation {
+struct PartObservation {
     incarnation: u64,
     first: Instant,
     last: Instant,
@@ -163,7 +163,7 @@ impl StrayTracker {
         if self.parts.len() >= STRAYS_MAX && !self.parts.contains_key(&key) {
             return false;
         }
-        let fresh = || Observation { incarnation: listed.incarnation, first: now, last: now };
+        let fresh = || PartObservation { incarnation: listed.incarnation, first: now, last: now };
         let observation = self.parts.entry(key).or_insert_with(fresh);
         if observation.incarnation != listed.incarnation {
             *observation = fresh();

@@ -31,7 +31,7 @@ pub struct DiscoveryError {
 /// Queries all servers in parallel and retries until one replies. If that takes long, calls `report` once
 /// with the last error.
 pub async fn ask_cluster<E: Env>(env: &E, servers: &[Channel<E>], mut report: impl FnMut(&str)) -> ClusterId {
-    let mut retry = RetryState::new(env);
+    let mut retry = DiscoveryRetry::new(env);
     loop {
         match ask_once(env, servers).await {
             Ok((_, cluster)) => return cluster,
@@ -48,7 +48,7 @@ pub async fn ask_cluster_within<E: Env>(
     timeout: Duration,
     mut report: impl FnMut(&str),
 ) -> Result<(Address, ClusterId), DiscoveryError> {
-    let mut retry = RetryState::new(env);
+    let mut retry = DiscoveryRetry::new(env);
     loop {
         match ask_once(env, servers).await {
             Err(error) if !error.wrong_kind && retry.elapsed() < timeout => {
@@ -60,14 +60,14 @@ pub async fn ask_cluster_within<E: Env>(
 }
 
 /// State between rounds of queries.
-struct RetryState<'e, E: Env> {
+struct DiscoveryRetry<'e, E: Env> {
     env: &'e E,
     rng: ChaCha8Rng,
     began: Instant,
     reported: bool,
 }
 
-impl<'e, E: Env> RetryState<'e, E> {
+impl<'e, E: Env> DiscoveryRetry<'e, E> {
     fn new(env: &'e E) -> Self {
         Self { env, rng: env.rng("ask for the cluster", 0), began: env.clock().now(), reported: false }
     }
@@ -119,9 +119,9 @@ mod tests {
 
     /// A metadata server of the given cluster; `None`: another kind of server.
     #[derive(Clone)]
-    struct Server(Option<u64>);
+    struct KnownServer(Option<u64>);
 
-    impl Handler<TestEnv> for Server {
+    impl Handler<TestEnv> for KnownServer {
         fn serves(&self, _: u32) -> bool {
             self.0.is_some()
         }
@@ -136,7 +136,7 @@ mod tests {
         }
     }
 
-    async fn open(env: &TestEnv, name: &str, server: Server) {
+    async fn open(env: &TestEnv, name: &str, server: KnownServer) {
         let listener = env.net().listen(&Address::new(name)).await.unwrap();
         let (own, config) = (env.clone(), ServerConfig::default());
         env.spawn(
@@ -154,8 +154,8 @@ mod tests {
     fn one_reachable_metadata_server_is_enough() {
         let env = TestEnv::new();
         env.run(async {
-            open(&env, "stranger", Server(None)).await;
-            open(&env, "meta", Server(Some(7))).await;
+            open(&env, "stranger", KnownServer(None)).await;
+            open(&env, "meta", KnownServer(Some(7))).await;
             let all = channels(&env, &["absent", "stranger", "meta"]);
             let result = ask_cluster_within(&env, &all, REPORT_AFTER, |line| panic!("{line}")).await;
             assert_eq!(result, Ok((Address::new("meta"), ClusterId(7))));
@@ -167,7 +167,7 @@ mod tests {
     fn fails_at_once_if_no_server_is_a_metadata_server() {
         let env = TestEnv::new();
         env.run(async {
-            open(&env, "stranger", Server(None)).await;
+            open(&env, "stranger", KnownServer(None)).await;
             let result =
                 ask_cluster_within(&env, &channels(&env, &["stranger"]), REPORT_AFTER * 9, |_| {}).await;
             let error = result.unwrap_err();
@@ -192,7 +192,7 @@ mod tests {
             let asking = ask_cluster(&env, &servers, |_| {});
             let opening = async {
                 sleep(&late, Duration::from_secs(20)).await;
-                open(&late, "late", Server(Some(9))).await;
+                open(&late, "late", KnownServer(Some(9))).await;
             };
             let (result, ()) = futures::future::join(asking, opening).await;
             assert_eq!(result, ClusterId(9));

@@ -14,11 +14,11 @@ use std::process::ExitCode;
 #[command(name = "cargo sim", about = "Run whole clusters in a deterministic simulator with fault injection")]
 struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: SimCommand,
 }
 
 #[derive(Subcommand)]
-enum Command {
+enum SimCommand {
     /// Run many seeds and report failures.
     Run {
         #[arg(value_parser = SCENARIOS)]
@@ -173,17 +173,17 @@ fn main() -> ExitCode {
 }
 
 /// Runs a command and returns whether its checks passed.
-fn dispatch(command: Command) -> Result<bool, String> {
+fn dispatch(command: SimCommand) -> Result<bool, String> {
     match command {
-        Command::Run { scenario, seeds, from, common, until_found, complete } => {
+        SimCommand::Run { scenario, seeds, from, common, until_found, complete } => {
             sweep(&scenario, seeds, from, &common, until_found, complete)
         }
-        Command::Replay { source, trace, turns, html, json } => {
+        SimCommand::Replay { source, trace, turns, html, json } => {
             let show = ReplayOutput { trace, turns, html, json };
             replay(&source, show)
         }
-        Command::Shrink { source, out } => shrink_one(&source, out),
-        Command::Bugs { quick, record, only, shrink, seeds, json, threads } => {
+        SimCommand::Shrink { source, out } => shrink_one(&source, out),
+        SimCommand::Bugs { quick, record, only, shrink, seeds, json, threads } => {
             let seeds = seeds.unwrap_or(2_000);
             let control_seeds = if quick { 100 } else { seeds.min(1_000) };
             let config =
@@ -194,17 +194,17 @@ fn dispatch(command: Command) -> Result<bool, String> {
             }
             Ok(print_scores(&scores, json))
         }
-        Command::Bench { seeds, json, threads } => {
+        SimCommand::Bench { seeds, json, threads } => {
             let speed = bench::measure(seeds, threads);
             print_as(json, &speed);
             Ok(speed.findings == 0)
         }
-        Command::Determinism { seeds, from } => {
+        SimCommand::Determinism { seeds, from } => {
             let result = determinism::check(from, seeds);
             outln!("{}", result.as_ref().unwrap_or_else(|differs| differs));
             Ok(result.is_ok())
         }
-        Command::Exhaustive { longest, stride, threads } => {
+        SimCommand::Exhaustive { longest, stride, threads } => {
             let journal = mooseng_sim::exhaustive::journal(longest)?;
             outln!("journal: {} workloads, {} crashes, all survived", journal.workloads, journal.crashes);
             let store = mooseng_sim::exhaustive::store(longest)?;
@@ -212,11 +212,11 @@ fn dispatch(command: Command) -> Result<bool, String> {
             outln!("shard: {}, all survived", exhaustive::shard(longest, stride, threads)?);
             Ok(true)
         }
-        Command::Plan { source } => {
+        SimCommand::Plan { source } => {
             output::write_stdout(format_args!("{}", source.plan()?.to_text()));
             Ok(true)
         }
-        Command::Hashes { seeds, from } => {
+        SimCommand::Hashes { seeds, from } => {
             determinism::hashes(from, seeds).iter().for_each(|line| outln!("{line}"));
             Ok(true)
         }

@@ -18,11 +18,11 @@ use std::ops::Range;
 /// The reads of one call.
 pub(super) struct Batch {
     pub(super) server: ServerId,
-    reads: Vec<Read>,
+    reads: Vec<BatchedRead>,
 }
 
 #[derive(Clone)]
-struct Read {
+struct BatchedRead {
     /// The index of the range among those that the caller wants.
     index: usize,
     part: PartId,
@@ -33,9 +33,9 @@ struct Read {
 
 /// Plans batches of two or more ranges. `parts` lists the parts of a slice on healthy servers, the best first.
 pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<u8>) -> Vec<Batch> {
-    let mut by_server: BTreeMap<ServerId, Vec<Read>> = BTreeMap::new();
+    let mut by_server: BTreeMap<ServerId, Vec<BatchedRead>> = BTreeMap::new();
     for (index, range) in ranges.iter().enumerate().filter(|(_, range)| super::is_stored(range.info)) {
-        if let Some((server, read)) = Read::plan(index, range, &parts(range.info)) {
+        if let Some((server, read)) = BatchedRead::plan(index, range, &parts(range.info)) {
             by_server.entry(server).or_default().push(read);
         }
     }
@@ -47,7 +47,7 @@ pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<
     batches
 }
 
-impl Read {
+impl BatchedRead {
     /// `None` if the range is long, or if none of `parts` contains all of it.
     fn plan(index: usize, range: &SliceRange<'_>, parts: &[u8]) -> Option<(ServerId, Self)> {
         let info = range.info;
@@ -73,7 +73,7 @@ impl Read {
 
 impl Batch {
     pub(super) fn request(&self) -> ReadManyRequest {
-        let range = |Read { part, leaves, .. }: &Read| ReadPartRequest {
+        let range = |BatchedRead { part, leaves, .. }: &BatchedRead| ReadPartRequest {
             slice: part.slice.raw(),
             index: u32::from(part.index),
             offset: leaves.start,

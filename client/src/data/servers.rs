@@ -36,12 +36,12 @@ const TRIES_MAX: u32 = 2;
 pub(super) struct Servers<E: Env> {
     pub(super) env: E,
     pub(super) config: StoreConfig,
-    inner: Mutex<Inner<E>>,
+    inner: Mutex<ServersState<E>>,
     /// Requests a refresh of the server table.
     refresh: mpsc::Sender<()>,
 }
 
-struct Inner<E: Env> {
+struct ServersState<E: Env> {
     table: ServerTable,
     channels: BTreeMap<ServerId, Channel<E>>,
     reported: BTreeSet<PartId>,
@@ -57,14 +57,14 @@ impl<E: Env> Servers<E> {
         let mut rng = env.rng("data store", env.clock().now().as_nanos());
         let salt = rng.word();
         let (table, channels, reported, lost) = Default::default();
-        let inner = Mutex::new(Inner { table, channels, reported, lost, rng, salt });
+        let inner = Mutex::new(ServersState { table, channels, reported, lost, rng, salt });
         Self { env: env.clone(), config, inner, refresh }
     }
 
     pub(super) fn update(&self, servers: Vec<ChunkServer>) {
         let mut inner = self.lock();
         inner.table.update(servers);
-        let Inner { table, channels, .. } = &mut *inner;
+        let ServersState { table, channels, .. } = &mut *inner;
         channels.retain(|server, channel| table.address(*server) == Some(channel.address()));
     }
 
@@ -81,7 +81,7 @@ impl<E: Env> Servers<E> {
     ) -> T {
         let now = self.now();
         let mut inner = self.lock();
-        let Inner { table, rng, salt, .. } = &mut *inner;
+        let ServersState { table, rng, salt, .. } = &mut *inner;
         f(table, *salt, now, rng)
     }
 
@@ -247,7 +247,7 @@ impl<E: Env> Servers<E> {
 
     fn client(&self, server: ServerId) -> Result<ChunkClient<E>, CallError> {
         let mut inner = self.lock();
-        let Inner { table, channels, .. } = &mut *inner;
+        let ServersState { table, channels, .. } = &mut *inner;
         let Some(address) = table.address(server).cloned() else {
             drop(inner);
             self.request_refresh();
@@ -261,7 +261,7 @@ impl<E: Env> Servers<E> {
         Channel::new(&self.env, address, self.config.channel)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner<E>> {
+    fn lock(&self) -> MutexGuard<'_, ServersState<E>> {
         // No code panics under this lock, and the maps would stay consistent anyway.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

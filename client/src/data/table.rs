@@ -39,7 +39,7 @@ const SUSPECT_MAX: Duration = Duration::from_secs(16);
 const SMOOTHING: u32 = 8;
 
 #[derive(Clone, Debug, Default)]
-struct Health {
+struct ServerHealth {
     failures: u32,
     suspect_until: Instant,
     /// Smoothed read latency; zero before the first read.
@@ -49,7 +49,7 @@ struct Health {
 #[derive(Debug, Default)]
 pub(super) struct ServerTable {
     servers: BTreeMap<ServerId, ChunkServer>,
-    health: BTreeMap<ServerId, Health>,
+    health: BTreeMap<ServerId, ServerHealth>,
 }
 
 impl ServerTable {

@@ -27,7 +27,7 @@ pub(super) enum UploadStatus {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Placement {
+enum PartPlacement {
     Unplaced,
     InFlight(ServerId),
     Durable(ServerId),
@@ -39,7 +39,7 @@ pub(super) struct Upload {
     candidates: Vec<Candidate>,
     /// The number of servers skipped because they are full.
     full: usize,
-    placements: Vec<Placement>,
+    placements: Vec<PartPlacement>,
     failed: Vec<(ServerId, PutFailure)>,
 }
 
@@ -49,7 +49,7 @@ impl Upload {
         class: StorageClass,
         (candidates, full): (Vec<Candidate>, usize),
     ) -> Self {
-        let placements = vec![Placement::Unplaced; usize::from(class.parts())];
+        let placements = vec![PartPlacement::Unplaced; usize::from(class.parts())];
         Self { slice, class, candidates, full, placements, failed: Vec::new() }
     }
 
@@ -68,9 +68,9 @@ impl Upload {
         let mut servers = placed.servers.into_iter().flatten();
         let mut sends = Vec::new();
         for (index, place) in self.placements.iter_mut().enumerate() {
-            if *place == Placement::Unplaced {
+            if *place == PartPlacement::Unplaced {
                 let Some(server) = servers.next() else { break };
-                *place = Placement::InFlight(server);
+                *place = PartPlacement::InFlight(server);
                 sends.push((index as u8, server));
             }
         }
@@ -84,29 +84,30 @@ impl Upload {
     pub(super) fn stored(&mut self, index: u8, server: ServerId) {
         assert_eq!(
             self.placements[usize::from(index)],
-            Placement::InFlight(server),
+            PartPlacement::InFlight(server),
             "part {index} was sent there"
         );
-        self.placements[usize::from(index)] = Placement::Durable(server);
+        self.placements[usize::from(index)] = PartPlacement::Durable(server);
     }
 
     /// Records a failed put, so that the part goes to another server.
     pub(super) fn failed(&mut self, index: u8, server: ServerId, failure: PutFailure) {
         assert_eq!(
             self.placements[usize::from(index)],
-            Placement::InFlight(server),
+            PartPlacement::InFlight(server),
             "part {index} was sent there"
         );
-        self.placements[usize::from(index)] = Placement::Unplaced;
+        self.placements[usize::from(index)] = PartPlacement::Unplaced;
         self.failed.push((server, failure));
     }
 
     /// Only valid once [`Upload::sends`] has returned all puts.
     pub(super) fn status(&self, timed_out: bool) -> UploadStatus {
-        if self.placements.iter().any(|place| matches!(place, Placement::InFlight(_))) {
+        if self.placements.iter().any(|place| matches!(place, PartPlacement::InFlight(_))) {
             return UploadStatus::Waiting;
         }
-        let stored = self.placements.iter().filter(|place| matches!(place, Placement::Durable(_))).count();
+        let stored =
+            self.placements.iter().filter(|place| matches!(place, PartPlacement::Durable(_))).count();
         let needed = usize::from(self.class.parts_to_commit());
         if stored >= needed {
             if stored < self.placements.len() {
@@ -145,11 +146,11 @@ impl Upload {
     }
 }
 
-impl Placement {
+impl PartPlacement {
     fn server(self) -> Option<ServerId> {
         match self {
-            Placement::Unplaced => None,
-            Placement::InFlight(server) | Placement::Durable(server) => Some(server),
+            PartPlacement::Unplaced => None,
+            PartPlacement::InFlight(server) | PartPlacement::Durable(server) => Some(server),
         }
     }
 }

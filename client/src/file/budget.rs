@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug)]
 pub(super) struct Budget {
-    inner: Mutex<Inner>,
+    inner: Mutex<BudgetState>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct BudgetState {
     available: usize,
     waiting: VecDeque<oneshot::Sender<()>>,
 }
@@ -24,7 +24,7 @@ pub(super) struct Permit {
 
 impl Budget {
     pub(super) fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self { inner: Mutex::new(Inner { available: bytes, waiting: VecDeque::new() }) })
+        Arc::new(Self { inner: Mutex::new(BudgetState { available: bytes, waiting: VecDeque::new() }) })
     }
 
     /// Reserves `bytes` if they are available.
@@ -55,7 +55,7 @@ impl Budget {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, BudgetState> {
         // Nothing panics while it holds the lock.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

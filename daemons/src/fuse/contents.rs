@@ -25,19 +25,19 @@ pub(super) struct FileIo {
     pub(super) inode: INodeNo,
     pub(super) handle: HandleId,
     pub(super) offset: u64,
-    pub(super) route: Route,
+    pub(super) route: IoRoute,
 }
 
 /// How a read or write uses the page cache.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum IoRoute {
     Direct,
     Cached,
     /// The kernel writes back a mapped page. A recall may wait for that, so it must not ask for a lease.
     Mapped,
 }
 
-impl Route {
+impl IoRoute {
     /// The kernel passes a lock owner only for I/O that bypasses the page cache.
     pub(super) fn of(lock_owner: Option<LockOwner>) -> Self {
         if lock_owner.is_some() { Self::Direct } else { Self::Cached }
@@ -48,9 +48,9 @@ impl FileIo {
     /// Requests a lease if the page cache needs one. Returns whether to drop the pages after the reply.
     async fn lease(self, mount: &MountRef, kernel: &Kernel) -> Result<bool, FsError> {
         match self.route {
-            Route::Direct => return Ok(false),
-            Route::Cached => mount.lease_pages(self.handle).await?,
-            Route::Mapped => {}
+            IoRoute::Direct => return Ok(false),
+            IoRoute::Cached => mount.lease_pages(self.handle).await?,
+            IoRoute::Mapped => {}
         }
         // Record first, then check: a recall that ends the lease after the check must find the pages.
         kernel.caches_pages(self.inode);
@@ -77,7 +77,7 @@ impl Adapter {
     }
 
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
-        self.kernel.page_reads(io.inode).fetch_add(usize::from(io.route == Route::Cached), Relaxed);
+        self.kernel.page_reads(io.inode).fetch_add(usize::from(io.route == IoRoute::Cached), Relaxed);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
             let drops_pages = io.lease(&mount, &kernel).await?;
             Ok((mount.read(io.handle, io.offset, size as usize).await?, drops_pages))
@@ -129,7 +129,7 @@ impl Adapter {
                 reply.written(length);
                 if drops_pages {
                     kernel.drop_contents(io.inode, || {});
-                } else if is_reloaded && io.route == Route::Cached {
+                } else if is_reloaded && io.route == IoRoute::Cached {
                     kernel.drop_range(io.inode, io.offset, length.into(), || {});
                 }
             }

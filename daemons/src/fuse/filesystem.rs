@@ -1,7 +1,7 @@
 //! The FUSE request handlers. Each calls the mount and replies.
 
 use super::adapter::{Adapter, MountRef, entry_key, inode_id, reply_empty, reply_xattr};
-use super::contents::{FileIo, Route};
+use super::contents::{FileIo, IoRoute};
 use super::convert::{
     file_type, kind_of, new_time, number, open_mode, permissions, reserve, seek, xattr_mode,
 };
@@ -327,7 +327,7 @@ impl Filesystem for Adapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route: Route::of(lock_owner) };
+        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route: IoRoute::of(lock_owner) };
         self.read_file(request, io, size, reply);
     }
 
@@ -345,7 +345,7 @@ impl Filesystem for Adapter {
     ) {
         // Write-back of a mapped page goes to its own offset, even with O_APPEND.
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let route = if mapped { Route::Mapped } else { Route::of(lock_owner) };
+        let route = if mapped { IoRoute::Mapped } else { IoRoute::of(lock_owner) };
         let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route };
         let open_flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let mode = WriteMode {
@@ -353,9 +353,9 @@ impl Filesystem for Adapter {
             drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             // The kernel sends no FSYNC after an asynchronous direct write, nor for a handle with FOPEN_DIRECT_IO.
             // O_SYNC includes the bit of O_DSYNC.
-            sync: route == Route::Direct && open_flags.intersects(OFlags::SYNC),
+            sync: route == IoRoute::Direct && open_flags.intersects(OFlags::SYNC),
         };
-        match route != Route::Direct || open_flags.contains(OFlags::DIRECT) {
+        match route != IoRoute::Direct || open_flags.contains(OFlags::DIRECT) {
             true => self.write_file(request, io, data, mode, reply),
             false => self.write_uncached(request, io, data, mode, reply),
         }

@@ -58,12 +58,12 @@ fn leader_of(error: &CallError) -> Option<&Address> {
     }
 }
 
-pub(super) struct Call {
+pub(super) struct GrpcCall {
     pub(super) proxy: Proxy,
     pub(super) method: Option<&'static Method>,
 }
 
-impl Service<tonic::Request<Bytes>> for Call {
+impl Service<tonic::Request<Bytes>> for GrpcCall {
     type Response = tonic::Response<Bytes>;
     type Error = tonic::Status;
     type Future = BoxFuture<tonic::Response<Bytes>, tonic::Status>;

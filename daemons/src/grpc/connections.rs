@@ -19,7 +19,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct Connections {
     listener: Arc<TcpListener>,
     permits: Arc<Semaphore>,
-    next: BoxFuture<Connection, io::Error>,
+    next: BoxFuture<GrpcConnection, io::Error>,
 }
 
 impl Connections {
@@ -29,18 +29,18 @@ impl Connections {
     }
 }
 
-async fn accept(listener: Arc<TcpListener>, permits: Arc<Semaphore>) -> io::Result<Connection> {
+async fn accept(listener: Arc<TcpListener>, permits: Arc<Semaphore>) -> io::Result<GrpcConnection> {
     let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => return Ok(Connection { stream, _permit: permit }),
+            Ok((stream, _)) => return Ok(GrpcConnection { stream, _permit: permit }),
             Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
 }
 
 impl Stream for Connections {
-    type Item = io::Result<Connection>;
+    type Item = io::Result<GrpcConnection>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let accepted = ready!(self.next.as_mut().poll(context));
@@ -50,18 +50,18 @@ impl Stream for Connections {
 }
 
 /// A stream that counts against the connection limit until dropped.
-pub(super) struct Connection {
+pub(super) struct GrpcConnection {
     stream: TcpStream,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Connected for Connection {
+impl Connected for GrpcConnection {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for GrpcConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -71,7 +71,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for GrpcConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -9,7 +9,7 @@ mod status;
 
 use crate::http::Role;
 use crate::machine::RealEnv;
-use calls::{CALL_TIMEOUT, Call, Proxy};
+use calls::{CALL_TIMEOUT, GrpcCall, Proxy};
 use connections::Connections;
 use futures::FutureExt;
 use mooseng_net::proto::cluster::cluster_methods;
@@ -116,7 +116,7 @@ where
         if path.starts_with("/grpc.reflection.v1alpha.ServerReflection/") {
             return self.reflection_alpha.call(request).boxed();
         }
-        let call = Call { proxy: self.proxy.clone(), method: method(path) };
+        let call = GrpcCall { proxy: self.proxy.clone(), method: method(path) };
         async move {
             let mut grpc = Grpc::new(Raw).max_decoding_message_size(REQUEST_BYTES_MAX);
             Ok(grpc.unary(call, request).await)

@@ -49,9 +49,9 @@ type Halt = Box<dyn Fn(&str) + Send + Sync>;
 
 /// The host's environment, with one directory as its disk.
 #[derive(Clone)]
-pub struct RealEnv(Arc<Inner>);
+pub struct RealEnv(Arc<RealEnvState>);
 
-struct Inner {
+struct RealEnvState {
     clock: BootClock,
     disk: RealDisk,
     net: TcpNet<Tcp>,
@@ -86,7 +86,7 @@ impl RealEnv {
     fn assemble(disk: RealDisk, halt: Halt) -> Result<Self, StartError> {
         draw_seed().map_err(|error| StartError::Entropy { what: error.to_string() })?;
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(Arc::new(RealEnvState {
             clock: BootClock,
             disk,
             net: TcpNet::new(Tcp),

@@ -18,10 +18,10 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// Starts threads on demand, and queues jobs when all of them are busy.
 #[derive(Clone)]
-pub(super) struct Pool(Arc<CloseGuard>);
+pub(super) struct Pool(Arc<PoolCloseGuard>);
 
 /// Stops the threads when the last `Pool` clone is dropped.
-struct CloseGuard(Arc<PoolShared>);
+struct PoolCloseGuard(Arc<PoolShared>);
 
 struct PoolShared {
     threads_max: usize,
@@ -32,13 +32,13 @@ struct PoolShared {
 struct PoolState {
     threads: usize,
     /// A stack, so that the worker with the warmest cache runs next.
-    idle: Vec<Arc<Worker>>,
+    idle: Vec<Arc<PoolWorker>>,
     queue: VecDeque<Job>,
     closed: bool,
 }
 
 /// A thread, and the slot in which it receives a job while parked.
-struct Worker {
+struct PoolWorker {
     thread: Thread,
     job: Mutex<Option<Job>>,
 }
@@ -46,7 +46,7 @@ struct Worker {
 impl Pool {
     pub(super) fn new(threads_max: usize) -> Self {
         assert!(threads_max > 0, "a pool needs at least one thread");
-        Self(Arc::new(CloseGuard(Arc::new(PoolShared { threads_max, state: Mutex::default() }))))
+        Self(Arc::new(PoolCloseGuard(Arc::new(PoolShared { threads_max, state: Mutex::default() }))))
     }
 
     /// Runs `job`. Dropping the future cancels the job only if it has not started.
@@ -66,7 +66,7 @@ impl Pool {
     }
 }
 
-impl Drop for CloseGuard {
+impl Drop for PoolCloseGuard {
     fn drop(&mut self) {
         let idle = {
             let mut state = self.0.state();
@@ -117,14 +117,14 @@ impl PoolShared {
     }
 
     fn work(&self) {
-        let worker = Arc::new(Worker { thread: thread::current(), job: Mutex::new(None) });
+        let worker = Arc::new(PoolWorker { thread: thread::current(), job: Mutex::new(None) });
         while let Some(job) = self.next(&worker) {
             job();
         }
     }
 
     /// Waits for the next job. `None` means that the thread must exit.
-    fn next(&self, worker: &Arc<Worker>) -> Option<Job> {
+    fn next(&self, worker: &Arc<PoolWorker>) -> Option<Job> {
         let mut state = self.state();
         if let Some(job) = state.queue.pop_front() {
             return Some(job);

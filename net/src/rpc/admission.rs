@@ -58,11 +58,11 @@ impl Admission {
 pub(super) struct SlotPool {
     quota: Quota,
     pub(super) limits: Arc<Limits>,
-    inner: Mutex<Inner>,
+    inner: Mutex<AdmissionState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct AdmissionState {
     next: u64,
     slots: BTreeMap<u64, SlotState>,
 }
@@ -93,7 +93,7 @@ impl SlotPool {
         Arc::new(Self { quota, limits, inner: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, AdmissionState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -25,7 +25,7 @@ enum LogDecision {
 }
 
 #[derive(Default)]
-struct Window {
+struct LogWindow {
     end: Instant,
     lines: BTreeMap<String, u32>,
     suppressed: u64,
@@ -33,7 +33,7 @@ struct Window {
     last: String,
 }
 
-impl Window {
+impl LogWindow {
     fn decide(&mut self, peer: &Address, line: &str, now: Instant) -> LogDecision {
         if now >= self.end {
             (self.end, self.lines) = (now + WINDOW, BTreeMap::new());
@@ -61,10 +61,10 @@ impl Window {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct PeerLog(Arc<Mutex<Window>>);
+pub(super) struct PeerLog(Arc<Mutex<LogWindow>>);
 
 impl PeerLog {
-    fn lock(&self) -> MutexGuard<'_, Window> {
+    fn lock(&self) -> MutexGuard<'_, LogWindow> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn lines_are_limited_per_host_regardless_of_port() {
-        let mut window = Window::default();
+        let mut window = LogWindow::default();
         let mut decide =
             |peer: &str, second| window.decide(&Address::new(peer), &format!("{peer} again"), at(second));
         for port in 1..=u64::from(LINES_MAX) {
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_number_of_tracked_hosts_is_bounded() {
-        let mut window = Window::default();
+        let mut window = LogWindow::default();
         let decisions: Vec<LogDecision> = (0..1_000)
             .map(|host| {
                 window.decide(&Address::new(format!("10.0.{}.{}:1", host / 250, host % 250)), "x", at(1))

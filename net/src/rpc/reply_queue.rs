@@ -10,10 +10,10 @@ use std::task::Poll;
 pub(super) struct ReplyQueue<X> {
     /// At this length the connection stops reading requests.
     frames_max: usize,
-    queue: Mutex<Queue<X>>,
+    queue: Mutex<QueuedReplies<X>>,
 }
 
-struct Queue<X> {
+struct QueuedReplies<X> {
     frames: VecDeque<Frame<X>>,
     /// The last dequeued frame is still being sent.
     sending: bool,
@@ -21,7 +21,7 @@ struct Queue<X> {
 
 impl<X> ReplyQueue<X> {
     pub(super) fn new(frames_max: usize) -> Self {
-        let queue = Queue { frames: VecDeque::new(), sending: false };
+        let queue = QueuedReplies { frames: VecDeque::new(), sending: false };
         Self { frames_max, queue: Mutex::new(queue) }
     }
 
@@ -49,7 +49,7 @@ impl<X> ReplyQueue<X> {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue<X>> {
+    fn lock(&self) -> MutexGuard<'_, QueuedReplies<X>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

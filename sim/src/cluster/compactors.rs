@@ -67,7 +67,7 @@ impl Compactors {
         let store = Store::new(&env, self.data.with_versions(versions).store, session.clone());
         let _running = RunningGuard::begin(&self.running);
         let (stop, stopped) = oneshot::channel();
-        let worker = Worker {
+        let worker = CompactionWorker {
             shared: self.clone(),
             client: self.clients + number as usize - 1,
             session: session.clone(),
@@ -104,7 +104,7 @@ impl Drop for RunningGuard<'_> {
     }
 }
 
-struct Worker {
+struct CompactionWorker {
     shared: Arc<Compactors>,
     client: usize,
     session: WorkerSession<SimEnv>,
@@ -112,7 +112,7 @@ struct Worker {
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl FileService for Worker {
+impl FileService for CompactionWorker {
     fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move {
             let Some(record) = &self.shared.record else { return self.session.change(op).await };
@@ -132,7 +132,7 @@ impl FileService for Worker {
     }
 }
 
-impl Worker {
+impl CompactionWorker {
     async fn execute(&self, op: &Op, call: &Call<'_>) -> Result<Answered, ClientError> {
         // Without a session, nothing has been sent.
         let not_sent = |error: ClientError| ClientError::NotReached { last: error.to_string() };
@@ -143,7 +143,7 @@ impl Worker {
     }
 }
 
-impl Leader for Worker {
+impl Leader for CompactionWorker {
     async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         if self.shared.stopping.load(Ordering::Relaxed) {
             let stop = self.stop.lock().unwrap_or_else(PoisonError::into_inner).take();

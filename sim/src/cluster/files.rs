@@ -124,7 +124,7 @@ impl ServerSource for SessionProxy {
     }
 }
 
-struct Open {
+struct OpenedFile {
     file: OpenFile<SimEnv>,
     /// Unique among all opens of the run.
     handle: u64,
@@ -139,7 +139,7 @@ pub(super) struct Files {
     client: Arc<Client>,
     env: SimEnv,
     files: mooseng_client::file::Files<SimEnv>,
-    open: Mutex<BTreeMap<InodeId, Arc<Open>>>,
+    open: Mutex<BTreeMap<InodeId, Arc<OpenedFile>>>,
     damaged_max: usize,
 }
 
@@ -152,7 +152,7 @@ impl Files {
         Self { client: client.clone(), env: env.clone(), files, open: Mutex::default(), damaged_max }
     }
 
-    fn open_files(&self) -> MutexGuard<'_, BTreeMap<InodeId, Arc<Open>>> {
+    fn open_files(&self) -> MutexGuard<'_, BTreeMap<InodeId, Arc<OpenedFile>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -219,7 +219,11 @@ impl Files {
     }
 
     /// Returns the open file, opening it first if needed. It stays open.
-    async fn ensure_open(&self, runner: &StepRunner<'_>, inode: InodeId) -> Result<Arc<Open>, StepError> {
+    async fn ensure_open(
+        &self,
+        runner: &StepRunner<'_>,
+        inode: InodeId,
+    ) -> Result<Arc<OpenedFile>, StepError> {
         let existing = self.open_files().get(&inode).cloned();
         match existing {
             Some(open) => Ok(open),
@@ -231,7 +235,7 @@ impl Files {
         }
     }
 
-    async fn open(&self, runner: &StepRunner<'_>, inode: InodeId) -> Result<Arc<Open>, StepError> {
+    async fn open(&self, runner: &StepRunner<'_>, inode: InodeId) -> Result<Arc<OpenedFile>, StepError> {
         let opened = self.tick();
         let access = Access::READ.and(Access::WRITE);
         match runner.query(Query::Access { inode, access }).await?.outcome {
@@ -242,16 +246,16 @@ impl Files {
         }
     }
 
-    fn add(&self, attr: &Attr, opened: Tick) -> Arc<Open> {
+    fn add(&self, attr: &Attr, opened: Tick) -> Arc<OpenedFile> {
         let file = self.files.open(attr.inode, attr.class, attr.into());
         let handle = self.client.monitor.record.handle();
         self.trace(|| format!("opens {:?}, {} bytes, as handle {handle}", attr.inode, attr.size));
         let survives = usize::from(attr.class.parity()) >= self.damaged_max;
-        Arc::new(Open { file, handle, opened, survives })
+        Arc::new(OpenedFile { file, handle, opened, survives })
     }
 
     /// Closes the file after an error. The next action on it reopens it.
-    fn close_on_error(&self, open: &Open, verb: &str, error: &FileError) {
+    fn close_on_error(&self, open: &OpenedFile, verb: &str, error: &FileError) {
         self.trace(|| format!("{verb} of handle {}: {error}", open.handle));
         let mut all = self.open_files();
         if all.get(&open.file.inode()).is_some_and(|existing| existing.handle == open.handle) {
@@ -259,7 +263,7 @@ impl Files {
         }
     }
 
-    async fn write(&self, open: &Open, offset: u64, length: u32) {
+    async fn write(&self, open: &OpenedFile, offset: u64, length: u32) {
         let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
         let change = Change::Write { offset, length: u64::from(length) };
         let number = self.client.number;
@@ -274,7 +278,7 @@ impl Files {
         }
     }
 
-    async fn sync(&self, open: &Open, verb: &str) {
+    async fn sync(&self, open: &OpenedFile, verb: &str) {
         let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
         let result = if verb == "close" { open.file.flush().await } else { open.file.fsync().await };
         match result {
@@ -287,7 +291,7 @@ impl Files {
         }
     }
 
-    async fn truncate(&self, open: &Open, size: u64) {
+    async fn truncate(&self, open: &OpenedFile, size: u64) {
         let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
         let number = self.client.number;
         let change = Change::Truncate { size };
@@ -302,7 +306,7 @@ impl Files {
         }
     }
 
-    async fn copy(&self, source: &Open, from: u64, open: &Open, (offset, length): (u64, u64)) {
+    async fn copy(&self, source: &OpenedFile, from: u64, open: &OpenedFile, (offset, length): (u64, u64)) {
         let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
         let origin = Origin { file: source.file.inode(), offset: from, opened: source.opened };
         let (number, change) = (self.client.number, Change::Copy { offset, length, origin });
@@ -321,7 +325,7 @@ impl Files {
     }
 
     /// Reads and passes the result to the judge.
-    async fn read(&self, open: &Open, offset: u64, wanted: u64, last: bool) -> Result<(), FileError> {
+    async fn read(&self, open: &OpenedFile, offset: u64, wanted: u64, last: bool) -> Result<(), FileError> {
         let (file, began) = (open.file.inode(), self.tick());
         let result = open.file.read(offset, wanted as usize).await;
         let (ended, record, client) = (self.tick(), &self.client.monitor.record, self.client.number);
@@ -342,7 +346,7 @@ impl Files {
         result.map(|_| ())
     }
 
-    fn unreadable(&self, open: &Open, what: &str, lost: bool, last: bool) {
+    fn unreadable(&self, open: &OpenedFile, what: &str, lost: bool, last: bool) {
         let (at, record, client) = (self.now(), &self.client.monitor.record, self.client.number);
         let file = open.file.inode();
         // The faults may exceed what its storage class tolerates.

@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(super) struct Monitor {
     pub(super) record: Arc<RunRecord>,
-    inner: Mutex<Inner>,
+    inner: Mutex<MonitorState>,
     is_tracing: bool,
 }
 
-struct Inner {
+struct MonitorState {
     schedule: FaultSchedule,
     roles: Roles,
     chunk_servers: u32,
@@ -43,7 +43,7 @@ impl Monitor {
         is_tracing: bool,
     ) -> Self {
         let roles = Roles { servers, leader: None };
-        let inner = Inner {
+        let inner = MonitorState {
             schedule,
             roles,
             chunk_servers,
@@ -57,7 +57,7 @@ impl Monitor {
         Self { record, inner: Mutex::new(inner), is_tracing }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, MonitorState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

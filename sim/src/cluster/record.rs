@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub(super) struct RunRecord {
     control: Control,
-    inner: Mutex<Inner>,
+    inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
     acknowledged: AtomicU64,
@@ -49,7 +49,7 @@ impl Drop for LockWait<'_> {
     }
 }
 
-struct Inner {
+struct RecordState {
     judge: Judge,
     violation: Option<Violation>,
     created: BTreeMap<u32, InodeId>,
@@ -63,7 +63,7 @@ struct Inner {
 
 impl RunRecord {
     pub(super) fn new(control: Control, judge: Judge) -> Self {
-        let inner = Inner {
+        let inner = RecordState {
             judge,
             violation: None,
             created: BTreeMap::new(),
@@ -77,7 +77,7 @@ impl RunRecord {
         Self { control, inner: Mutex::new(inner), wakeup, acknowledged, checked, lock_waits, map_denials }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, RecordState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -33,13 +33,13 @@ pub(super) struct Client {
     pub(super) mounts: Option<Arc<Mounts>>,
     /// How many steps run concurrently.
     workers: u32,
-    progress: Mutex<Progress>,
+    progress: Mutex<ClientProgress>,
     /// Held while opening the session, which all workers share.
     opening: futures::lock::Mutex<()>,
 }
 
 #[derive(Default)]
-struct Progress {
+struct ClientProgress {
     /// The start time of each step started so far.
     begun: Vec<Instant>,
     session: Option<Session<SimEnv>>,
@@ -97,7 +97,7 @@ impl Client {
         self.data.as_ref().map(|data| data.with_versions(versions(env.wire_version())))
     }
 
-    fn progress(&self) -> std::sync::MutexGuard<'_, Progress> {
+    fn progress(&self) -> std::sync::MutexGuard<'_, ClientProgress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

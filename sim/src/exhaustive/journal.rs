@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 const DIRECTORY: &str = "journal";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum JournalStep {
     /// Two small records, which are recovered together or not at all.
     Pair,
     /// A record that nearly fills a segment.
@@ -22,7 +22,8 @@ enum Step {
     Release,
 }
 
-const STEPS: [Step; 4] = [Step::Pair, Step::Large, Step::Both, Step::Release];
+const STEPS: [JournalStep; 4] =
+    [JournalStep::Pair, JournalStep::Large, JournalStep::Both, JournalStep::Release];
 
 fn config() -> JournalConfig {
     JournalConfig {
@@ -44,7 +45,7 @@ struct Appended {
 
 /// The journal's expected contents, tracked across restarts.
 #[derive(Default)]
-struct Expectations {
+struct JournalExpectations {
     /// By serial number.
     appended: Vec<Appended>,
     /// Per stream, the position below which records are released.
@@ -53,9 +54,9 @@ struct Expectations {
     failure: Option<String>,
 }
 
-type SharedExpectations = Arc<Mutex<Expectations>>;
+type SharedJournalExpectations = Arc<Mutex<JournalExpectations>>;
 
-fn lock(expected: &SharedExpectations) -> std::sync::MutexGuard<'_, Expectations> {
+fn lock(expected: &SharedJournalExpectations) -> std::sync::MutexGuard<'_, JournalExpectations> {
     expected.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -73,8 +74,8 @@ pub fn journal(longest: usize) -> Result<SearchStats, String> {
 }
 
 /// Runs the workload in each incarnation of the node, with an optional injected crash.
-fn play(steps: &[Step], crash: Option<FaultPoint>) -> Result<Harness, String> {
-    let expected = SharedExpectations::default();
+fn play(steps: &[JournalStep], crash: Option<FaultPoint>) -> Result<Harness, String> {
+    let expected = SharedJournalExpectations::default();
     let seed = crash.map_or(0, |point| u64::from(point.count));
     let format = |env| async move { Journal::<SimEnv>::format(&env, DIRECTORY, &config()).await };
     let mut harness = Harness::begin(seed, format)?;
@@ -89,7 +90,7 @@ fn play(steps: &[Step], crash: Option<FaultPoint>) -> Result<Harness, String> {
     Ok(harness)
 }
 
-async fn run_once(env: SimEnv, expected: SharedExpectations, steps: Vec<Step>) {
+async fn run_once(env: SimEnv, expected: SharedJournalExpectations, steps: Vec<JournalStep>) {
     let opened = Journal::open(&env, DIRECTORY, config()).await;
     let journal = {
         let mut expected = lock(&expected);
@@ -110,15 +111,15 @@ async fn run_once(env: SimEnv, expected: SharedExpectations, steps: Vec<Step>) {
     }
     for step in steps {
         let done = match step {
-            Step::Pair => append(&journal, &expected, 0, &[100, 200]).await,
-            Step::Large => append(&journal, &expected, 0, &[3_000]).await,
-            Step::Both => {
+            JournalStep::Pair => append(&journal, &expected, 0, &[100, 200]).await,
+            JournalStep::Large => append(&journal, &expected, 0, &[3_000]).await,
+            JournalStep::Both => {
                 let one = append(&journal, &expected, 0, &[300]);
                 let other = append(&journal, &expected, 1, &[600]);
                 let (one, other) = futures::future::join(one, other).await;
                 one.and(other)
             }
-            Step::Release => {
+            JournalStep::Release => {
                 let mut expected = lock(&expected);
                 for stream in 0..2 {
                     let own = expected.appended.iter().filter(|record| record.stream.0 == stream as u64);
@@ -138,7 +139,7 @@ async fn run_once(env: SimEnv, expected: SharedExpectations, steps: Vec<Step>) {
 
 async fn append(
     journal: &Journal<SimEnv>,
-    expected: &SharedExpectations,
+    expected: &SharedJournalExpectations,
     stream: u64,
     sizes: &[usize],
 ) -> Result<(), ()> {
@@ -163,7 +164,7 @@ async fn append(
 }
 
 /// Checks the recovered records against the expected contents.
-fn verify(expected: &Expectations, recovered: &Recovered) -> Result<(), String> {
+fn verify(expected: &JournalExpectations, recovered: &Recovered) -> Result<(), String> {
     if let Tail::Damaged { why, .. } = &recovered.tail {
         return Err(format!("a power cut was reported as damage: {why}"));
     }

@@ -18,7 +18,7 @@ const SMALL_BYTES: usize = 2_000;
 const LARGE_BYTES: usize = 5_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum StoreStep {
     /// Three small parts at once, which nearly fill a segment.
     Small,
     /// A part with a file of its own.
@@ -29,7 +29,7 @@ enum Step {
     Compact,
 }
 
-const STEPS: [Step; 4] = [Step::Small, Step::Large, Step::Delete, Step::Compact];
+const STEPS: [StoreStep; 4] = [StoreStep::Small, StoreStep::Large, StoreStep::Delete, StoreStep::Compact];
 
 fn config() -> StoreConfig {
     StoreConfig {
@@ -55,7 +55,7 @@ struct ExpectedPart {
 
 /// The store's expected contents, tracked across restarts.
 #[derive(Default)]
-struct Expectations {
+struct StoreExpectations {
     parts: BTreeMap<PartId, ExpectedPart>,
     opens: u32,
     /// Bit rot was injected. Parts may be damaged or missing, but reads must never return wrong data.
@@ -63,9 +63,9 @@ struct Expectations {
     failure: Option<String>,
 }
 
-type SharedExpectations = Arc<Mutex<Expectations>>;
+type SharedStoreExpectations = Arc<Mutex<StoreExpectations>>;
 
-fn lock(expected: &SharedExpectations) -> std::sync::MutexGuard<'_, Expectations> {
+fn lock(expected: &SharedStoreExpectations) -> std::sync::MutexGuard<'_, StoreExpectations> {
     expected.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -95,8 +95,8 @@ pub fn store(longest: usize) -> Result<SearchStats, String> {
 }
 
 /// Runs the workload in each incarnation of the node, with an optional injected fault.
-fn play(steps: &[Step], injection: Option<Injection>) -> Result<Harness, String> {
-    let expected = SharedExpectations::default();
+fn play(steps: &[StoreStep], injection: Option<Injection>) -> Result<Harness, String> {
+    let expected = SharedStoreExpectations::default();
     let seed = match injection {
         None => 0,
         Some(Injection::Crash(FaultPoint { count, .. }) | Injection::Rot(count)) => u64::from(count),
@@ -122,7 +122,7 @@ fn play(steps: &[Step], injection: Option<Injection>) -> Result<Harness, String>
     Ok(harness)
 }
 
-async fn run_once(env: SimEnv, expected: SharedExpectations, steps: Vec<Step>) {
+async fn run_once(env: SimEnv, expected: SharedStoreExpectations, steps: Vec<StoreStep>) {
     let workload = async {
         let (store, opened) =
             Store::open(&env, DIRECTORY, config()).await.map_err(|error| error.to_string())?;
@@ -141,7 +141,7 @@ async fn run_once(env: SimEnv, expected: SharedExpectations, steps: Vec<Step>) {
 }
 
 /// Checks that a power cut damages nothing except an unacknowledged batch.
-fn check_opened(expected: &SharedExpectations, opened: &Opened) -> Result<(), String> {
+fn check_opened(expected: &SharedStoreExpectations, opened: &Opened) -> Result<(), String> {
     let torn = |what: &str| what.contains("a torn write") || what.contains("torn or damaged");
     match opened.damage.iter().find(|damage| !torn(&damage.what)) {
         Some(damage) if !lock(expected).bit_rot => {
@@ -151,14 +151,18 @@ fn check_opened(expected: &SharedExpectations, opened: &Opened) -> Result<(), St
     }
 }
 
-async fn run_step(store: &Store<SimEnv>, expected: &SharedExpectations, step: Step) -> Result<(), String> {
+async fn run_step(
+    store: &Store<SimEnv>,
+    expected: &SharedStoreExpectations,
+    step: StoreStep,
+) -> Result<(), String> {
     match step {
-        Step::Small => {
+        StoreStep::Small => {
             let puts = [(); 3].map(|()| put(store, expected, SMALL_BYTES));
             futures::future::join_all(puts).await.into_iter().collect()
         }
-        Step::Large => put(store, expected, LARGE_BYTES).await,
-        Step::Delete => {
+        StoreStep::Large => put(store, expected, LARGE_BYTES).await,
+        StoreStep::Delete => {
             let gone: Vec<PartId> = {
                 let mut expected = lock(expected);
                 let stored = |length| {
@@ -182,7 +186,7 @@ async fn run_step(store: &Store<SimEnv>, expected: &SharedExpectations, step: St
             }
             Ok(())
         }
-        Step::Compact => loop {
+        StoreStep::Compact => loop {
             match store.compact().await {
                 Ok(done) if done.segments == 0 => return Ok(()),
                 // A part that is corrupted during compaction stays in place and is moved later.
@@ -200,7 +204,7 @@ fn bytes(part: PartId, length: usize) -> Bytes {
     bytes.into()
 }
 
-async fn put(store: &Store<SimEnv>, expected: &SharedExpectations, length: usize) -> Result<(), String> {
+async fn put(store: &Store<SimEnv>, expected: &SharedStoreExpectations, length: usize) -> Result<(), String> {
     let part = {
         let mut expected = lock(expected);
         let counter = expected.parts.len() as u64 + 1;
@@ -217,7 +221,7 @@ async fn put(store: &Store<SimEnv>, expected: &SharedExpectations, length: usize
 }
 
 /// Checks the store against its expected contents.
-async fn check(store: &Store<SimEnv>, expected: &SharedExpectations) -> Result<(), String> {
+async fn check(store: &Store<SimEnv>, expected: &SharedStoreExpectations) -> Result<(), String> {
     let (parts, bit_rot) = {
         let expected = lock(expected);
         (expected.parts.clone(), expected.bit_rot)

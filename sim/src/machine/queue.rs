@@ -49,35 +49,35 @@ impl Scheduled {
     }
 }
 
-struct Entry {
+struct QueueEntry {
     /// The time in the high 64 bits, the tie-breaker in the low 64 bits.
     order: u128,
     event: Scheduled,
 }
 
-impl PartialEq for Entry {
+impl PartialEq for QueueEntry {
     fn eq(&self, other: &Self) -> bool {
         self.order == other.order
     }
 }
 
-impl Eq for Entry {}
+impl Eq for QueueEntry {}
 
-impl PartialOrd for Entry {
+impl PartialOrd for QueueEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 /// Reversed, because `BinaryHeap` is a max-heap.
-impl Ord for Entry {
+impl Ord for QueueEntry {
     fn cmp(&self, other: &Self) -> Ordering {
         other.order.cmp(&self.order)
     }
 }
 
 pub(crate) struct Queue {
-    heap: BinaryHeap<Entry>,
+    heap: BinaryHeap<QueueEntry>,
     key: u64,
     /// Entries whose timer was cancelled.
     stale: usize,
@@ -92,7 +92,7 @@ impl Queue {
         // Derive the tie-breaker from the event and its time, not from the push order, so that other events
         // do not affect it.
         let tie = random::mix(self.key ^ random::mix(time) ^ event.identity());
-        self.heap.push(Entry { order: u128::from(time) << 64 | u128::from(tie), event });
+        self.heap.push(QueueEntry { order: u128::from(time) << 64 | u128::from(tie), event });
     }
 
     pub(crate) fn next_time(&self) -> Option<u64> {

@@ -5,7 +5,7 @@
 use super::buggify::Points;
 use super::clock::{NodeClock, Timer, Timers, timers_of};
 use super::config::MachineConfig;
-use super::disk::{Disk, Operation};
+use super::disk::{Disk, DiskOperation};
 use super::fault::Fault;
 use super::network::Network;
 use super::node::{Node, NodeConfig, NodeId, StopCause};
@@ -100,7 +100,7 @@ pub(crate) struct SimWorld {
     pub(crate) nodes: Vec<Node>,
     pub(crate) names: BTreeMap<Arc<str>, NodeId>,
     pub(crate) network: Network,
-    pub(crate) operations: Slab<Operation>,
+    pub(crate) operations: Slab<DiskOperation>,
     pub(crate) triggers: Triggers,
     pub(crate) points: Points,
     pub(crate) trace: Trace,

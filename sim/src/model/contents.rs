@@ -96,7 +96,7 @@ impl Change {
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct ChangeEntry {
     id: ChangeId,
     client: usize,
     /// The handle used for the change. Its fsync or close makes the change durable.
@@ -113,7 +113,7 @@ struct Entry {
     durable_since: Option<Tick>,
 }
 
-impl Entry {
+impl ChangeEntry {
     /// A client sees its own changes through any handle. Other clients must reopen the file.
     fn must_be_visible_to(&self, read: &Read<'_>) -> bool {
         let since = if self.client == read.client { read.began } else { read.opened };
@@ -121,7 +121,7 @@ impl Entry {
     }
 
     /// Did this change definitely take effect before `other`?
-    fn precedes(&self, other: &Entry) -> bool {
+    fn precedes(&self, other: &ChangeEntry) -> bool {
         let program_order =
             self.client == other.client && self.returned.is_some_and(|returned| returned <= other.begun);
         self.id < other.id
@@ -172,7 +172,7 @@ pub enum ReadVerdict {
 pub struct ContentModel {
     last: ChangeId,
     ticks: u64,
-    files: BTreeMap<InodeId, Vec<Entry>>,
+    files: BTreeMap<InodeId, Vec<ChangeEntry>>,
 }
 
 /// The pattern of write `id`, starting at `offset`.
@@ -209,7 +209,7 @@ impl ContentModel {
             Change::Write { offset: base, .. } | Change::Append { base, .. } => base,
             _ => 0,
         };
-        let entry = Entry {
+        let entry = ChangeEntry {
             id: self.last,
             client,
             handle,
@@ -268,7 +268,7 @@ impl ContentModel {
         }
     }
 
-    fn entry(&mut self, file: InodeId, id: ChangeId) -> Option<&mut Entry> {
+    fn entry(&mut self, file: InodeId, id: ChangeId) -> Option<&mut ChangeEntry> {
         self.files.get_mut(&file)?.iter_mut().find(|entry| entry.id == id)
     }
 
@@ -302,7 +302,7 @@ impl ContentModel {
         let all = || self.files.get(&file).into_iter().flatten();
         let durable = || all().filter(|entry| entry.durable_since.is_some());
         // An append begins below the end of an earlier change only if a truncation came between them.
-        let may_be_in_order = |first: &Entry, second: &Entry| {
+        let may_be_in_order = |first: &ChangeEntry, second: &ChangeEntry| {
             let is_truncated = |at| {
                 all().any(|truncate| {
                     truncate.change.truncates(at) && !truncate.precedes(first) && !second.precedes(truncate)
@@ -329,7 +329,7 @@ impl ContentModel {
         let changes = self.changes(read);
         for (from, to) in segments(&changes, read) {
             let observed = read.between(from, to);
-            let segment = Segment::new(&changes, from, read);
+            let segment = ByteSegment::new(&changes, from, read);
             let explained = self.explain(&segment, observed, read, &[]);
             if let Some(place) = segment.unexplained(&explained, observed) {
                 return segment.diagnose(place, observed);
@@ -344,7 +344,7 @@ impl ContentModel {
     }
 
     /// The changes that may be visible to a read.
-    fn changes(&self, read: &Read<'_>) -> Vec<&Entry> {
+    fn changes(&self, read: &Read<'_>) -> Vec<&ChangeEntry> {
         let all = self.files.get(&read.file).into_iter().flatten();
         all.filter(|entry| entry.begun <= read.ended).collect()
     }
@@ -354,7 +354,7 @@ impl ContentModel {
     /// `through` lists the copies already followed, so that none is followed twice.
     fn explain(
         &self,
-        segment: &Segment<'_>,
+        segment: &ByteSegment<'_>,
         observed: &[u8],
         read: &Read<'_>,
         through: &[ChangeId],
@@ -384,7 +384,7 @@ impl ContentModel {
     fn explain_all(&self, read: &Read<'_>, through: &[ChangeId]) -> Vec<bool> {
         let changes = self.changes(read);
         let explain = |(from, to)| {
-            let (segment, observed) = (Segment::new(&changes, from, read), read.between(from, to));
+            let (segment, observed) = (ByteSegment::new(&changes, from, read), read.between(from, to));
             // The model cannot predict these bytes.
             if through.len() > COPIES_MAX || !segment.appends.is_empty() {
                 return vec![true; observed.len()];
@@ -396,7 +396,7 @@ impl ContentModel {
 }
 
 /// Splits the read range into segments that each change affects fully or not at all.
-fn segments(changes: &[&Entry], read: &Read<'_>) -> Vec<(u64, u64)> {
+fn segments(changes: &[&ChangeEntry], read: &Read<'_>) -> Vec<(u64, u64)> {
     let end = read.offset + read.bytes.len() as u64;
     let mut boundaries = BTreeSet::from([read.offset, end]);
     for entry in changes {
@@ -414,10 +414,10 @@ fn segments(changes: &[&Entry], read: &Read<'_>) -> Vec<(u64, u64)> {
 }
 
 /// Checks that the file may end at `at`.
-fn check_eof(changes: &[&Entry], at: u64, read: &Read<'_>) -> ReadVerdict {
+fn check_eof(changes: &[&ChangeEntry], at: u64, read: &Read<'_>) -> ReadVerdict {
     let longer = || changes.iter().filter(|entry| entry.must_be_visible_to(read) && entry.change.extends(at));
     let truncations = changes.iter().filter(|entry| entry.change.truncates(at));
-    let may_be_last = |truncate: &&Entry| !longer().any(|entry| truncate.precedes(entry));
+    let may_be_last = |truncate: &&ChangeEntry| !longer().any(|entry| truncate.precedes(entry));
     match longer().next() {
         Some(entry) if !truncations.copied().any(|truncate| may_be_last(&truncate)) => {
             ReadVerdict::Stale(format!(
@@ -431,49 +431,51 @@ fn check_eof(changes: &[&Entry], at: u64, read: &Read<'_>) -> ReadVerdict {
 }
 
 /// A write, and the change that definitely replaced it, if any.
-type Candidate<'a> = (&'a Entry, Option<&'a Entry>);
+type Candidate<'a> = (&'a ChangeEntry, Option<&'a ChangeEntry>);
 
 /// A byte range that each change affects fully or not at all.
-struct Segment<'a> {
+struct ByteSegment<'a> {
     at: u64,
     writes: Vec<Candidate<'a>>,
     /// Copies that may still be visible.
-    copies: Vec<&'a Entry>,
+    copies: Vec<&'a ChangeEntry>,
     /// Appends whose offset is unknown.
-    appends: Vec<&'a Entry>,
+    appends: Vec<&'a ChangeEntry>,
     /// `Ok` if the range may be a hole. Otherwise the change that wrote there, if any.
-    zeros: Result<(), Option<&'a Entry>>,
+    zeros: Result<(), Option<&'a ChangeEntry>>,
 }
 
-impl<'a> Segment<'a> {
-    fn new(changes: &[&'a Entry], at: u64, read: &Read<'_>) -> Self {
-        let seen = |entry: &&&Entry| entry.must_be_visible_to(read);
-        let replaces: Vec<&Entry> = changes
+impl<'a> ByteSegment<'a> {
+    fn new(changes: &[&'a ChangeEntry], at: u64, read: &Read<'_>) -> Self {
+        let seen = |entry: &&&ChangeEntry| entry.must_be_visible_to(read);
+        let replaces: Vec<&ChangeEntry> = changes
             .iter()
             .filter(seen)
             .filter(|entry| entry.change.covers(at) || entry.change.clears(at))
             .copied()
             .collect();
         let covering = changes.iter().filter(|entry| entry.change.covers(at)).copied();
-        let replaced = |write: &'a Entry| replaces.iter().find(|by| write.precedes(by)).copied();
+        let replaced = |write: &'a ChangeEntry| replaces.iter().find(|by| write.precedes(by)).copied();
         // Try the newest write first: it is the most likely match.
         let mut covering: Vec<_> = covering.map(|write| (write, replaced(write))).collect();
         covering.reverse();
         let (copies, writes): (Vec<_>, Vec<_>) =
             covering.into_iter().partition(|(entry, _)| matches!(entry.change, Change::Copy { .. }));
         let copies = copies.into_iter().filter(|(_, by)| by.is_none()).map(|(copy, _)| copy).collect();
-        let over: Vec<&Entry> = replaces.iter().filter(|by| by.change.covers(at)).copied().collect();
-        let removals: Vec<&Entry> = changes.iter().filter(|entry| entry.change.clears(at)).copied().collect();
+        let over: Vec<&ChangeEntry> = replaces.iter().filter(|by| by.change.covers(at)).copied().collect();
+        let removals: Vec<&ChangeEntry> =
+            changes.iter().filter(|entry| entry.change.clears(at)).copied().collect();
         let empty =
             over.is_empty() || removals.iter().any(|removal| !over.iter().any(|by| removal.precedes(by)));
         // The tail of a long write may land after a truncate removed its start.
-        let torn = |write: &Entry| {
+        let torn = |write: &ChangeEntry| {
             removals.iter().any(|removal| !removal.precedes(write) && !write.precedes(removal))
         };
         // A punch removes data but keeps the size.
         let punched = removals.iter().any(|removal| removal.change.punches(at));
-        let extends =
-            |entry: &&Entry| entry.change.extends(at) && (!entry.change.covers(at) || punched || torn(entry));
+        let extends = |entry: &&ChangeEntry| {
+            entry.change.extends(at) && (!entry.change.covers(at) || punched || torn(entry))
+        };
         let inside = changes.iter().any(extends);
         let zeros = if empty && inside { Ok(()) } else { Err(over.first().copied()) };
         let appends = changes.iter().filter(|entry| matches!(entry.change, Change::Append { .. }));
@@ -517,7 +519,7 @@ impl<'a> Segment<'a> {
         const MATCH_BYTES_MIN: usize = 8;
         let matching =
             |bytes: &[u8]| bytes.iter().zip(observed).take_while(|(one, other)| one == other).count();
-        let run = |entry: &&Entry| {
+        let run = |entry: &&ChangeEntry| {
             let Change::Append { base, length } = entry.change else { return 0 };
             let bytes = entry.bytes(base, length as usize);
             let runs = (0..bytes.len()).map(|from| (matching(&bytes[from..]), bytes.len() - from));

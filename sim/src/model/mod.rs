@@ -82,7 +82,7 @@ struct Entry {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Node {
+struct ModelNode {
     /// Unknown until it appears in a reply.
     id: Option<InodeId>,
     kind: FileKind,
@@ -106,7 +106,7 @@ struct Node {
 /// The state of the reference file system.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Model {
-    nodes: BTreeMap<NodeKey, Node>,
+    nodes: BTreeMap<NodeKey, ModelNode>,
     /// Every id observed so far, including those of deleted inodes.
     ids: BTreeMap<InodeId, NodeKey>,
     limits: Limits,
@@ -136,7 +136,7 @@ impl Model {
     pub fn new(limits: impl Into<Limits>) -> Self {
         let (nodes, ids, numbers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut model = Self { nodes, ids, limits: limits.into(), numbers, slices: Slices::default() };
-        model.nodes.insert(ROOT, Node::new(FileKind::Directory, 0o755, 0, 0));
+        model.nodes.insert(ROOT, ModelNode::new(FileKind::Directory, 0o755, 0, 0));
         model.assign_id(ROOT, InodeId::ROOT);
         model
     }
@@ -281,9 +281,9 @@ impl Model {
         let (Op::Mkdir { .. }, Ok(Answer::Attr(attr))) = (operation, observed) else {
             return Err(Expected::Reply("a successful mkdir".to_owned()));
         };
-        let node = Node::new(FileKind::Directory, attr.mode, attr.uid, attr.gid);
+        let node = ModelNode::new(FileKind::Directory, attr.mode, attr.uid, attr.gid);
         // Class, group and mode depend on the parent, which is not modeled here.
-        self.nodes.insert(key, Node { class: attr.class, ..node });
+        self.nodes.insert(key, ModelNode { class: attr.class, ..node });
         self.observe(key, attr)
     }
 
@@ -333,7 +333,7 @@ impl Model {
     }
 
     fn parent(&self, node: NodeKey) -> Option<NodeKey> {
-        let holds = |other: &Node| other.entries.values().any(|entry| entry.child == node);
+        let holds = |other: &ModelNode| other.entries.values().any(|entry| entry.child == node);
         self.nodes.iter().find(|(_, other)| holds(other)).map(|(key, _)| *key)
     }
 
@@ -356,7 +356,7 @@ impl Model {
     }
 }
 
-impl Node {
+impl ModelNode {
     fn new(kind: FileKind, mode: u16, uid: u32, gid: u32) -> Self {
         Self {
             id: None,

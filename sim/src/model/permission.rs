@@ -1,6 +1,6 @@
 //! POSIX permission checks. They return every applicable error, regardless of which one Linux reports first.
 
-use super::{MODE_MASK, Model, Node, NodeKey};
+use super::{MODE_MASK, Model, ModelNode, NodeKey};
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, NewTime, Op, Refusal};
 
 pub(super) const READ: u16 = 4;
@@ -124,7 +124,7 @@ impl Model {
     }
 
     /// The mode after a permitted change.
-    pub(super) fn mode_after(node: &Node, caller: &Caller, change: &AttrChange) -> u16 {
+    pub(super) fn mode_after(node: &ModelNode, caller: &Caller, change: &AttrChange) -> u16 {
         let mut mode = change.mode.unwrap_or(node.mode) & MODE_MASK;
         let gid = change.gid.unwrap_or(node.gid);
         let member = caller.uid == 0 || caller.gid == gid || caller.groups.contains(&gid);
@@ -140,7 +140,7 @@ impl Model {
     }
 
     /// An inode created in a set-gid directory inherits the directory's group.
-    pub(super) fn inherit(&self, caller: &Caller, directory: NodeKey, created: &mut Node) {
+    pub(super) fn inherit(&self, caller: &Caller, directory: NodeKey, created: &mut ModelNode) {
         let parent = &self.nodes[&directory];
         if parent.mode & 0o2000 == 0 {
             return;

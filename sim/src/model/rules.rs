@@ -1,6 +1,6 @@
 //! POSIX namespace rules: `refusals` validates an operation and `change` applies it.
 
-use super::{Entry, Model, Node, NodeKey};
+use super::{Entry, Model, ModelNode, NodeKey};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, Name, NewTime, Op, Query, Refusal, RenameMode};
 
@@ -282,23 +282,23 @@ impl Model {
     pub(super) fn change(&mut self, key: NodeKey, caller: &Caller, operation: &Op) -> Option<NodeKey> {
         match operation {
             Op::Mkdir { parent, name, mode, uid, gid } => {
-                let node = Node::new(FileKind::Directory, *mode, *uid, *gid);
+                let node = ModelNode::new(FileKind::Directory, *mode, *uid, *gid);
                 Some(self.create(key, caller, *parent, name, node))
             }
             Op::Create { parent, name, mode, uid, gid } => {
-                let node = Node::new(FileKind::Regular, *mode, *uid, *gid);
+                let node = ModelNode::new(FileKind::Regular, *mode, *uid, *gid);
                 Some(self.create(key, caller, *parent, name, node))
             }
             Op::Symlink { parent, name, target, uid, gid } => {
                 let size = target.as_bytes().len() as u64;
-                let link = Node::new(FileKind::Symlink, 0o777, *uid, *gid);
-                let link = Node { size, target: Some(target.clone()), ..link };
+                let link = ModelNode::new(FileKind::Symlink, 0o777, *uid, *gid);
+                let link = ModelNode { size, target: Some(target.clone()), ..link };
                 Some(self.create(key, caller, *parent, name, link))
             }
             Op::Mknod { parent, name, kind, mode, rdev, uid, gid } => {
                 let device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
-                let node = Node::new(*kind, *mode, *uid, *gid);
-                let node = Node { rdev: if device { *rdev } else { 0 }, ..node };
+                let node = ModelNode::new(*kind, *mode, *uid, *gid);
+                let node = ModelNode { rdev: if device { *rdev } else { 0 }, ..node };
                 Some(self.create(key, caller, *parent, name, node))
             }
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
@@ -346,7 +346,7 @@ impl Model {
         caller: &Caller,
         parent: InodeId,
         name: &Name,
-        mut node: Node,
+        mut node: ModelNode,
     ) -> NodeKey {
         *self.numbers.entry(parent.slot()).or_default() += 1;
         let parent = self.live(parent);
@@ -436,7 +436,7 @@ impl Model {
         }
     }
 
-    pub(super) fn node(&mut self, node: NodeKey) -> &mut Node {
+    pub(super) fn node(&mut self, node: NodeKey) -> &mut ModelNode {
         self.nodes.get_mut(&node).expect("the node exists")
     }
 }

@@ -88,12 +88,12 @@ impl Plan {
             let line = before.matches('\n').count() + 1;
             format!("line {line}: {}: the file must be valid TOML", error.message())
         })?;
-        let plan = Self::read(Fields::new("", table))?;
+        let plan = Self::read(UnreadFields::new("", table))?;
         plan.check()?;
         Ok(plan)
     }
 
-    fn read(mut fields: Fields) -> Result<Self, String> {
+    fn read(mut fields: UnreadFields) -> Result<Self, String> {
         let version: i64 = fields.take("version", None)?;
         if version != i64::from(VERSION) {
             return Err(format!("version: {version} is not supported: use {VERSION}"));
@@ -101,7 +101,7 @@ impl Plan {
         let schedules: Vec<String> = fields.take("schedules", Some(vec!["0x0".to_owned()]))?;
         let faults: Vec<Table> = fields.take("faults", Some(Vec::new()))?;
         let clients: Vec<Table> = fields.take("client", Some(Vec::new()))?;
-        let section = |fields: &mut Fields, name| fields.take::<Table>(name, Some(Table::new()));
+        let section = |fields: &mut UnreadFields, name| fields.take::<Table>(name, Some(Table::new()));
         let plan = Self {
             story: fields.take("story", Some("swarm".to_owned()))?,
             seed: read_u64("seed", &fields.take::<String>("seed", None)?)?,
@@ -234,12 +234,12 @@ impl Plan {
 }
 
 /// The fields of a table that have not been read yet.
-struct Fields {
+struct UnreadFields {
     section: String,
     table: Table,
 }
 
-impl Fields {
+impl UnreadFields {
     fn new(section: &str, table: Table) -> Self {
         Self { section: section.to_owned(), table }
     }
@@ -273,10 +273,10 @@ impl Fields {
 fn numbered<T>(
     section: &str,
     tables: Vec<Table>,
-    read: impl Fn(Fields) -> Result<T, String>,
+    read: impl Fn(UnreadFields) -> Result<T, String>,
 ) -> Result<Vec<T>, String> {
     let numbered = tables.into_iter().enumerate();
-    numbered.map(|(number, table)| read(Fields::new(&format!("{section}.{number}."), table))).collect()
+    numbered.map(|(number, table)| read(UnreadFields::new(&format!("{section}.{number}."), table))).collect()
 }
 
 fn read_u64(field: &str, text: &str) -> Result<u64, String> {
@@ -284,7 +284,7 @@ fn read_u64(field: &str, text: &str) -> Result<u64, String> {
     read.map_err(|_| format!("{field}: `{text}` is not a 64-bit number: write \"0x1828\""))
 }
 
-fn read_client(mut fields: Fields) -> Result<Vec<Step>, String> {
+fn read_client(mut fields: UnreadFields) -> Result<Vec<Step>, String> {
     let section = fields.section.clone();
     let lines: Vec<String> = fields.take("steps", None)?;
     fields.done()?;
@@ -334,7 +334,7 @@ fn write_fault(planned: &PlannedFault) -> String {
     format!("{{ {} }}", parts.join(", "))
 }
 
-fn read_fault(mut fields: Fields) -> Result<PlannedFault, String> {
+fn read_fault(mut fields: UnreadFields) -> Result<PlannedFault, String> {
     let section = fields.section.clone();
     let after: Option<Milestone> = fields.take_optional("after")?;
     let times: Option<u32> = fields.take_optional("times")?;

@@ -24,7 +24,7 @@ mod tests;
 use crate::error::StorageError;
 use bytes::Bytes;
 use mooseng_core::env::{Disk, Env};
-use shared::{Item, JournalShared, Request};
+use shared::{Item, JournalRequest, JournalShared};
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -150,7 +150,7 @@ impl<E: Env> Journal<E> {
         stream: StreamId,
         records: Vec<Bytes>,
     ) -> impl Future<Output = Result<Position, StorageError>> + Send + 'static {
-        let queued = self.shared.push(|done| Item::new(Request::Records { stream, records }, done));
+        let queued = self.shared.push(|done| Item::new(JournalRequest::Records { stream, records }, done));
         async move { queued?.await.unwrap_or_else(|_| Err(shared::stopped("it closed before the sync"))) }
     }
 
@@ -179,7 +179,7 @@ impl<E: Env> Journal<E> {
     /// Durably records that the groups have handled the tail reported by `open`. Once this returns, later
     /// opens no longer report it.
     pub async fn resolve_tail(&self) -> Result<(), StorageError> {
-        let queued = self.shared.push(|done| Item::new(Request::ResolveTail, done))?;
+        let queued = self.shared.push(|done| Item::new(JournalRequest::ResolveTail, done))?;
         queued.await.unwrap_or_else(|_| Err(shared::stopped("it closed before the sync"))).map(|_| ())
     }
 }

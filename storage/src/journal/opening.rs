@@ -79,7 +79,7 @@ pub(super) async fn open<E: Env>(
     check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,
 ) -> Result<(Journal<E>, Recovered), StorageError> {
     config.check()?;
-    let mut opening = Opening::read(env, directory, config).await?;
+    let mut opening = JournalOpening::read(env, directory, config).await?;
     let found = std::mem::take(&mut opening.found);
     let sequences: Vec<u64> = found.keys().copied().collect();
     let mut analysis = analyze(found);
@@ -118,7 +118,7 @@ fn merge(end: &LogEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
 }
 
 /// A journal that has been read from disk, before its tasks start.
-struct Opening<'a, E: Env> {
+struct JournalOpening<'a, E: Env> {
     env: &'a E,
     directory: &'a str,
     config: JournalConfig,
@@ -134,7 +134,7 @@ struct Opening<'a, E: Env> {
     next_base: Position,
 }
 
-impl<'a, E: Env> Opening<'a, E> {
+impl<'a, E: Env> JournalOpening<'a, E> {
     async fn read(env: &'a E, directory: &'a str, config: JournalConfig) -> Result<Self, StorageError> {
         let names = match env.disk().list(directory).await {
             Ok(names) => names,

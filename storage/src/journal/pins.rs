@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// The positions of the first and the last record of a stream in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Span {
+struct PinnedSpan {
     first: Position,
     last: Position,
 }
@@ -16,7 +16,7 @@ struct Span {
 #[derive(Debug, Default)]
 pub(super) struct Pins {
     /// Every segment from the first needed one on that holds records, the one being written included.
-    segments: BTreeMap<u64, BTreeMap<StreamId, Span>>,
+    segments: BTreeMap<u64, BTreeMap<StreamId, PinnedSpan>>,
     released: BTreeMap<StreamId, Position>,
 }
 
@@ -24,7 +24,7 @@ impl Pins {
     /// Registers a record of `stream` at `position` in segment `sequence`.
     pub(super) fn add(&mut self, sequence: u64, stream: StreamId, position: Position) {
         let spans = self.segments.entry(sequence).or_default();
-        let span = spans.entry(stream).or_insert(Span { first: position, last: position });
+        let span = spans.entry(stream).or_insert(PinnedSpan { first: position, last: position });
         assert!(span.last <= position, "records are added in order");
         span.last = position;
     }

@@ -109,7 +109,7 @@ pub(super) fn analyze(found: SegmentScans) -> Analysis {
         .chain(found.values().flatten().map(|scan| scan.header.proven))
         .max()
         .unwrap_or_default();
-    let mut walk = Walk::new(first, found);
+    let mut walk = SegmentWalk::new(first, found);
     walk.run();
     let active = walk.active;
     let end = match active {
@@ -146,7 +146,7 @@ struct SegmentInfo {
 }
 
 /// Follows the chain of consecutive batches and collects their records.
-struct Walk {
+struct SegmentWalk {
     first: u64,
     found: BTreeMap<u64, Option<SegmentInfo>>,
     /// Unvisited batches, each with the sequence of its segment.
@@ -161,7 +161,7 @@ struct Walk {
     first_confirmed: u64,
 }
 
-impl Walk {
+impl SegmentWalk {
     fn new(first: u64, found: SegmentScans) -> Self {
         let mut walk = Self {
             first,

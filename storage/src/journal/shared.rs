@@ -19,23 +19,23 @@ pub(super) type Outcome = Result<Position, StorageError>;
 const PREPARED_SEGMENTS: usize = 1;
 
 /// A request to the writer.
-pub(super) enum Request {
+pub(super) enum JournalRequest {
     Records { stream: StreamId, records: Vec<Bytes> },
     ResolveTail,
 }
 
 /// A queued request and its completion channel.
 pub(super) struct Item {
-    pub(super) request: Request,
+    pub(super) request: JournalRequest,
     pub(super) bytes: usize,
     pub(super) done: oneshot::Sender<Outcome>,
 }
 
 impl Item {
-    pub(super) fn new(request: Request, done: oneshot::Sender<Outcome>) -> Self {
+    pub(super) fn new(request: JournalRequest, done: oneshot::Sender<Outcome>) -> Self {
         let bytes = match &request {
-            Request::Records { records, .. } => batcher::append_bytes(records),
-            Request::ResolveTail => 0,
+            JournalRequest::Records { records, .. } => batcher::append_bytes(records),
+            JournalRequest::ResolveTail => 0,
         };
         Self { request, bytes, done }
     }
@@ -72,10 +72,10 @@ pub(super) struct JournalShared<F> {
     append_bytes_max: usize,
     batch_bytes_max: usize,
     queue_bytes_max: usize,
-    inner: Mutex<Inner<F>>,
+    inner: Mutex<SharedJournalState<F>>,
 }
 
-struct Inner<F> {
+struct SharedJournalState<F> {
     queue: VecDeque<Item>,
     queue_bytes: usize,
     /// Why the journal stopped, if it has.
@@ -100,7 +100,7 @@ struct Inner<F> {
     capacity_waiters: Vec<Waker>,
 }
 
-impl<F> Inner<F> {
+impl<F> SharedJournalState<F> {
     /// Whether the journal has stopped, or is closed and drained.
     fn is_finished(&self) -> bool {
         self.stopped.is_some() || (self.closed && self.queue.is_empty())
@@ -143,7 +143,7 @@ fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
 
 impl<F> JournalShared<F> {
     pub(super) fn new(initial: InitialState<F>) -> Self {
-        let inner = Inner {
+        let inner = SharedJournalState {
             queue: VecDeque::new(),
             queue_bytes: 0,
             stopped: None,
@@ -172,7 +172,7 @@ impl<F> JournalShared<F> {
     }
 
     /// Ignores poisoning: no update under the lock can be left half done by a panic.
-    fn lock(&self) -> MutexGuard<'_, Inner<F>> {
+    fn lock(&self) -> MutexGuard<'_, SharedJournalState<F>> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

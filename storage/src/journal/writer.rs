@@ -6,7 +6,7 @@
 
 use super::batcher;
 use super::layout::{BatchEncoder, JournalState, TailIssue};
-use super::shared::{Item, JournalShared, Outcome, Request, Segment, Work};
+use super::shared::{Item, JournalRequest, JournalShared, Outcome, Segment, Work};
 use super::{Position, StreamId};
 use crate::error::StorageError;
 use bytes::Bytes;
@@ -41,7 +41,7 @@ pub(super) struct Writer<E: Env, F> {
 }
 
 /// An encoded batch and the data needed to acknowledge it.
-struct Batch {
+struct EncodedBatch {
     bytes: Bytes,
     /// Each request's completion channel and the position to send on it.
     waiting: Vec<(oneshot::Sender<Outcome>, Position)>,
@@ -126,7 +126,7 @@ impl<E: Env, F: File> Writer<E, F> {
         Ok(true)
     }
 
-    fn acknowledge(&mut self, batch: Batch) {
+    fn acknowledge(&mut self, batch: EncodedBatch) {
         let end = Position(self.end.0 + batch.bytes.len() as u64);
         (self.end, self.proven) = (end, end);
         let first = batch.state.map(|state| {
@@ -140,11 +140,11 @@ impl<E: Env, F: File> Writer<E, F> {
         }
     }
 
-    fn encode(&self, items: Vec<Item>) -> Batch {
+    fn encode(&self, items: Vec<Item>) -> EncodedBatch {
         let header = &self.segment.header;
         let capacity = items.iter().map(|item| item.bytes).sum();
         let mut encoder = BatchEncoder::new(header, self.end, self.proven, capacity);
-        let resolves = items.iter().any(|item| matches!(item.request, Request::ResolveTail));
+        let resolves = items.iter().any(|item| matches!(item.request, JournalRequest::ResolveTail));
         let (first, unwritten) = self.shared.first();
         let state = (resolves || unwritten || self.end == header.data_start())
             .then(|| JournalState { first, issue: if resolves { None } else { self.issue.clone() } });
@@ -155,13 +155,13 @@ impl<E: Env, F: File> Writer<E, F> {
         let mut written: Vec<(StreamId, Position)> = Vec::new();
         for Item { request, done, .. } in items {
             waiting.push((done, encoder.position()));
-            if let Request::Records { stream, records } = request {
+            if let JournalRequest::Records { stream, records } = request {
                 written.extend(records.iter().map(|record| (stream, encoder.record(stream, record))));
             }
         }
         let bytes = encoder.finish(header.sector_bytes);
         assert!(bytes.len() as u64 <= batcher::left(header, self.offset()), "the batch fits its segment");
-        Batch { bytes, waiting, records: written, state }
+        EncodedBatch { bytes, waiting, records: written, state }
     }
 
     /// Switches to the next segment. Returns false if the journal shuts down first. Syncs the current segment

@@ -82,14 +82,14 @@ impl Manifest {
         let (body, length) = MANIFEST.open(bytes).ok()?;
         let (sizes, identity) = body.split_at_checked(40)?;
         let footer = Footer::decode_body(sizes)?;
-        let header = Header::decode_body(identity)?;
+        let header = SnapshotHeader::decode_body(identity)?;
         (length == bytes.len()).then(|| header.into_manifest(&footer))
     }
 }
 
 /// The fields known before the image is written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Header {
+pub(super) struct SnapshotHeader {
     pub(super) group: GroupId,
     pub(super) index: u64,
     pub(super) term: u64,
@@ -106,7 +106,7 @@ fn header_body(group: GroupId, index: u64, term: u64, meta: &[u8]) -> Vec<u8> {
     body
 }
 
-impl Header {
+impl SnapshotHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
         HEADER.seal(&header_body(self.group, self.index, self.term, &self.meta))
     }

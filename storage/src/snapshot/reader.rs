@@ -1,7 +1,8 @@
 //! Reads and verifies a snapshot.
 
 use super::layout::{
-    BLOCK_BYTES, BLOCK_HEADER_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, Header, Offsets, decode_block,
+    BLOCK_BYTES, BLOCK_HEADER_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, Offsets, SnapshotHeader,
+    decode_block,
 };
 use super::{Manifest, path};
 use crate::envelope::Fault;
@@ -31,15 +32,16 @@ impl<E: Env> SnapshotReader<E> {
             Err(DiskError::NotFound { .. }) => return Err(StorageError::Absent { file: path }),
             Err(error) => return Err(error.into()),
         };
-        let (header, header_bytes) = match Header::decode(&read(&file, &path, 0, HEADER.bytes_max).await?) {
-            Ok(header) => header,
-            Err(fault @ Fault::Version(_)) => return Err(HEADER.explain(fault, &path)),
-            Err(Fault::Broken) => {
-                return Err(damaged(&path, "its header is truncated or fails its checksum"));
-            }
-            // The file has a snapshot's name, so a wrong magic means damage.
-            Err(Fault::Foreign) => return Err(damaged(&path, "its magic number is wrong")),
-        };
+        let (header, header_bytes) =
+            match SnapshotHeader::decode(&read(&file, &path, 0, HEADER.bytes_max).await?) {
+                Ok(header) => header,
+                Err(fault @ Fault::Version(_)) => return Err(HEADER.explain(fault, &path)),
+                Err(Fault::Broken) => {
+                    return Err(damaged(&path, "its header is truncated or fails its checksum"));
+                }
+                // The file has a snapshot's name, so a wrong magic means damage.
+                Err(Fault::Foreign) => return Err(damaged(&path, "its magic number is wrong")),
+            };
         if header.index != index {
             return Err(damaged(&path, "the index in its header does not match its name"));
         }

@@ -1,6 +1,6 @@
 //! Snapshot tests with fault injection.
 
-use super::layout::{BLOCK_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, Header};
+use super::layout::{BLOCK_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, SnapshotHeader};
 use super::{Manifest, SnapshotReader, SnapshotWriter, list, open_directory, remove};
 use crate::envelope::Format;
 use crate::error::StorageError;
@@ -192,7 +192,8 @@ fn another_version_is_refused_not_reported_as_damage() {
 #[test]
 fn swapped_blocks_are_detected() {
     let (machine, _) = written(3 * BLOCK_BYTES);
-    let header = Header { group: GroupId(1), index: 42, term: 7, meta: Bytes::from_static(b"members") };
+    let header =
+        SnapshotHeader { group: GroupId(1), index: 42, term: 7, meta: Bytes::from_static(b"members") };
     let (start, size) = (header.encode().len(), BLOCK_BYTES + 8);
     machine.with_images(|images| {
         images.alter(PATH, |file| {
@@ -239,7 +240,7 @@ fn random_bytes_do_not_decode() {
         let magic = *rng.pick(&[b"MOOSESNP", b"MOOSESNM", b"MOOSESNE"]);
         bytes.splice(0..0, *magic);
         assert_eq!(Manifest::decode(&bytes), None);
-        assert!(Header::decode(&bytes).is_err() && Footer::decode(&bytes).is_err());
+        assert!(SnapshotHeader::decode(&bytes).is_err() && Footer::decode(&bytes).is_err());
     }
     let manifest = written(100).1;
     let whole = manifest.encode();

@@ -1,6 +1,6 @@
 //! Writes a snapshot, concurrently with other disk I/O.
 
-use super::layout::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Footer, Header, META_BYTES_MAX, encode_block};
+use super::layout::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Footer, META_BYTES_MAX, SnapshotHeader, encode_block};
 use super::{Manifest, partial_path, path};
 use crate::error::StorageError;
 use bytes::{Buf, Bytes};
@@ -18,7 +18,7 @@ pub struct SnapshotWriter<E: Env> {
     env: E,
     directory: String,
     file: <E::Disk as Disk>::File,
-    header: Header,
+    header: SnapshotHeader,
     hasher: blake3::Hasher,
     /// Image bytes received so far. `rest` buffers the unwritten remainder, less than a block.
     bytes: u64,
@@ -48,7 +48,7 @@ impl<E: Env> SnapshotWriter<E> {
             Err(error) => return Err(error.into()),
         }
         let file = env.disk().open(&path, OpenMode::New).await?;
-        let header = Header { group, index, term, meta };
+        let header = SnapshotHeader { group, index, term, meta };
         let mut writer = Self {
             env: env.clone(),
             directory: directory.to_owned(),

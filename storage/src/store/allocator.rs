@@ -4,8 +4,8 @@
 //! a full disk.
 
 use super::FileOf;
-use super::layout::{SEQUENCE_MAX, SegmentHeader, SegmentRecord};
-use super::shared::{Segment, StoreShared};
+use super::layout::{SEQUENCE_MAX, SegmentRecord, StoreSegmentHeader};
+use super::shared::{StoreSegment, StoreShared};
 use super::table::SegmentTable;
 use crate::error::StorageError;
 use crate::field::join;
@@ -26,9 +26,9 @@ pub(super) const TABLE_PARTIAL: &str = "table.partial";
 const PREPARED_MAX: usize = 2;
 const RESERVE: usize = 1;
 
-pub(super) enum AllocatorJob {
+pub(super) enum StoreAllocatorJob {
     /// Write the table of a full segment.
-    Full { header: SegmentHeader, used: u64, records: Vec<SegmentRecord> },
+    Full { header: StoreSegmentHeader, used: u64, records: Vec<SegmentRecord> },
     /// Retry preallocation: space may have been freed.
     Prepare,
     /// Remove the file of an abandoned upload.
@@ -44,15 +44,15 @@ pub(super) fn table_of(name: &str) -> Option<u64> {
     crate::segment::numbered(name, TABLE_SUFFIX)
 }
 
-pub(super) async fn run<E: Env>(shared: Arc<StoreShared<E>>, mut jobs: UnboundedReceiver<AllocatorJob>) {
-    let mut job = Some(AllocatorJob::Prepare);
+pub(super) async fn run<E: Env>(shared: Arc<StoreShared<E>>, mut jobs: UnboundedReceiver<StoreAllocatorJob>) {
+    let mut job = Some(StoreAllocatorJob::Prepare);
     while let Some(next) = job {
         let done = match next {
-            AllocatorJob::Full { header, used, records } => {
+            StoreAllocatorJob::Full { header, used, records } => {
                 write_table(&shared, &header, used, records).await
             }
-            AllocatorJob::Prepare => Ok(()),
-            AllocatorJob::Discard(path) => remove(&shared.env, &path).await,
+            StoreAllocatorJob::Prepare => Ok(()),
+            StoreAllocatorJob::Discard(path) => remove(&shared.env, &path).await,
         };
         if let Err(error) = async { done.and(refill(&shared).await) }.await {
             return shared.halt(&error);
@@ -87,7 +87,7 @@ async fn refill<E: Env>(shared: &StoreShared<E>) -> Result<(), StorageError> {
 pub(super) async fn next_segment<E: Env>(
     shared: &StoreShared<E>,
     reserve: bool,
-) -> Result<Segment<FileOf<E>>, StorageError> {
+) -> Result<StoreSegment<FileOf<E>>, StorageError> {
     let keep = if reserve { 0 } else { RESERVE };
     loop {
         if let Some(segment) = take(shared, keep) {
@@ -100,7 +100,7 @@ pub(super) async fn next_segment<E: Env>(
     }
 }
 
-fn take<E: Env>(shared: &StoreShared<E>, keep: usize) -> Option<Segment<FileOf<E>>> {
+fn take<E: Env>(shared: &StoreShared<E>, keep: usize) -> Option<StoreSegment<FileOf<E>>> {
     let prepared = &mut shared.lock().prepared;
     if prepared.len() > keep { prepared.pop_front() } else { None }
 }
@@ -117,7 +117,7 @@ async fn prepare_next<E: Env>(shared: &StoreShared<E>, reserve: bool) -> Result<
     let file = prepare(&shared.env, &shared.directory, &header).await?;
     let mut state = shared.lock();
     state.next_sequence += 1;
-    state.prepared.push_back(Segment { file, header });
+    state.prepared.push_back(StoreSegment { file, header });
     Ok(())
 }
 
@@ -126,18 +126,18 @@ pub(super) fn header<E: Env>(
     config: &super::StoreConfig,
     store: [u8; 16],
     sequence: u32,
-) -> SegmentHeader {
+) -> StoreSegmentHeader {
     assert!(sequence <= SEQUENCE_MAX, "segments are numbered up to {SEQUENCE_MAX}");
     let mut rng = env.rng("store epoch", u64::from(sequence));
     let (segment_bytes, sector_bytes) = (config.segment_bytes, config.sector_bytes);
-    SegmentHeader { store, sequence, segment_bytes, sector_bytes, epoch: rng.word() }
+    StoreSegmentHeader { store, sequence, segment_bytes, sector_bytes, epoch: rng.word() }
 }
 
 /// Prepares a segment; when this returns, it and its name are durable.
 pub(super) async fn prepare<E: Env>(
     env: &E,
     directory: &str,
-    header: &SegmentHeader,
+    header: &StoreSegmentHeader,
 ) -> Result<FileOf<E>, StorageError> {
     let disk = env.disk();
     let spare = join(directory, SPARE);
@@ -169,7 +169,7 @@ pub(super) async fn remove<E: Env>(env: &E, path: &str) -> Result<(), StorageErr
 /// Writes a segment's table, so that startup need not scan the segment. A missing table loses no data.
 pub(super) async fn write_table<E: Env>(
     shared: &StoreShared<E>,
-    header: &SegmentHeader,
+    header: &StoreSegmentHeader,
     used: u64,
     records: Vec<SegmentRecord>,
 ) -> Result<(), StorageError> {

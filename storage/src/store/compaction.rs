@@ -3,9 +3,9 @@
 //! part stays until that part is deleted: other copies may be damaged too, and this one may have the last
 //! good copy of a leaf.
 
-use super::allocator::{AllocatorJob, remove, table_name};
-use super::index::{Entry, Location};
-use super::layout::{Put, SegmentHeader, SegmentRecord, Tombstone};
+use super::allocator::{StoreAllocatorJob, remove, table_name};
+use super::index::{IndexEntry, Location};
+use super::layout::{Put, SegmentRecord, StoreSegmentHeader, Tombstone};
 use super::shared::{FileKey, WriteOp, WriteOutcome};
 use super::table::SegmentTable;
 use super::writer::bytes_of;
@@ -81,7 +81,7 @@ impl<E: Env> Compaction<'_, E> {
             return Ok(Compacted { segments: 1, ..Compacted::default() });
         };
         let mut done = Compacted { segments: 1, ..Compacted::default() };
-        let mut moved: Vec<(Put, Entry)> = Vec::new();
+        let mut moved: Vec<(Put, IndexEntry)> = Vec::new();
         let mut pending = PendingMoves::default();
         // Move parts first: if one is damaged, the segment stays and its tombstones need not move.
         records.sort_by_key(|record| matches!(record, SegmentRecord::Tombstone(_)));
@@ -185,7 +185,7 @@ impl<E: Env> Compaction<'_, E> {
     }
 
     /// Quarantines a part that cannot be moved, which also pins its segment.
-    fn quarantine(&self, put: &Put, entry: &Entry, why: &str) -> StoreError {
+    fn quarantine(&self, put: &Put, entry: &IndexEntry, why: &str) -> StoreError {
         self.store.quarantine(put.part, entry, why);
         StoreError::Damaged
     }
@@ -214,7 +214,7 @@ impl<E: Env> Compaction<'_, E> {
     }
 
     /// Verifies the moved parts. On damage, points the index back to the old copy and fails.
-    async fn verify_moved(&self, moved: &[(Put, Entry)]) -> Result<(), StoreError> {
+    async fn verify_moved(&self, moved: &[(Put, IndexEntry)]) -> Result<(), StoreError> {
         let shared = &self.store.shared;
         for (put, old) in moved {
             let Some(entry) = shared.entry(put.part)?.filter(|entry| entry.incarnation == put.incarnation)
@@ -247,7 +247,7 @@ impl<E: Env> Compaction<'_, E> {
         state.index.remove_segment(self.sequence);
         state.close_file(FileKey::Segment(self.sequence));
         drop(state);
-        let _ = self.store.jobs.unbounded_send(AllocatorJob::Prepare);
+        let _ = self.store.jobs.unbounded_send(StoreAllocatorJob::Prepare);
         probe!("store segment removed");
         Ok(())
     }
@@ -283,9 +283,9 @@ pub(super) async fn read_table<E: Env>(env: &E, path: &str) -> Result<Option<Seg
 /// Reads a segment's header and contents. Returns `None` if the header is invalid.
 pub(super) async fn read_segment<F: File>(
     file: &F,
-) -> Result<Option<(SegmentHeader, bytes::Bytes)>, StorageError> {
+) -> Result<Option<(StoreSegmentHeader, bytes::Bytes)>, StorageError> {
     let start = read(file, 0, u64::from(super::layout::SECTOR_BYTES_MIN)).await?;
-    let Ok(header) = SegmentHeader::decode(&start) else { return Ok(None) };
+    let Ok(header) = StoreSegmentHeader::decode(&start) else { return Ok(None) };
     let image = read(file, 0, header.segment_bytes).await?;
     Ok(Some((header, image)))
 }

@@ -1,7 +1,7 @@
 //! Deletes parts: appends a tombstone for a small part, and unlinks the file of a large one. An acknowledged
 //! delete is durable: the part never reappears.
 
-use super::index::{DeletePlan, Entry};
+use super::index::{DeletePlan, IndexEntry};
 use super::large::halt;
 use super::shared::{FileKey, StoreShared, WriteOp, WriteOutcome, large_file};
 use super::{DeleteOutcome, Store, StoreError};
@@ -46,9 +46,10 @@ impl<E: Env> Store<E> {
         Ok(outcomes)
     }
 
-    async fn remove_files(&self, parts: &[(usize, PartId, Entry)]) -> Result<(), StoreError> {
+    async fn remove_files(&self, parts: &[(usize, PartId, IndexEntry)]) -> Result<(), StoreError> {
         // Remove duplicates.
-        let parts: BTreeMap<PartId, Entry> = parts.iter().map(|(_, part, entry)| (*part, *entry)).collect();
+        let parts: BTreeMap<PartId, IndexEntry> =
+            parts.iter().map(|(_, part, entry)| (*part, *entry)).collect();
         let reserved = parts.keys().map(|part| self.shared.reserve(*part)).collect::<Result<Vec<_>, _>>()?;
         let (done, removed) = oneshot::channel();
         let shared = self.shared.clone();
@@ -64,7 +65,7 @@ impl<E: Env> Store<E> {
 
 async fn remove<E: Env>(
     shared: &Arc<StoreShared<E>>,
-    parts: &BTreeMap<PartId, Entry>,
+    parts: &BTreeMap<PartId, IndexEntry>,
 ) -> Result<(), StoreError> {
     let disk = shared.env.disk();
     for (part, entry) in parts {

@@ -19,7 +19,7 @@ pub(super) enum Location {
 
 /// A stored part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Entry {
+pub(super) struct IndexEntry {
     pub(super) incarnation: u64,
     pub(super) length: u32,
     sequence: u32,
@@ -29,7 +29,7 @@ pub(super) struct Entry {
 
 const NO_SEGMENT: u32 = 0;
 
-impl Entry {
+impl IndexEntry {
     pub(super) fn new(incarnation: u64, length: u32, location: Location) -> Self {
         let mut entry = Self { incarnation, length, sequence: NO_SEGMENT, offset: 0, damaged: false };
         entry.set_location(location);
@@ -88,14 +88,14 @@ pub(super) enum DeletePlan {
     /// A different incarnation is stored.
     Conflict,
     /// Remove the part's file.
-    Large(Entry),
+    Large(IndexEntry),
     /// Append this tombstone.
     Tombstone(Tombstone),
 }
 
 #[derive(Default, Debug)]
 pub(super) struct Index {
-    parts: BTreeMap<PartId, Entry>,
+    parts: BTreeMap<PartId, IndexEntry>,
     segments: BTreeMap<u32, SegmentUsage>,
     /// For each moved part, the segments that still hold an old copy.
     old_copies: BTreeMap<PartId, Vec<u32>>,
@@ -136,7 +136,7 @@ impl Index {
             }
         }
         for file in large {
-            index.insert(file.part, Entry::new(file.incarnation, file.length, Location::Large));
+            index.insert(file.part, IndexEntry::new(file.incarnation, file.length, Location::Large));
         }
         index
     }
@@ -144,7 +144,7 @@ impl Index {
     /// Replays a live record. Called in log order: a later record wins.
     fn replay_put(&mut self, sequence: u32, put: &Put) {
         let same = self.parts.get(&put.part).filter(|entry| entry.incarnation == put.incarnation);
-        if let Some(Location::Segment { sequence: older, .. }) = same.map(Entry::location) {
+        if let Some(Location::Segment { sequence: older, .. }) = same.map(IndexEntry::location) {
             self.old_copies.entry(put.part).or_default().push(older);
         }
         self.insert_put(sequence, put);
@@ -167,7 +167,7 @@ impl Index {
         self.segments.len()
     }
 
-    pub(super) fn get(&self, part: PartId) -> Option<Entry> {
+    pub(super) fn get(&self, part: PartId) -> Option<IndexEntry> {
         self.parts.get(&part).copied()
     }
 
@@ -176,14 +176,14 @@ impl Index {
     }
 
     /// Returns up to `limit` parts after `after`, in order, and whether this is the last page.
-    pub(super) fn page(&self, after: Option<PartId>, limit: usize) -> (Vec<(PartId, Entry)>, bool) {
+    pub(super) fn page(&self, after: Option<PartId>, limit: usize) -> (Vec<(PartId, IndexEntry)>, bool) {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut rest = self.parts.range((from, Bound::Unbounded));
         let page = rest.by_ref().take(limit).map(|(part, entry)| (*part, *entry)).collect();
         (page, rest.next().is_none())
     }
 
-    pub(super) fn insert(&mut self, part: PartId, entry: Entry) {
+    pub(super) fn insert(&mut self, part: PartId, entry: IndexEntry) {
         self.remove(part);
         self.bytes += u64::from(entry.length);
         if let Location::Segment { sequence, .. } = entry.location() {
@@ -196,10 +196,10 @@ impl Index {
 
     pub(super) fn insert_put(&mut self, sequence: u32, put: &Put) {
         let location = Location::Segment { sequence, offset: put.offset };
-        self.insert(put.part, Entry::new(put.incarnation, put.length, location));
+        self.insert(put.part, IndexEntry::new(put.incarnation, put.length, location));
     }
 
-    pub(super) fn remove(&mut self, part: PartId) -> Option<Entry> {
+    pub(super) fn remove(&mut self, part: PartId) -> Option<IndexEntry> {
         let entry = self.parts.remove(&part)?;
         self.bytes -= u64::from(entry.length);
         self.quarantine.remove(part);
@@ -228,7 +228,7 @@ impl Index {
     }
 
     /// Quarantines the part if it is still the `checked` copy. Returns whether its state changed.
-    pub(super) fn set_damaged(&mut self, part: PartId, checked: &Entry) -> bool {
+    pub(super) fn set_damaged(&mut self, part: PartId, checked: &IndexEntry) -> bool {
         match self.parts.get_mut(&part) {
             Some(entry) if entry.is_same(checked) && !entry.damaged => {
                 entry.damaged = true;
@@ -240,7 +240,7 @@ impl Index {
     }
 
     /// Ends the part's quarantine if it is still the `checked` copy. Returns whether its state changed.
-    pub(super) fn clear_damaged(&mut self, part: PartId, checked: &Entry) -> bool {
+    pub(super) fn clear_damaged(&mut self, part: PartId, checked: &IndexEntry) -> bool {
         match self.parts.get_mut(&part) {
             Some(entry) if entry.is_same(checked) && entry.damaged => {
                 entry.damaged = false;
@@ -320,13 +320,13 @@ impl Index {
 
     /// Quarantines the parts left in a segment after compaction, and pins the segment. Returns their previous
     /// entries.
-    pub(super) fn quarantine_remaining(&mut self, sequence: u32) -> Vec<(PartId, Entry)> {
+    pub(super) fn quarantine_remaining(&mut self, sequence: u32) -> Vec<(PartId, IndexEntry)> {
         match self.segments.get_mut(&sequence) {
             Some(segment) if segment.live_parts > 0 => segment.pinned = true,
             _ => return Vec::new(),
         }
-        let here = |entry: &Entry| matches!(entry.location(), Location::Segment { sequence: other, .. } if other == sequence);
-        let stranded: Vec<(PartId, Entry)> =
+        let here = |entry: &IndexEntry| matches!(entry.location(), Location::Segment { sequence: other, .. } if other == sequence);
+        let stranded: Vec<(PartId, IndexEntry)> =
             self.parts.iter().filter(|(_, entry)| here(entry)).map(|(part, entry)| (*part, *entry)).collect();
         for (part, entry) in &stranded {
             self.set_damaged(*part, entry);

@@ -1,8 +1,8 @@
 //! Large parts, one per file. The file is written under a temporary name, synced and renamed, and then the
 //! directory is synced. A file with its final name is therefore complete.
 
-use super::allocator::AllocatorJob;
-use super::index::{Entry, Location};
+use super::allocator::StoreAllocatorJob;
+use super::index::{IndexEntry, Location};
 use super::shared::{Reservation, StoreShared, large_file};
 use super::{FileOf, Sealed, Store, StoreError};
 use crate::error::StorageError;
@@ -30,7 +30,7 @@ impl<E: Env> Drop for Upload<E> {
     fn drop(&mut self) {
         if !self.closed {
             let path = std::mem::take(&mut self.path);
-            let _ = self.store.jobs.unbounded_send(AllocatorJob::Discard(path));
+            let _ = self.store.jobs.unbounded_send(StoreAllocatorJob::Discard(path));
         }
     }
 }
@@ -111,7 +111,7 @@ impl<E: Env> Upload<E> {
         }
         let root = root(part, u64::from(length), &sums);
         let incarnation = shared.incarnation();
-        let entry = Entry::new(incarnation, length, Location::Large);
+        let entry = IndexEntry::new(incarnation, length, Location::Large);
         let large = large_file(part, &entry);
         match self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await {
             Ok(()) => {}

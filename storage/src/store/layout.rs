@@ -80,7 +80,7 @@ pub(super) fn area_bytes(length: u32) -> usize {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct SegmentHeader {
+pub(super) struct StoreSegmentHeader {
     pub(super) store: [u8; 16],
     pub(super) sequence: u32,
     pub(super) segment_bytes: u64,
@@ -88,7 +88,7 @@ pub(super) struct SegmentHeader {
     pub(super) epoch: u64,
 }
 
-impl SegmentHeader {
+impl StoreSegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
         assert!(self.is_valid(), "{self:?}");
         let mut body = Vec::with_capacity(48);
@@ -211,16 +211,16 @@ impl SegmentRecord {
     }
 }
 
-pub(super) struct BatchEncoder<'a> {
-    header: &'a SegmentHeader,
+pub(super) struct StoreBatchEncoder<'a> {
+    header: &'a StoreSegmentHeader,
     offset: u64,
     records: Vec<SegmentRecord>,
     areas: Vec<(Vec<u8>, Bytes)>,
     areas_bytes: usize,
 }
 
-impl<'a> BatchEncoder<'a> {
-    pub(super) fn new(header: &'a SegmentHeader, offset: u64) -> Self {
+impl<'a> StoreBatchEncoder<'a> {
+    pub(super) fn new(header: &'a StoreSegmentHeader, offset: u64) -> Self {
         assert!(offset.is_multiple_of(u64::from(header.sector_bytes)), "a batch is sector-aligned");
         Self { header, offset, records: Vec::new(), areas: Vec::new(), areas_bytes: 0 }
     }
@@ -277,15 +277,15 @@ impl<'a> BatchEncoder<'a> {
 
 /// A decoded batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Batch {
+pub(super) struct StoreBatch {
     pub(super) records: Vec<SegmentRecord>,
     /// Offset in the segment at which its last area ends.
     pub(super) end: u64,
 }
 
-impl Batch {
+impl StoreBatch {
     /// Decodes the batch at `offset` in a segment's image, if it is valid and belongs to this segment.
-    pub(super) fn decode(header: &SegmentHeader, image: &[u8], offset: u64) -> Option<Self> {
+    pub(super) fn decode(header: &StoreSegmentHeader, image: &[u8], offset: u64) -> Option<Self> {
         let bytes = image.get(usize::try_from(offset).ok()?..)?;
         let mut fields = Fields::new(bytes);
         let [magic, checksum]: [[u8; 4]; 2] = [fields.array()?, fields.array()?];

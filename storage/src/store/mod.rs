@@ -36,7 +36,7 @@ pub use reading::{Health, PartRange};
 pub use scan::Damage;
 
 use crate::error::StorageError;
-use allocator::AllocatorJob;
+use allocator::StoreAllocatorJob;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use mooseng_core::checksum;
@@ -112,7 +112,7 @@ type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
 pub struct Store<E: Env> {
     shared: Arc<StoreShared<E>>,
     queue: UnboundedSender<QueuedOp>,
-    jobs: UnboundedSender<AllocatorJob>,
+    jobs: UnboundedSender<StoreAllocatorJob>,
 }
 
 impl<E: Env> Clone for Store<E> {

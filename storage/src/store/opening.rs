@@ -1,15 +1,15 @@
 //! Formats and opens a store. Opening reads the tables of full segments, lists the large parts and scans
 //! segments without a table. It makes the recovered state durable before serving requests.
 
-use super::allocator::{self, AllocatorJob, SPARE, TABLE_PARTIAL, remove, table_name, table_of};
+use super::allocator::{self, SPARE, StoreAllocatorJob, TABLE_PARTIAL, remove, table_name, table_of};
 use super::compaction::{read_segment, read_table};
 use super::index::Index;
 use super::large::INCOMING;
-use super::layout::{SEGMENT, SEQUENCE_MAX, SegmentHeader, SegmentRecord};
-use super::scan::{Damage, Scan, scan};
-use super::shared::{LARGE_DIRECTORY, Segment, StoreShared, StoreState};
+use super::layout::{SEGMENT, SEQUENCE_MAX, SegmentRecord, StoreSegmentHeader};
+use super::scan::{Damage, SegmentScan, scan};
+use super::shared::{LARGE_DIRECTORY, StoreSegment, StoreShared, StoreState};
 use super::table::LargeFile;
-use super::writer::Writer;
+use super::writer::StoreWriter;
 use super::{FileOf, Store, StoreConfig};
 use crate::envelope::Fault;
 use crate::error::StorageError;
@@ -69,7 +69,7 @@ pub(super) async fn open<E: Env>(
     config: StoreConfig,
 ) -> Result<(Store<E>, Opened), StorageError> {
     config.check()?;
-    let mut opening = Opening::new(env, directory, config);
+    let mut opening = StoreOpening::new(env, directory, config);
     opening.list().await?;
     let large = opening.list_large().await?;
     // The listed directory entries may not be durable yet.
@@ -84,12 +84,12 @@ pub(super) async fn open<E: Env>(
 /// A scanned segment that has no table.
 struct Scanned<F> {
     file: F,
-    header: SegmentHeader,
+    header: StoreSegmentHeader,
     image: Bytes,
-    scan: Scan,
+    scan: SegmentScan,
 }
 
-struct Opening<'a, E: Env> {
+struct StoreOpening<'a, E: Env> {
     env: &'a E,
     directory: &'a str,
     config: StoreConfig,
@@ -102,7 +102,7 @@ struct Opening<'a, E: Env> {
     opened: Opened,
 }
 
-impl<'a, E: Env> Opening<'a, E> {
+impl<'a, E: Env> StoreOpening<'a, E> {
     fn new(env: &'a E, directory: &'a str, config: StoreConfig) -> Self {
         Self {
             env,
@@ -210,7 +210,7 @@ impl<'a, E: Env> Opening<'a, E> {
         let file = self.env.disk().open(&path, OpenMode::Existing).await?;
         let Some((header, image)) = read_segment(&file).await? else {
             let start = read(&file, 0, u64::from(super::layout::SECTOR_BYTES_MIN)).await?;
-            if let Err(fault @ Fault::Version(_)) = SegmentHeader::decode(&start) {
+            if let Err(fault @ Fault::Version(_)) = StoreSegmentHeader::decode(&start) {
                 return Err(SEGMENT.explain(fault, &path));
             }
             probe!("store segment unreadable");
@@ -273,7 +273,7 @@ impl<'a, E: Env> Opening<'a, E> {
         let (segment, end, records) = match resumed.and_then(|sequence| self.scanned.remove(&sequence)) {
             Some(Scanned { file, header, scan, .. }) => {
                 let end = header.align_up(scan.used);
-                (Segment { file, header }, end, scan.records)
+                (StoreSegment { file, header }, end, scan.records)
             }
             None => {
                 let segment = match prepared.pop_front() {
@@ -302,17 +302,20 @@ impl<'a, E: Env> Opening<'a, E> {
     fn start(
         self,
         shared: Arc<StoreShared<E>>,
-        segment: Segment<FileOf<E>>,
+        segment: StoreSegment<FileOf<E>>,
         end: u64,
         records: Vec<SegmentRecord>,
     ) -> Store<E> {
         let (queue, items) = mpsc::unbounded();
-        let (jobs, job_receiver): (UnboundedSender<AllocatorJob>, _) = mpsc::unbounded();
+        let (jobs, job_receiver): (UnboundedSender<StoreAllocatorJob>, _) = mpsc::unbounded();
         for Scanned { header, scan, .. } in self.scanned.into_values() {
-            let _ =
-                jobs.unbounded_send(AllocatorJob::Full { header, used: scan.used, records: scan.records });
+            let _ = jobs.unbounded_send(StoreAllocatorJob::Full {
+                header,
+                used: scan.used,
+                records: scan.records,
+            });
         }
-        let writer = Writer {
+        let writer = StoreWriter {
             shared: shared.clone(),
             queue: items,
             jobs: jobs.clone(),
@@ -331,7 +334,7 @@ impl<'a, E: Env> Opening<'a, E> {
     async fn unused_segments(
         &mut self,
         next_sequence: &mut u32,
-    ) -> Result<VecDeque<Segment<FileOf<E>>>, StorageError> {
+    ) -> Result<VecDeque<StoreSegment<FileOf<E>>>, StorageError> {
         let wanted = (self.config.segment_bytes, self.config.sector_bytes);
         let mut prepared = VecDeque::new();
         let mut wrong_size = false;
@@ -343,7 +346,7 @@ impl<'a, E: Env> Opening<'a, E> {
             let Scanned { file, header, .. } = entry.remove();
             self.records.retain(|(other, _)| *other != sequence);
             wrong_size |= (header.segment_bytes, header.sector_bytes) != wanted;
-            prepared.push_front(Segment { file, header });
+            prepared.push_front(StoreSegment { file, header });
         }
         while wrong_size && let Some(segment) = prepared.pop_back() {
             remove(self.env, &self.segment_path(segment.header.sequence)).await?;
@@ -358,11 +361,11 @@ impl<'a, E: Env> Opening<'a, E> {
         &self,
         store: [u8; 16],
         next_sequence: &mut u32,
-    ) -> Result<Segment<FileOf<E>>, StorageError> {
+    ) -> Result<StoreSegment<FileOf<E>>, StorageError> {
         let header = allocator::header(self.env, &self.config, store, *next_sequence);
         let file = allocator::prepare(self.env, self.directory, &header).await?;
         *next_sequence += 1;
-        Ok(Segment { file, header })
+        Ok(StoreSegment { file, header })
     }
 
     /// Rewrites and syncs the last batch before any reply depends on it. The batch may exist only in the page

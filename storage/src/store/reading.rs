@@ -1,6 +1,6 @@
 //! Reads and verifies parts.
 
-use super::index::{Entry, Location};
+use super::index::{IndexEntry, Location};
 use super::layout::{area_bytes, leaf_count};
 use super::shared::{StoreShared, large_file};
 use super::{ExtentOf, FileOf, Store, StoreError};
@@ -87,7 +87,7 @@ impl<E: Env> Store<E> {
     async fn sums_of_range(
         &self,
         part: PartId,
-        entry: &Entry,
+        entry: &IndexEntry,
         open: &OpenPart<FileOf<E>>,
         offset: u32,
         length: u32,
@@ -109,7 +109,7 @@ impl<E: Env> Store<E> {
     async fn read_leaves(
         &self,
         part: PartId,
-        entry: &Entry,
+        entry: &IndexEntry,
         open: &OpenPart<FileOf<E>>,
         first: u32,
         sums: &[u32],
@@ -146,7 +146,7 @@ impl<E: Env> Store<E> {
     async fn read_all(
         &self,
         part: PartId,
-        entry: &Entry,
+        entry: &IndexEntry,
         open: &OpenPart<FileOf<E>>,
     ) -> Result<(Bytes, Vec<u32>), StoreError> {
         let sums =
@@ -156,7 +156,11 @@ impl<E: Env> Store<E> {
     }
 
     /// Reads a small part's data and checksums without verifying them.
-    pub(super) async fn raw(&self, part: PartId, entry: &Entry) -> Result<(Bytes, Vec<u32>), StoreError> {
+    pub(super) async fn raw(
+        &self,
+        part: PartId,
+        entry: &IndexEntry,
+    ) -> Result<(Bytes, Vec<u32>), StoreError> {
         let open = self.shared.open_part(part, entry).await?;
         let area = self.read_exact(part, entry, &open.file, open.sums_at, area_bytes(entry.length)).await?;
         let (sums, data) = area.split_at(leaf_count(entry.length) * 4);
@@ -208,7 +212,7 @@ impl<E: Env> Store<E> {
     }
 
     /// Reads a part's stored checksums.
-    pub(super) async fn sums(&self, part: PartId, entry: &Entry) -> Result<Vec<u32>, StoreError> {
+    pub(super) async fn sums(&self, part: PartId, entry: &IndexEntry) -> Result<Vec<u32>, StoreError> {
         let open = self.shared.open_part(part, entry).await?;
         self.sums_in(part, entry, &open).await
     }
@@ -216,14 +220,14 @@ impl<E: Env> Store<E> {
     async fn sums_in(
         &self,
         part: PartId,
-        entry: &Entry,
+        entry: &IndexEntry,
         open: &OpenPart<FileOf<E>>,
     ) -> Result<Vec<u32>, StoreError> {
         let length = leaf_count(entry.length) * 4;
         Ok(decode_checksums(&self.read_exact(part, entry, &open.file, open.sums_at, length).await?))
     }
 
-    async fn find(&self, part: PartId) -> Result<(Entry, OpenPart<FileOf<E>>), StoreError> {
+    async fn find(&self, part: PartId) -> Result<(IndexEntry, OpenPart<FileOf<E>>), StoreError> {
         for _ in 0..LOOKUPS_MAX {
             let entry = self.shared.entry(part)?.ok_or(StoreError::Absent)?;
             match self.shared.open_part(part, &entry).await {
@@ -245,7 +249,7 @@ impl<E: Env> Store<E> {
     async fn read_exact(
         &self,
         part: PartId,
-        entry: &Entry,
+        entry: &IndexEntry,
         file: &FileOf<E>,
         offset: u64,
         length: usize,
@@ -259,13 +263,13 @@ impl<E: Env> Store<E> {
         Ok(bytes)
     }
 
-    fn unreadable(&self, part: PartId, entry: &Entry, error: DiskError) -> StoreError {
+    fn unreadable(&self, part: PartId, entry: &IndexEntry, error: DiskError) -> StoreError {
         self.quarantine(part, entry, &format!("cannot be read: {error}"));
         StoreError::Damaged
     }
 
     /// Quarantines a part and logs the reason.
-    pub(super) fn quarantine(&self, part: PartId, entry: &Entry, why: &str) {
+    pub(super) fn quarantine(&self, part: PartId, entry: &IndexEntry, why: &str) {
         if self.shared.lock().index.set_damaged(part, entry) {
             probe!("stored part quarantined");
             self.shared.note(format!("part {part} {why}: quarantined"));
@@ -274,7 +278,7 @@ impl<E: Env> Store<E> {
 }
 
 impl<E: Env> StoreShared<E> {
-    async fn open_part(&self, part: PartId, entry: &Entry) -> Result<OpenPart<FileOf<E>>, StoreError> {
+    async fn open_part(&self, part: PartId, entry: &IndexEntry) -> Result<OpenPart<FileOf<E>>, StoreError> {
         let file = self.file(part, entry).await?;
         Ok(match entry.location() {
             Location::Segment { offset, .. } => {

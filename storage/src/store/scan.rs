@@ -4,14 +4,14 @@
 //! acknowledged, and are lost on this server. Invalid bytes at the tail may be a batch that was never
 //! acknowledged; if it was, its parts will show up as missing.
 
-use super::layout::{Batch, Put, SegmentHeader, SegmentRecord, area_bytes, leaf_count};
+use super::layout::{Put, SegmentRecord, StoreBatch, StoreSegmentHeader, area_bytes, leaf_count};
 use crate::field::is_zero;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, root};
 use mooseng_core::plant;
 
 /// The result of scanning a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Scan {
+pub(super) struct SegmentScan {
     /// The records of all intact parts, and all tombstones.
     pub(super) records: Vec<SegmentRecord>,
     /// Where the last batch ends; the segment's first data sector if there is none.
@@ -41,13 +41,14 @@ pub(super) fn is_intact(put: &Put, image: &[u8]) -> bool {
 }
 
 /// Scans the image of a whole segment. `file` names it in damage reports.
-pub(super) fn scan(header: &SegmentHeader, image: &[u8], file: &str) -> Scan {
+pub(super) fn scan(header: &StoreSegmentHeader, image: &[u8], file: &str) -> SegmentScan {
     assert_eq!(image.len() as u64, header.segment_bytes, "a whole segment");
     let start = header.data_start();
-    let mut found = Scan { records: Vec::new(), used: start, last: None, damage: Vec::new(), clean: true };
+    let mut found =
+        SegmentScan { records: Vec::new(), used: start, last: None, damage: Vec::new(), clean: true };
     let mut at = start;
     while at < header.segment_bytes {
-        if let Some(batch) = Batch::decode(header, image, at) {
+        if let Some(batch) = StoreBatch::decode(header, image, at) {
             found.add_batch(header, image, at, batch, file);
             at = header.align_up(found.used);
             continue;
@@ -56,7 +57,7 @@ pub(super) fn scan(header: &SegmentHeader, image: &[u8], file: &str) -> Scan {
             break;
         }
         let sectors = (at..header.segment_bytes).step_by(header.sector_bytes as usize).skip(1);
-        let next = sectors.into_iter().find(|sector| Batch::decode(header, image, *sector).is_some());
+        let next = sectors.into_iter().find(|sector| StoreBatch::decode(header, image, *sector).is_some());
         let what = match next {
             Some(next) => format!("bytes {at} to {next} are corrupt; their parts are lost"),
             None => format!("invalid data after byte {at}: a torn write or lost parts"),
@@ -69,8 +70,15 @@ pub(super) fn scan(header: &SegmentHeader, image: &[u8], file: &str) -> Scan {
     found
 }
 
-impl Scan {
-    fn add_batch(&mut self, header: &SegmentHeader, image: &[u8], at: u64, batch: Batch, file: &str) {
+impl SegmentScan {
+    fn add_batch(
+        &mut self,
+        header: &StoreSegmentHeader,
+        image: &[u8],
+        at: u64,
+        batch: StoreBatch,
+        file: &str,
+    ) {
         // A valid batch follows any earlier damage, so that damage does not prevent appending.
         self.clean = true;
         self.used = batch.end;

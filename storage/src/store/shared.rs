@@ -1,8 +1,8 @@
 //! State shared by a store's handles and tasks: the index, open files and prepared segments. The state lock
 //! is held briefly, never across an await.
 
-use super::index::{Entry, Index, Location};
-use super::layout::SegmentHeader;
+use super::index::{Index, IndexEntry, Location};
+use super::layout::StoreSegmentHeader;
 use super::table::LargeFile;
 use super::{FileOf, StoreConfig, StoreError};
 use crate::error::StorageError;
@@ -33,7 +33,7 @@ pub(super) enum WriteOp {
     /// Copies a part to the active segment during compaction.
     Move {
         part: PartId,
-        entry: Entry,
+        entry: IndexEntry,
         root: [u8; 32],
         sums: Vec<u32>,
         data: Bytes,
@@ -61,9 +61,9 @@ pub(super) struct QueuedOp {
 }
 
 /// A segment that is ready to be written.
-pub(super) struct Segment<F> {
+pub(super) struct StoreSegment<F> {
     pub(super) file: F,
-    pub(super) header: SegmentHeader,
+    pub(super) header: StoreSegmentHeader,
 }
 
 pub(super) struct StoreShared<E: Env> {
@@ -89,7 +89,7 @@ pub(super) enum FileKey {
 pub(super) struct StoreState<F> {
     pub(super) index: Index,
     /// Prepared segments, in order.
-    pub(super) prepared: VecDeque<Segment<F>>,
+    pub(super) prepared: VecDeque<StoreSegment<F>>,
     pub(super) next_sequence: u32,
     /// The segment being written.
     pub(super) active: u32,
@@ -104,7 +104,12 @@ pub(super) struct StoreState<F> {
 }
 
 impl<F> StoreState<F> {
-    pub(super) fn new(index: Index, prepared: VecDeque<Segment<F>>, next_sequence: u32, active: u32) -> Self {
+    pub(super) fn new(
+        index: Index,
+        prepared: VecDeque<StoreSegment<F>>,
+        next_sequence: u32,
+        active: u32,
+    ) -> Self {
         Self {
             index,
             prepared,
@@ -157,7 +162,7 @@ impl<E: Env> StoreShared<E> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn entry(&self, part: PartId) -> Result<Option<Entry>, StoreError> {
+    pub(super) fn entry(&self, part: PartId) -> Result<Option<IndexEntry>, StoreError> {
         let state = self.lock();
         match &state.stopped {
             Some(why) => Err(stopped(why)),
@@ -238,7 +243,7 @@ impl<E: Env> StoreShared<E> {
     }
 
     /// Opens the file that holds a part. Fails with `Absent` if the file no longer exists.
-    pub(super) async fn file(&self, part: PartId, entry: &Entry) -> Result<FileOf<E>, StoreError> {
+    pub(super) async fn file(&self, part: PartId, entry: &IndexEntry) -> Result<FileOf<E>, StoreError> {
         let (key, path) = match entry.location() {
             Location::Segment { sequence, .. } => (FileKey::Segment(sequence), self.segment_path(sequence)),
             Location::Large => {
@@ -271,7 +276,7 @@ impl<E: Env> StoreShared<E> {
     }
 }
 
-pub(super) fn large_file(part: PartId, entry: &Entry) -> LargeFile {
+pub(super) fn large_file(part: PartId, entry: &IndexEntry) -> LargeFile {
     LargeFile { part, incarnation: entry.incarnation, length: entry.length }
 }
 

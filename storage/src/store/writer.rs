@@ -5,10 +5,10 @@
 //! request.
 
 use super::FileOf;
-use super::allocator::AllocatorJob;
+use super::allocator::StoreAllocatorJob;
 use super::index::{DeletePlan, Location};
-use super::layout::{BATCH_HEADER_BYTES, BatchEncoder, RECORD_BYTES, SegmentRecord, area_bytes};
-use super::shared::{QueuedOp, Segment, StoreShared, WriteOp, WriteOutcome};
+use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, SegmentRecord, StoreBatchEncoder, area_bytes};
+use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp, WriteOutcome};
 use super::{StoreError, allocator};
 use crate::error::StorageError;
 use futures::StreamExt;
@@ -37,11 +37,11 @@ fn is_growth(op: &WriteOp) -> bool {
     matches!(op, WriteOp::Put { .. })
 }
 
-pub(super) struct Writer<E: Env> {
+pub(super) struct StoreWriter<E: Env> {
     pub(super) shared: Arc<StoreShared<E>>,
     pub(super) queue: UnboundedReceiver<QueuedOp>,
-    pub(super) jobs: UnboundedSender<AllocatorJob>,
-    pub(super) segment: Segment<FileOf<E>>,
+    pub(super) jobs: UnboundedSender<StoreAllocatorJob>,
+    pub(super) segment: StoreSegment<FileOf<E>>,
     /// Offset of the next batch.
     pub(super) end: u64,
     /// All records in the active segment.
@@ -59,7 +59,7 @@ struct Effects {
     moved: BTreeMap<PartId, Location>,
 }
 
-impl<E: Env> Writer<E> {
+impl<E: Env> StoreWriter<E> {
     pub(super) async fn run(mut self) {
         while self.gather().await {
             if let Err(error) = self.commit().await {
@@ -102,7 +102,7 @@ impl<E: Env> Writer<E> {
         }
         self.shared.dequeued(items.iter().map(|item| item.bytes).sum());
         let header = self.segment.header.clone();
-        let mut encoder = BatchEncoder::new(&header, self.end);
+        let mut encoder = StoreBatchEncoder::new(&header, self.end);
         let effects = self.resolve(items, &mut encoder);
         if encoder.is_empty() {
             self.finish(&[], effects);
@@ -151,7 +151,7 @@ impl<E: Env> Writer<E> {
 
     /// Decides each operation's outcome and encodes its record. A part deleted in this batch is not also
     /// moved, because the tombstone's segment range would not cover the new location.
-    fn resolve(&self, items: Vec<QueuedOp>, encoder: &mut BatchEncoder<'_>) -> Effects {
+    fn resolve(&self, items: Vec<QueuedOp>, encoder: &mut StoreBatchEncoder<'_>) -> Effects {
         let deleted: BTreeSet<PartId> = items
             .iter()
             .filter_map(|item| match item.op {
@@ -251,7 +251,7 @@ impl<E: Env> Writer<E> {
             state.active = self.segment.header.sequence;
             state.index.add_segment(self.segment.header.sequence);
         }
-        let _ = self.jobs.unbounded_send(AllocatorJob::Full { header: full.header, used, records });
+        let _ = self.jobs.unbounded_send(StoreAllocatorJob::Full { header: full.header, used, records });
         Ok(true)
     }
 

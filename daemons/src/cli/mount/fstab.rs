@@ -49,7 +49,7 @@ pub(in super::super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let source: &String = matches.get_one("source").expect("a required argument");
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let options = matches.get_many::<String>("options").into_iter().flatten();
-    let options = Options::read(options.flat_map(|options| options.split(',')))?;
+    let options = FstabOptions::read(options.flat_map(|options| options.split(',')))?;
     if options.remount {
         return Ok(options.kernel.remount(&MountPoint::mounted(point)?)?);
     }
@@ -66,14 +66,14 @@ pub(in super::super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
 }
 
 #[derive(Default)]
-struct Options {
+struct FstabOptions {
     remount: bool,
     kernel: KernelOptions,
     /// The remaining options, as flags of `mooseng mount`.
     flags: Vec<String>,
 }
 
-impl Options {
+impl FstabOptions {
     fn read<'a>(options: impl Iterator<Item = &'a str>) -> Result<Self, Failure> {
         let mut read = Self::default();
         for option in options.filter(|option| !option.is_empty()) {
@@ -113,11 +113,11 @@ mod tests {
     fn options_are_split_into_kernel_options_and_flags() {
         let options =
             "rw,relatime,_netdev,x-systemd.automount,noexec,soft,timeo=5s,user_id=0,strictatime,,ro";
-        let read = Options::read(options.split(',')).unwrap();
+        let read = FstabOptions::read(options.split(',')).unwrap();
         assert!(!read.remount);
         assert_eq!(read.kernel.to_string(), "noexec,strictatime,ro");
         assert_eq!(read.flags, ["--soft", "--timeo=5s"]);
-        assert!(Options::read(["remount", "ro"].into_iter()).unwrap().remount);
-        assert!(Options::read(["fast=1"].into_iter()).is_err());
+        assert!(FstabOptions::read(["remount", "ro"].into_iter()).unwrap().remount);
+        assert!(FstabOptions::read(["fast=1"].into_iter()).is_err());
     }
 }

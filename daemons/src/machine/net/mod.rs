@@ -116,16 +116,16 @@ impl<S: Streams> Conn for TcpConn<S> {
 
     fn split(self) -> (TcpSender<S>, TcpReceiver<S>) {
         let (reader, writer) = self.halves;
-        let closed = CloseReason::default();
+        let closed = SocketCloseReason::default();
         (TcpSender::new(writer, closed.clone()), TcpReceiver::new(reader, closed, self.buffers))
     }
 }
 
 /// Why a connection closed, if it has. Shared by both halves.
 #[derive(Clone, Default)]
-struct CloseReason(Arc<OnceLock<String>>);
+struct SocketCloseReason(Arc<OnceLock<String>>);
 
-impl CloseReason {
+impl SocketCloseReason {
     /// The first reason wins.
     fn set(&self, what: &str) {
         let _ = self.0.set(what.to_owned());

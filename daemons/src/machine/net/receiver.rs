@@ -1,7 +1,7 @@
 //! The receiving half of a connection: assembles frames from bytes.
 
 use super::buffers::{BUFFER_BYTES, Buffers, FRAME_BYTES_MIN};
-use super::{CloseReason, Streams};
+use super::{SocketCloseReason, Streams};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mooseng_core::env::{FrameReceiver, NetError, Received};
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
@@ -16,7 +16,7 @@ const SPARE_BYTES_MIN: usize = 4 << 10;
 
 pub struct TcpReceiver<S: Streams> {
     reader: S::Reader,
-    closed: CloseReason,
+    closed: SocketCloseReason,
     collected: BytesMut,
     /// The prefix of the frame being received.
     prefix: Option<Prefix>,
@@ -26,7 +26,7 @@ pub struct TcpReceiver<S: Streams> {
 }
 
 impl<S: Streams> TcpReceiver<S> {
-    pub(super) fn new(reader: S::Reader, closed: CloseReason, buffers: Buffers) -> Self {
+    pub(super) fn new(reader: S::Reader, closed: SocketCloseReason, buffers: Buffers) -> Self {
         Self { reader, closed, collected: BytesMut::new(), prefix: None, buffers, is_pooled: false }
     }
 

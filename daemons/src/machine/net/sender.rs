@@ -1,6 +1,6 @@
 //! The sending half of a connection.
 
-use super::{CloseReason, Streams};
+use super::{SocketCloseReason, Streams};
 use crate::machine::RealExtent;
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Body, Frame, FrameSender, NetError};
@@ -11,11 +11,11 @@ use tokio::io::AsyncWriteExt;
 pub struct TcpSender<S: Streams> {
     /// Taken while a frame is being sent, and put back once it is complete.
     writer: Option<S::Writer>,
-    closed: CloseReason,
+    closed: SocketCloseReason,
 }
 
 impl<S: Streams> TcpSender<S> {
-    pub(super) fn new(writer: S::Writer, closed: CloseReason) -> Self {
+    pub(super) fn new(writer: S::Writer, closed: SocketCloseReason) -> Self {
         Self { writer: Some(writer), closed }
     }
 }
@@ -62,7 +62,7 @@ async fn write<S: Streams>(writer: &mut S::Writer, head: Bytes, body: Body<RealE
 /// Closes the connection on drop unless the writer was taken back: no frame may follow a partial one.
 struct SendGuard<'a, S: Streams> {
     writer: Option<S::Writer>,
-    closed: &'a CloseReason,
+    closed: &'a SocketCloseReason,
 }
 
 impl<S: Streams> Drop for SendGuard<'_, S> {

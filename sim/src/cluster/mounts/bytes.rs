@@ -18,7 +18,7 @@ static ROOT: Caller = Caller::ROOT;
 
 /// An open file. A mount has one handle per file at a time.
 #[derive(Clone, Copy)]
-pub(super) struct Open {
+pub(super) struct OpenHandle {
     pub(super) handle: HandleId,
     /// Unique among all opens of the run.
     number: u64,
@@ -32,31 +32,31 @@ impl MountClient {
         (tick, self.mounts.model(|model| model.generation()).unwrap_or_default())
     }
 
-    pub(super) fn keep_open(&self, inode: InodeId, handle: HandleId) -> Open {
+    pub(super) fn keep_open(&self, inode: InodeId, handle: HandleId) -> OpenHandle {
         let (number, lease_generation) = (self.mounts.monitor.record.handle(), self.mount.lease_generation());
-        let open = Open { handle, number, lease_generation };
+        let open = OpenHandle { handle, number, lease_generation };
         self.followed.invalidate(|file| *file == inode);
         self.open.lock().unwrap_or_else(PoisonError::into_inner).insert(inode, open);
         open
     }
 
-    pub(super) fn open_of(&self, inode: InodeId) -> Option<Open> {
+    pub(super) fn open_of(&self, inode: InodeId) -> Option<OpenHandle> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).get(&inode).copied()
     }
 
-    fn take_open(&self, inode: InodeId) -> Option<Open> {
+    fn take_open(&self, inode: InodeId) -> Option<OpenHandle> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&inode)
     }
 
     /// Returns the open file, opening it first if needed. It stays open.
-    async fn ensure_open(&self, inode: InodeId) -> Result<Open, StepError> {
+    async fn ensure_open(&self, inode: InodeId) -> Result<OpenHandle, StepError> {
         match self.open_of(inode) {
             Some(open) => Ok(open),
             None => self.open_file(inode).await,
         }
     }
 
-    async fn open_file(&self, inode: InodeId) -> Result<Open, StepError> {
+    async fn open_file(&self, inode: InodeId) -> Result<OpenHandle, StepError> {
         // The kernel passes only regular files to this open.
         let is_file = match self.mounts.model(|model| model.is_file(inode)) {
             Some(is_file) => is_file,
@@ -329,7 +329,7 @@ impl MountClient {
         Ok(())
     }
 
-    fn record_synced(&self, inode: InodeId, open: Open, begun: Tick, verb: &str) {
+    fn record_synced(&self, inode: InodeId, open: OpenHandle, begun: Tick, verb: &str) {
         let now = self.model_time().0;
         self.mounts.monitor.record.contents(|contents| contents.synced(inode, open.number, begun, now));
         self.mounts.model(|model| model.flushed(self.number, inode));
@@ -340,7 +340,7 @@ impl MountClient {
         }
     }
 
-    async fn sync(&self, inode: InodeId, open: Open, as_close: bool) -> Result<(), StepError> {
+    async fn sync(&self, inode: InodeId, open: OpenHandle, as_close: bool) -> Result<(), StepError> {
         let begun = self.model_time().0;
         let (verb, result) = match as_close {
             true => ("flush", self.mount.flush(open.handle).await),
@@ -356,7 +356,7 @@ impl MountClient {
     }
 
     /// Like close(2): reports errors, but always closes the file.
-    async fn close(&self, inode: InodeId, open: Open) -> Result<(), StepError> {
+    async fn close(&self, inode: InodeId, open: OpenHandle) -> Result<(), StepError> {
         let begun = self.model_time().0;
         let in_flight = self.begin_io(inode);
         let flushed = self.mount.flush(open.handle).await;
@@ -382,7 +382,7 @@ impl MountClient {
     async fn read(
         &self,
         inode: InodeId,
-        open: Open,
+        open: OpenHandle,
         offset: u64,
         wanted: u64,
         last: bool,

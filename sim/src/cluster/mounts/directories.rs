@@ -13,7 +13,7 @@ const PAGES_MAX: usize = 10_000;
 
 /// A listing in progress.
 #[derive(Clone, Copy)]
-pub(super) struct Listing {
+pub(super) struct OpenListing {
     handle: HandleId,
     offset: u64,
 }
@@ -138,9 +138,9 @@ impl MountClient {
     /// Continues a listing by one page, with attributes.
     pub(super) async fn list_next(&self, directory: InodeId, entries_max: usize) -> Result<(), StepError> {
         let existing = self.listed.lock().unwrap_or_else(PoisonError::into_inner).remove(&directory);
-        let Listing { handle, offset } = match existing {
+        let OpenListing { handle, offset } = match existing {
             Some(listed) => listed,
-            None => Listing { handle: self.begin_listing(directory).await?, offset: 0 },
+            None => OpenListing { handle: self.begin_listing(directory).await?, offset: 0 },
         };
         self.record_read(directory);
         let page = self.mount.readdir_with_attributes(handle, offset, entries_max).await;
@@ -160,7 +160,7 @@ impl MountClient {
         match page.last() {
             None => self.end_listing(handle),
             Some((last, _)) => {
-                let listed = Listing { handle, offset: last.offset };
+                let listed = OpenListing { handle, offset: last.offset };
                 self.listed.lock().unwrap_or_else(PoisonError::into_inner).insert(directory, listed);
             }
         }

@@ -18,8 +18,8 @@ use crate::model::multi_mount::{Generation, MountModel};
 use crate::model::{Expected, Limits};
 use crate::oracle::Fact;
 use crate::plan::{Knobs, Plan, Step};
-use bytes::Open;
-use directories::Listing;
+use bytes::OpenHandle;
+use directories::OpenListing;
 use follow::FollowedFiles;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig};
@@ -103,8 +103,8 @@ pub(super) struct MountClient {
     /// A longer append may be torn by another one.
     append_bytes_max: u32,
     mount: Mount<SimEnv>,
-    open: Mutex<BTreeMap<InodeId, Open>>,
-    listed: Mutex<BTreeMap<InodeId, Listing>>,
+    open: Mutex<BTreeMap<InodeId, OpenHandle>>,
+    listed: Mutex<BTreeMap<InodeId, OpenListing>>,
     /// Models the kernel's page cache.
     pages: Mutex<PageCache>,
     followed: Arc<FollowedFiles>,

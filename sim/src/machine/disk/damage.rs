@@ -7,7 +7,7 @@ use crate::machine::slab::Key;
 use mooseng_core::random::Rng;
 
 /// A disk's active and pending faults.
-pub(crate) struct Damage {
+pub(crate) struct DiskDamage {
     /// Limit on used pages, regardless of the disk's capacity.
     pub(crate) used_pages_max: u64,
     pub(crate) slow_factor: u64,
@@ -20,7 +20,7 @@ pub(crate) struct Damage {
     pub(crate) misdirected_reads: Vec<String>,
 }
 
-impl Default for Damage {
+impl Default for DiskDamage {
     fn default() -> Self {
         Self {
             used_pages_max: u64::MAX,
@@ -34,7 +34,7 @@ impl Default for Damage {
     }
 }
 
-impl Damage {
+impl DiskDamage {
     /// Clears all active and pending faults.
     pub(crate) fn heal(&mut self) {
         *self = Self::default();

@@ -2,16 +2,16 @@
 
 use super::super::env::SimEnv;
 use super::super::slab::Key;
-use super::operation::{DiskFuture, DiskOp, Reply};
+use super::operation::{DiskFuture, DiskOp, DiskReply};
 use bytes::Bytes;
 use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
 use std::fmt;
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub struct SimFile(Arc<OpenFile>);
+pub struct SimFile(Arc<FileHandleState>);
 
-struct OpenFile {
+struct FileHandleState {
     env: SimEnv,
     key: Key,
     path: Arc<str>,
@@ -58,8 +58,8 @@ impl Disk for SimEnv {
         let path: Arc<str> = path.into();
         let reply =
             DiskFuture::new(self.clone(), path.clone(), DiskOp::Open { new: mode == OpenMode::New }).await?;
-        let Reply::Opened(key, pin) = reply else { unreachable!("Open returns a file") };
-        Ok(SimFile(Arc::new(OpenFile { env: self.clone(), key, path, pin })))
+        let DiskReply::Opened(key, pin) = reply else { unreachable!("Open returns a file") };
+        Ok(SimFile(Arc::new(FileHandleState { env: self.clone(), key, path, pin })))
     }
 
     async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError> {
@@ -75,7 +75,7 @@ impl Disk for SimEnv {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<String>, DiskError> {
-        let Reply::Names(names) = self.submit(path, DiskOp::List).await? else {
+        let DiskReply::Names(names) = self.submit(path, DiskOp::List).await? else {
             unreachable!("List returns names")
         };
         Ok(names)
@@ -86,7 +86,7 @@ impl Disk for SimEnv {
     }
 
     async fn space(&self) -> Result<DiskSpace, DiskError> {
-        let Reply::Space(space) = self.submit("", DiskOp::Space).await? else {
+        let DiskReply::Space(space) = self.submit("", DiskOp::Space).await? else {
             unreachable!("Space returns the disk's space")
         };
         Ok(space)
@@ -103,7 +103,7 @@ impl File for SimFile {
     type Extent = SimExtent;
 
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
-        let Reply::Bytes(bytes) = self.submit(|file| DiskOp::Read { file, offset, len }).await? else {
+        let DiskReply::Bytes(bytes) = self.submit(|file| DiskOp::Read { file, offset, len }).await? else {
             unreachable!("Read returns bytes")
         };
         Ok(bytes)
@@ -118,7 +118,7 @@ impl File for SimFile {
     }
 
     async fn length(&self) -> Result<u64, DiskError> {
-        let Reply::Length(length) = self.submit(|file| DiskOp::Length { file }).await? else {
+        let DiskReply::Length(length) = self.submit(|file| DiskOp::Length { file }).await? else {
             unreachable!("Length returns a length")
         };
         Ok(length)

@@ -15,12 +15,12 @@ type Page = Option<Arc<[u8; PAGE_BYTES as usize]>>;
 pub(super) type Sectors = Pages<u8>;
 
 #[derive(Clone, Default)]
-pub(crate) struct Image {
+pub(crate) struct DiskImage {
     length: u64,
     pages: Pages<Page>,
 }
 
-impl Image {
+impl DiskImage {
     pub(crate) fn length(&self) -> u64 {
         self.length
     }
@@ -98,7 +98,7 @@ impl Image {
     }
 
     /// Copies the sectors in `mask` of one page from another image.
-    pub(crate) fn copy_sectors(&mut self, source: &Image, number: u64, mask: u8) {
+    pub(crate) fn copy_sectors(&mut self, source: &DiskImage, number: u64, mask: u8) {
         let from = source.pages.get(number);
         if mask == u8::MAX {
             match from {
@@ -123,7 +123,7 @@ impl Image {
 
     /// Copies a whole page from another image. The caller ensures that only the sectors it wants to copy
     /// differ.
-    pub(crate) fn copy_page(&mut self, source: &Image, number: u64) {
+    pub(crate) fn copy_page(&mut self, source: &DiskImage, number: u64) {
         self.copy_sectors(source, number, u8::MAX);
     }
 
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn writes_span_pages_and_zero_pages_are_not_stored() {
-        let mut image = Image::default();
+        let mut image = DiskImage::default();
         let mut touched = Sectors::default();
         image.write(4_000, &[7; 200], &mut touched);
         let sectors: Vec<(u64, u8)> = touched.iter().map(|(page, mask)| (page, *mask)).collect();
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn truncated_bytes_are_zero_when_the_file_grows_again() {
-        let mut image = Image::default();
+        let mut image = DiskImage::default();
         let mut touched = Sectors::default();
         image.write(0, &[9; 10_000], &mut touched);
         image.resize(100, &mut touched);
@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn only_the_masked_sectors_are_copied() {
-        let (mut old, mut new, mut touched) = (Image::default(), Image::default(), Sectors::default());
+        let (mut old, mut new, mut touched) =
+            (DiskImage::default(), DiskImage::default(), Sectors::default());
         old.write(0, &[1; 4_096], &mut touched);
         new.write(0, &[2; 4_096], &mut touched);
         old.copy_sectors(&new, 0, 0b10);

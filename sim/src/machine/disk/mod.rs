@@ -11,15 +11,15 @@ mod operation;
 mod pages;
 
 pub use file::{SimExtent, SimFile};
-pub(crate) use operation::Operation;
+pub(crate) use operation::DiskOperation;
 
 use super::rng::TimedRng;
 use super::slab::{Key, Slab};
-use damage::Damage;
-use image::{Image, PAGE_BYTES, Sectors};
+use damage::DiskDamage;
+use image::{DiskImage, PAGE_BYTES, Sectors};
 use mooseng_core::env::{DiskError, DiskSpace};
 use mooseng_core::random::Rng;
-use names::{DurableNames, Entry, Tree, not_found};
+use names::{DurableNames, Entry, NameTree, not_found};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -31,8 +31,8 @@ const TOO_LARGE: &str = "file too large";
 pub(crate) struct FileNode {
     /// The file's latest path, which faults match against.
     path: String,
-    live: Image,
-    durable: Image,
+    live: DiskImage,
+    durable: DiskImage,
     /// Sectors written since they last became durable.
     dirty: Sectors,
     /// Whether the durable length is out of date.
@@ -56,8 +56,8 @@ impl FileNode {
     fn new(path: &str) -> Self {
         Self {
             path: path.into(),
-            live: Image::default(),
-            durable: Image::default(),
+            live: DiskImage::default(),
+            durable: DiskImage::default(),
             dirty: Sectors::default(),
             length_dirty: false,
             syncing: Sectors::default(),
@@ -76,19 +76,19 @@ impl FileNode {
 struct Checkpoint {
     root: Key,
     names: DurableNames,
-    files: Vec<(Key, String, Image)>,
+    files: Vec<(Key, String, DiskImage)>,
 }
 
 pub(crate) struct Disk {
     files: Slab<FileNode>,
-    tree: Tree,
+    tree: NameTree,
     /// Unlinked files that may still be open.
     unlinked: BTreeSet<Key>,
     capacity_pages: u64,
     used_pages: u64,
     /// How many syncs made something durable.
     syncs: u64,
-    pub(crate) damage: Damage,
+    pub(crate) damage: DiskDamage,
     checkpoint: Option<Checkpoint>,
     rng: TimedRng,
 }
@@ -97,12 +97,12 @@ impl Disk {
     pub(crate) fn new(seed: u64, node: &str, capacity_bytes: u64) -> Self {
         Self {
             files: Slab::default(),
-            tree: Tree::default(),
+            tree: NameTree::default(),
             unlinked: BTreeSet::new(),
             capacity_pages: capacity_bytes / PAGE_BYTES,
             used_pages: 0,
             syncs: 0,
-            damage: Damage::default(),
+            damage: DiskDamage::default(),
             checkpoint: None,
             rng: TimedRng::new(seed, &format!("disk/{node}"), 0, 0),
         }
@@ -368,7 +368,7 @@ impl Disk {
     /// Replaces the disk with an empty one of the same size.
     pub(crate) fn empty(&mut self) {
         self.files = Slab::default();
-        self.tree = Tree::default();
+        self.tree = NameTree::default();
         self.checkpoint = None;
         self.remount();
     }
@@ -394,7 +394,7 @@ fn crash_file(file: &mut FileNode, rng: &mut TimedRng, keep: &mut impl FnMut(&mu
 }
 
 /// Sets an image's length and drops all data beyond it.
-fn truncate(image: &mut Image, length: u64) {
+fn truncate(image: &mut DiskImage, length: u64) {
     // Sectors past the end may have been copied already. Grow first, so that truncating drops them.
     image.set_length(image.end_of_pages().max(length));
     image.resize(length, &mut Sectors::default());

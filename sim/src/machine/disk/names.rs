@@ -33,7 +33,7 @@ impl Change {
     }
 }
 
-pub(crate) struct Tree {
+pub(crate) struct NameTree {
     directories: Slab<DirNode>,
     root: Key,
     pending: Vec<Change>,
@@ -51,7 +51,7 @@ pub(crate) fn io(path: &str, what: &str) -> DiskError {
     DiskError::Io { path: path.into(), what: what.into() }
 }
 
-impl Default for Tree {
+impl Default for NameTree {
     fn default() -> Self {
         let mut directories = Slab::default();
         let root = directories.insert(DirNode::default());
@@ -59,7 +59,7 @@ impl Default for Tree {
     }
 }
 
-impl Tree {
+impl NameTree {
     fn directory(&self, key: Key) -> &DirNode {
         match self.directories.get(key) {
             Some(directory) => directory,
@@ -189,7 +189,7 @@ impl Tree {
         }
     }
 
-    /// Like [`Tree::sync`], but only the changes that `keeps` selects become durable. The others never will.
+    /// Like [`NameTree::sync`], but only the changes that `keeps` selects become durable. The others never will.
     pub(crate) fn fail_sync(&mut self, directory: Key, mut keeps: impl FnMut() -> bool) {
         for change in self.take_pending(directory) {
             if keeps() {
@@ -296,8 +296,8 @@ impl Tree {
 
 impl DurableNames {
     /// Rebuilds the tree. `file` maps old file keys to new ones.
-    pub(crate) fn restore(&self, root: Key, mut file: impl FnMut(Key) -> Key) -> Tree {
-        let mut tree = Tree::default();
+    pub(crate) fn restore(&self, root: Key, mut file: impl FnMut(Key) -> Key) -> NameTree {
+        let mut tree = NameTree::default();
         let mut keys: BTreeMap<Key, Key> = BTreeMap::from([(root, tree.root)]);
         for (key, _) in self.0.iter().filter(|(key, _)| *key != root) {
             keys.insert(*key, tree.directories.insert(DirNode::default()));
@@ -320,7 +320,7 @@ impl DurableNames {
     }
 }
 
-impl Tree {
+impl NameTree {
     pub(crate) fn root(&self) -> Key {
         self.root
     }
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn a_change_never_survives_without_its_dependencies() {
         for choice in 0..16_u32 {
-            let mut tree = Tree::default();
+            let mut tree = NameTree::default();
             tree.add_file("final", key(1)).unwrap();
             tree.sync(tree.root());
             tree.add_file("new", key(2)).unwrap();
@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn independent_names_are_lost_independently() {
-        let mut tree = Tree::default();
+        let mut tree = NameTree::default();
         tree.add_file("a", key(1)).unwrap();
         tree.add_file("b", key(2)).unwrap();
         let mut first = true;
@@ -381,7 +381,7 @@ mod tests {
 
     #[test]
     fn losing_a_directory_loses_its_files() {
-        let mut tree = Tree::default();
+        let mut tree = NameTree::default();
         tree.create_directories("x/y").unwrap();
         tree.add_file("x/y/f", key(1)).unwrap();
         let inner = tree.find_directory("x/y").unwrap();
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn invalid_paths_are_refused() {
-        let mut tree = Tree::default();
+        let mut tree = NameTree::default();
         for bad in ["", "/a", "a//b", "..", "a/./b", "a/"] {
             assert!(tree.add_file(bad, key(1)).is_err(), "{bad}");
         }

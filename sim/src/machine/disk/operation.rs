@@ -40,7 +40,7 @@ pub(crate) enum DiskOp {
 }
 
 /// The result of a successful request.
-pub(crate) enum Reply {
+pub(crate) enum DiskReply {
     Done,
     Opened(Key, Arc<()>),
     Names(Vec<String>),
@@ -92,14 +92,14 @@ impl DiskOp {
 }
 
 /// An operation that is in flight, or whose result has not been collected yet.
-pub(crate) struct Operation {
+pub(crate) struct DiskOperation {
     node: NodeId,
     path: Arc<str>,
     op: DiskOp,
     waker: Option<Waker>,
     /// Its future was dropped.
     abandoned: bool,
-    result: Option<Result<Reply, DiskError>>,
+    result: Option<Result<DiskReply, DiskError>>,
     after: Vec<Trigger>,
 }
 
@@ -134,7 +134,7 @@ impl SimWorld {
             self.stats.syncs += 1;
         }
         let waker = Some(waker.clone());
-        let operation = Operation { node, path, op, waker, abandoned: false, result: None, after };
+        let operation = DiskOperation { node, path, op, waker, abandoned: false, result: None, after };
         let key = self.operations.insert(operation);
         self.queue.push(done_at, Scheduled::Disk(key));
         Some(key)
@@ -196,19 +196,23 @@ impl SimWorld {
     }
 
     /// Applies a request to the disk.
-    fn perform(&mut self, node: NodeId, path: &str, op: DiskOp) -> Result<Reply, DiskError> {
+    fn perform(&mut self, node: NodeId, path: &str, op: DiskOp) -> Result<DiskReply, DiskError> {
         let now = self.now;
         let disk = &mut self.nodes[node.0 as usize].disk;
         match op {
-            DiskOp::Open { new } => disk.open(path, new).map(|(key, pin)| Reply::Opened(key, pin)),
-            DiskOp::Rename { target } => disk.rename(path, &target).map(|()| Reply::Done),
-            DiskOp::Remove => disk.remove(path).map(|()| Reply::Done),
-            DiskOp::CreateDirectory => disk.tree.create_directories(path).map(|()| Reply::Done),
-            DiskOp::List => disk.tree.list(path).map(Reply::Names),
+            DiskOp::Open { new } => disk.open(path, new).map(|(key, pin)| DiskReply::Opened(key, pin)),
+            DiskOp::Rename { target } => disk.rename(path, &target).map(|()| DiskReply::Done),
+            DiskOp::Remove => disk.remove(path).map(|()| DiskReply::Done),
+            DiskOp::CreateDirectory => disk.tree.create_directories(path).map(|()| DiskReply::Done),
+            DiskOp::List => disk.tree.list(path).map(DiskReply::Names),
             DiskOp::SyncDirectory => self.perform_sync_directory(node, path),
-            DiskOp::Space => Ok(Reply::Space(disk.space())),
-            DiskOp::Length { file } => disk.file(file, path).map(|file| Reply::Length(file.live.length())),
-            DiskOp::SetLength { file, length } => disk.set_length(file, path, length).map(|()| Reply::Done),
+            DiskOp::Space => Ok(DiskReply::Space(disk.space())),
+            DiskOp::Length { file } => {
+                disk.file(file, path).map(|file| DiskReply::Length(file.live.length()))
+            }
+            DiskOp::SetLength { file, length } => {
+                disk.set_length(file, path, length).map(|()| DiskReply::Done)
+            }
             DiskOp::Read { file, mut offset, len } => {
                 if take_matching(&mut disk.damage.misdirected_reads, path) {
                     let elsewhere = disk.misdirect(file, offset, now);
@@ -216,7 +220,7 @@ impl SimWorld {
                     offset = elsewhere;
                 }
                 let disk = &self.nodes[node.0 as usize].disk;
-                disk.read(file, path, offset, len).map(|bytes| Reply::Bytes(bytes.into()))
+                disk.read(file, path, offset, len).map(|bytes| DiskReply::Bytes(bytes.into()))
             }
             DiskOp::Write { file, offset, bytes } => self.perform_write(node, path, file, offset, &bytes),
             DiskOp::Sync { file } => self.perform_sync(node, path, file),
@@ -230,7 +234,7 @@ impl SimWorld {
         file: Key,
         offset: u64,
         bytes: &[u8],
-    ) -> Result<Reply, DiskError> {
+    ) -> Result<DiskReply, DiskError> {
         let now = self.now;
         let mut target = offset;
         let disk = &mut self.nodes[node.0 as usize].disk;
@@ -247,10 +251,10 @@ impl SimWorld {
         if matches!(written, Err(DiskError::NoSpace { .. })) && disk.damage.used_pages_max != u64::MAX {
             self.struck(node, "disk-full", path.to_string());
         }
-        written.map(|()| Reply::Done)
+        written.map(|()| DiskReply::Done)
     }
 
-    fn perform_sync(&mut self, node: NodeId, path: &str, file: Key) -> Result<Reply, DiskError> {
+    fn perform_sync(&mut self, node: NodeId, path: &str, file: Key) -> Result<DiskReply, DiskError> {
         let now = self.now;
         let disk = &mut self.nodes[node.0 as usize].disk;
         if take_matching(&mut disk.damage.failing_syncs, path) {
@@ -261,12 +265,12 @@ impl SimWorld {
         if disk.damage.lies > 0 {
             disk.cancel_sync(file);
             self.stats.struck("sync-lies");
-            return Ok(Reply::Done);
+            return Ok(DiskReply::Done);
         }
-        disk.end_sync(file, path).map(|()| Reply::Done)
+        disk.end_sync(file, path).map(|()| DiskReply::Done)
     }
 
-    fn perform_sync_directory(&mut self, node: NodeId, path: &str) -> Result<Reply, DiskError> {
+    fn perform_sync_directory(&mut self, node: NodeId, path: &str) -> Result<DiskReply, DiskError> {
         let now = self.now;
         let disk = &mut self.nodes[node.0 as usize].disk;
         if take_matching(&mut disk.damage.failing_syncs, path) {
@@ -276,13 +280,13 @@ impl SimWorld {
         }
         if disk.damage.lies > 0 {
             self.stats.struck("sync-lies");
-            return Ok(Reply::Done);
+            return Ok(DiskReply::Done);
         }
-        disk.sync_dir(path).map(|()| Reply::Done)
+        disk.sync_dir(path).map(|()| DiskReply::Done)
     }
 
     /// Handles a dropped future. A write is then applied on time, late or never, at random.
-    fn abandon_operation(&mut self, key: Key) -> Option<Operation> {
+    fn abandon_operation(&mut self, key: Key) -> Option<DiskOperation> {
         let now = self.now;
         let operation = self.operations.get_mut(key)?;
         let read_only = matches!(
@@ -380,7 +384,7 @@ impl DiskFuture {
 }
 
 impl Future for DiskFuture {
-    type Output = Result<Reply, DiskError>;
+    type Output = Result<DiskReply, DiskError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 const BLOCK: u64 = 64;
 
 #[derive(Clone)]
-struct Block<T> {
+struct PageBlock<T> {
     /// Bitmap of the values that are present.
     present: u64,
     values: [T; BLOCK as usize],
@@ -14,7 +14,7 @@ struct Block<T> {
 
 #[derive(Clone)]
 pub(super) struct Pages<T> {
-    blocks: BTreeMap<u64, Box<Block<T>>>,
+    blocks: BTreeMap<u64, Box<PageBlock<T>>>,
     count: u64,
 }
 
@@ -41,10 +41,9 @@ impl<T: Default> Pages<T> {
 
     /// Returns the value for a page, inserting the default if absent.
     pub(super) fn entry(&mut self, number: u64) -> &mut T {
-        let block = self
-            .blocks
-            .entry(number / BLOCK)
-            .or_insert_with(|| Box::new(Block { present: 0, values: std::array::from_fn(|_| T::default()) }));
+        let block = self.blocks.entry(number / BLOCK).or_insert_with(|| {
+            Box::new(PageBlock { present: 0, values: std::array::from_fn(|_| T::default()) })
+        });
         let index = number % BLOCK;
         self.count += u64::from(block.present & (1 << index) == 0);
         block.present |= 1 << index;

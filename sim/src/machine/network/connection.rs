@@ -8,7 +8,7 @@ use super::super::queue::Scheduled;
 use super::super::slab::Key;
 use super::super::trace::{Tag, text_hash};
 use super::super::world::SimWorld;
-use super::packet::{Packet, Payload};
+use super::packet::{Packet, PacketPayload};
 use mooseng_core::random::Rng;
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -260,7 +260,7 @@ impl SimWorld {
         }
         end.alive = false;
         let unread = connection.pipes[1 - side as usize].packets.iter();
-        let unread = unread.filter(|packet| !matches!(packet.payload, Payload::End)).count();
+        let unread = unread.filter(|packet| !matches!(packet.payload, PacketPayload::End)).count();
         let (node, peer) = connection.path(side);
         self.trace_connection(node, peer, "closed", key);
         if unread > 0 && connection_arrived(self, key, 1 - side) > 0 {

@@ -5,7 +5,7 @@ use mooseng_core::env::{NetError, Received};
 use mooseng_net::frame::{PREFIX_BYTES, decode_whole, encode_whole};
 
 /// The contents of a packet.
-pub(super) enum Payload {
+pub(super) enum PacketPayload {
     /// An unencoded frame. Encoding is a bijection, so most frames can skip it.
     Plain(Received),
     /// A frame in wire format.
@@ -18,14 +18,14 @@ pub(super) struct Packet {
     pub(super) arrival: u64,
     pub(super) serial: u64,
     pub(super) bytes: u64,
-    pub(super) payload: Payload,
+    pub(super) payload: PacketPayload,
 }
 
 pub(super) fn wire_bytes(head: &Bytes, body_bytes: u64) -> u64 {
     PREFIX_BYTES as u64 + head.len() as u64 + body_bytes
 }
 
-impl Payload {
+impl PacketPayload {
     /// Encodes a frame, flipping bit number `flip` if given.
     pub(super) fn encoded(received: &Received, body_checked: bool, flip: Option<u64>) -> Self {
         let mut bytes = match encode_whole(received, body_checked) {
@@ -36,15 +36,15 @@ impl Payload {
             let at = (bit / 8) as usize % bytes.len();
             bytes[at] ^= 1 << (bit % 8);
         }
-        Payload::Encoded(bytes)
+        PacketPayload::Encoded(bytes)
     }
 
     /// Decodes the frame. Returns `None` at the end of the stream.
     pub(super) fn unpack(self) -> Result<Option<Received>, NetError> {
         match self {
-            Payload::Plain(received) => Ok(Some(received)),
-            Payload::Encoded(bytes) => Ok(Some(decode_whole(&bytes)?)),
-            Payload::End => Ok(None),
+            PacketPayload::Plain(received) => Ok(Some(received)),
+            PacketPayload::Encoded(bytes) => Ok(Some(decode_whole(&bytes)?)),
+            PacketPayload::End => Ok(None),
         }
     }
 }

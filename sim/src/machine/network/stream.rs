@@ -9,7 +9,7 @@ use super::super::slab::Key;
 use super::super::trace::Tag;
 use super::super::trigger::OperationKind;
 use super::super::world::SimWorld;
-use super::packet::{Packet, Payload, wire_bytes};
+use super::packet::{Packet, PacketPayload, wire_bytes};
 use bytes::Bytes;
 use mooseng_core::env::{
     Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver, FrameSender, NetError,
@@ -209,7 +209,7 @@ impl SimWorld {
         target: NodeId,
         mut received: Received,
         body_checked: bool,
-    ) -> Payload {
+    ) -> PacketPayload {
         let now = self.now;
         if self.network.link_mut(source, target).malformed_frames > 0 {
             received.head = self.malformed_header(source, target, received.head.len());
@@ -224,13 +224,13 @@ impl SimWorld {
             let bits = 8 * wire_bytes(&received.head, received.body.len() as u64);
             self.stats.frames_encoded += 1;
             self.struck(source, "corrupt", format!("a frame to n{}", target.0));
-            return Payload::encoded(&received, body_checked, Some(bit % bits));
+            return PacketPayload::encoded(&received, body_checked, Some(bit % bits));
         }
         if one_in > 0 && draw.is_multiple_of(u64::from(one_in)) {
             self.stats.frames_encoded += 1;
-            return Payload::encoded(&received, body_checked, None);
+            return PacketPayload::encoded(&received, body_checked, None);
         }
-        Payload::Plain(received)
+        PacketPayload::Plain(received)
     }
 
     /// Generates a random header. Half of them start with a valid prefix, so that parsing gets further.
@@ -266,7 +266,7 @@ impl Drop for SimSender {
         if alive {
             let arrival = world.arrival(source, target);
             let serial = world.network.link_mut(source, target).next_serial();
-            let packet = Packet { arrival: arrival.max(now), serial, bytes: 0, payload: Payload::End };
+            let packet = Packet { arrival: arrival.max(now), serial, bytes: 0, payload: PacketPayload::End };
             world.push_packet(socket.key, socket.side, packet);
         }
         world.close_if_unheld(socket.key, socket.side);
@@ -328,7 +328,7 @@ impl SimWorld {
         let packet = if pipe.arrived > 0 { pipe.packets.pop_front() } else { None }?;
         pipe.arrived -= 1;
         pipe.bytes -= packet.bytes;
-        pipe.ended |= matches!(packet.payload, Payload::End);
+        pipe.ended |= matches!(packet.payload, PacketPayload::End);
         self.give_credit(key, side);
         Some(packet)
     }

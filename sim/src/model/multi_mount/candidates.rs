@@ -13,16 +13,16 @@ const CANDIDATES_MAX: usize = 64;
 pub(super) type Names = Vec<(Name, Option<InodeId>)>;
 
 #[derive(Clone)]
-struct Candidate {
+struct PossibleState {
     model: Model,
     /// Changes that may still take effect.
     in_flight: Vec<(NodeKey, Op)>,
 }
 
-impl Candidate {
+impl PossibleState {
     /// Returns the states reached by applying any subset of the in-flight changes in any order. Stops once
     /// there are more than `CANDIDATES_MAX`.
-    fn expand(&self) -> Vec<Candidate> {
+    fn expand(&self) -> Vec<PossibleState> {
         let (mut all, mut known) = (vec![self.clone()], BTreeSet::from([self.fingerprint()]));
         let mut next = 0;
         while next < all.len() && all.len() <= CANDIDATES_MAX {
@@ -46,13 +46,13 @@ impl Candidate {
 }
 
 pub(super) struct Candidates {
-    all: Vec<Candidate>,
+    all: Vec<PossibleState>,
     last_key: NodeKey,
 }
 
 impl Candidates {
     pub(super) fn new(limits: Limits) -> Self {
-        Self { all: vec![Candidate { model: Model::new(limits), in_flight: Vec::new() }], last_key: 0 }
+        Self { all: vec![PossibleState { model: Model::new(limits), in_flight: Vec::new() }], last_key: 0 }
     }
 
     pub(super) fn has_given_up(&self) -> bool {
@@ -77,13 +77,13 @@ impl Candidates {
         &mut self,
         mut answer: impl FnMut(&mut Model) -> Result<(), Expected>,
     ) -> Result<(), Expected> {
-        if let [Candidate { model, in_flight }] = &mut self.all[..]
+        if let [PossibleState { model, in_flight }] = &mut self.all[..]
             && in_flight.is_empty()
         {
             return answer(model);
         }
         let is_explained =
-            |candidate: &Candidate, answer: &mut dyn FnMut(&mut Model) -> Result<(), Expected>| {
+            |candidate: &PossibleState, answer: &mut dyn FnMut(&mut Model) -> Result<(), Expected>| {
                 answer(&mut candidate.model.clone()).is_ok()
             };
         let (mut tried, mut left) = (Vec::new(), Vec::new());
@@ -98,8 +98,8 @@ impl Candidates {
     }
 
     /// Returns `None` if there are too many states.
-    fn expand(&self, candidates: &[Candidate]) -> Option<Vec<Candidate>> {
-        let each: Vec<Vec<Candidate>> = candidates.iter().map(Candidate::expand).collect();
+    fn expand(&self, candidates: &[PossibleState]) -> Option<Vec<PossibleState>> {
+        let each: Vec<Vec<PossibleState>> = candidates.iter().map(PossibleState::expand).collect();
         let few = each.iter().all(|expanded| expanded.len() <= CANDIDATES_MAX);
         few.then(|| each.into_iter().flatten().collect())
     }
@@ -112,7 +112,7 @@ impl Candidates {
 
     fn retain_matching(
         &mut self,
-        candidates: Option<Vec<Candidate>>,
+        candidates: Option<Vec<PossibleState>>,
         mut check: impl FnMut(&mut Model) -> Result<(), Expected>,
     ) -> Result<(), Expected> {
         let Some(candidates) = candidates.filter(|_| !self.has_given_up()) else {
@@ -156,7 +156,7 @@ impl Candidates {
 
     /// The directory's entries in each reachable state. `None` for states in which it is deleted.
     pub(super) fn names_in(&self, directory: InodeId) -> Vec<Option<Names>> {
-        let expanded = self.all.iter().flat_map(Candidate::expand);
+        let expanded = self.all.iter().flat_map(PossibleState::expand);
         expanded.map(|candidate| candidate.model.names_in(directory)).collect()
     }
 }

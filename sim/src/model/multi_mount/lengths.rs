@@ -21,7 +21,7 @@ struct BufferedWrite {
 }
 
 #[derive(Clone, Debug, Default)]
-struct File {
+struct FileLength {
     /// The size without the `buffered` writes. `None` if unknown.
     size: Option<u64>,
     /// The possible mtimes without the `buffered` writes. `None` accepts any.
@@ -31,7 +31,7 @@ struct File {
     uncertain: bool,
 }
 
-impl File {
+impl FileLength {
     fn buffered_by(&self, mount: usize) -> impl Iterator<Item = &BufferedWrite> {
         self.buffered.iter().filter(move |buffered| buffered.mount == mount)
     }
@@ -100,12 +100,12 @@ impl File {
 }
 
 #[derive(Default)]
-pub(super) struct Lengths(BTreeMap<InodeId, File>);
+pub(super) struct Lengths(BTreeMap<InodeId, FileLength>);
 
 impl Lengths {
-    fn file(&mut self, file: InodeId) -> &mut File {
+    fn file(&mut self, file: InodeId) -> &mut FileLength {
         // A new file is empty.
-        self.0.entry(file).or_insert_with(|| File { size: Some(0), ..File::default() })
+        self.0.entry(file).or_insert_with(|| FileLength { size: Some(0), ..FileLength::default() })
     }
 
     pub(super) fn write(&mut self, mount: usize, file: InodeId, end: u64, at: Span) {

@@ -7,7 +7,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
 use std::collections::{BTreeMap, BTreeSet};
 
-struct Listing {
+struct TrackedListing {
     directory: InodeId,
     always_present: BTreeSet<Name>,
     /// The inodes that each name referred to during the listing. `None` is an unknown id.
@@ -17,7 +17,7 @@ struct Listing {
     gone: bool,
 }
 
-impl Listing {
+impl TrackedListing {
     fn update(&mut self, names: Vec<Option<Names>>) {
         for names in names {
             let Some(names) = names else {
@@ -34,7 +34,7 @@ impl Listing {
 
 /// By mount and handle.
 #[derive(Default)]
-pub(super) struct Listings(BTreeMap<(usize, u64), Listing>);
+pub(super) struct Listings(BTreeMap<(usize, u64), TrackedListing>);
 
 impl Listings {
     pub(super) fn begin(&mut self, listing: (usize, u64), directory: InodeId, candidates: &Candidates) {
@@ -42,7 +42,7 @@ impl Listings {
         let first = names.iter().flatten().next();
         let always_present = first.into_iter().flatten().map(|(name, _)| name.clone()).collect();
         let (ever_present, listed) = (BTreeMap::new(), BTreeSet::new());
-        let mut begun = Listing { directory, always_present, ever_present, listed, gone: false };
+        let mut begun = TrackedListing { directory, always_present, ever_present, listed, gone: false };
         begun.update(names);
         self.0.insert(listing, begun);
     }

@@ -17,7 +17,7 @@ const LINKS_MAX: u32 = 6;
 const CLIENTS: usize = 3;
 
 /// The progress of a call in flight.
-enum Stage {
+enum CallStage {
     Called(usize),
     Effective(usize, Outcome, u64),
 }
@@ -27,7 +27,7 @@ struct RandomRun {
     log: CommitLog,
     shard: Shard,
     generator: OpGenerator,
-    stages: [Option<Stage>; CLIENTS],
+    stages: [Option<CallStage>; CLIENTS],
     now: u64,
 }
 
@@ -51,8 +51,8 @@ impl RandomRun {
         self.stages[client] = match self.stages[client].take() {
             None if self.history.operations().len() < operations => Some(self.call(client, at)),
             None => None,
-            Some(Stage::Called(number)) => self.take_effect(number, at),
-            Some(Stage::Effective(number, outcome, index)) => {
+            Some(CallStage::Called(number)) => self.take_effect(number, at),
+            Some(CallStage::Effective(number, outcome, index)) => {
                 if self.generator.rng.chance(150_000) {
                     self.history.end(number, Ending::Unknown { at });
                     return;
@@ -67,7 +67,7 @@ impl RandomRun {
         };
     }
 
-    fn call(&mut self, client: usize, at: Instant) -> Stage {
+    fn call(&mut self, client: usize, at: Instant) -> CallStage {
         let change = self.generator.rng.chance(700_000);
         let input = if change {
             CallInput::Change(self.generator.op())
@@ -82,11 +82,11 @@ impl RandomRun {
             let request = Request { session: self.shard.session, sequence: number as u64 + 1 };
             assert_eq!(self.history.set_request(number, request), None);
         }
-        Stage::Called(number)
+        CallStage::Called(number)
     }
 
     /// Executes a call. Occasionally the client gives up first and the call is never executed.
-    fn take_effect(&mut self, number: usize, at: Instant) -> Option<Stage> {
+    fn take_effect(&mut self, number: usize, at: Instant) -> Option<CallStage> {
         if self.generator.rng.chance(50_000) {
             self.history.end(number, Ending::Unknown { at });
             return None;
@@ -101,7 +101,7 @@ impl RandomRun {
                 outcome
             }
         };
-        Some(Stage::Effective(number, outcome, self.shard.index))
+        Some(CallStage::Effective(number, outcome, self.shard.index))
     }
 
     /// A copy of the history with one reply altered. `None` if it has no replies.

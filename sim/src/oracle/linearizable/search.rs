@@ -33,7 +33,7 @@ pub fn search(history: &History, limits: Limits, steps_max: usize) -> SearchResu
 }
 
 /// One operation to be put in order.
-struct Candidate<'a> {
+struct SearchCandidate<'a> {
     operation: &'a Operation,
     called: Instant,
     /// `Instant::MAX` if there was no reply: the operation may take effect at any later time.
@@ -49,8 +49,8 @@ struct Level {
     chosen: usize,
 }
 
-fn candidates<'a>(part: &Partition<'a>) -> Vec<Candidate<'a>> {
-    let mut candidates: Vec<Candidate<'a>> = part
+fn candidates<'a>(part: &Partition<'a>) -> Vec<SearchCandidate<'a>> {
+    let mut candidates: Vec<SearchCandidate<'a>> = part
         .operations
         .iter()
         .filter_map(|operation| {
@@ -61,7 +61,7 @@ fn candidates<'a>(part: &Partition<'a>) -> Vec<Candidate<'a>> {
                 Ending::Never | Ending::Unknown { .. } if operation.change().is_none() => return None,
                 Ending::Never | Ending::Unknown { .. } => (Instant::MAX, false),
             };
-            Some(Candidate { operation, called: operation.called, answered, required })
+            Some(SearchCandidate { operation, called: operation.called, answered, required })
         })
         .collect();
     candidates.sort_by_key(|candidate| (candidate.called, candidate.answered));
@@ -125,12 +125,12 @@ pub(super) fn search_partition(part: &Partition<'_>, limits: Limits, steps: &mut
 
 /// The earliest reply time among the required operations not yet placed. An operation called after that time
 /// cannot come next. `None` if all required operations are placed.
-fn earliest_reply(candidates: &[Candidate<'_>], placed: &[bool]) -> Option<Instant> {
+fn earliest_reply(candidates: &[SearchCandidate<'_>], placed: &[bool]) -> Option<Instant> {
     let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.required && !**placed);
     left.map(|(candidate, _)| candidate.answered).min()
 }
 
-fn first_unplaced(candidates: &[Candidate<'_>], placed: &[bool]) -> usize {
+fn first_unplaced(candidates: &[SearchCandidate<'_>], placed: &[bool]) -> usize {
     let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.required && !**placed);
     let first = left.min_by_key(|(candidate, _)| candidate.answered);
     first.map_or(0, |(candidate, _)| candidate.operation.number)

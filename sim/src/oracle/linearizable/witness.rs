@@ -8,14 +8,14 @@ use mooseng_core::time::Instant;
 
 /// The position of an operation in the order. A query sorts after the change with the same index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Position {
+struct WitnessPosition {
     index: u64,
     is_query: bool,
 }
 
 struct Placed<'a> {
     operation: &'a Operation,
-    position: Position,
+    position: WitnessPosition,
 }
 
 /// Why the reported order is invalid.
@@ -69,12 +69,12 @@ fn execution_order<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Plac
             return Err(WitnessError::of(operation, what));
         }
         index_of[operation.number] = Some(index);
-        placed.push(Placed { operation, position: Position { index, is_query: false } });
+        placed.push(Placed { operation, position: WitnessPosition { index, is_query: false } });
     }
     for operation in history.operations() {
         let Some((_, _, index)) = operation.answered() else { continue };
         if operation.change().is_none() {
-            placed.push(Placed { operation, position: Position { index, is_query: true } });
+            placed.push(Placed { operation, position: WitnessPosition { index, is_query: true } });
         } else if index_of[operation.number] != Some(index) {
             let committed = index_of[operation.number].map_or("nowhere".to_owned(), |at| at.to_string());
             let what = format!("{operation} returned index {index}, but took effect at index {committed}");

@@ -1,14 +1,14 @@
 //! Snapshot tests of the on-disk formats.
 
 use super::workload::part;
-use crate::store::layout::{Batch, BatchEncoder, SegmentHeader, SegmentRecord, Tombstone};
+use crate::store::layout::{SegmentRecord, StoreBatch, StoreBatchEncoder, StoreSegmentHeader, Tombstone};
 use crate::store::table::{LargeFile, SegmentTable};
 use crate::testing::hex;
 use bytes::Bytes;
 use mooseng_core::checksum::{leaves, root};
 
-pub(super) fn header() -> SegmentHeader {
-    SegmentHeader {
+pub(super) fn header() -> StoreSegmentHeader {
+    StoreSegmentHeader {
         store: *b"the store's name",
         sequence: 7,
         segment_bytes: 16_384,
@@ -25,7 +25,7 @@ pub(super) fn batch() -> (Bytes, Vec<SegmentRecord>) {
     let header = header();
     let data = Bytes::from_static(b"the bytes of a small part");
     let sums = leaves(part(1), 0, &data);
-    let mut encoder = BatchEncoder::new(&header, 1_024);
+    let mut encoder = StoreBatchEncoder::new(&header, 1_024);
     encoder.put(part(1), 0x77, root(part(1), data.len() as u64, &sums), &sums, data);
     encoder.tombstone(tombstone());
     encoder.finish()
@@ -34,7 +34,7 @@ pub(super) fn batch() -> (Bytes, Vec<SegmentRecord>) {
 #[test]
 fn segment_header_encoding() {
     insta::assert_snapshot!(hex(&header().encode()));
-    assert_eq!(SegmentHeader::decode(&header().encode()), Ok(header()));
+    assert_eq!(StoreSegmentHeader::decode(&header().encode()), Ok(header()));
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn batch_encoding() {
     insta::assert_snapshot!(hex(&bytes));
     let mut image = vec![0; 1_024];
     image.extend_from_slice(&bytes);
-    let batch = Batch::decode(&header(), &image, 1_024).unwrap();
+    let batch = StoreBatch::decode(&header(), &image, 1_024).unwrap();
     assert_eq!((batch.records, batch.end), (records, 1_024 + 40 + 128 + 4 + 25));
 }
 

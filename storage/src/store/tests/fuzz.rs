@@ -2,7 +2,7 @@
 
 use super::format::{batch, header};
 use super::workload::part;
-use crate::store::layout::{Batch, RECORD_BYTES, SegmentHeader, SegmentRecord};
+use crate::store::layout::{RECORD_BYTES, SegmentRecord, StoreBatch, StoreSegmentHeader};
 use crate::store::scan::scan;
 use crate::store::table::{LargeFile, SegmentTable};
 use mooseng_core::random::{Rng, stream};
@@ -48,9 +48,9 @@ fn malformed_input_is_refused_without_a_panic() {
             found.records.iter().all(|record| good.records.contains(record)),
             "accepted a corrupt record"
         );
-        let _ = Batch::decode(&header, &touched, 0);
+        let _ = StoreBatch::decode(&header, &touched, 0);
         let _ = SegmentTable::decode(&mutate(&mut rng, &table));
-        let _ = SegmentHeader::decode(&mutate(&mut rng, &start));
+        let _ = StoreSegmentHeader::decode(&mutate(&mut rng, &start));
         let _ = large.decode_footer(&mutate(&mut rng, &end[12..]));
         let _ = LargeFile::from_name(&String::from_utf8_lossy(&mutate(&mut rng, large.name().as_bytes())));
         let _ = SegmentRecord::decode(&std::array::from_fn::<u8, RECORD_BYTES, _>(|_| rng.word() as u8));
@@ -76,7 +76,7 @@ fn every_bit_flip_in_metadata_is_detected() {
     flips(&bytes, 40 + 2 * RECORD_BYTES, &|flipped| {
         let mut image = vec![0; 1_024];
         image.extend_from_slice(flipped);
-        Batch::decode(&header, &image, 1_024).is_some()
+        StoreBatch::decode(&header, &image, 1_024).is_some()
     });
     flips(&table, table.len(), &|flipped| SegmentTable::decode(flipped).is_ok());
     flips(&footer, footer.len(), &|flipped| large.decode_footer(flipped).is_ok());
