@@ -202,8 +202,10 @@ impl Knobs {
             inode_start: *rng.pick(&[default.inode_start, (1 << 32) - 8, (1 << 44) - 8]),
             data: default.data,
         };
-        // Entries replicate one at a time, so a dozen queued changes take longer than the shortest deadline.
-        if knobs.message_bytes_max == 1 && knobs.inflight_messages_max == 1 {
+        // Entries replicate one at a time, so a dozen queued changes take longer than the shortest deadline. With a
+        // send queue of two frames, each burst overflows it, and the leader then waits for each acknowledgement.
+        let is_stop_and_wait = knobs.inflight_messages_max == 1 || knobs.rpc_queue_frames_max == 2;
+        if knobs.message_bytes_max == 1 && is_stop_and_wait {
             knobs.deadline_ms = default.deadline_ms;
         }
         knobs
