@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run real processes")]
 
 mod grpc;
+mod hosts;
 mod mount;
 mod support;
 

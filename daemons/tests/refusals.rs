@@ -340,17 +340,18 @@ fn mismatched_metadata_directories_are_rejected() {
     assert_refused(
         &meta("1"),
         1,
-        "mooseng: identity: not found; format the data directory, or name servers to join",
+        "mooseng: identity: not found; name servers to join, or format the first server of a new cluster",
     );
-    let format = ["format", "--data", path, "--server", "1", "--journal-segment", "1MiB", "--voters"];
-    let format = |voters: &'static str| [&format[..], &[voters]].concat();
-    assert_refused(&format("2=127.0.0.1:2"), 1, &format!("mooseng: {path}: voters: s1 is not among them"));
-    let first = Command::new(env!("CARGO_BIN_EXE_mooseng")).args(format("1=127.0.0.1:9999")).output();
+    let format = ["format", "--data", path, "--server", "1", "--journal-segment", "1MiB", "--listen"];
+    let format = |listen: &'static str| [&format[..], &[listen]].concat();
+    let first = Command::new(env!("CARGO_BIN_EXE_mooseng")).args(format("127.0.0.1:9999")).output();
     let first = first.expect("the binary starts");
     assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stderr));
-    assert!(String::from_utf8_lossy(&first.stdout).contains("format the other servers with --cluster "));
+    assert!(
+        String::from_utf8_lossy(&first.stdout).contains("start them with --join 127.0.0.1:9999 --cluster ")
+    );
     assert_refused(
-        &format("1=127.0.0.1:9999"),
+        &format("127.0.0.1:9999"),
         1,
         &format!("mooseng: {path}: identity: the data directory is formatted already"),
     );
@@ -378,7 +379,7 @@ fn mismatched_metadata_directories_are_rejected() {
         &[&joins[..], &["--listen", "0.0.0.0:9"]].concat(),
         1,
         "mooseng: listen: cannot join a group with the wildcard address 0.0.0.0:9; listen at \
-         an address of this computer",
+         an address of this computer, or set advertise",
     );
     // A chunk server may not use a metadata server's directory, even with the same ID.
     let chunk = ["chunk", "--data", path, "--server", "1", "--listen", "127.0.0.1:9", "--metadata", "a:1"];
@@ -398,42 +399,49 @@ fn format_rejects_invalid_server_settings() {
     let format = ["format", "--data", data.to_str().expect("UTF-8"), "--server", "1"];
     for (options, expected) in [
         (
-            &["--voters", "1=a:1,2=b:1"][..],
-            "voters: \"1=a:1,2=b:1\" (command line) lists 2 voters, which tolerate no more failures than 1; \
-             use 1, 3 or 5 voters",
+            &["--listen", "a:1", "--cluster", "7"][..],
+            "cluster: \"7\" (command line) names an existing cluster, but `format` creates a new one; use \
+             `mooseng meta --join` on an empty data directory",
         ),
         (
-            &["--voters", "1=a:1", "--listen", "a:2"],
-            "listen: \"a:2\" (command line) differs from the address of s1 in voters; use a:1, or change \
-             the voters",
+            &["--listen", "a:1", "--join", "b:1"],
+            "join: \"b:1\" (command line) names an existing cluster, but `format` creates a new one; use \
+             `mooseng meta --join` on an empty data directory",
         ),
         (
-            &["--voters", "1=a:1", "--session-lifetime", "0s"],
+            &["--listen", "0.0.0.0:1"],
+            "listen: \"0.0.0.0:1\" (command line) is a wildcard address; use an address of this computer, or \
+             set advertise",
+        ),
+        (
+            &["--advertise", "a:1", "--listen", "a:2"],
+            "advertise: \"a:1\" (command line) does not lead to a:2; use the address at which others reach \
+             this server",
+        ),
+        (
+            &["--listen", "a:1", "--session-lifetime", "0s"],
             "session-lifetime: \"0s\" (command line) is too small; use 1s or more",
         ),
         (
-            &["--voters", "1=a:1", "--snapshot-every", "0"],
+            &["--listen", "a:1", "--snapshot-every", "0"],
             "snapshot-every: \"0\" (command line) is too small; use 1 or more",
         ),
         (
-            &["--voters", "1=a:1", "--rejoin=maybe"],
+            &["--listen", "a:1", "--rejoin=maybe"],
             "rejoin: \"maybe\" (command line) is neither true nor false; use true or false",
         ),
         (
-            &["--voters", "1=a:1", "--http", "x"],
+            &["--listen", "a:1", "--http", "x"],
             "http: \"x\" (command line) has no port; use HOST:PORT, like 10.0.0.1:9421",
         ),
     ] {
         assert_refused(&[&format[..], options].concat(), 2, &format!("mooseng: {expected}"));
     }
-    for option in ["--listen", "--join", "--grpc", "--lost-after"] {
-        let (code, line) = refusal(&[&format[..], &["--voters", "1=a:1", option, "1"]].concat());
+    for option in ["--advertise", "--join", "--grpc", "--lost-after"] {
+        let (code, line) = refusal(&[&format[..], &["--listen", "a:1", option, "1"]].concat());
         assert_eq!(code, Some(2), "{line}");
     }
     assert!(!data.exists(), "nothing is created");
-    let (code, line) = refusal(&[&format[..], &["--voters", "1=a:1,2=b:1,3=a:1"]].concat());
-    assert_eq!(code, Some(1), "{line}");
-    assert!(line.ends_with("voters: a:1 is named twice; give each server its own address"), "{line}");
 }
 
 /// A single metadata server, killed on drop.
@@ -481,9 +489,8 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     let directory = TempDir::fresh();
     let path = directory.path().to_str().expect("UTF-8");
     let address = support::address().to_string();
-    let voters = format!("1={address}");
     let format =
-        ["format", "--data", path, "--server", "1", "--voters", &voters, "--journal-segment", "1MiB"];
+        ["format", "--data", path, "--server", "1", "--listen", &address, "--journal-segment", "1MiB"];
     let output =
         Command::new(env!("CARGO_BIN_EXE_mooseng")).args(format).output().expect("the binary starts");
     assert!(output.status.success());
@@ -537,9 +544,8 @@ fn a_port_in_use_is_reported() {
     let path = directory.path().to_str().expect("UTF-8");
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("local address").to_string();
-    let voters = format!("1={address}");
     let format =
-        ["format", "--data", path, "--server", "1", "--voters", &voters, "--journal-segment", "1MiB"];
+        ["format", "--data", path, "--server", "1", "--listen", &address, "--journal-segment", "1MiB"];
     let output =
         Command::new(env!("CARGO_BIN_EXE_mooseng")).args(format).output().expect("the binary starts");
     assert!(output.status.success());

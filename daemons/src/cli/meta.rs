@@ -1,4 +1,4 @@
-//! `mooseng meta` runs a metadata server. `mooseng format` initializes its data directory.
+//! `mooseng meta` runs a metadata server. `mooseng format` creates a new cluster with its first server.
 
 mod health;
 
@@ -19,7 +19,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_meta::registry::RegistryConfig;
-use mooseng_meta::server::{self, FormatConfig, Reachability, ServerConfig, reachability};
+use mooseng_meta::server::{self, FormatConfig, Reachability, ServerConfig, is_wildcard, reachability};
 use mooseng_meta::state::StateConfig;
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::JournalConfig;
@@ -33,7 +33,8 @@ pub(super) static SECTION: Section = Section {
     keys: &[
         key("data", "DIRECTORY", None, "Data directory; must not be shared with another server"),
         key("server", "NUMBER", None, "Server ID, unique within the cluster"),
-        key("listen", "HOST:PORT", None, "Address to listen on and to advertise to the cluster"),
+        key("listen", "HOST:PORT", None, "Address to listen on"),
+        key("advertise", "HOST:PORT", None, "Address at which others reach this server; by default `listen`"),
         key(
             "join",
             "HOST:PORT,…",
@@ -54,7 +55,6 @@ pub(super) static SECTION: Section = Section {
         key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
         LOST_AFTER,
         key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
-        key("voters", "NUMBER=HOST:PORT,…", None, "Initial metadata servers of the cluster (`format` only)"),
     ],
 };
 
@@ -79,18 +79,17 @@ const RUNTIME_KEYS: [&str; 9] = [
     "snapshot-every",
     "inline-budget",
     LOST_AFTER.name,
-    "listen",
+    "cluster",
 ];
 
 pub(super) fn command() -> Command {
-    let command = SECTION.flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()));
-    command.mut_arg("voters", |arg| arg.hide(true))
+    SECTION.flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
-    let mut config = server_config(&settings, None)?;
+    let mut config = server_config(&settings)?;
     exit_with_parent(matches, Signal::KILL)?;
     raise_open_files_limit();
     let runtime = runtime()?;
@@ -118,14 +117,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     result
 }
 
-/// If `address` is given, it replaces the `listen` setting.
-fn server_config(settings: &Settings, address: Option<Address>) -> Result<ServerConfig, Failure> {
-    let server = settings.get("server")?;
-    let address = match address {
-        Some(address) => address,
-        None => settings.get("listen")?,
-    };
-    let mut config = ServerConfig::new(server, address);
+fn server_config(settings: &Settings) -> Result<ServerConfig, Failure> {
+    let mut config = ServerConfig::new(settings.get("server")?, settings.get("listen")?);
+    config.advertise = settings.find("advertise")?;
+    if let Some(advertise) = &config.advertise
+        && (is_wildcard(advertise) || reachability(&config.address, advertise) == Reachability::Never)
+    {
+        let why = format!("does not lead to {}", config.address);
+        return Err(settings
+            .invalid("advertise", &why, "the address at which others reach this server")
+            .into());
+    }
     config.cluster = settings.find("cluster")?;
     config.join = settings.find("join")?;
     config.rejoin = settings.get("rejoin")?;
@@ -155,50 +157,46 @@ fn journal_config(settings: &Settings) -> Result<JournalConfig, Failure> {
 }
 
 pub(super) fn format_command() -> Command {
-    let command = SECTION.flags(Command::new("format").about("Format a metadata server's data directory"));
+    let command =
+        SECTION.flags(Command::new("format").about("Create a new cluster: format its first metadata server"));
     RUNTIME_KEYS.iter().fold(command, |command, name| command.mut_arg(name, |arg| arg.hide(true)))
 }
 
+/// Creates a cluster with a random ID and one voter. So no command can make a server a voter of an existing
+/// cluster: with an emptied disk, that voter would have forgotten its votes and acknowledgements.
 pub(super) fn run_format(matches: &ArgMatches) -> Result<(), Failure> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
-    check_before_format(&settings)?;
-    let format = Format {
-        cluster: settings.find("cluster")?,
-        server: settings.get("server")?,
-        voters: settings.get("voters")?,
-        journal: journal_config(&settings)?,
-    };
-    let server = format.server;
-    let cluster = runtime()?.block_on(format.execute(&data))?;
+    let ServerConfig { server, address, advertise, journal, .. } = check_before_format(&settings)?;
+    let address = advertise.unwrap_or(address);
+    let voters = vec![Peer { server, address: address.clone() }];
+    let cluster = runtime()?.block_on(Format { cluster: None, server, voters, journal }.execute(&data))?;
     let (data, number) = (data.display(), cluster.0);
     print_line(format_args!(
-        "{data}: {server} of {cluster}; format the other servers with --cluster {number}"
+        "{data}: {server} of the new {cluster}; do not format the other metadata servers, but start them with \
+         --join {address} --cluster {number}"
     ))
 }
 
-/// Rejects settings that the server would refuse at startup, before anything is written.
-fn check_before_format(settings: &Settings) -> Result<(), Failure> {
-    let voters: Vec<Peer> = settings.get("voters")?;
-    let count = voters.len();
-    if count.is_multiple_of(2) {
-        let why = format!("lists {count} voters, which tolerate no more failures than {}", count - 1);
-        return Err(settings.invalid("voters", &why, "1, 3 or 5 voters").into());
-    }
-    let server: ServerId = settings.get("server")?;
-    let listen: Option<Address> = settings.find("listen")?;
-    let own = voters.into_iter().find(|peer| peer.server == server).map(|peer| peer.address);
-    if let (Some(listen), Some(own)) = (&listen, &own)
-        && reachability(listen, own) == Reachability::Never
-    {
-        let why = format!("differs from the address of {server} in voters");
-        return Err(settings.invalid("listen", &why, &format!("{own}, or change the voters")).into());
-    }
+/// Rejects settings that the server would refuse at startup, or that belong to an existing cluster.
+fn check_before_format(settings: &Settings) -> Result<ServerConfig, Failure> {
+    let config = server_config(settings)?;
     for key in ["http", "grpc"] {
         settings.find::<Address>(key)?;
     }
-    // `server::format` reports the error if this server is not a voter.
-    listen.or(own).map_or(Ok(()), |address| server_config(settings, Some(address)).map(drop))
+    for (key, is_set) in [("join", config.join.is_some()), ("cluster", config.cluster.is_some())] {
+        if is_set {
+            let why = "names an existing cluster, but `format` creates a new one";
+            return Err(settings
+                .invalid(key, why, "`mooseng meta --join` on an empty data directory")
+                .into());
+        }
+    }
+    if config.advertise.is_none() && is_wildcard(&config.address) {
+        let remedy = "an address of this computer, or set advertise";
+        return Err(settings.invalid("listen", "is a wildcard address", remedy).into());
+    }
+    Ok(config)
 }
 
 /// Parameters for formatting a data directory.
@@ -210,17 +208,17 @@ pub(super) struct Format {
 }
 
 impl Format {
-    /// Formats `data`. Each initial replica gets its server's ID.
+    /// Formats `data`. The initial replicas are numbered from 1.
     pub(super) async fn execute(self, data: &Path) -> Result<ClusterId, Failure> {
         create_data_dir(data)?;
         let env = RealEnv::start(data)?;
         let cluster = self.cluster.unwrap_or_else(|| ClusterId(env.rng("cluster", 0).between(1, u64::MAX)));
-        let voters = self.voters.into_iter();
+        let voters = (1..).zip(self.voters);
         let config = FormatConfig {
             cluster,
             server: self.server,
             group: FIRST_GROUP,
-            voters: voters.map(|Peer { server, address }| (ReplicaId(server.0), server, address)).collect(),
+            voters: voters.map(|(id, Peer { server, address })| (ReplicaId(id), server, address)).collect(),
             state: StateConfig::default(),
             journal: self.journal,
         };

@@ -28,7 +28,7 @@ pub fn reachability(listens: &Address, advertised: &Address) -> Reachability {
 }
 
 /// Is this a wildcard address, such as 0.0.0.0? It cannot be advertised to peers.
-pub(super) fn is_wildcard(listens: &Address) -> bool {
+pub fn is_wildcard(listens: &Address) -> bool {
     let host = parts(listens).and_then(|(host, _)| host.parse::<IpAddr>().ok());
     host.is_some_and(|host| host.is_unspecified())
 }

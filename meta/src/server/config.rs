@@ -19,8 +19,10 @@ pub struct ServerConfig {
     pub server: ServerId,
     /// The expected cluster. If `None`, it is taken from the data directory or from the servers in `join`.
     pub cluster: Option<ClusterId>,
-    /// The address to listen on and to advertise.
+    /// The address to listen on.
     pub address: Address,
+    /// The address at which the other servers reach this one, if it is not `address`.
+    pub advertise: Option<Address>,
     /// The groups of which this server hosts replicas.
     pub groups: Vec<GroupId>,
     /// Servers to contact if this one has no replica, or has lost it.
@@ -69,6 +71,7 @@ impl ServerConfig {
             server,
             cluster: None,
             address,
+            advertise: None,
             groups: vec![GroupId(1)],
             join: None,
             rejoin: true,
@@ -90,6 +93,7 @@ impl ServerConfig {
             return Err("groups: at least one group is required".into());
         }
         check_address(&self.address)?;
+        self.advertise.as_ref().map_or(Ok(()), check_address)?;
         self.registry.check()?;
         self.compaction.check()?;
         self.files.check()?;
@@ -105,6 +109,9 @@ fn check_address(address: &Address) -> Result<(), String> {
 }
 
 /// Describes a group's initial replicas. Identical on all servers except for `server`.
+///
+/// With several voters, the caller must format all of them before any starts, and never again under this
+/// cluster id. A voter that is formatted twice has forgotten its votes and acknowledgements.
 #[derive(Clone, Debug)]
 pub struct FormatConfig {
     pub cluster: ClusterId,

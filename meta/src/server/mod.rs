@@ -20,7 +20,7 @@ mod raft;
 mod rejoin;
 mod slots;
 
-pub use address::{Reachability, reachability};
+pub use address::{Reachability, is_wildcard, reachability};
 pub use config::{FormatConfig, ServerConfig, Tap};
 pub use format::format;
 pub use maintenance::MaintenanceConfig;
@@ -141,13 +141,13 @@ async fn identity<E: Env>(
             let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
             if seeds.is_empty() {
                 return Err(ServerError(format!(
-                    "{file}: not found; format the data directory, or name servers to join"
+                    "{file}: not found; name servers to join, or format the first server of a new cluster"
                 )));
             }
-            if address::is_wildcard(&config.address) {
+            if config.advertise.is_none() && is_wildcard(&config.address) {
                 return Err(ServerError(format!(
                     "listen: cannot join a group with the wildcard address {}; listen at an \
-                     address of this computer",
+                     address of this computer, or set advertise",
                     config.address
                 )));
             }

@@ -108,17 +108,15 @@ fn seeds(config: &ServerConfig, members: &Members) -> Vec<Address> {
     let mut seeds: Vec<Address> = config.join.iter().flatten().cloned().chain(known).collect();
     seeds.sort();
     seeds.dedup();
-    seeds.retain(|seed| *seed != config.address);
+    seeds.retain(|seed| *seed != config.address && Some(seed) != config.advertise.as_ref());
     seeds
 }
 
 /// The address to advertise. A server that listens on a wildcard address keeps its previous one.
 fn own_address<'a>(config: &'a ServerConfig, lost: &'a LostReplica) -> &'a Address {
     let former = lost.old.and_then(|old| lost.members.get(old));
-    match former.filter(|_| is_wildcard(&config.address)) {
-        Some(former) => &former.address,
-        None => &config.address,
-    }
+    let former = former.filter(|_| is_wildcard(&config.address)).map(|former| &former.address);
+    config.advertise.as_ref().or(former).unwrap_or(&config.address)
 }
 
 /// Retries until the leader assigns a replica id. Returns the id and the group's members.
