@@ -115,6 +115,14 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         }
     }
 
+    fn refuse(request: FileRequest, denied: Denied) {
+        match request {
+            FileRequest::Change { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
+            FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
+        }
+    }
+
     fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<AppliedEntry<Self::Output>, String> {
         if data.is_empty() {
             return Ok(AppliedEntry { output: (Reply::Done, Duration::ZERO), request: None });

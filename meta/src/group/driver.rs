@@ -12,6 +12,7 @@
 //! task that reports through the inbox. So heartbeats continue while a disk stalls.
 
 mod config;
+pub mod divergence;
 pub mod inquire;
 mod leading;
 mod peers;
@@ -28,6 +29,7 @@ pub use task::run;
 
 use super::disk_space::DiskUsage;
 use super::handle::{Denied, GroupHandle, GroupView, Input};
+use super::hash_vote::HashVote;
 use super::inbox::Inbox;
 use super::machine::{ReplicatedState, StateMachine};
 use super::members::MEMBERS_MAX;
@@ -94,6 +96,8 @@ pub struct RaftGroup<M: StateMachine> {
     /// Proposed under (index, term) and not applied yet.
     waiting: VecDeque<(u64, u64, Waiter<M::Proposer>)>,
     recent_hashes: RecentHashes,
+    /// The vote on a differing state hash, and the rounds that it has run.
+    hash_vote: Option<(HashVote, u32)>,
     snapshots: Snapshots<M::State>,
     space: GroupSpace,
     uncertain: Option<UncertainTail>,
@@ -126,6 +130,7 @@ impl<M: StateMachine> RaftGroup<M> {
             persisting: Persisting::default(),
             waiting: VecDeque::new(),
             recent_hashes,
+            hash_vote: None,
             snapshots: Snapshots::new(init.directory, init.manifest),
             space: GroupSpace::new(init.disk, init.segment_bytes),
             uncertain: init.uncertain,

@@ -2,6 +2,7 @@
 
 use super::ambiguity::Answer;
 use super::disk_space::SpaceLevel;
+use super::hash_vote::HashReport;
 use super::inbox::{Full, Inbox, Lane};
 use super::members::{Members, Newcomer};
 use futures::channel::oneshot;
@@ -90,6 +91,12 @@ pub enum Input<S, R> {
         asker: ReplicaId,
         reply: Responder<Answer>,
     },
+    /// The reply is `None` if this replica has no hash for that index.
+    CompareHash {
+        theirs: HashReport,
+        reply: Responder<Option<HashReport>>,
+    },
+    HashReported(HashReport),
     Request(R),
     /// The reply is the log index at which the change took effect.
     Membership {

@@ -48,6 +48,9 @@ pub trait StateMachine: Sized + Send + 'static {
 
     fn request(&mut self, request: Self::Request);
 
+    /// Fails a request that the group cannot take.
+    fn refuse(request: Self::Request, denied: Denied);
+
     /// Applies a committed entry to the group's state. `data` is empty for Raft's own entries. An error
     /// halts the server.
     fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<AppliedEntry<Self::Output>, String>;
@@ -77,7 +80,7 @@ pub trait StateMachine: Sized + Send + 'static {
     /// A quorum has confirmed these rounds of a [`super::read_queue::ReadQueue`].
     fn reads_confirmed(&mut self, _rounds: &[(u64, u64)]) {}
 
-    /// Runs at every tick. `paused`: the task has not run for an election timeout.
+    /// Runs at every tick. `paused`: requests could not be served since the last one.
     fn tick(&mut self, _paused: bool) {}
 
     /// Runs on the leader every `housekeeping_ticks`.

@@ -12,6 +12,7 @@ pub mod disk_space;
 pub mod driver;
 pub mod election;
 pub mod handle;
+pub mod hash_vote;
 pub mod inbox;
 pub mod lease;
 pub mod log;

@@ -1,6 +1,6 @@
 //! The state hashes after the most recently applied entries, used to detect divergence. The leader puts its
 //! own hash into the context of some entries. A replica that had a different hash at that index has computed
-//! a different state from the same log and must be fenced.
+//! a different state from the same log. [`super::hash_vote`] decides which of the two is wrong.
 //!
 //! ```text
 //!   context: u64 index | u128 hash
@@ -47,8 +47,12 @@ impl RecentHashes {
     pub fn diverges_at(&self, context: &[u8]) -> Option<u64> {
         let (index, hash) = context.split_first_chunk::<8>()?;
         let (index, hash) = (u64::from_le_bytes(*index), u128::from_le_bytes(hash.try_into().ok()?));
-        let own = self.hashes.get(usize::try_from(index.checked_sub(self.first)?).ok()?)?;
-        (*own != hash).then_some(index)
+        (self.at(index)? != hash).then_some(index)
+    }
+
+    /// The hash after `index`, if it is retained.
+    pub fn at(&self, index: u64) -> Option<u128> {
+        self.hashes.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
     }
 }
 

@@ -3,14 +3,14 @@
 use super::slots::{Slot, no_replica};
 use super::{Server, disk};
 use crate::group::ambiguity::ReplicaHealth;
-use crate::group::driver::inquire;
+use crate::group::driver::{divergence, inquire};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use bytes::Bytes;
 use mooseng_core::env::{Body, Env, sleep};
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_net::proto::raft::{
-    FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftMessage,
+    FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftMessage, StateHash,
 };
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use mooseng_storage::{SnapshotReader, StorageError};
@@ -75,6 +75,16 @@ impl<E: Env> Raft<E> for RaftService<E> {
             }
         };
         Ok(inquire::to_reply(&answer))
+    }
+
+    async fn compare_hash(&self, _: Call, request: StateHash) -> Result<StateHash, Status> {
+        let group = GroupId(request.group);
+        let theirs = divergence::parse(&request)
+            .ok_or_else(|| Status::new(Code::Invalid, "hash: must have 16 bytes"))?;
+        let handle = self.server.slots.serving(group)?;
+        let own = handle.ask(Lane::Message, |reply| Input::CompareHash { theirs, reply }).await?;
+        let own = own.ok_or_else(|| Status::new(Code::Unavailable, "no state hash for this index"))?;
+        Ok(divergence::to_wire(group, own))
     }
 
     async fn fetch_snapshot(

@@ -57,6 +57,10 @@ impl StateMachine for Counter {
         }
     }
 
+    fn refuse((_, reply): Self::Request, denied: Denied) {
+        let _ = reply.send(Err(denied));
+    }
+
     fn apply(&mut self, _: u64, _: u64, data: Bytes) -> Result<AppliedEntry<u8>, String> {
         self.0.state.0 += data.first().unwrap_or(&0);
         Ok(AppliedEntry { output: self.0.state.0, request: None })

@@ -10,6 +10,7 @@ use crate::group::machine::StateMachine;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::ReplicaId;
 use mooseng_net::proto::raft::{InquireReply, InquireRequest, ReplicaState};
+use std::time::Duration;
 
 impl<M: StateMachine> RaftGroup<M> {
     /// Sends the pending inquiries every `inquiry_ticks`.
@@ -17,6 +18,7 @@ impl<M: StateMachine> RaftGroup<M> {
         if !self.ticks.is_multiple_of(self.config.inquiry_ticks) {
             return;
         }
+        self.request_hashes();
         if let Some(members) = self.replica.inquired_members() {
             self.peers.learn(members);
         }
@@ -31,13 +33,17 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
+    pub(super) fn inquiry_timeout(&self) -> Duration {
+        self.config.group.tick * self.config.inquiry_ticks as u32 * 2
+    }
+
     fn send_inquiry(&self, peer: ReplicaId) {
         let Some(client) = self.peers.client(peer) else { return };
         // Only a recovering replica identifies itself. That makes the leader reset its replication progress.
         let asker = if self.replica.is_inquiring() { self.replica.id().0 } else { 0 };
         let request = InquireRequest { group: self.replica.group().0, replica: asker };
         let (env, inbox) = (self.env.clone(), self.inbox.clone());
-        let timeout = self.config.group.tick * self.config.inquiry_ticks as u32 * 2;
+        let timeout = self.inquiry_timeout();
         self.env.spawn("inquiry", async move {
             let deadline = env.clock().now() + timeout;
             let answer = client.inquire(&request, deadline).await.ok().and_then(|reply| parse_reply(&reply));

@@ -123,7 +123,8 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     pub(super) fn snapshot_if_due(&mut self) {
-        if self.snapshots.taking || self.env.clock().now() < self.snapshots.retry_at {
+        // A disputed state must not replace a snapshot that may be correct.
+        if self.snapshots.taking || self.is_disputed() || self.env.clock().now() < self.snapshots.retry_at {
             return;
         }
         if self.snapshots.damaged {

@@ -77,7 +77,7 @@ fn tick<M: StateMachine>(machine: &mut M) {
         return;
     }
     let now = group.now();
-    let paused = now > group.last_tick + group.config.group.pause_threshold();
+    let paused = now > group.last_tick + group.config.group.pause_threshold() || group.is_disputed();
     group.smooth = now.min(group.smooth + group.config.group.tick * 2);
     group.last_tick = now;
     group.replica.tick(now);
@@ -92,8 +92,10 @@ fn tick<M: StateMachine>(machine: &mut M) {
     if group.ticks.is_multiple_of(group.config.housekeeping_ticks) {
         // Also before the leader can commit: a majority may be waiting for a snapshot.
         group.offer_again();
-        machine.housekeeping();
-        machine.group().advance_membership();
+        if !group.is_disputed() {
+            machine.housekeeping();
+            machine.group().advance_membership();
+        }
     }
     let (queued, group) = (machine.queued(), machine.group());
     let compares = group.ticks.is_multiple_of(group.config.compare_ticks) && !group.is_full(queued);
@@ -119,7 +121,11 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
     let now = group.now();
     match input {
         // No record may follow the fence record in the journal.
-        Input::Step { .. } | Input::Answered { .. } | Input::SnapshotTaken(_) | Input::Fetched { .. }
+        Input::Step { .. }
+        | Input::Answered { .. }
+        | Input::SnapshotTaken(_)
+        | Input::Fetched { .. }
+        | Input::HashReported(_)
             if group.is_fenced() => {}
         Input::Membership { reply, .. } if group.is_fenced() => drop(reply.send(Err(group.not_leader()))),
         Input::Step { message, sent, echo, full } => {
@@ -130,6 +136,10 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
             let _ = reply.send(Ok(group.replica.answer()));
             group.replica.reset_progress(asker, now);
         }
+        Input::CompareHash { theirs, reply } => drop(reply.send(Ok(group.compare_hash(theirs)))),
+        Input::HashReported(report) => group.hash_reported(report),
+        Input::Request(request) if group.leads() && group.is_disputed() => M::refuse(request, disputed()),
+        Input::Copy { reply } if group.is_disputed() => drop(reply.send(Err(disputed()))),
         Input::Request(request) => machine.request(request),
         Input::Membership { request, reply } => super::leading::change_members(machine, request, reply),
         Input::Transfer { target, reply } => {
@@ -143,6 +153,10 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::SnapshotTaken(result) => group.snapshot_taken(result),
         Input::Fetched { index, result } => group.snapshot_fetched(index, *result),
     }
+}
+
+fn disputed() -> Denied {
+    Denied::Unavailable("the states of the replicas differ, and no majority has confirmed this one".into())
 }
 
 fn view<M: StateMachine>(machine: &mut M) -> GroupView {
@@ -229,8 +243,7 @@ fn apply<M: StateMachine>(machine: &mut M, committed: Committed) {
         return;
     }
     if let Some(at) = own.recent_hashes.diverges_at(&context) {
-        let leader = own.replica.leader().map_or(String::new(), |leader| format!(" {leader}"));
-        return own.fence(format!("its state after index {at} differs from that of the leader{leader}"));
+        own.dispute(at);
     }
     let AppliedEntry { output, request } = match machine.apply(index, term, data) {
         Ok(applied) => applied,

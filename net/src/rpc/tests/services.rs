@@ -11,7 +11,7 @@ use crate::proto::metadata::{
 };
 use crate::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftClient, RaftHandler,
-    RaftMessage, raft_methods,
+    RaftMessage, StateHash, raft_methods,
 };
 use crate::rpc::{
     Admission, BodyOf, Call, CallError, Channel, ChannelConfig, Code, Method, ServerConfig, Status, serve,
@@ -42,6 +42,7 @@ fn the_numbers_of_methods_are_pinned() {
             (201, "Raft.Step", true),
             (202, "Raft.Inquire", false),
             (203, "Raft.FetchSnapshot", false),
+            (204, "Raft.CompareHash", false),
             (301, "Cluster.Status", false),
             (302, "Cluster.JoinReplica", false),
             (303, "Cluster.RemoveReplica", false),
@@ -105,6 +106,10 @@ impl Raft<TestEnv> for Server {
 
     async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         Ok(InquireReply { voters: vec![request.replica], ..InquireReply::default() })
+    }
+
+    async fn compare_hash(&self, _: Call, request: StateHash) -> Result<StateHash, Status> {
+        Ok(request)
     }
 
     async fn fetch_snapshot(

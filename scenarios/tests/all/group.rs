@@ -1,0 +1,44 @@
+//! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
+
+use crate::testbed::Testbed;
+use mooseng_core::plant;
+
+/// Runs a story, which must pass without the bug and fail with it.
+fn catches(bug: &'static str, story: fn()) {
+    story();
+    plant::activate(Some(bug));
+    assert!(std::panic::catch_unwind(story).is_err(), "the story passes with {bug}");
+}
+
+/// Each server is the wrong one in turn, so one run has a wrong leader.
+#[test]
+fn only_the_replica_that_differs_from_a_majority_is_fenced() {
+    catches("one-differing-hash-fences", || {
+        for wrong in 1..=3 {
+            let mut group = Testbed::formatted(0, 3, Some(wrong));
+            (1..=3).for_each(|server| group.start(server));
+            group.wait(3);
+            group.commit(1).expect("a leader");
+            group.wait(20);
+            assert_eq!(group.seen().fenced, [wrong]);
+            assert!((1..=3).all(|server| group.has(server, 1)));
+            let hashes = [1, 2, 3].map(|server| group.view(server).state_hash);
+            assert_eq!(hashes, [hashes[0]; 3]);
+        }
+    });
+}
+
+#[test]
+fn two_replicas_that_differ_wait_for_the_third() {
+    for wrong in 1..=2 {
+        let mut group = Testbed::formatted(0, 3, Some(wrong));
+        (1..=2).for_each(|server| group.start(server));
+        group.wait(20);
+        assert_eq!(group.commit(1), None, "the leader may be the wrong one");
+        assert!(group.seen().fenced.is_empty());
+        group.start(3);
+        group.wait(20);
+        assert_eq!(group.seen().fenced, [wrong]);
+        assert!(group.commit(1).is_some());
+    }
+}

@@ -1,0 +1,156 @@
+//! Metadata servers on the simulated machine, without clients and oracles. For faults that a plan cannot
+//! express, such as a server that never returns.
+
+use mooseng_core::env::Address;
+use mooseng_core::event::Event;
+use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_meta::command::CommandKind;
+use mooseng_meta::files::FileServiceHandle;
+use mooseng_meta::group::handle::GroupView;
+use mooseng_meta::server::{self, FormatConfig, ServerConfig, Tap};
+use mooseng_meta::state::{LOCATION_BYTES_MAX, StateConfig};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+const SERVERS_MAX: u64 = 8;
+
+#[derive(Default)]
+pub(crate) struct Observations {
+    handles: BTreeMap<u64, FileServiceHandle>,
+    /// The servers whose replicas were fenced.
+    pub(crate) fenced: Vec<u64>,
+}
+
+pub(crate) struct Testbed {
+    pub(crate) sim: Sim,
+    seen: Arc<Mutex<Observations>>,
+}
+
+pub(crate) fn node(server: u64) -> NodeId {
+    NodeId(server as u32 - 1)
+}
+
+pub(crate) fn name(server: u64) -> String {
+    format!("meta-{server}")
+}
+
+fn address(server: u64) -> Address {
+    Address::new(format!("{}:9421", name(server)))
+}
+
+fn config(server: u64) -> ServerConfig {
+    let mut config = ServerConfig::new(ServerId(server), address(server));
+    config.join = Some((1..=SERVERS_MAX).map(address).collect());
+    config.journal.segment_bytes = 1 << 20;
+    config
+}
+
+/// A change that the state shows afterwards, which takes two blocks of the journal.
+pub(crate) fn change(number: u64) -> CommandKind {
+    let text = || "x".repeat(LOCATION_BYTES_MAX).into();
+    CommandKind::RegisterServer { server: ServerId(100 + number), address: text(), rack: text() }
+}
+
+impl Testbed {
+    /// Formats servers 1 to `voters`, and starts none. Server `wrong` gets a state that differs from the others.
+    pub(crate) fn formatted(seed: u64, voters: u64, wrong: Option<u64>) -> Self {
+        let mut sim = Sim::new(seed, MachineConfig::calm());
+        (1..=SERVERS_MAX).for_each(|server| _ = sim.add_node(&name(server), NodeConfig::default()));
+        let seen = Arc::<Mutex<Observations>>::default();
+        let mut testbed = Self { sim, seen: seen.clone() };
+        testbed.sim.on_event(Box::new(move |next, _| {
+            if let (SimEvent::Logic(Event::Fenced { .. }), Some(node)) = (&next.event, next.node) {
+                seen.lock().expect("no panic").fenced.push(u64::from(node.0) + 1);
+            }
+        }));
+        for server in 1..=voters {
+            let mut state = StateConfig::default();
+            state.sessions_max -= u64::from(wrong == Some(server));
+            let format = FormatConfig {
+                cluster: ClusterId(1),
+                server: ServerId(server),
+                group: GroupId(1),
+                voters: (1..=voters).map(|id| (ReplicaId(id), ServerId(id), address(id))).collect(),
+                state,
+                journal: config(server).journal,
+            };
+            testbed.sim.boot_idle(node(server));
+            let format = server::format(testbed.sim.env(node(server)), format);
+            assert_eq!(testbed.sim.run(node(server), Duration::from_secs(30), format), Some(Ok(())));
+            testbed.crash(server);
+        }
+        testbed
+    }
+
+    /// Starts servers 1 to `voters`, and waits for a leader.
+    pub(crate) fn running(seed: u64, voters: u64) -> Self {
+        let mut testbed = Self::formatted(seed, voters, None);
+        (1..=voters).for_each(|server| testbed.start(server));
+        testbed.wait(3);
+        testbed
+    }
+
+    pub(crate) fn seen(&self) -> MutexGuard<'_, Observations> {
+        self.seen.lock().expect("no panic")
+    }
+
+    pub(crate) fn start(&mut self, server: u64) {
+        self.start_with(server, |_| {});
+    }
+
+    pub(crate) fn start_with(&mut self, server: u64, adjust: impl FnOnce(&mut ServerConfig)) {
+        let (mut config, seen) = (config(server), self.seen.clone());
+        config.tap =
+            Tap::new(move |handle, _| _ = seen.lock().expect("no panic").handles.insert(server, handle));
+        adjust(&mut config);
+        self.sim.boot(node(server), move |env| {
+            let config = config.clone();
+            async move { server::run(env, config).await.expect("the server starts") }
+        });
+    }
+
+    pub(crate) fn crash(&mut self, server: u64) {
+        self.fault(&Fault::Crash { node: name(server), restart_ms: None });
+        self.seen().handles.remove(&server);
+    }
+
+    pub(crate) fn fault(&mut self, fault: &Fault) {
+        self.sim.apply(fault).expect("the node exists");
+    }
+
+    pub(crate) fn wait(&mut self, seconds: u64) {
+        self.sim.run_for(Duration::from_secs(seconds));
+    }
+
+    /// Makes a call on a server. `None` if the server has no replica, or does not reply within a second.
+    pub(crate) fn call<F>(
+        &mut self,
+        server: u64,
+        call: impl FnOnce(FileServiceHandle) -> F,
+    ) -> Option<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let handle = self.seen().handles.get(&server)?.clone();
+        self.sim.run(node(server), Duration::from_secs(1), call(handle))
+    }
+
+    pub(crate) fn view(&mut self, server: u64) -> GroupView {
+        let view = self.call(server, |handle| async move { handle.view().await });
+        view.and_then(Result::ok).expect("the replica runs")
+    }
+
+    /// Commits a change. Returns the server that acknowledged it, if any.
+    pub(crate) fn commit(&mut self, number: u64) -> Option<u64> {
+        let propose = |handle: FileServiceHandle| async move { handle.propose(change(number)).await.is_ok() };
+        (1..=SERVERS_MAX).find(|server| self.call(*server, propose) == Some(true))
+    }
+
+    /// Does the server's state show this change?
+    pub(crate) fn has(&mut self, server: u64, number: u64) -> bool {
+        let copy = self.call(server, |handle| async move { handle.copy().await }).and_then(Result::ok);
+        copy.is_some_and(|(_, state)| state.chunk_server(ServerId(100 + number)).is_some())
+    }
+}
