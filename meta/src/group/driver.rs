@@ -208,9 +208,14 @@ impl<M: StateMachine> RaftGroup<M> {
     fn durable(&mut self, durable: Durable, position: u64) {
         match durable {
             Durable::Output => {
-                let now = self.now();
+                let (now, before) = (self.now(), self.replica.checkpoint());
                 let send = self.replica.persisted(position, now);
                 self.send(send);
+                // An installed snapshot has become durable.
+                if self.replica.checkpoint() > before {
+                    self.release();
+                    self.sweep_snapshots();
+                }
             }
             Durable::Checkpoint { index } => self.checkpoint_durable(index, position),
             Durable::Fence => self.ended = self.replica.fenced().map(str::to_owned),

@@ -239,14 +239,15 @@ async fn load<E: Env>(
     read(env, group, &directory, recovered).await
 }
 
-/// Removes all snapshots except the one at `index`.
+/// Removes all snapshots except the one at `index`, if there is one.
 async fn remove_other_snapshots<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
     snapshot::open_directory(env, directory).await?;
     for other in snapshot::list(env, directory).await? {
         if other > index {
             probe!("snapshot that the journal does not point to");
         }
-        if other != index {
+        // A replica without a snapshot keeps those of the replica that it replaces.
+        if other != index && plant!("old-state-deleted-before-catch-up", index != 0, true) {
             snapshot::remove(env, directory, other).await?;
         }
     }

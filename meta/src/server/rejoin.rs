@@ -2,11 +2,11 @@
 //!
 //! A replica that has forgotten a vote or an acknowledgement is unsafe. So the old id is first fenced
 //! permanently in the journal. Then the leader assigns a new id, which starts as an empty learner. The old
-//! state is deleted only after the leader's reply: while a majority is lost there is no leader, and every
-//! server keeps its data.
+//! snapshots and journal records stay until the new replica has a durable snapshot of its own. Until then,
+//! they may be the best copy that is left.
 
 use super::address::is_wildcard;
-use super::{Server, ServerConfig, disk};
+use super::{Server, ServerConfig};
 use crate::group::Members;
 use crate::group::driver::{Channels, inquire};
 use crate::group::records::{Checkpoint, encode_checkpoint, encode_fenced};
@@ -63,12 +63,6 @@ pub(super) async fn rejoin<E: Env>(
         Some(old) => (old, lost.members.without_roles()),
         None => ask_replica(server, group, own_address(&server.config, lost), &seeds).await,
     };
-    // The reply follows a commit, so a majority has the group's state. Until now, the local copy might have
-    // been the best one left.
-    if let Err(error) = disk::empty(env, &disk::group_directory(group)).await {
-        env.halt(error.0);
-        return None;
-    }
     let bytes = encode_checkpoint(&blank(group, replica, members));
     let position = match journal.append(stream, vec![bytes.clone()]).await {
         Ok(position) => position,

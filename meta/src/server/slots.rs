@@ -38,6 +38,8 @@ impl<E: Env> Slots<E> {
     }
 
     pub(super) fn set(&self, group: GroupId, slot: Slot) {
+        // An open snapshot belongs to the previous replica.
+        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
         self.lock().insert(group, slot);
     }
 

@@ -1,7 +1,10 @@
 //! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
 
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, name, node};
 use mooseng_core::plant;
+use mooseng_sim::machine::{Fault, Spot};
+use mooseng_storage::snapshot;
+use std::time::Duration;
 
 /// Runs a story, which must pass without the bug and fail with it.
 fn catches(bug: &'static str, story: fn()) {
@@ -41,4 +44,28 @@ fn two_replicas_that_differ_wait_for_the_third() {
         assert_eq!(group.seen().fenced, [wrong]);
         assert!(group.commit(1).is_some());
     }
+}
+
+#[test]
+fn a_lost_replica_keeps_its_snapshot_until_it_has_a_new_one() {
+    catches("old-state-deleted-before-catch-up", || {
+        let mut group = Testbed::running(0, 3);
+        let snapshots = |group: &mut Testbed| {
+            let env = group.sim.env(node(3));
+            let list = async move { snapshot::list(&env, "group-1").await.unwrap() };
+            group.sim.run(node(3), Duration::from_secs(1), list).unwrap()
+        };
+        let spot = Spot { prefix: "group-1/".to_owned(), ..Spot::default() };
+        group.fault(&Fault::LatentError { node: name(3), spot, sectors: 8 });
+        group.crash(3);
+        // No fetch can meet this timeout.
+        group.start_with(3, |config| config.driver.fetch_timeout = Duration::ZERO);
+        group.wait(20);
+        assert_eq!((group.view(3).applied, snapshots(&mut group)), (0, vec![1]));
+        group.crash(3);
+        group.start(3);
+        group.wait(20);
+        let newest = group.view(3).snapshot;
+        assert!(newest > 1 && snapshots(&mut group) == [newest]);
+    });
 }

@@ -117,9 +117,12 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
-    /// Lets the journal discard the records that this group no longer needs.
+    /// Lets the journal discard the records that this group no longer needs. A replica without a snapshot
+    /// keeps those of the replica that it replaces.
     pub(super) fn release(&self) {
-        self.journal.release(self.stream(), Position(self.replica.releasable()));
+        if self.replica.checkpoint() > 0 {
+            self.journal.release(self.stream(), Position(self.replica.releasable()));
+        }
     }
 
     pub(super) fn snapshot_if_due(&mut self) {
