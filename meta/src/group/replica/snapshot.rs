@@ -7,8 +7,8 @@
 use super::{Fetch, Members, Offer, Output, RejectReason, Replica, Stepped};
 use crate::group::records::{self, Checkpoint};
 use bytes::Bytes;
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use raft::eraftpb::{HardState, Message};
 
 /// While a replica fetches a snapshot, up to `RETAIN_FACTOR * (trailing + RETAIN_EXTRA)` entries are
@@ -144,7 +144,12 @@ impl Replica {
         // Unstable entries are written after this record, so a crash may lose them. Do not mark them
         // committed.
         let mut hard_state = self.node.raft.hard_state();
-        hard_state.commit = hard_state.commit.min(self.node.raft.raft_log.unstable.offset - 1);
+        let written = self.node.raft.raft_log.unstable.offset - 1;
+        plant!(
+            "checkpoint-commits-unwritten-entries",
+            hard_state.commit = hard_state.commit.min(written),
+            ()
+        );
         let (group, replica) = (self.group, self.own);
         let (index, term) = (offer.index, offer.term);
         self.node.mut_store().offer(offer);
