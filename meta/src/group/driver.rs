@@ -22,10 +22,12 @@ mod reads;
 pub mod snapshots;
 mod space;
 mod task;
+mod uncertain_tail;
 
 pub use config::DriverConfig;
 pub use peers::Channels;
 pub use task::run;
+pub use uncertain_tail::UncertainTail;
 
 use super::disk_space::DiskUsage;
 use super::handle::{Denied, GroupHandle, GroupView, Input};
@@ -48,7 +50,6 @@ use snapshots::Snapshots;
 use space::GroupSpace;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The initial state and resources of a group's task.
 pub struct GroupInit<E: Env, S> {
@@ -65,21 +66,6 @@ pub struct GroupInit<E: Env, S> {
     pub segment_bytes: u64,
     /// Set if the journal's tail is uncertain. Shared by all groups of the journal.
     pub uncertain: Option<UncertainTail>,
-}
-
-/// Counts the groups that have not yet resolved the uncertain tail of their shared journal.
-#[derive(Clone, Debug)]
-pub struct UncertainTail(Arc<AtomicUsize>);
-
-impl UncertainTail {
-    pub fn new(groups: usize) -> Self {
-        Self(Arc::new(AtomicUsize::new(groups)))
-    }
-
-    /// Marks one group as resolved. Returns true if it was the last.
-    pub fn resolve_one(&self) -> bool {
-        self.0.fetch_sub(1, Ordering::Relaxed) == 1
-    }
 }
 
 /// One replica with its state, journal and peers. A [`StateMachine`] owns it.
@@ -231,7 +217,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Records that this group has resolved the uncertain tail. The last group to do so notifies the journal.
     fn resolve_tail(&mut self) {
-        if !self.uncertain.take().is_some_and(|uncertain| uncertain.resolve_one()) {
+        if !self.uncertain.take().is_some_and(|uncertain| uncertain.resolve(self.replica.group())) {
             return;
         }
         let (journal, env) = (self.journal.clone(), self.env.clone());

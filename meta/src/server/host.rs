@@ -43,16 +43,16 @@ pub(super) async fn groups<E: Env>(server: Arc<Server<E>>) -> Result<(), ServerE
     match tail {
         // Treating a clean tail as uncertain is always safe, and costs only a few inquiries.
         Tail::Clean if server.env.buggify("sound journal doubted") => {
-            uncertain = Some(UncertainTail::new(server.config.groups.len()));
+            uncertain = Some(UncertainTail::new(&server.config.groups));
         }
         Tail::Clean => {}
         Tail::Ambiguous { why, .. } => {
             server.env.note(Event::Note(format!("the journal's tail is uncertain: {why}")));
-            uncertain = Some(UncertainTail::new(server.config.groups.len()));
+            uncertain = Some(UncertainTail::new(&server.config.groups));
         }
         Tail::Damaged { why, .. } => {
             plant!("damaged-journal-ignored", damage = Some(why), {});
-            uncertain = damage.is_some().then(|| UncertainTail::new(server.config.groups.len()));
+            uncertain = damage.is_some().then(|| UncertainTail::new(&server.config.groups));
         }
     }
     for group in server.config.groups.clone() {
@@ -137,7 +137,7 @@ async fn supervise<E: Env>(
             GroupStart::Lost(lost) => {
                 server.slots.set(group, Slot::Lost(lost.old));
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
-                if uncertain.take().is_some_and(|uncertain| uncertain.resolve_one())
+                if uncertain.take().is_some_and(|uncertain| uncertain.resolve(group))
                     && let Err(error) = journal.resolve_tail().await
                 {
                     return env.halt(error.to_string());
