@@ -63,7 +63,7 @@ pub(super) const LOST_AFTER: Key = key(
     "lost-after",
     "TIME",
     Some("60s"),
-    "Rebuild a chunk server's parts after this long without a heartbeat",
+    "After this long without a heartbeat, rebuild a chunk server's parts, or let a new voter replace an old one",
 );
 
 /// The group that a cluster begins with.
@@ -136,6 +136,7 @@ fn server_config(settings: &Settings) -> Result<ServerConfig, Failure> {
     ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
     config.journal = journal_config(settings)?;
     config.registry.lost_after = lost_after(settings)?;
+    config.driver.voter_dead_after = config.registry.lost_after;
     Ok(config)
 }
 

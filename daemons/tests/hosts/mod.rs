@@ -106,3 +106,16 @@ fn a_server_with_a_new_disk_cannot_vote_acknowledged_changes_away() {
     hosts[2].wait_for_three_voters();
     assert_eq!(ns(&all, "ls", "/"), 20);
 }
+
+#[test]
+fn all_servers_can_be_replaced_in_turn() {
+    let (mut hosts, mut all, cluster) = three_hosts();
+    for (host, number) in hosts.iter_mut().zip(4..) {
+        ns(&all, "mkdir", &format!("/d{number}"));
+        *host = Host::new(number);
+        host.start(&["--join", &all, "--cluster", &cluster]);
+        host.wait_for_three_voters();
+        all = format!("{},{}", all.split_once(',').expect("three addresses").1, host.address);
+    }
+    assert_eq!(ns(&all, "ls", "/"), 3);
+}

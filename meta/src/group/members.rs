@@ -12,7 +12,7 @@
 
 mod change;
 
-pub use change::{Change, Newcomer, decode_newcomers};
+pub use change::{Change, Newcomer, PeerLiveness, decode_newcomers};
 
 use super::wire::{Malformed, Reader, malformed, put_string};
 use bytes::Bytes;
@@ -332,12 +332,32 @@ mod tests {
     }
 
     #[test]
+    fn a_dead_voter_leaves_only_if_another_takes_its_place() {
+        let next = |voters: &[u64], learners: &[u64], third| {
+            let mut conf = ConfState::default();
+            conf.set_voters(voters.to_vec());
+            conf.set_learners(learners.to_vec());
+            let members = three().after(&conf, &[newcomer(4, 4), newcomer(5, 3)]).unwrap();
+            let liveness = |id: ReplicaId| if id.0 == 3 { third } else { PeerLiveness::Alive };
+            members.next_change(ReplicaId(1), |id| id.0 == 4, liveness)
+        };
+        let promote = |replaced| Some(Change::Promote { learner: ReplicaId(4), replaced });
+        assert_eq!(next(&[1, 2, 3], &[], PeerLiveness::Dead), None);
+        assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Alive), promote(vec![]));
+        assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Silent), None);
+        assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Dead), promote(vec![ReplicaId(3)]));
+        assert_eq!(next(&[1, 2, 3], &[4, 5], PeerLiveness::Dead), promote(vec![]), "5 will replace 3");
+        assert_eq!(next(&[1, 2, 3, 4], &[], PeerLiveness::Silent), None);
+        assert_eq!(next(&[1, 2, 3, 4], &[], PeerLiveness::Dead), Some(Change::Remove(ReplicaId(3))));
+    }
+
+    #[test]
     fn a_learner_that_caught_up_replaces_its_servers_older_replica() {
         let mut conf = three().conf_state();
         conf.set_learners(vec![4]);
         let members = three().after(&conf, &[newcomer(4, 3)]).unwrap();
-        assert_eq!(members.next_change(ReplicaId(1), |_| false), None);
-        let change = members.next_change(ReplicaId(1), |_| true).unwrap();
+        assert_eq!(members.next_change(ReplicaId(1), |_| false, |_| PeerLiveness::Alive), None);
+        let change = members.next_change(ReplicaId(1), |_| true, |_| PeerLiveness::Alive).unwrap();
         assert_eq!(change, Change::Promote { learner: ReplicaId(4), replaced: vec![ReplicaId(3)] });
         assert!(
             change.conf_change(ConfChangeTransition::Auto).enter_joint().is_some(),

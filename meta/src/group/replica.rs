@@ -24,7 +24,7 @@ use super::config::GroupConfig;
 use super::election::{self, Promise};
 use super::lease::Lease;
 use super::log::{Log, Offer};
-use super::members::{Change, Members};
+use super::members::{Change, Members, PeerLiveness};
 use super::records;
 use super::recovery::{Recovered, Span};
 use bytes::Bytes;
@@ -364,7 +364,7 @@ impl Replica {
     }
 
     /// The next membership change that the leader should propose on its own, if any.
-    pub fn next_change(&self) -> Option<Change> {
+    pub fn next_change(&self, liveness: impl Fn(ReplicaId) -> PeerLiveness) -> Option<Change> {
         let raft = &self.node.raft;
         if self.leader_term.is_none() || raft.has_pending_conf() || !raft.apply_to_current_term() {
             return None;
@@ -373,7 +373,7 @@ impl Replica {
         let caught_up = |replica: ReplicaId| {
             raft.prs().get(replica.0).is_some_and(|progress| progress.matched >= goal.max(1))
         };
-        self.members.next_change(self.own, caught_up)
+        self.members.next_change(self.own, caught_up, liveness)
     }
 
     /// Starts a leadership transfer. Forfeits the lease for the rest of the term.

@@ -69,3 +69,36 @@ fn a_lost_replica_keeps_its_snapshot_until_it_has_a_new_one() {
         assert!(newest > 1 && snapshots(&mut group) == [newest]);
     });
 }
+
+#[test]
+fn new_servers_take_the_places_of_dead_voters() {
+    catches("dead-voter-stays", || {
+        let mut group = Testbed::running(0, 3);
+        for old in 1..=3 {
+            group.commit(old).expect("a leader");
+            group.crash(old);
+            group.wait(3);
+            group.start(old + 3);
+            for _ in 0..70 {
+                group.wait(1);
+                assert!(group.view(if old == 1 { 2 } else { 4 }).answer.members.voters().len() == 3);
+            }
+        }
+        group.crash(4);
+        group.wait(3);
+        let leader = group.commit(4).expect("two of three voters are a majority");
+        assert!((1..=4).all(|number| group.has(leader, number)));
+    });
+}
+
+#[test]
+fn a_voter_that_stops_after_its_replacement_has_joined_is_removed() {
+    let mut group = Testbed::running(0, 3);
+    group.start(4);
+    group.wait(20);
+    group.crash(1);
+    group.wait(50);
+    assert_eq!(group.view(4).answer.members.voters().len(), 4);
+    group.wait(20);
+    assert_eq!(group.view(4).answer.members.voters().len(), 3);
+}

@@ -23,6 +23,8 @@ pub struct DriverConfig {
     pub fetch_bytes: u32,
     /// An offered snapshot that is not fetched within this time is offered again.
     pub fetch_timeout: Duration,
+    /// A voter that the leader has not heard for this long may be replaced.
+    pub voter_dead_after: Duration,
     pub inquiry_ticks: u64,
     /// Interval of the leader's periodic work, such as promoting learners.
     pub housekeeping_ticks: u64,
@@ -44,6 +46,7 @@ impl Default for DriverConfig {
             image_chunk_bytes: stream::CHUNK_BYTES,
             fetch_bytes: 256 << 10,
             fetch_timeout: Duration::from_secs(2),
+            voter_dead_after: Duration::from_secs(60),
             inquiry_ticks: 4,
             housekeeping_ticks: 4,
             compare_ticks: 100,

@@ -34,8 +34,9 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     pub(super) fn advance_membership(&mut self) {
-        let Some(change) = self.replica.next_change() else { return };
         let now = self.now();
+        let liveness = |replica| self.peers.liveness(replica, self.config.voter_dead_after, now);
+        let Some(change) = self.replica.next_change(liveness) else { return };
         // Exercises the rare case in which another leader has to leave the joint configuration.
         let explicit = change != Change::LeaveJoint && self.env.buggify("joint configuration left by hand");
         let leave = if explicit { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };

@@ -3,6 +3,7 @@
 use super::RaftGroup;
 use crate::group::Members;
 use crate::group::machine::StateMachine;
+use crate::group::members::PeerLiveness;
 use crate::group::replica::{Envelope, Stepped};
 use bytes::Bytes;
 use mooseng_core::env::{Address, Env};
@@ -19,6 +20,8 @@ use std::time::Duration;
 
 /// Buggify drops at most one in this many messages.
 const LOST_ONE_IN: u64 = 7;
+/// A peer is silent after this long without a message.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// One channel per address.
 pub struct Channels<E: Env> {
@@ -61,6 +64,8 @@ pub(super) struct Peers<E: Env> {
     unreachable: BTreeSet<ReplicaId>,
     /// When the last message of each replica arrived.
     heard: BTreeMap<ReplicaId, Instant>,
+    /// Silence counts from here: before, this replica did not lead or was paused.
+    pub(super) listening_since: Instant,
     sent: u64,
     /// The local disk is too full for the state to grow. `full_peers` have reported the same.
     pub(super) full: bool,
@@ -78,6 +83,7 @@ impl<E: Env> Peers<E> {
             saw_unknown: false,
             unreachable: BTreeSet::new(),
             heard: BTreeMap::new(),
+            listening_since: Instant::ZERO,
             sent: 0,
             full: false,
             full_peers: BTreeSet::new(),
@@ -112,13 +118,27 @@ impl<E: Env> Peers<E> {
 
     /// Records the arrival of a message, and whether the sender's disk is full.
     pub(super) fn on_message(&mut self, replica: ReplicaId, full: bool, now: Instant) {
-        if self.knows(replica) {
-            self.heard.insert(replica, now);
-        }
+        self.on_contact(replica, now);
         if !full {
             self.full_peers.remove(&replica);
         } else if self.knows(replica) {
             self.full_peers.insert(replica);
+        }
+    }
+
+    pub(super) fn on_contact(&mut self, replica: ReplicaId, now: Instant) {
+        if self.knows(replica) {
+            self.heard.insert(replica, now);
+        }
+    }
+
+    pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> PeerLiveness {
+        if self.heard_within(replica, SILENT_AFTER, now) {
+            PeerLiveness::Alive
+        } else if self.heard_within(replica, dead_after, now) || now < self.listening_since + dead_after {
+            PeerLiveness::Silent
+        } else {
+            PeerLiveness::Dead
         }
     }
 

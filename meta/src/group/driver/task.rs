@@ -80,6 +80,9 @@ fn tick<M: StateMachine>(machine: &mut M) {
     let paused = now > group.last_tick + group.config.group.pause_threshold() || group.is_disputed();
     group.smooth = now.min(group.smooth + group.config.group.tick * 2);
     group.last_tick = now;
+    if paused {
+        group.peers.listening_since = now;
+    }
     group.replica.tick(now);
     group.inquire();
     group.update_space();
@@ -134,6 +137,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         }
         Input::Inquire { asker, reply } => {
             let _ = reply.send(Ok(group.replica.answer()));
+            group.peers.on_contact(asker, now);
             group.replica.reset_progress(asker, now);
         }
         Input::CompareHash { theirs, reply } => drop(reply.send(Ok(group.compare_hash(theirs)))),
@@ -214,6 +218,7 @@ fn notice<M: StateMachine>(machine: &mut M, notice: Notice) {
     match notice {
         Notice::Elected { term } => {
             own.env.note(Event::Elected { group, replica, term });
+            own.peers.listening_since = own.now();
             machine.elected(term);
         }
         Notice::SteppedDown { term } => {

@@ -10,6 +10,7 @@ use crate::group::wire::{Malformed, Reader, malformed, put_string};
 use bytes::Bytes;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::plant;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
 /// A replica that is to be added as a learner.
@@ -22,6 +23,16 @@ pub struct Newcomer {
     pub auto_promote: bool,
 }
 
+/// What the leader knows of another replica, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum PeerLiveness {
+    Alive,
+    /// No recent message.
+    Silent,
+    /// Silent for so long that it may be replaced.
+    Dead,
+}
+
 /// A change of the configuration that a leader may propose.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
@@ -30,7 +41,7 @@ pub enum Change {
         newcomer: Newcomer,
         stale_learners: Vec<ReplicaId>,
     },
-    /// Promote a learner to voter, replacing the older replicas on its server.
+    /// Promote a learner to voter, replacing the older replicas on its server or on a dead one.
     Promote {
         learner: ReplicaId,
         replaced: Vec<ReplicaId>,
@@ -102,23 +113,46 @@ pub fn decode_newcomers(bytes: Bytes) -> Result<Vec<Newcomer>, Malformed> {
 }
 
 impl Members {
-    /// The next change that the leader should propose on its own: leave a joint configuration, or promote an
-    /// `auto_promote` learner that has caught up.
-    pub fn next_change(&self, leader: ReplicaId, caught_up: impl Fn(ReplicaId) -> bool) -> Option<Change> {
+    /// The next change that the leader should propose on its own: leave a joint configuration, promote an
+    /// `auto_promote` learner that has caught up, or remove a dead voter that is not needed.
+    ///
+    /// A learner takes the place of its server's older replica, or else of a dead voter. While a voter is
+    /// silent, the learner waits: a fourth voter beside a dead one would tolerate no more failures.
+    pub fn next_change(
+        &self,
+        leader: ReplicaId,
+        caught_up: impl Fn(ReplicaId) -> bool,
+        liveness: impl Fn(ReplicaId) -> PeerLiveness,
+    ) -> Option<Change> {
         if self.is_joint() {
             return Some(Change::LeaveJoint);
         }
-        let (learner, member) = self.iter().find(|(replica, member)| {
-            member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*replica)
-        })?;
-        let replaced: Vec<ReplicaId> = self
+        let on = |server| self.iter().filter(move |(_, other)| other.server == server).map(|(id, _)| id);
+        let of_replica = |id| if id == leader { PeerLiveness::Alive } else { liveness(id) };
+        // A voter is not dead while its server runs a learner that will replace it.
+        let voters = self.iter().filter(|(_, member)| member.votes());
+        let worst = voters
+            .filter_map(|(id, voter)| Some((on(voter.server).map(of_replica).min()?, id, voter.server)))
+            .max();
+        let (worst, voter, server) = worst?;
+        let worst = plant!("dead-voter-stays", worst, worst.min(PeerLiveness::Alive));
+        let mut ready = self
             .iter()
-            .filter(|(replica, other)| {
-                other.server == member.server && *replica != learner && *replica != leader
-            })
-            .map(|(replica, _)| replica)
-            .collect();
-        Some(Change::Promote { learner, replaced })
+            .filter(|(id, member)| member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*id));
+        let promotion = ready.find_map(|(learner, member)| {
+            let older: Vec<ReplicaId> =
+                on(member.server).filter(|id| *id != learner && *id != leader).collect();
+            let replaced = match worst {
+                PeerLiveness::Silent if older.is_empty() => return None,
+                PeerLiveness::Dead if older.is_empty() => on(server).collect(),
+                _ => older,
+            };
+            Some(Change::Promote { learner, replaced })
+        });
+        // Four voters tolerate no more failures than three.
+        let is_surplus =
+            worst == PeerLiveness::Dead && self.voters().len().is_multiple_of(2) && self.voters().len() > 2;
+        promotion.or((is_surplus && self.learners().is_empty()).then_some(Change::Remove(voter)))
     }
 
     /// The change that admits a newcomer, or `None` if it is a member already.
