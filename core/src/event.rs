@@ -2,6 +2,7 @@
 //! simulator feeds them to its trace and oracles. Reporting never blocks and never affects behaviour.
 
 use crate::id::{GroupId, InodeId, ReplicaId, SessionId};
+use crate::time::Stamp;
 use std::time::Duration;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,6 +76,8 @@ pub enum Event {
         term: u64,
         hash: u128,
         request: Option<(SessionId, u64)>,
+        /// The entry's timestamp. Raft's own entries have none.
+        stamp: Option<Stamp>,
     },
     /// The replica holds the leader lease now, and would serve reads under it.
     LeaseRead {

@@ -18,6 +18,7 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 
 /// The planted bugs that the `swarm` scenario must catch.
 pub const BUGS: &[Bug] = &[
+    Bug { name: "unapplied-timestamps-ignored", oracles: &["timestamps"] },
     Bug {
         name: "ambiguous-tail-votes-at-once",
         oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],

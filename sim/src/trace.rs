@@ -302,7 +302,7 @@ mod tests {
         recorder.record(at, one, SimEvent::Logic(elected));
         let request = Some((SessionId(1), 1));
         let (index, term, hash, replica) = (7, 4, 0, ReplicaId(1));
-        let applied = Event::Applied { group: GROUP, replica, index, term, hash, request };
+        let applied = Event::Applied { group: GROUP, replica, index, term, hash, request, stamp: None };
         recorder.record(at, one, SimEvent::Logic(applied));
         let fault = Fault::Crash { node: "meta-2".to_owned(), restart_ms: Some(80) };
         recorder.record(at, Some(Member::Server(2)), SimEvent::Machine(MachineEvent::Fault(fault)));

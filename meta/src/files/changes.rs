@@ -127,10 +127,26 @@ impl<E: Env> FileStateMachine<E> {
 
     /// Timestamps a command and encodes it for the log.
     pub(super) fn stamp(&mut self, kind: CommandKind) -> Bytes {
+        self.witness_log();
         let time = self.group.env.clock().wall();
         let stamp = self.clock.tick(time);
         let FileServiceConfig { region, deleted_max, .. } = self.config;
         Command { time, stamp, region, deleted_max, kind }.encode()
+    }
+
+    /// Advances the clock past the timestamps of earlier leaders, once per term. This cannot wait for
+    /// `elected`: a request may arrive in the same batch of inputs as the deciding vote.
+    fn witness_log(&mut self) {
+        let replica = self.group.replica();
+        if std::mem::replace(&mut self.clock_term, replica.term()) == replica.term() {
+            return;
+        }
+        self.clock.witness(self.group.state.stamp());
+        let last = replica.last_command().filter(|_| plant!("unapplied-timestamps-ignored", true, false));
+        // If the entry cannot be decoded, applying it halts this server.
+        if let Some(Ok(command)) = last.map(Command::decode) {
+            self.clock.witness(command.stamp);
+        }
     }
 
     pub(super) fn apply_command(
@@ -150,7 +166,7 @@ impl<E: Env> FileStateMachine<E> {
         self.effects(&applied.effects, index, term);
         self.wake_lock_waiters(&command.kind, &applied.reply, &applied.effects);
         self.deleted(command.kind);
-        Ok(AppliedEntry { output: (applied.reply, pause), request })
+        Ok(AppliedEntry { output: (applied.reply, pause), request, stamp: Some(command.stamp) })
     }
 
     /// For how long back pressure delays the client of a change that was applied at this index.

@@ -53,6 +53,8 @@ pub struct FileStateMachine<E: Env> {
     /// The commands for the next batch of log entries.
     proposals: Vec<Proposal>,
     clock: HybridClock,
+    /// The term in which `clock` was last set from the log.
+    clock_term: u64,
     reads: Reads,
     contacts: Contacts,
     expired: ExpiredSessions,
@@ -70,6 +72,7 @@ impl<E: Env> FileStateMachine<E> {
             group,
             proposals: Vec::new(),
             clock: HybridClock::default(),
+            clock_term: 0,
             reads: Reads::default(),
             contacts: Contacts::new(config.session_lifetime, drift_ppm),
             expired: ExpiredSessions::default(),
@@ -125,7 +128,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<AppliedEntry<Self::Output>, String> {
         if data.is_empty() {
-            return Ok(AppliedEntry { output: (Reply::Done, Duration::ZERO), request: None });
+            return Ok(AppliedEntry { output: (Reply::Done, Duration::ZERO), request: None, stamp: None });
         }
         self.apply_command(index, term, data)
     }
@@ -194,7 +197,6 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn elected(&mut self, term: u64) {
         let (state, now) = (&self.group.state, self.group.now());
-        self.clock.witness(state.stamp());
         self.deletion = maps::Deletion::default();
         self.contacts.lead(state.sessions(), now);
         self.opens.lead(term, state.sessions());

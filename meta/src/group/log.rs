@@ -79,6 +79,10 @@ impl Log {
         self.entries.get(offset as usize).map(|entry| entry.term)
     }
 
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.entries.iter()
+    }
+
     /// Appends consecutive entries, first truncating the log at their start.
     pub fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };

@@ -8,6 +8,7 @@ use super::handle::Denied;
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
+use mooseng_core::time::Stamp;
 use mooseng_net::rpc::Load;
 
 /// The state that all replicas compute from the log. A clone must be cheap, because each snapshot takes one.
@@ -32,6 +33,8 @@ pub struct AppliedEntry<T> {
     pub output: T,
     /// The session and sequence number of the request that took effect. Only events use it.
     pub request: Option<(SessionId, u64)>,
+    /// The entry's timestamp. Only events use it.
+    pub stamp: Option<Stamp>,
 }
 
 /// A service on top of a group. Hooks with a default are optional.

@@ -63,7 +63,7 @@ impl StateMachine for Counter {
 
     fn apply(&mut self, _: u64, _: u64, data: Bytes) -> Result<AppliedEntry<u8>, String> {
         self.0.state.0 += data.first().unwrap_or(&0);
-        Ok(AppliedEntry { output: self.0.state.0, request: None })
+        Ok(AppliedEntry { output: self.0.state.0, request: None, stamp: None })
     }
 
     fn reply(&mut self, reply: Responder<u8>, result: Result<(u8, u64), Denied>) {

@@ -4,7 +4,7 @@ use super::{
     Down, Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded,
     close_to_open, contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders,
     linearizable, live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported,
-    sessions, space, spin, steady, tree,
+    sessions, space, spin, steady, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, Request};
 use crate::model::Limits;
@@ -259,6 +259,7 @@ fn oracles(settings: &Settings, failovers: &failover::FailoverTimes) -> Vec<Box<
         oracles.push(Box::new(leaders::Leaders::default()));
         oracles.push(Box::new(promises::Promises::default()));
         oracles.push(Box::new(replicas::Replicas::default()));
+        oracles.push(Box::new(timestamps::Timestamps::default()));
         oracles.push(Box::new(failover::Failover::new(settings.failover_max, failovers.clone())));
         oracles.push(Box::new(sessions::Sessions::new(settings.clocks_within_bound)));
         oracles.push(Box::new(steady::Steady::new(settings.steady)));

@@ -29,6 +29,7 @@ pub mod sessions;
 pub mod space;
 pub mod spin;
 pub mod steady;
+pub mod timestamps;
 pub mod tree;
 
 mod full_maps;

@@ -117,7 +117,7 @@ mod tests {
 
     fn applied(replica: u64, index: u64, term: u64, hash: u128) -> Event {
         let (group, replica) = (GROUP, ReplicaId(replica));
-        Event::Applied { group, replica, index, term, hash, request: None }
+        Event::Applied { group, replica, index, term, hash, request: None, stamp: None }
     }
 
     #[test]

@@ -250,7 +250,7 @@ fn apply<M: StateMachine>(machine: &mut M, committed: Committed) {
     if let Some(at) = own.recent_hashes.diverges_at(&context) {
         own.dispute(at);
     }
-    let AppliedEntry { output, request } = match machine.apply(index, term, data) {
+    let AppliedEntry { output, request, stamp } = match machine.apply(index, term, data) {
         Ok(applied) => applied,
         // Halt instead of guessing: a newer version may be able to decode the entry.
         Err(why) => return machine.group().halt(format!("entry {index}: {why}")),
@@ -258,7 +258,7 @@ fn apply<M: StateMachine>(machine: &mut M, committed: Committed) {
     let own = machine.group();
     let (group, replica, hash) = (own.replica.group(), own.replica.id(), own.state.hash());
     own.recent_hashes.step(index, hash);
-    own.env.note(Event::Applied { group, replica, index, term, hash, request });
+    own.env.note(Event::Applied { group, replica, index, term, hash, request, stamp });
     // A later leader has overwritten all other proposals up to this index.
     while let Some((at, proposed, waiter)) = machine.group().waiting.pop_front_if(|(at, ..)| *at <= index) {
         if (at, proposed) == (index, term) {

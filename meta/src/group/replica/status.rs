@@ -1,7 +1,9 @@
 //! Read-only accessors of a replica.
 
 use super::{GroupId, Members, Mode, Replica, ReplicaId};
+use bytes::Bytes;
 use mooseng_core::time::Instant;
+use raft::eraftpb::{Entry, EntryType};
 
 impl Replica {
     pub fn group(&self) -> GroupId {
@@ -43,6 +45,16 @@ impl Replica {
 
     pub fn last(&self) -> u64 {
         self.node.raft.raft_log.last_index()
+    }
+
+    /// The data of the state machine's last entry in the log, applied or not. `None` if it is in the snapshot.
+    pub fn last_command(&self) -> Option<Bytes> {
+        let unstable = &self.node.raft.raft_log.unstable;
+        // The unstable entries replace the stored ones from their offset on.
+        let stored = self.node.store().iter().filter(|entry| entry.index < unstable.offset);
+        let is_command =
+            |entry: &&Entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
+        stored.chain(&unstable.entries).rfind(is_command).map(|entry| entry.data.clone())
     }
 
     pub fn committed(&self) -> u64 {
