@@ -275,6 +275,7 @@ const CACHE: &str = "client/src/cache/tests.rs";
 
 /// Planted bugs that dedicated tests catch, each with the file of those tests.
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
+    ("idle-group-never-rests", "scenarios/tests/all/group.rs"),
     ("dead-voter-stays", "scenarios/tests/all/group.rs"),
     ("uncertain-tail-resolved-twice", "meta/src/group/driver/uncertain_tail.rs"),
     ("checkpoint-commits-unwritten-entries", "meta/src/group/replica/tests/checkpoints.rs"),

@@ -143,10 +143,6 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         self.stamp(CommandKind::Noop)
     }
 
-    fn queue_noop(&mut self) {
-        self.propose_own(CommandKind::Noop);
-    }
-
     fn flush(&mut self) {
         self.flush_proposals();
         if !self.skips_leader_check() {

@@ -91,7 +91,7 @@ pub struct RaftGroup<M: StateMachine> {
     last_tick: Instant,
     /// A clock that ignores jumps. Only a planted bug uses it.
     smooth: Instant,
-    /// The applied index whose state hash was last sent to followers for comparison.
+    /// Followers have been sent a state hash that covers all changes up to this index.
     compared: u64,
     /// The server is halting, so the task does no more work.
     halted: bool,

@@ -64,9 +64,6 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Encodes an entry that changes nothing.
     fn noop(&mut self) -> Bytes;
 
-    /// Queues such an entry for the next [`Self::flush`].
-    fn queue_noop(&mut self) {}
-
     /// Passes the requests of one batch of inputs on to the group.
     fn flush(&mut self) {}
 

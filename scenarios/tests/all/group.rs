@@ -102,3 +102,14 @@ fn a_voter_that_stops_after_its_replacement_has_joined_is_removed() {
     group.wait(20);
     assert_eq!(group.view(4).answer.members.voters().len(), 3);
 }
+
+#[test]
+fn an_idle_group_stops_writing() {
+    catches("idle-group-never-rests", || {
+        let mut group = Testbed::running(0, 3);
+        let leader = group.commit(1).expect("a leader");
+        let changed = group.view(leader).applied;
+        group.wait(60);
+        assert_eq!(group.view(leader).applied, changed + 1, "one entry carries the state hash");
+    });
+}

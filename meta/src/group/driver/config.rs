@@ -28,7 +28,7 @@ pub struct DriverConfig {
     pub inquiry_ticks: u64,
     /// Interval of the leader's periodic work, such as promoting learners.
     pub housekeeping_ticks: u64,
-    /// Interval at which an idle leader proposes a no-op, so that followers compare state hashes.
+    /// Max delay until followers get the state hash after the last change.
     pub compare_ticks: u64,
 }
 

@@ -4,6 +4,7 @@ use super::RaftGroup;
 use crate::group::handle::{Denied, Responder};
 use crate::group::machine::StateMachine;
 use bytes::Bytes;
+use mooseng_core::plant;
 
 pub(super) enum Waiter<P> {
     Command(P),
@@ -27,6 +28,15 @@ impl<M: StateMachine> RaftGroup<M> {
         self.waiting
             .extend((first..).zip(proposers).map(|(index, next)| (index, term, Waiter::Command(next))));
         Ok(())
+    }
+
+    /// Proposes a no-op that carries the state hash, so that followers check the last entries of an idle group.
+    pub(super) fn propose_comparison(&mut self, noop: Bytes) {
+        let (applied, context) = (self.replica.applied(), self.recent_hashes.context().into());
+        let Ok(index) = self.replica.propose(vec![(context, noop)], self.now()) else { return };
+        // The no-op itself needs no comparison.
+        let covers_log = plant!("idle-group-never-rests", index == applied + 1, false);
+        self.compared = if covers_log { index } else { applied };
     }
 
     /// The proposers whose entries are in the log and not applied yet.

@@ -103,7 +103,8 @@ fn tick<M: StateMachine>(machine: &mut M) {
     let (queued, group) = (machine.queued(), machine.group());
     let compares = group.ticks.is_multiple_of(group.config.compare_ticks) && !group.is_full(queued);
     if compares && group.compared < group.replica.applied() {
-        machine.queue_noop();
+        let noop = machine.noop();
+        machine.group().propose_comparison(noop);
     }
     machine.group().buggify_handover(now);
 }
