@@ -18,6 +18,10 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 
 /// The planted bugs that the `swarm` scenario must catch.
 pub const BUGS: &[Bug] = &[
+    Bug {
+        name: "damaged-batch-taken-for-torn",
+        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
+    },
     Bug { name: "unapplied-timestamps-ignored", oracles: &["timestamps"] },
     Bug {
         name: "ambiguous-tail-votes-at-once",
@@ -275,6 +279,7 @@ const CACHE: &str = "client/src/cache/tests.rs";
 
 /// Planted bugs that dedicated tests catch, each with the file of those tests.
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
+    ("torn-write-is-uncertain", "scenarios/tests/all/group.rs"),
     ("idle-group-never-rests", "scenarios/tests/all/group.rs"),
     ("dead-voter-stays", "scenarios/tests/all/group.rs"),
     ("uncertain-tail-resolved-twice", "meta/src/group/driver/uncertain_tail.rs"),

@@ -1,9 +1,12 @@
 //! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
 
-use crate::testbed::{Testbed, name, node};
+use crate::testbed::{Testbed, change, name, node};
+use mooseng_core::env::Env;
 use mooseng_core::plant;
 use mooseng_sim::machine::{Fault, Spot};
 use mooseng_storage::snapshot;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Runs a story, which must pass without the bug and fail with it.
@@ -111,5 +114,32 @@ fn an_idle_group_stops_writing() {
         let changed = group.view(leader).applied;
         group.wait(60);
         assert_eq!(group.view(leader).applied, changed + 1, "one entry carries the state hash");
+    });
+}
+
+#[test]
+fn two_voters_recover_from_a_power_cut_while_the_third_is_dead() {
+    catches("torn-write-is-uncertain", || {
+        for seed in 0..16 {
+            let mut group = Testbed::running(seed, 3);
+            group.crash(3);
+            group.wait(3);
+            let leader = group.commit(0).expect("a leader");
+            let (env, acknowledged) = (group.sim.env(node(leader)), Arc::new(AtomicU64::new(0)));
+            let count = acknowledged.clone();
+            group.call(leader, |handle| async move {
+                env.spawn("writer", async move {
+                    while handle.propose(change(count.load(Ordering::Relaxed) + 1)).await.is_ok() {
+                        count.fetch_add(1, Ordering::Relaxed);
+                    }
+                });
+            });
+            group.sim.run_for(Duration::from_micros(30_000 + seed * 137));
+            (1..=2).for_each(|server| group.crash(server));
+            (1..=2).for_each(|server| group.start(server));
+            group.wait(3);
+            let leader = group.commit(0).expect("a leader within 3 s");
+            assert!((0..=acknowledged.load(Ordering::Relaxed)).all(|number| group.has(leader, number)));
+        }
     });
 }

@@ -1,6 +1,7 @@
 //! Decides which appends go into the next batch. Pure arithmetic on lengths.
 
 use super::layout::{BATCH_HEADER_BYTES, RECORD_HEADER_BYTES, STATE_BYTES_MAX, SegmentHeader};
+use super::stamp;
 use bytes::Bytes;
 
 /// Bytes reserved in each batch for its header and the largest state record.
@@ -15,7 +16,7 @@ pub(super) fn append_bytes(records: &[Bytes]) -> usize {
 
 /// The longest append that fits into an empty segment.
 pub(super) fn append_bytes_max(segment_bytes: u64, sector_bytes: u32) -> usize {
-    (segment_bytes - u64::from(sector_bytes)) as usize - OVERHEAD_BYTES
+    stamp::capacity(segment_bytes - u64::from(sector_bytes)) as usize - OVERHEAD_BYTES
 }
 
 /// What to do with a queue of appends.
@@ -50,14 +51,15 @@ pub(super) fn next(lengths: impl Iterator<Item = usize>, batch_bytes_max: usize,
     Next::Take(count)
 }
 
-/// The bytes left in a segment after `offset`.
+/// The max length of a batch at `offset` of a segment, without its stamps.
 pub(super) fn left(header: &SegmentHeader, offset: u64) -> u64 {
     assert!(
         offset <= header.segment_bytes,
         "a segment of {} bytes ends before {offset}",
         header.segment_bytes
     );
-    header.segment_bytes - offset
+    let left = header.segment_bytes - offset;
+    if header.stamped { stamp::capacity(left) } else { left }
 }
 
 #[cfg(test)]
@@ -85,7 +87,7 @@ mod tests {
     #[test]
     fn the_longest_append_fits_an_empty_segment() {
         let longest = append_bytes_max(8_192, 4_096);
-        assert_eq!(next([longest].into_iter(), 1, 4_096), Next::Take(1));
-        assert_eq!(next([longest + 1].into_iter(), 1, 4_096), Next::Rotate);
+        assert_eq!(next([longest].into_iter(), 1, stamp::capacity(4_096)), Next::Take(1));
+        assert_eq!(next([longest + 1].into_iter(), 1, stamp::capacity(4_096)), Next::Rotate);
     }
 }

@@ -31,6 +31,9 @@
 //! In the first batch of a segment it is exactly the previous end of the log. Flag 1, *resume*, marks the
 //! range between `proven` and this batch as abandoned, because it was damaged or ambiguous.
 //!
+//! In a segment of version 2, each 496 bytes of a batch are followed by a stamp (see [`super::stamp`]).
+//! `length` and the positions of records do not count the stamps.
+//!
 //! Records are packed without padding:
 //!
 //! ```text
@@ -54,7 +57,7 @@
 //! ambiguous tail and 2 for damage, until the groups resolve it, and 0 otherwise. `at`, `proven` and `why`
 //! describe the issue. Without one they are zero or empty.
 
-use super::{JournalRecord, Position, StreamId};
+use super::{JournalRecord, Position, StreamId, stamp};
 use crate::envelope::{Fault, Format};
 use crate::field::Fields;
 use bytes::{Bytes, BytesMut};
@@ -62,7 +65,9 @@ use mooseng_core::checksum::crc32c;
 use mooseng_core::plant;
 
 pub(super) const SEGMENT: Format =
-    Format { magic: b"MOOSEJNL", version: 1, name: "journal segment", bytes_max: 512 };
+    Format { magic: b"MOOSEJNL", version: 2, name: "journal segment", bytes_max: 512 };
+/// A segment whose batches have no stamps. It is read and filled, but no new one is prepared.
+const SEGMENT_UNSTAMPED: Format = Format { version: 1, ..SEGMENT };
 
 pub(super) const SECTOR_BYTES_MIN: u32 = 512;
 pub(super) const SECTOR_BYTES_MAX: u32 = 65_536;
@@ -90,6 +95,8 @@ pub(super) struct SegmentHeader {
     pub(super) sector_bytes: u32,
     pub(super) epoch: u64,
     pub(super) proven: Position,
+    /// Its batches have stamps: the segment has version 2.
+    pub(super) stamped: bool,
 }
 
 impl SegmentHeader {
@@ -102,16 +109,20 @@ impl SegmentHeader {
         for word in [self.sequence, self.base.0, self.segment_bytes, self.epoch, self.proven.0] {
             body.extend_from_slice(&word.to_le_bytes());
         }
-        SEGMENT.seal(&body)
+        let format = if self.stamped { SEGMENT } else { SEGMENT_UNSTAMPED };
+        format.seal(&body)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
-        let (body, _) = SEGMENT.open(bytes)?;
-        let header = Self::decode_body(body).ok_or(Fault::Broken)?;
+        let ((body, _), stamped) = match SEGMENT.open(bytes) {
+            Err(Fault::Version(1)) => (SEGMENT_UNSTAMPED.open(bytes)?, false),
+            opened => (opened?, true),
+        };
+        let header = Self::decode_body(body, stamped).ok_or(Fault::Broken)?;
         if header.is_valid() { Ok(header) } else { Err(Fault::Broken) }
     }
 
-    fn decode_body(body: &[u8]) -> Option<Self> {
+    fn decode_body(body: &[u8], stamped: bool) -> Option<Self> {
         let mut fields = Fields::new(body);
         let sector_bytes = fields.u32()?;
         let zero = fields.u32()?;
@@ -124,6 +135,7 @@ impl SegmentHeader {
             segment_bytes: fields.u64()?,
             epoch: fields.u64()?,
             proven: Position(fields.u64()?),
+            stamped,
         };
         (zero == 0 && fields.rest().is_empty()).then_some(header)
     }
@@ -223,6 +235,7 @@ pub(super) struct BatchEncoder {
     position: Position,
     epoch: u64,
     proven: Position,
+    stamped: bool,
     flags: u32,
     records: u32,
     bytes: BytesMut,
@@ -233,7 +246,7 @@ impl BatchEncoder {
         assert!(proven <= position, "{proven:?} is proven by a batch at {position:?}");
         let mut bytes = BytesMut::with_capacity(BATCH_HEADER_BYTES + capacity + header.sector_bytes as usize);
         bytes.resize(BATCH_HEADER_BYTES, 0);
-        Self { position, epoch: header.epoch, proven, flags: 0, records: 0, bytes }
+        Self { position, epoch: header.epoch, proven, stamped: header.stamped, flags: 0, records: 0, bytes }
     }
 
     /// Marks the range between `proven` and this batch as abandoned.
@@ -267,7 +280,11 @@ impl BatchEncoder {
     /// Returns the encoded batch, padded to whole sectors.
     pub(super) fn finish(mut self, sector_bytes: u32) -> Bytes {
         let length = self.bytes.len();
-        self.bytes.resize(length.next_multiple_of(sector_bytes as usize), 0);
+        if self.stamped {
+            self.bytes =
+                stamp::add(&self.bytes, self.epoch, self.position, self.proven, sector_bytes as usize);
+        }
+        self.bytes.resize(self.bytes.len().next_multiple_of(sector_bytes as usize), 0);
         let header = &mut self.bytes[..BATCH_HEADER_BYTES];
         header[8..16].copy_from_slice(&self.position.0.to_le_bytes());
         header[16..24].copy_from_slice(&self.epoch.to_le_bytes());
@@ -297,7 +314,8 @@ impl Batch {
         let belongs_here = plant!("journal-stale-epoch-accepted", is_expected, true);
         let (length, count) = (fields.u32()? as usize, fields.u32()?);
         let (flags, zero) = (fields.u32()?, fields.u32()?);
-        let padded = length.checked_next_multiple_of(header.sector_bytes as usize)?;
+        let stored = if header.stamped { stamp::stamped_bytes(length) } else { length };
+        let padded = stored.checked_next_multiple_of(header.sector_bytes as usize)?;
         let fits = length >= BATCH_HEADER_BYTES && padded <= left.len();
         if !belongs_here || !fits || flags & !FLAG_RESUME != 0 || zero != 0 {
             return None;
@@ -313,27 +331,28 @@ impl Batch {
             state: None,
             records: Vec::new(),
         };
-        batch.decode_records(image, offset, length, count)?;
+        let data = if header.stamped { stamp::remove(&left[..stored]) } else { image.slice(offset..) };
+        batch.decode_records(&data.slice(..length), count)?;
         Some(batch)
     }
 
-    fn decode_records(&mut self, image: &Bytes, offset: usize, length: usize, count: u32) -> Option<()> {
+    fn decode_records(&mut self, data: &Bytes, count: u32) -> Option<()> {
         let mut at = BATCH_HEADER_BYTES;
         for _ in 0..count {
-            let mut fields = Fields::new(&image[offset + at..offset + length]);
+            let mut fields = Fields::new(&data[at..]);
             let (len, kind, stream) = (fields.u32()? as usize, fields.u32()?, fields.u64()?);
             let bytes = fields.take(len)?;
             match kind {
                 KIND_RECORD => self.records.push(JournalRecord {
                     position: Position(self.position.0 + at as u64),
                     stream: StreamId(stream),
-                    bytes: image.slice_ref(bytes),
+                    bytes: data.slice_ref(bytes),
                 }),
                 KIND_STATE => self.state = Some(JournalState::decode(bytes)?),
                 _ => return None,
             }
             at += RECORD_HEADER_BYTES + len;
         }
-        (at == length).then_some(())
+        (at == data.len()).then_some(())
     }
 }

@@ -16,6 +16,7 @@ mod opening;
 mod pins;
 mod recovery;
 mod shared;
+mod stamp;
 mod writer;
 
 #[cfg(test)]

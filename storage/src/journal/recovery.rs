@@ -13,17 +13,20 @@
 //! ```
 //!
 //! - Below the proven point: synced data is lost. The tail is *damaged*.
-//! - At or above it, followed by non-zero bytes: either the crash tore an unacknowledged batch, or
+//! - At or above it, followed only by a batch whose stamps show that its write never finished: the tail is
+//!   *torn*. Nothing acknowledged is missing, so the journal reports it as clean.
+//! - At or above it, followed by other non-zero bytes: either the crash tore an unacknowledged batch, or
 //!   the disk lost an acknowledged one. Both look the same, so the tail is *ambiguous*. Valid batches
 //!   beyond the gap are ignored, because writes can reach the disk in any order.
 //! - At or above it, followed only by zeros: the tail is *clean*.
 //!
-//! After a damaged or ambiguous tail the journal continues in a new segment, with a *resume* batch. The
+//! After a tail that is not clean, the journal continues in a new segment, with a *resume* batch. The
 //! skipped bytes stay on disk as evidence and are not analyzed again. The issue stays in the journal's state
 //! record until the groups resolve it.
 
 use super::layout::{Batch, JournalState, SegmentHeader, TailIssue, TailIssueKind};
 use super::pins::Pins;
+use super::stamp::{self, BLOCK_BYTES, BatchStamp};
 use super::{JournalRecord, Position};
 use crate::field::is_zero;
 use bytes::Bytes;
@@ -38,6 +41,10 @@ pub(super) struct Scan {
     pub(super) batches: Vec<Batch>,
     /// The last non-zero sector outside any valid batch.
     pub(super) malformed: Option<Position>,
+    /// The last such block that has no valid stamp either.
+    unstamped: Option<Position>,
+    /// The invalid batches that stamps name, each with the number of its blocks that were found.
+    fragments: BTreeMap<BatchStamp, u32>,
 }
 
 impl Scan {
@@ -45,7 +52,13 @@ impl Scan {
     pub(super) fn new(header: SegmentHeader, image: &Bytes) -> Self {
         assert_eq!(image.len() as u64, header.segment_bytes, "an image is a whole segment");
         let sector = header.sector_bytes as usize;
-        let mut scan = Self { header, batches: Vec::new(), malformed: None };
+        let mut scan = Self {
+            header,
+            batches: Vec::new(),
+            malformed: None,
+            unstamped: None,
+            fragments: BTreeMap::new(),
+        };
         let mut offset = sector;
         while offset < image.len() {
             match Batch::decode(&scan.header, image, offset) {
@@ -55,13 +68,27 @@ impl Scan {
                 }
                 None => {
                     if !is_zero(&image[offset..offset + sector]) {
-                        scan.malformed = Some(Position(scan.header.base.0 + offset as u64));
+                        scan.add_malformed(
+                            scan.header.base.0 + offset as u64,
+                            &image[offset..offset + sector],
+                        );
                     }
                     offset += sector;
                 }
             }
         }
         scan
+    }
+
+    fn add_malformed(&mut self, start: u64, sector: &[u8]) {
+        self.malformed = Some(Position(start));
+        let blocks = (start..).step_by(BLOCK_BYTES).map(Position).zip(sector.chunks(BLOCK_BYTES));
+        for (position, block) in blocks.filter(|(_, block)| !is_zero(block)) {
+            match stamp::decode(block, self.header.epoch, position).filter(|_| self.header.stamped) {
+                Some(batch) => *self.fragments.entry(batch).or_default() += 1,
+                None => self.unstamped = Some(position),
+            }
+        }
     }
 
     /// Prepared and never written to.
@@ -77,6 +104,8 @@ pub(super) type SegmentScans = BTreeMap<u64, Option<Scan>>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum LogEnd {
     Clean,
+    /// The write of the next batch never finished.
+    Torn,
     Uncertain(TailIssue),
 }
 
@@ -141,6 +170,7 @@ pub(super) fn analyze(found: SegmentScans) -> Analysis {
 /// A segment's scan without its batches.
 struct SegmentInfo {
     data_start: Position,
+    sector_bytes: u32,
     pristine: bool,
     malformed: Option<Position>,
 }
@@ -153,6 +183,9 @@ struct SegmentWalk {
     batches: BTreeMap<Position, (u64, Batch)>,
     /// Maps the start of each abandoned range to the position of its resume batch.
     resumes: BTreeMap<Position, Position>,
+    /// As in [`Scan`], for all needed segments.
+    unstamped: Option<Position>,
+    fragments: BTreeMap<BatchStamp, u32>,
     active: Option<u64>,
     position: Position,
     records: Vec<JournalRecord>,
@@ -168,6 +201,8 @@ impl SegmentWalk {
             found: BTreeMap::new(),
             batches: BTreeMap::new(),
             resumes: BTreeMap::new(),
+            unstamped: None,
+            fragments: BTreeMap::new(),
             active: None,
             position: Position(0),
             records: Vec::new(),
@@ -178,6 +213,7 @@ impl SegmentWalk {
         for (sequence, scan) in found {
             let info = scan.map(|scan| SegmentInfo {
                 data_start: scan.header.data_start(),
+                sector_bytes: scan.header.sector_bytes,
                 pristine: scan.is_pristine(),
                 malformed: walk.add_batches(sequence, scan),
             });
@@ -191,6 +227,8 @@ impl SegmentWalk {
 
     fn add_batches(&mut self, sequence: u64, scan: Scan) -> Option<Position> {
         if sequence >= self.first {
+            self.unstamped = self.unstamped.max(scan.unstamped);
+            self.fragments.extend(scan.fragments);
             self.batches.extend(scan.batches.into_iter().map(|batch| (batch.position, (sequence, batch))));
         }
         scan.malformed
@@ -226,9 +264,13 @@ impl SegmentWalk {
         if self.batches.contains_key(&self.position) {
             return Some(self.position);
         }
-        let following = self.found.get(&(self.active? + 1))?.as_ref()?;
-        let (_, batch) = self.batches.get(&following.data_start)?;
-        (batch.proven == self.position && !batch.resume).then_some(following.data_start)
+        // An idle marker has no records and is not synced, so a crash may lose it and keep the next batch.
+        let active = self.found.get(&self.active?)?.as_ref()?;
+        let after_marker = Position(self.position.0 + u64::from(active.sector_bytes));
+        let following = self.found.get(&(self.active? + 1)).and_then(Option::as_ref);
+        std::iter::once(after_marker).chain(following.map(|info| info.data_start)).find(|at| {
+            self.batches.get(at).is_some_and(|(_, batch)| batch.proven == self.position && !batch.resume)
+        })
     }
 
     fn take(&mut self, sequence: u64, batch: Batch) {
@@ -270,9 +312,19 @@ impl SegmentWalk {
         }
         let malformed = self.found.values().flatten().filter_map(|info| info.malformed).max();
         match malformed.filter(|malformed| *malformed >= at) {
+            Some(_) if plant!("torn-write-is-uncertain", self.is_torn(), false) => LogEnd::Torn,
             Some(malformed) => ambiguous(format!("unreadable bytes between {at} and {malformed}")),
             None => LogEnd::Clean,
         }
+    }
+
+    /// Do all bytes after the walk belong to a batch that was never written completely?
+    fn is_torn(&self) -> bool {
+        let at = self.position;
+        let mut fragments = self.fragments.iter().filter(|(batch, _)| batch.position >= at);
+        let (Some((batch, found)), None) = (fragments.next(), fragments.next()) else { return false };
+        let unfinished = plant!("damaged-batch-taken-for-torn", *found < batch.blocks, true);
+        unfinished && batch.proven <= at && self.unstamped.is_none_or(|block| block < at)
     }
 
     /// Finds a missing or unreadable segment between the active one and the last one. Segments are prepared

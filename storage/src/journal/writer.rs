@@ -160,7 +160,7 @@ impl<E: Env, F: File> Writer<E, F> {
             }
         }
         let bytes = encoder.finish(header.sector_bytes);
-        assert!(bytes.len() as u64 <= batcher::left(header, self.offset()), "the batch fits its segment");
+        assert!(self.offset() + bytes.len() as u64 <= header.segment_bytes, "the batch fits its segment");
         EncodedBatch { bytes, waiting, records: written, state }
     }
 

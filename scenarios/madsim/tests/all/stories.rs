@@ -110,7 +110,7 @@ fn a_change_whose_reply_was_lost_takes_effect_once() {
 #[test]
 fn a_power_cut_of_all_three_loses_nothing() {
     let counts = run_seeds(Fault::Blackout);
-    assert!(counts.iter().any(|counts| counts.waits > 0), "no power failure caused a torn write: {counts:?}");
+    assert!(counts.iter().all(|counts| counts.waits == 0), "a torn write made a voter wait: {counts:?}");
     assert!(counts.iter().all(|counts| counts.elections >= 2), "{counts:?}");
 }
 

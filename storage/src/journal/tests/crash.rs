@@ -20,7 +20,6 @@ fn a_crash_anywhere_loses_nothing_acknowledged() {
     run_round(&whole, &Arc::default(), &config, round(1), Faults::default());
     let (operations, _) = whole.operations();
     assert!(operations > 40, "the workload does {operations} disk operations");
-    let (mut clean, mut ambiguous) = (0, 0);
     for crash_at in 0..operations {
         for seed in 0..6 {
             let expected: Arc<Mutex<Expected>> = Arc::default();
@@ -31,14 +30,16 @@ fn a_crash_anywhere_loses_nothing_acknowledged() {
             machine.lose_power();
             let recovered = reopen(&machine, &config);
             expected.lock().unwrap().check(&recovered);
-            match recovered.tail {
-                Tail::Clean => clean += 1,
-                Tail::Ambiguous { .. } => ambiguous += 1,
-                Tail::Damaged { .. } => panic!("crash reported as damage: {:?}", recovered.tail),
-            }
+            assert_eq!(recovered.tail, Tail::Clean, "crash at {crash_at}, seed {seed}");
         }
     }
-    assert!(clean > 100 && ambiguous > 20, "{clean} clean, {ambiguous} ambiguous");
+}
+
+#[test]
+#[should_panic(expected = "Ambiguous")]
+fn these_crashes_tear_writes() {
+    mooseng_core::plant::activate(Some("torn-write-is-uncertain"));
+    a_crash_anywhere_loses_nothing_acknowledged();
 }
 
 /// Random sequences of power losses, restarts and failed syncs, under varied limits, with and without

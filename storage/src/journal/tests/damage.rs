@@ -16,7 +16,7 @@ struct Fixture {
     machine: Machine,
     config: JournalConfig,
     records: Vec<JournalRecord>,
-    /// The start and exclusive end of every batch.
+    /// The start and exclusive end of every batch that recovery needs.
     batches: Vec<(Position, Position)>,
     proven: Position,
 }
@@ -39,9 +39,14 @@ fn fixture() -> Fixture {
         let header = SegmentHeader::decode(image).unwrap();
         for batch in Scan::new(header, &Bytes::copy_from_slice(image)).batches {
             proven = proven.max(batch.proven);
-            batches.push((batch.position, batch.end));
+            let is_marker = batch.records.is_empty() && batch.state.is_none();
+            batches.push((batch.position, batch.end, is_marker));
         }
     }
+    // The loss of an idle marker loses nothing, if the next batch is intact.
+    let needed =
+        batches.iter().filter(|(_, end, is_marker)| !is_marker || !batches.iter().any(|next| next.0 == *end));
+    let batches = needed.map(|(start, end, _)| (*start, *end)).collect();
     assert!(dump.len() >= 4, "several segments: {:?}", dump.keys());
     Fixture { machine, config, records: recovered.records, batches, proven }
 }

@@ -17,6 +17,7 @@ fn header() -> SegmentHeader {
         sector_bytes: 512,
         epoch: 0x1122_3344_5566_7788,
         proven: Position(0xbe00),
+        stamped: false,
     }
 }
 
@@ -61,6 +62,19 @@ fn batch_encoding() {
     assert_eq!(decoded.state.unwrap().issue.unwrap().why, "torn");
     let records: Vec<_> = decoded.records.iter().map(|it| (it.stream.0, &it.bytes[..])).collect();
     assert_eq!(records, [(5, &b"one record"[..]), (6, b"")]);
+}
+
+#[test]
+fn stamped_batch_encoding() {
+    let header = SegmentHeader { stamped: true, ..header() };
+    assert_eq!((SegmentHeader::decode(&header.encode()), header.encode()[8]), (Ok(header.clone()), 2));
+    let mut encoder = BatchEncoder::new(&header, header.data_start(), Position(0xbe00), 0);
+    let position = encoder.record(StreamId(5), &[7; 600]);
+    let batch = encoder.finish(512);
+    let stamps: Vec<u8> = batch.chunks(512).flat_map(|block| block[496..].to_vec()).collect();
+    insta::assert_snapshot!(hex(&stamps));
+    let decoded = Batch::decode(&header, &image_with(&batch), 512).unwrap();
+    assert_eq!((decoded.records[0].position, &decoded.records[0].bytes[..]), (position, &[7; 600][..]));
 }
 
 #[test]

@@ -62,17 +62,17 @@ fn a_newer_version_is_refused() {
     let machine = formatted(1, &config());
     machine.with_images(|images| {
         images.alter(&path(1), |bytes| {
-            bytes[8] = 2;
+            bytes[8] = 3;
             let checksum = crc32c(&bytes[..80]);
             bytes[80..84].copy_from_slice(&checksum.to_le_bytes());
         })
     });
     assert_eq!(
         error_message(&machine),
-        "journal/00000000000000000001.segment: this journal segment has format version 2, and this program knows \
-         1; start the version of MooseNG that wrote it"
+        "journal/00000000000000000001.segment: this journal segment has format version 3, and this program knows \
+         2; start the version of MooseNG that wrote it"
     );
-    assert_eq!(SEGMENT.version, 1);
+    assert_eq!(SEGMENT.version, 2);
 }
 
 /// The check sees all records before anything is written. Even an uncertain tail is handled only afterwards.
