@@ -54,6 +54,12 @@ pub(super) static SECTION: Section = Section {
         ),
         key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
         LOST_AFTER,
+        key(
+            "dead-replicas",
+            "NUMBER,…",
+            None,
+            "Do not wait for these voters to confirm a damaged journal tail; may lose its changes",
+        ),
         key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
     ],
 };
@@ -70,7 +76,8 @@ pub(super) const LOST_AFTER: Key = key(
 const FIRST_GROUP: GroupId = GroupId(1);
 
 /// Keys that only a running server uses. `format` validates them but hides them from its help.
-const RUNTIME_KEYS: [&str; 9] = [
+const RUNTIME_KEYS: [&str; 10] = [
+    "dead-replicas",
     "join",
     "rejoin",
     "http",
@@ -134,6 +141,8 @@ fn server_config(settings: &Settings) -> Result<ServerConfig, Failure> {
     config.files.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
     ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
+    let dead: Vec<u64> = settings.find("dead-replicas")?.unwrap_or_default();
+    config.driver.dead_replicas = dead.into_iter().map(ReplicaId).collect();
     config.journal = journal_config(settings)?;
     config.registry.lost_after = lost_after(settings)?;
     config.driver.voter_dead_after = config.registry.lost_after;

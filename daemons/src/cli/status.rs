@@ -16,6 +16,9 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
+const UNCERTAIN_TAIL: &str = "  the last journal write is unreadable; this replica votes again when all other voters have replied. \
+    If one is lost for good, restart this server with `--dead-replicas NUMBER`; that may lose the changes in that write";
+
 pub(super) fn command() -> Command {
     let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON");
     let about = "Show the status of the servers and the health of stored data";
@@ -98,6 +101,9 @@ fn server_lines((address, result): &(&Address, StatusResult)) -> Vec<String> {
             count(*sessions, "session")
         )
     }));
+    if groups.iter().any(|group| group.state == ReplicaState::Waiting as i32 && group.leader == 0) {
+        lines.push(UNCERTAIN_TAIL.to_owned());
+    }
     if let Some(warning) = space_warning(reply) {
         let (free, total) = (human_size(*disk_bytes_free), human_size(*disk_bytes));
         lines.push(format!("  {warning}: {free} of {total} free"));

@@ -71,6 +71,14 @@ pub struct Answer {
     pub members: Members,
 }
 
+impl Answer {
+    /// The answer for an absent or lost replica.
+    pub fn without_log(replica: Option<ReplicaId>, health: ReplicaHealth) -> Self {
+        let (end, members) = (LogEnd::default(), Members::default());
+        Self { replica, health, term: 0, end, counted: true, commit: 0, members }
+    }
+}
+
 /// The last entry of a log. Ordered as in Raft: by term, then by index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct LogEnd {

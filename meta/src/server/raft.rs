@@ -1,8 +1,8 @@
 //! The `Raft` service: passes calls of other replicas to the group's task, and serves snapshots.
 
-use super::slots::{Slot, no_replica};
+use super::slots::Slot;
 use super::{Server, disk};
-use crate::group::ambiguity::ReplicaHealth;
+use crate::group::ambiguity::{Answer, ReplicaHealth};
 use crate::group::driver::{divergence, inquire};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
@@ -63,8 +63,8 @@ impl<E: Env> Raft<E> for RaftService<E> {
     async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         let group = GroupId(request.group);
         let answer = match self.server.slots.get(group) {
-            None => no_replica(None, ReplicaHealth::Absent),
-            Some(Slot::Lost(replica)) => no_replica(replica, ReplicaHealth::Damaged),
+            None => Answer::without_log(None, ReplicaHealth::Absent),
+            Some(Slot::Lost(replica)) => Answer::without_log(replica, ReplicaHealth::Damaged),
             Some(Slot::Starting) => {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }

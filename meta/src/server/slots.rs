@@ -1,8 +1,6 @@
 //! The table of a server's replicas, in which the services look up a group's task.
 
 use crate::files::FileServiceHandle;
-use crate::group::Members;
-use crate::group::ambiguity::{Answer, LogEnd, ReplicaHealth};
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_net::rpc::{Code, Status};
@@ -78,10 +76,4 @@ impl<E: Env> Slots<E> {
     pub(super) fn keep_snapshot(&self, group: GroupId, open: OpenSnapshot<E>) {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).insert(group, open);
     }
-}
-
-/// The answer to an inquiry about an absent or lost replica.
-pub(super) fn no_replica(replica: Option<ReplicaId>, health: ReplicaHealth) -> Answer {
-    let (end, members) = (LogEnd::default(), Members::default());
-    Answer { replica, health, term: 0, end, counted: true, commit: 0, members }
 }

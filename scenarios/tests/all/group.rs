@@ -1,8 +1,10 @@
 //! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
 
 use crate::testbed::{Testbed, change, name, node};
-use mooseng_core::env::Env;
+use mooseng_core::env::{Disk, Env, File, OpenMode};
+use mooseng_core::id::ReplicaId;
 use mooseng_core::plant;
+use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_sim::machine::{Fault, Spot};
 use mooseng_storage::snapshot;
 use std::sync::Arc;
@@ -141,5 +143,50 @@ fn two_voters_recover_from_a_power_cut_while_the_third_is_dead() {
             let leader = group.commit(0).expect("a leader within 3 s");
             assert!((0..=acknowledged.load(Ordering::Relaxed)).all(|number| group.has(leader, number)));
         }
+    });
+}
+
+/// Cuts a server's power and damages the unproven end of its journal.
+fn damage_tail(group: &mut Testbed, server: u64) {
+    group.crash(server);
+    group.sim.boot_idle(node(server));
+    let env = group.sim.env(node(server));
+    let written = group.sim.run(node(server), Duration::from_secs(1), async move {
+        let file = env.disk().open(&format!("journal/{:020}.segment", 1), OpenMode::Existing).await?;
+        file.write_durably((1 << 20) - 512, vec![1; 512].into()).await
+    });
+    assert_eq!(written, Some(Ok(())));
+    group.crash(server);
+}
+
+#[test]
+fn only_an_operator_gives_up_on_the_voter_that_could_confirm_a_damaged_tail() {
+    let mut group = Testbed::running(0, 3);
+    group.commit(1).expect("a leader");
+    group.crash(3);
+    damage_tail(&mut group, 1);
+    group.start(1);
+    group.wait(70);
+    assert_eq!(group.commit(2), None);
+    group.crash(1);
+    group.start_with(1, |config| config.driver.dead_replicas = vec![ReplicaId(3)]);
+    group.wait(3);
+    let leader = group.commit(2).expect("a leader");
+    assert!(group.has(leader, 1));
+}
+
+#[test]
+fn a_replica_with_a_damaged_tail_votes_again_once_the_dead_voter_is_replaced() {
+    catches("replaced-voter-awaited", || {
+        let mut group = Testbed::running(0, 5);
+        group.crash(5);
+        damage_tail(&mut group, 1);
+        group.start(1);
+        group.wait(3);
+        group.start(6);
+        group.wait(80);
+        let answer = group.view(1).answer;
+        assert_eq!(answer.health, ReplicaHealth::Serving);
+        assert!(answer.members.votes(ReplicaId(1)) && !answer.members.votes(ReplicaId(5)));
     });
 }

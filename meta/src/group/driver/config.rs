@@ -2,6 +2,7 @@
 
 use crate::group::config::GroupConfig;
 use crate::group::stream;
+use mooseng_core::id::ReplicaId;
 use std::time::Duration;
 
 /// The limits of a group's task.
@@ -25,6 +26,8 @@ pub struct DriverConfig {
     pub fetch_timeout: Duration,
     /// A voter that the leader has not heard for this long may be replaced.
     pub voter_dead_after: Duration,
+    /// Voters that an operator has declared lost for good. An uncertain log tail does not wait for them.
+    pub dead_replicas: Vec<ReplicaId>,
     pub inquiry_ticks: u64,
     /// Interval of the leader's periodic work, such as promoting learners.
     pub housekeeping_ticks: u64,
@@ -47,6 +50,7 @@ impl Default for DriverConfig {
             fetch_bytes: 256 << 10,
             fetch_timeout: Duration::from_secs(2),
             voter_dead_after: Duration::from_secs(60),
+            dead_replicas: Vec::new(),
             inquiry_ticks: 4,
             housekeeping_ticks: 4,
             compare_ticks: 100,

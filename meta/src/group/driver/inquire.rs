@@ -9,8 +9,12 @@ use crate::group::inbox::Lane;
 use crate::group::machine::StateMachine;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::ReplicaId;
+use mooseng_core::plant;
 use mooseng_net::proto::raft::{InquireReply, InquireRequest, ReplicaState};
 use std::time::Duration;
+
+/// A recovering replica asks the voters that have already replied again after this many rounds.
+const REFRESH_ROUNDS: u64 = 4;
 
 impl<M: StateMachine> RaftGroup<M> {
     /// Sends the pending inquiries every `inquiry_ticks`.
@@ -23,13 +27,22 @@ impl<M: StateMachine> RaftGroup<M> {
             self.peers.learn(members);
         }
         let mut targets = self.replica.inquiries();
-        if std::mem::take(&mut self.peers.saw_unknown) {
+        // The group may have replaced the voter that does not reply.
+        let refresh = self.replica.is_inquiring()
+            && self.ticks.is_multiple_of(self.config.inquiry_ticks * REFRESH_ROUNDS);
+        if std::mem::take(&mut self.peers.saw_unknown)
+            || (refresh && plant!("replaced-voter-awaited", true, false))
+        {
             targets.extend(self.peers.all());
             targets.sort_unstable();
             targets.dedup();
         }
         for peer in targets {
-            self.send_inquiry(peer);
+            if self.config.dead_replicas.contains(&peer) {
+                self.answered(peer, Some(Answer::without_log(Some(peer), ReplicaHealth::Damaged)));
+            } else {
+                self.send_inquiry(peer);
+            }
         }
     }
 
