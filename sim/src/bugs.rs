@@ -279,6 +279,7 @@ const CACHE: &str = "client/src/cache/tests.rs";
 
 /// Planted bugs that dedicated tests catch, each with the file of those tests.
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
+    ("snapshot-ignores-state-size", "meta/src/group/driver/snapshots.rs"),
     ("replaced-voter-awaited", "scenarios/tests/all/group.rs"),
     ("torn-write-is-uncertain", "scenarios/tests/all/group.rs"),
     ("idle-group-never-rests", "scenarios/tests/all/group.rs"),

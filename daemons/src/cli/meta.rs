@@ -45,7 +45,12 @@ pub(super) static SECTION: Section = Section {
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("grpc", "HOST:PORT", None, "Serve gRPC, with health checks and reflection, at this address"),
         key("session-lifetime", "TIME", Some("60s"), "Expire a session after this long without contact"),
-        key("snapshot-every", "NUMBER", Some("10000"), "Log entries between snapshots"),
+        key(
+            "snapshot-every",
+            "NUMBER",
+            Some("10000"),
+            "Log entries between snapshots; more if the state is large",
+        ),
         key(
             "inline-budget",
             "SIZE",

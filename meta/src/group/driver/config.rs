@@ -15,8 +15,9 @@ pub struct DriverConfig {
     pub messages_max: usize,
     /// Max outputs in flight to the disk. At this limit, new input no longer wakes the task.
     pub persisting_max: usize,
+    /// Min log entries between snapshots, unless they exceed `journal_pinned_bytes_max`.
     pub snapshot_every_entries: u64,
-    /// The group takes a snapshot when it pins more journal bytes than this.
+    /// Max journal bytes between snapshots, unless the snapshot is more than twice as large.
     pub journal_pinned_bytes_max: u64,
     /// Entries before a snapshot that stay in memory, for replicas that lag slightly.
     pub log_trailing_entries: u64,

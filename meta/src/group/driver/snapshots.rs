@@ -24,8 +24,8 @@ use std::time::Duration;
 const PIECE_TRIES_MAX: u32 = 5;
 /// Delay after a failed snapshot. On a full disk an immediate retry would fail again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Max factor by which a large snapshot extends the interval to the next one.
-const INTERVAL_FACTOR_MAX: u64 = 16;
+/// A snapshot may be this many times as large as the journal since the previous one.
+const AMPLIFICATION_MAX: u64 = 2;
 
 pub(super) struct Snapshots<S> {
     directory: String,
@@ -90,17 +90,16 @@ struct LogGrowth {
 }
 
 impl LogGrowth {
-    /// Is another snapshot due? Inline data make the log grow fast, so a large snapshot would be rewritten
-    /// constantly. The interval therefore scales with the snapshot size, unless that could fill the disk.
+    /// Is another snapshot due? A snapshot holds the whole state, so it waits until the journal has grown in
+    /// proportion, unless that could fill the disk.
     ///
     /// A new snapshot would force a replica that is fetching or catching up to start over. In that case it is
     /// postponed until the journal is larger than the snapshot.
     fn needs_snapshot(&self, config: &DriverConfig, is_awaited: impl Fn() -> bool) -> bool {
         let bytes_max = config.journal_pinned_bytes_max;
-        let times_max = if self.spacious { INTERVAL_FACTOR_MAX } else { 1 };
-        let times = (self.snapshot_bytes / bytes_max.max(1)).clamp(1, times_max);
-        let due = self.entries >= config.snapshot_every_entries.saturating_mul(times)
-            || self.journal_bytes > bytes_max.saturating_mul(times);
+        let proportional = self.journal_bytes >= self.snapshot_bytes / AMPLIFICATION_MAX;
+        let due = (self.entries >= config.snapshot_every_entries || self.journal_bytes > bytes_max)
+            && (proportional || !self.spacious || plant!("snapshot-ignores-state-size", false, true));
         due && (self.journal_bytes > bytes_max.max(self.snapshot_bytes) || !is_awaited())
     }
 }
@@ -450,17 +449,18 @@ mod tests {
     #[test]
     fn a_snapshot_is_postponed_while_a_replica_catches_up() {
         let due = |entries, journal_bytes, awaited| is_due(1_900, (entries, journal_bytes), awaited);
-        assert!(!due(9, 1_000, false) && due(10, 100, false) && due(1, 1_001, false));
-        assert!(!due(10, 100, true) && !due(1_000, 1_900, true));
+        assert!(!due(9, 1_000, false) && due(10, 950, false) && due(1, 1_001, false));
+        assert!(!due(10, 950, true) && !due(1_000, 1_900, true));
         assert!(due(1_000, 1_901, true), "the journal is larger than the snapshot");
     }
 
     #[test]
-    fn a_large_snapshot_is_written_less_often() {
-        assert!(!is_due(5_000, (49, 5_000), false) && is_due(5_000, (50, 100), false));
-        assert!(is_due(5_000, (1, 5_001), false));
-        assert!(!is_due(1 << 30, (159, 16_000), false), "the log is in memory");
-        assert!(is_due(1 << 30, (160, 100), false) && is_due(1 << 30, (1, 16_001), false));
+    fn a_snapshot_waits_until_the_journal_has_half_its_size() {
+        for bytes in [800, 5_000, 1 << 30] {
+            assert!(!is_due(bytes, (1 << 20, bytes / 2 - 1), false) && is_due(bytes, (10, bytes / 2), false));
+        }
+        plant::activate(Some("snapshot-ignores-state-size"));
+        assert!(is_due(1 << 30, (10, 100), false));
     }
 
     /// Otherwise the disk would be nearly full before each snapshot, and programs would get ENOSPC.
