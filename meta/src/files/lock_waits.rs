@@ -47,7 +47,7 @@ impl LockWait {
     }
 }
 
-struct Waiter<R> {
+struct LockWaiter<R> {
     wait: LockWait,
     /// The reply channel of the pending call, if any.
     reply: Option<R>,
@@ -64,7 +64,7 @@ pub struct LockWaits<R> {
     calls_max: usize,
     next: u64,
     /// By ticket, which is arrival order.
-    waiters: BTreeMap<u64, Waiter<R>>,
+    waiters: BTreeMap<u64, LockWaiter<R>>,
     by_number: BTreeMap<(SessionId, u64), u64>,
     by_file: BTreeMap<InodeId, BTreeSet<u64>>,
     by_owner: BTreeMap<Owner, BTreeSet<u64>>,
@@ -122,7 +122,7 @@ impl<R> LockWaits<R> {
     fn add(&mut self, wait: LockWait, reply: R, until: Instant) {
         let ticket = self.next;
         self.next += 1;
-        self.waiters.insert(ticket, Waiter { wait, reply: Some(reply), is_its_turn: false, until });
+        self.waiters.insert(ticket, LockWaiter { wait, reply: Some(reply), is_its_turn: false, until });
         self.by_number.insert((wait.session, wait.number), ticket);
         self.by_file.entry(wait.inode).or_default().insert(ticket);
         self.by_owner.entry(wait.owner()).or_default().insert(ticket);
@@ -135,7 +135,7 @@ impl<R> LockWaits<R> {
     }
 
     fn remove(&mut self, ticket: u64) -> Option<R> {
-        let Waiter { wait, reply, .. } = self.waiters.remove(&ticket)?;
+        let LockWaiter { wait, reply, .. } = self.waiters.remove(&ticket)?;
         self.by_number.remove(&(wait.session, wait.number));
         drop_from(&mut self.by_file, &wait.inode, ticket);
         drop_from(&mut self.by_owner, &wait.owner(), ticket);

@@ -59,7 +59,7 @@ pub enum ReplicaHealth {
 
 /// A reply to an inquiry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct InquiryAnswer {
     /// The replying replica; `None` if that address hosts none.
     pub replica: Option<ReplicaId>,
     pub health: ReplicaHealth,
@@ -71,7 +71,7 @@ pub struct Answer {
     pub members: Members,
 }
 
-impl Answer {
+impl InquiryAnswer {
     /// The answer for an absent or lost replica.
     pub fn without_log(replica: Option<ReplicaId>, health: ReplicaHealth) -> Self {
         let (end, members) = (LogEnd::default(), Members::default());
@@ -122,7 +122,7 @@ impl Inquiry {
     }
 
     /// Records the reply to the inquiry sent to `asked`.
-    pub fn answered(&mut self, asked: ReplicaId, answer: &Answer) {
+    pub fn answered(&mut self, asked: ReplicaId, answer: &InquiryAnswer) {
         // An absent or damaged voter will never report a log. If another replica has replaced it, the reply
         // counts for the replacement only.
         let has_log = matches!(answer.health, ReplicaHealth::Serving | ReplicaHealth::Waiting);
@@ -189,10 +189,18 @@ mod tests {
         Members::genesis(&ids.iter().map(voter).collect::<Vec<_>>())
     }
 
-    fn answer(replica: u64, health: ReplicaHealth, term: u64, end: (u64, u64)) -> Answer {
+    fn answer(replica: u64, health: ReplicaHealth, term: u64, end: (u64, u64)) -> InquiryAnswer {
         let end = LogEnd { term: end.0, index: end.1 };
         let members = members(&[1, 2, 3]);
-        Answer { replica: Some(ReplicaId(replica)), health, term, end, counted: true, commit: 5, members }
+        InquiryAnswer {
+            replica: Some(ReplicaId(replica)),
+            health,
+            term,
+            end,
+            counted: true,
+            commit: 5,
+            members,
+        }
     }
 
     const OWN_END: LogEnd = LogEnd { term: 3, index: 7 };
@@ -244,7 +252,7 @@ mod tests {
     fn learners_log_end_is_ignored_unless_it_may_have_counted() {
         let mut inquiry = Inquiry::new(ReplicaId(1), members(&[1, 2, 3]), 5);
         inquiry.answered(ReplicaId(3), &answer(3, ReplicaHealth::Serving, 3, (3, 6)));
-        let learner = Answer { counted: false, ..answer(4, ReplicaHealth::Serving, 5, (3, 8)) };
+        let learner = InquiryAnswer { counted: false, ..answer(4, ReplicaHealth::Serving, 5, (3, 8)) };
         inquiry.answered(ReplicaId(2), &learner);
         assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 5, required_end: OWN_END }));
         inquiry.answered(ReplicaId(2), &answer(4, ReplicaHealth::Serving, 5, (3, 8)));

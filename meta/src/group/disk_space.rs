@@ -59,7 +59,7 @@ impl DiskUsage {
 
 /// The sizes that determine how much disk space is reserved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reserve {
+pub struct DiskReserve {
     /// The next segment of the journal.
     pub segment: u64,
     /// The size of the newest snapshot. The next one is estimated as this plus the journal written since.
@@ -67,7 +67,7 @@ pub struct Reserve {
     pub journal: u64,
 }
 
-impl Reserve {
+impl DiskReserve {
     pub fn bytes(&self) -> u64 {
         let next = self.snapshot.saturating_add(self.snapshot / 8).saturating_add(self.journal);
         self.segment.saturating_add(next)
@@ -93,7 +93,7 @@ impl SpaceGauge {
 
     /// Updates the level. While `writing`, a partial snapshot uses the reserve, so the level changes only to
     /// or from `Full`. Returning to `Enough` requires an eighth more than the reserve.
-    pub fn update(&mut self, free: u64, reserve: &Reserve, writing: bool) -> SpaceLevel {
+    pub fn update(&mut self, free: u64, reserve: &DiskReserve, writing: bool) -> SpaceLevel {
         let reserved = reserve.bytes();
         let wanted =
             if self.level == SpaceLevel::Enough { reserved } else { reserved.saturating_add(reserved / 8) };
@@ -117,12 +117,12 @@ pub fn majority_has_space(voters: usize, short: usize) -> bool {
 mod tests {
     use super::*;
 
-    const RESERVE: Reserve = Reserve { segment: 100, snapshot: 800, journal: 100 };
+    const RESERVE: DiskReserve = DiskReserve { segment: 100, snapshot: 800, journal: 100 };
 
     #[test]
     fn the_reserve_covers_a_segment_and_a_snapshot() {
         assert_eq!(RESERVE.bytes(), 100 + 900 + 100);
-        assert_eq!(Reserve { segment: u64::MAX, ..RESERVE }.bytes(), u64::MAX);
+        assert_eq!(DiskReserve { segment: u64::MAX, ..RESERVE }.bytes(), u64::MAX);
         assert!(RESERVE.allow_long_journal(2_200) && !RESERVE.allow_long_journal(2_199));
     }
 

@@ -36,7 +36,7 @@ use super::inbox::Inbox;
 use super::machine::{ReplicatedState, StateMachine};
 use super::members::MEMBERS_MAX;
 use super::recent_hashes::RecentHashes;
-use super::replica::{Refusal, Replica};
+use super::replica::{LeaderRefusal, Replica};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::plant;
@@ -44,7 +44,7 @@ use mooseng_core::time::Instant;
 use mooseng_net::rpc::Load;
 use mooseng_storage::{Journal, Manifest, StreamId};
 use peers::Peers;
-use persisting::{Durable, Persisting};
+use persisting::{Persisting, WriteKind};
 use proposals::Waiter;
 use snapshots::Snapshots;
 use space::GroupSpace;
@@ -187,13 +187,13 @@ impl<M: StateMachine> RaftGroup<M> {
         self.replica.conclude(now);
     }
 
-    fn write(&mut self, records: Vec<bytes::Bytes>, durable: Durable) {
+    fn write(&mut self, records: Vec<bytes::Bytes>, durable: WriteKind) {
         self.persisting.begin(&self.env, &self.journal, self.stream(), records, durable);
     }
 
-    fn durable(&mut self, durable: Durable, position: u64) {
+    fn durable(&mut self, durable: WriteKind, position: u64) {
         match durable {
-            Durable::Output => {
+            WriteKind::Output => {
                 let (now, before) = (self.now(), self.replica.checkpoint());
                 let send = self.replica.persisted(position, now);
                 self.send(send);
@@ -203,8 +203,8 @@ impl<M: StateMachine> RaftGroup<M> {
                     self.sweep_snapshots();
                 }
             }
-            Durable::Checkpoint { index } => self.checkpoint_durable(index, position),
-            Durable::Fence => self.ended = self.replica.fenced().map(str::to_owned),
+            WriteKind::Checkpoint { index } => self.checkpoint_durable(index, position),
+            WriteKind::Fence => self.ended = self.replica.fenced().map(str::to_owned),
         }
     }
 
@@ -236,7 +236,7 @@ impl<M: StateMachine> RaftGroup<M> {
         }
         self.env.note(Event::Fenced { group, replica, reason: reason.clone() });
         self.replica.fence(reason.clone());
-        self.write(vec![super::records::encode_fenced(&reason)], Durable::Fence);
+        self.write(vec![super::records::encode_fenced(&reason)], WriteKind::Fence);
     }
 
     fn halt(&mut self, why: impl std::fmt::Display) {
@@ -276,11 +276,11 @@ impl<M: StateMachine> RaftGroup<M> {
         Denied::NotLeader(leader.and_then(|leader| self.peers.address(leader)))
     }
 
-    fn denied(&self, refusal: Refusal) -> Denied {
+    fn denied(&self, refusal: LeaderRefusal) -> Denied {
         match refusal {
-            Refusal::NotLeader => self.not_leader(),
-            Refusal::Busy => Denied::Overloaded,
-            Refusal::TooManyMembers => Denied::Unavailable(format!(
+            LeaderRefusal::NotLeader => self.not_leader(),
+            LeaderRefusal::Busy => Denied::Overloaded,
+            LeaderRefusal::TooManyMembers => Denied::Unavailable(format!(
                 "{} already has the maximum of {MEMBERS_MAX} replicas; remove a dead replica first",
                 self.replica.group()
             )),

@@ -2,7 +2,7 @@
 //! replica's inputs.
 //!
 //! A voter makes two promises in addition to Raft's rules:
-//! - After replying to a leader at time t, it grants no vote before t + [`Promise::duration`]. The
+//! - After replying to a leader at time t, it grants no vote before t + [`VotePromise::duration`]. The
 //!   leader's lease depends on this. raft-rs has a similar tick-based check, but resets it when it
 //!   sees a higher term.
 //! - After a restart, it grants no vote for one election timeout, because it may have replied to a leader
@@ -38,14 +38,14 @@ pub fn rank(voters: &[ReplicaId], replica: ReplicaId) -> usize {
 
 /// Tracks the periods in which a voter has promised not to vote.
 #[derive(Clone, Debug)]
-pub struct Promise {
+pub struct VotePromise {
     duration: Duration,
     started: Option<Instant>,
     wait: Duration,
     heard: Option<Instant>,
 }
 
-impl Promise {
+impl VotePromise {
     /// `started`: the restart time, if an earlier incarnation may have made a promise.
     pub fn new(duration: Duration, started: Option<Instant>, wait: Duration) -> Self {
         Self { duration, started, wait, heard: None }
@@ -92,7 +92,7 @@ mod tests {
     fn votes_are_refused_until_the_promise_expires() {
         let ms = Duration::from_millis;
         let start = Instant::ZERO + ms(1_000);
-        let mut promise = Promise::new(ms(345), Some(start), ms(700));
+        let mut promise = VotePromise::new(ms(345), Some(start), ms(700));
         assert!(!promise.allows(true, start + ms(699)));
         assert!(promise.allows(false, start + ms(700)));
         promise.heard(start + ms(900));

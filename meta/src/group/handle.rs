@@ -1,6 +1,6 @@
 //! The interface to a group's task: its inputs and replies. The task handles inputs in arrival order.
 
-use super::ambiguity::Answer;
+use super::ambiguity::InquiryAnswer;
 use super::disk_space::SpaceLevel;
 use super::hash_vote::HashReport;
 use super::inbox::{Full, Inbox, Lane};
@@ -52,7 +52,7 @@ pub enum MemberRequest {
 /// The status of a group as one of its replicas sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupView {
-    pub answer: Answer,
+    pub answer: InquiryAnswer,
     pub leader: Option<(ReplicaId, Option<Address>)>,
     pub committed: u64,
     pub applied: u64,
@@ -89,7 +89,7 @@ pub enum Input<S, R> {
     },
     Inquire {
         asker: ReplicaId,
-        reply: Responder<Answer>,
+        reply: Responder<InquiryAnswer>,
     },
     /// The reply is `None` if this replica has no hash for that index.
     CompareHash {
@@ -124,7 +124,7 @@ pub enum Input<S, R> {
     /// The result of an inquiry. `answer` is `None` if the call failed.
     Answered {
         peer: ReplicaId,
-        answer: Option<Answer>,
+        answer: Option<InquiryAnswer>,
     },
     SnapshotTaken(Result<LocalSnapshot, String>),
     Fetched {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub struct Lease {
+pub struct LeaderLease {
     length: Duration,
     /// When this replica became leader; `None` if it is not the leader.
     since: Option<Instant>,
@@ -26,7 +26,7 @@ pub struct Lease {
     forfeited: bool,
 }
 
-impl Lease {
+impl LeaderLease {
     /// Creates a lease of `length`, shortened by the max clock drift in parts per million.
     pub fn new(length: Duration, drift_ppm: u32) -> Self {
         let length = length.saturating_sub(length * drift_ppm / 1_000_000);
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn lease_starts_at_the_timestamp_a_majority_echoed() {
-        let mut lease = Lease::new(Duration::from_millis(340), 10_000);
+        let mut lease = LeaderLease::new(Duration::from_millis(340), 10_000);
         lease.begin(at(1_000));
         lease.echoed(ReplicaId(2), at(1_100).as_nanos(), at(1_200));
         assert!(!lease.holds(OWN, &five(), at(1_200)), "two of five are not a majority");
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn stale_and_future_echoes_are_ignored() {
-        let mut lease = Lease::new(Duration::from_millis(340), 0);
+        let mut lease = LeaderLease::new(Duration::from_millis(340), 0);
         lease.begin(at(1_000));
         for voter in [2, 3, 4] {
             lease.echoed(ReplicaId(voter), at(999).as_nanos(), at(1_001));
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn transfer_forfeits_the_lease_until_the_next_term() {
-        let mut lease = Lease::new(Duration::from_millis(340), 0);
+        let mut lease = LeaderLease::new(Duration::from_millis(340), 0);
         for start in [1_000, 2_000] {
             lease.begin(at(start));
             lease.echoed(ReplicaId(2), at(start).as_nanos(), at(start + 1));

@@ -28,7 +28,7 @@ pub struct Offer {
 }
 
 #[derive(Debug, Default)]
-pub struct Log {
+pub struct RaftLog {
     base: (u64, u64),
     entries: VecDeque<Entry>,
     hard_state: HardState,
@@ -38,7 +38,7 @@ pub struct Log {
     wanted: AtomicBool,
 }
 
-impl Log {
+impl RaftLog {
     pub fn new(base: (u64, u64), hard_state: HardState, members: &Members) -> Self {
         Self { base, hard_state, conf_state: members.conf_state(), ..Self::default() }
     }
@@ -127,7 +127,7 @@ impl Log {
     }
 }
 
-impl Storage for Log {
+impl Storage for RaftLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
     }
@@ -217,8 +217,8 @@ mod tests {
         entry
     }
 
-    fn log() -> Log {
-        let mut log = Log::new((1, 1), HardState::default(), &Members::default());
+    fn log() -> RaftLog {
+        let mut log = RaftLog::new((1, 1), HardState::default(), &Members::default());
         log.append((2..=6).map(|index| entry(index, 2)).collect());
         log
     }

@@ -12,9 +12,9 @@
 
 mod change;
 
-pub use change::{Change, Newcomer, PeerLiveness, decode_newcomers};
+pub use change::{MemberChange, Newcomer, PeerLiveness, decode_newcomers};
 
-use super::wire::{Malformed, Reader, malformed, put_string};
+use super::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
@@ -182,8 +182,8 @@ impl Members {
         out.into()
     }
 
-    pub fn decode(bytes: Bytes) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes);
+    pub fn decode(bytes: Bytes) -> Result<Self, WireError> {
+        let mut reader = WireReader::new(bytes);
         let auto_leave = match reader.read_u8("members.auto_leave")? {
             0 => false,
             1 => true,
@@ -210,7 +210,7 @@ impl Members {
     }
 }
 
-fn decode_address(reader: &mut Reader) -> Result<Address, Malformed> {
+fn decode_address(reader: &mut WireReader) -> Result<Address, WireError> {
     let raw = reader.string("members.address")?;
     if raw.len() > ADDRESS_BYTES_MAX {
         return malformed("members.address", format!("{} bytes is too long", raw.len()));
@@ -223,7 +223,7 @@ fn decode_address(reader: &mut Reader) -> Result<Address, Malformed> {
 
 /// Rejects invalid configurations, on which raft-rs would panic. The empty configuration is valid: a new
 /// replica starts with it.
-pub fn validate(conf: &ConfState) -> Result<(), Malformed> {
+pub fn validate(conf: &ConfState) -> Result<(), WireError> {
     let refuse = |why: &str| malformed("configuration", why);
     let lists =
         [conf.get_voters(), conf.get_voters_outgoing(), conf.get_learners(), conf.get_learners_next()];
@@ -341,14 +341,14 @@ mod tests {
             let liveness = |id: ReplicaId| if id.0 == 3 { third } else { PeerLiveness::Alive };
             members.next_change(ReplicaId(1), |id| id.0 == 4, liveness)
         };
-        let promote = |replaced| Some(Change::Promote { learner: ReplicaId(4), replaced });
+        let promote = |replaced| Some(MemberChange::Promote { learner: ReplicaId(4), replaced });
         assert_eq!(next(&[1, 2, 3], &[], PeerLiveness::Dead), None);
         assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Alive), promote(vec![]));
         assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Silent), None);
         assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Dead), promote(vec![ReplicaId(3)]));
         assert_eq!(next(&[1, 2, 3], &[4, 5], PeerLiveness::Dead), promote(vec![]), "5 will replace 3");
         assert_eq!(next(&[1, 2, 3, 4], &[], PeerLiveness::Silent), None);
-        assert_eq!(next(&[1, 2, 3, 4], &[], PeerLiveness::Dead), Some(Change::Remove(ReplicaId(3))));
+        assert_eq!(next(&[1, 2, 3, 4], &[], PeerLiveness::Dead), Some(MemberChange::Remove(ReplicaId(3))));
     }
 
     #[test]
@@ -358,14 +358,14 @@ mod tests {
         let members = three().after(&conf, &[newcomer(4, 3)]).unwrap();
         assert_eq!(members.next_change(ReplicaId(1), |_| false, |_| PeerLiveness::Alive), None);
         let change = members.next_change(ReplicaId(1), |_| true, |_| PeerLiveness::Alive).unwrap();
-        assert_eq!(change, Change::Promote { learner: ReplicaId(4), replaced: vec![ReplicaId(3)] });
+        assert_eq!(change, MemberChange::Promote { learner: ReplicaId(4), replaced: vec![ReplicaId(3)] });
         assert!(
             change.conf_change(ConfChangeTransition::Auto).enter_joint().is_some(),
             "swapping voters must be atomic"
         );
         let second = members.admit(newcomer(5, 3)).unwrap();
         let stale_learners = vec![ReplicaId(4)];
-        assert_eq!(second, Change::Admit { newcomer: newcomer(5, 3), stale_learners });
+        assert_eq!(second, MemberChange::Admit { newcomer: newcomer(5, 3), stale_learners });
         assert_eq!(
             decode_newcomers(second.conf_change(ConfChangeTransition::Auto).take_context()),
             Ok(vec![newcomer(5, 3)])

@@ -21,7 +21,7 @@
 //! configuration entry must know that the previous one was committed.
 
 use super::members::Members;
-use super::wire::{Malformed, Reader, malformed, put_string};
+use super::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId};
 use raft::eraftpb::{Entry, EntryType, HardState};
@@ -139,8 +139,8 @@ pub fn check_supported(bytes: &[u8]) -> Result<(), String> {
     }
 }
 
-pub fn decode(bytes: Bytes) -> Result<GroupRecord, Malformed> {
-    let mut reader = Reader::new(bytes);
+pub fn decode(bytes: Bytes) -> Result<GroupRecord, WireError> {
+    let mut reader = WireReader::new(bytes);
     match reader.read_u8("record.version")? {
         VERSION => {}
         other => return malformed("record.version", format!("expected {VERSION}, got {other}")),
@@ -157,7 +157,7 @@ pub fn decode(bytes: Bytes) -> Result<GroupRecord, Malformed> {
     }
 }
 
-fn decode_hard_state(reader: &mut Reader) -> Result<HardState, Malformed> {
+fn decode_hard_state(reader: &mut WireReader) -> Result<HardState, WireError> {
     let mut hard_state = HardState::default();
     hard_state.set_term(reader.read_u64("record.term")?);
     hard_state.set_vote(reader.read_u64("record.vote")?);
@@ -165,7 +165,7 @@ fn decode_hard_state(reader: &mut Reader) -> Result<HardState, Malformed> {
     Ok(hard_state)
 }
 
-fn decode_checkpoint(mut reader: Reader, installed: bool) -> Result<GroupRecord, Malformed> {
+fn decode_checkpoint(mut reader: WireReader, installed: bool) -> Result<GroupRecord, WireError> {
     let group = GroupId(reader.read_u64("checkpoint.group")?);
     let replica = ReplicaId(reader.read_u64("checkpoint.replica")?);
     let hard_state = decode_hard_state(&mut reader)?;
@@ -179,7 +179,7 @@ fn decode_checkpoint(mut reader: Reader, installed: bool) -> Result<GroupRecord,
     Ok(GroupRecord::Checkpoint(Checkpoint { group, replica, hard_state, index, term, members, installed }))
 }
 
-fn decode_append(mut reader: Reader) -> Result<GroupRecord, Malformed> {
+fn decode_append(mut reader: WireReader) -> Result<GroupRecord, WireError> {
     let hard_state = decode_hard_state(&mut reader)?;
     let first = reader.read_u64("append.first")?;
     let count = reader.read_u32("append.count")? as usize;

@@ -1,7 +1,7 @@
 //! Rebuilds a replica's log and hard state by replaying its group's journal records in order. Does no I/O:
 //! the caller checks that the snapshot they refer to exists.
 
-use super::log::Log;
+use super::log::RaftLog;
 use super::members::Members;
 use super::records::{self, Checkpoint, GroupRecord};
 use bytes::Bytes;
@@ -11,20 +11,20 @@ use std::collections::VecDeque;
 
 /// The journal position of a run of entries, used to release records that are no longer needed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Span {
+pub struct EntrySpan {
     pub last: u64,
     pub position: u64,
 }
 
 /// A replica's state as rebuilt from its records.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveredReplica {
     pub replica: ReplicaId,
     /// The entries after the snapshot.
-    pub log: Log,
+    pub log: RaftLog,
     /// As of the log's base.
     pub members: Members,
-    pub spans: VecDeque<Span>,
+    pub spans: VecDeque<EntrySpan>,
     pub checkpoint: u64,
     /// The reason, if an earlier incarnation was fenced.
     pub fenced: Option<String>,
@@ -35,7 +35,7 @@ pub struct Recovered {
 pub enum Recovery {
     /// This server has no replica of the group.
     Absent,
-    Replica(Box<Recovered>),
+    Replica(Box<RecoveredReplica>),
     /// The records are malformed or contradictory. The replica ID and member addresses may still be useful.
     Inconsistent {
         replica: Option<ReplicaId>,
@@ -65,7 +65,7 @@ struct Replay {
     hard_state: HardState,
     /// Consecutive entries. There may be a gap before the first.
     entries: VecDeque<Entry>,
-    spans: VecDeque<Span>,
+    spans: VecDeque<EntrySpan>,
     fenced: Option<String>,
     /// The first inconsistency found. Only the start of a new replica clears it.
     broken: Option<String>,
@@ -128,7 +128,7 @@ impl Replay {
 
     fn append(&mut self, position: u64, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
-        self.spans.push_back(Span { last: last.index, position });
+        self.spans.push_back(EntrySpan { last: last.index, position });
         let start = self.entries.front().map_or(first.index, |entry| entry.index);
         let next = start + self.entries.len() as u64;
         if first.index < start || first.index > next {
@@ -167,7 +167,7 @@ impl Replay {
             return inconsistent(format!("entries {}..{} are missing", checkpoint.index + 1, first.index));
         }
         let mut log =
-            Log::new((checkpoint.index, checkpoint.term), HardState::default(), &checkpoint.members);
+            RaftLog::new((checkpoint.index, checkpoint.term), HardState::default(), &checkpoint.members);
         log.append(self.entries.into());
         let mut hard_state = self.hard_state;
         hard_state.commit = hard_state.commit.max(checkpoint.index);
@@ -176,7 +176,7 @@ impl Replay {
         }
         log.set_hard_state(hard_state);
         self.spans.retain(|span| span.last > checkpoint.index);
-        Recovery::Replica(Box::new(Recovered {
+        Recovery::Replica(Box::new(RecoveredReplica {
             replica: checkpoint.replica,
             log,
             members: checkpoint.members,
@@ -234,7 +234,7 @@ mod tests {
         encode_append(&hard_state(*terms.last().unwrap(), commit), &entries)
     }
 
-    fn replica(records: Vec<Bytes>) -> Recovered {
+    fn replica(records: Vec<Bytes>) -> RecoveredReplica {
         match recover(GROUP, (10..).zip(records)) {
             Recovery::Replica(recovered) => *recovered,
             other => panic!("{other:?}"),
@@ -246,7 +246,10 @@ mod tests {
         let recovered = replica(vec![checkpoint(1, 1, 1), append(2, &[2, 2, 2], 2), append(3, &[3], 2)]);
         assert_eq!((recovered.log.base(), recovered.log.last(), recovered.log.last_term()), (1, 3, 3));
         assert_eq!((recovered.log.hard_state().term, recovered.log.hard_state().commit), (3, 2));
-        assert_eq!(recovered.spans, [Span { last: 4, position: 11 }, Span { last: 3, position: 12 }]);
+        assert_eq!(
+            recovered.spans,
+            [EntrySpan { last: 4, position: 11 }, EntrySpan { last: 3, position: 12 }]
+        );
     }
 
     #[test]
@@ -255,7 +258,7 @@ mod tests {
         let recovered = replica(vec![append(7, &[2, 2], 6), checkpoint(1, 8, 2), append(9, &[2], 8)]);
         assert_eq!((recovered.log.base(), recovered.log.last()), (8, 9));
         assert_eq!(recovered.log.hard_state().commit, 8);
-        assert_eq!(recovered.spans, [Span { last: 9, position: 12 }]);
+        assert_eq!(recovered.spans, [EntrySpan { last: 9, position: 12 }]);
         let jump = replica(vec![checkpoint(1, 1, 1), append(2, &[2, 2], 1), installed(90, 4)]);
         assert_eq!((jump.log.base(), jump.log.last(), jump.log.last_term()), (90, 90, 4));
     }

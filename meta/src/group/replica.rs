@@ -16,17 +16,17 @@
 //!
 //! It does not access the clock, the journal or the network, and does not interpret entries.
 
-pub use output::{Committed, Envelope, Fetch, Notice, Output, Refusal, Stepped};
+pub use output::{CommittedEntry, Envelope, LeaderRefusal, Notice, Output, SnapshotFetch, Stepped};
 
-use super::ambiguity::{Answer, Inquiry, LogEnd, ReplicaHealth};
+use super::ambiguity::{Inquiry, InquiryAnswer, LogEnd, ReplicaHealth};
 use super::check::{self, ReceiverState, RejectReason};
 use super::config::GroupConfig;
-use super::election::{self, Promise};
-use super::lease::Lease;
-use super::log::{Log, Offer};
-use super::members::{Change, Members, PeerLiveness};
+use super::election::{self, VotePromise};
+use super::lease::LeaderLease;
+use super::log::{Offer, RaftLog};
+use super::members::{MemberChange, Members, PeerLiveness};
 use super::records;
-use super::recovery::{Recovered, Span};
+use super::recovery::{EntrySpan, RecoveredReplica};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::time::Instant;
@@ -50,7 +50,7 @@ enum Mode {
 
 /// A raft-rs `Ready` that is not yet known to be durable.
 #[derive(Debug)]
-struct Pending {
+struct PendingReady {
     ready: u64,
     /// Whether it has records of its own. If not, it is durable once all earlier ones are.
     recorded: bool,
@@ -63,20 +63,20 @@ pub struct Replica {
     group: GroupId,
     own: ReplicaId,
     config: GroupConfig,
-    node: RawNode<Log>,
+    node: RawNode<RaftLog>,
     members: Members,
     /// (Rank among the voters, number of voters).
     voter_rank: (usize, usize),
     mode: Mode,
-    promise: Promise,
-    lease: Lease,
+    promise: VotePromise,
+    lease: LeaderLease,
     /// (Term, leader, leader's timestamp) of the last message from a leader.
     echo: (u64, ReplicaId, u64),
     leader_term: Option<u64>,
     /// The last commit index reported in a notice, while leading.
     notified_commit: u64,
     last_tick: Instant,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingReady>,
     durable: (u64, u64),
     campaign_term: u64,
     /// The term and time of the last pre-vote that this replica granted.
@@ -88,7 +88,7 @@ pub struct Replica {
     announced: Option<Members>,
     installing: Option<(u64, u64)>,
     applied: u64,
-    spans: VecDeque<Span>,
+    spans: VecDeque<EntrySpan>,
     checkpoint: (u64, u64),
     notices: Vec<Notice>,
 }
@@ -97,12 +97,12 @@ impl Replica {
     /// Creates a replica from recovered state. `uncertain`: its journal has an uncertain tail.
     pub fn new(
         group: GroupId,
-        recovered: Recovered,
+        recovered: RecoveredReplica,
         uncertain: bool,
         config: GroupConfig,
         now: Instant,
     ) -> Self {
-        let Recovered { replica, log, members, spans, checkpoint, fenced } = recovered;
+        let RecoveredReplica { replica, log, members, spans, checkpoint, fenced } = recovered;
         let (base, hard_state) = (log.base(), log.hard_state().clone());
         let fresh = log.last() <= 1 && hard_state.term <= 1 && hard_state.vote == 0;
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -119,8 +119,8 @@ impl Replica {
         let mut replica = Self {
             group,
             own: replica,
-            promise: Promise::new(config.promise(), started, config.restart_wait()),
-            lease: Lease::new(config.lease, config.drift_ppm),
+            promise: VotePromise::new(config.promise(), started, config.restart_wait()),
+            lease: LeaderLease::new(config.lease, config.drift_ppm),
             config,
             node,
             members: Members::default(),
@@ -309,9 +309,9 @@ impl Replica {
     }
 
     /// Proposes entries, all or none. Returns the index of the first.
-    pub fn propose(&mut self, entries: Vec<(Bytes, Bytes)>, now: Instant) -> Result<u64, Refusal> {
+    pub fn propose(&mut self, entries: Vec<(Bytes, Bytes)>, now: Instant) -> Result<u64, LeaderRefusal> {
         if self.leader_term.is_none() {
-            return Err(Refusal::NotLeader);
+            return Err(LeaderRefusal::NotLeader);
         }
         assert!(!entries.is_empty(), "empty proposal");
         let first = self.node.raft.raft_log.last_index() + 1;
@@ -327,44 +327,44 @@ impl Replica {
         message.set_entries(entries.into_iter().map(raw).collect::<Vec<_>>().into());
         let proposed = self.node.step(message);
         self.after_step(now);
-        proposed.map(|()| first).map_err(|_| Refusal::Busy)
+        proposed.map(|()| first).map_err(|_| LeaderRefusal::Busy)
     }
 
     /// Proposes a membership change. Returns its index.
-    pub fn propose_change(&mut self, change: &Change, now: Instant) -> Result<u64, Refusal> {
+    pub fn propose_change(&mut self, change: &MemberChange, now: Instant) -> Result<u64, LeaderRefusal> {
         self.propose_change_with(change, ConfChangeTransition::Auto, now)
     }
 
     /// Like `propose_change`; `leave` selects how a resulting joint configuration is left.
     pub fn propose_change_with(
         &mut self,
-        change: &Change,
+        change: &MemberChange,
         leave: ConfChangeTransition,
         now: Instant,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, LeaderRefusal> {
         if self.leader_term.is_none() {
-            return Err(Refusal::NotLeader);
+            return Err(LeaderRefusal::NotLeader);
         }
-        let keeps_leader = !matches!(change, Change::Remove(replica) if *replica == self.own);
+        let keeps_leader = !matches!(change, MemberChange::Remove(replica) if *replica == self.own);
         // raft-rs would silently replace the change with an empty entry.
-        let blocked_by_joint = self.members.is_joint() && *change != Change::LeaveJoint;
+        let blocked_by_joint = self.members.is_joint() && *change != MemberChange::LeaveJoint;
         if self.node.raft.has_pending_conf() || blocked_by_joint || !keeps_leader {
-            return Err(Refusal::Busy);
+            return Err(LeaderRefusal::Busy);
         }
         let entry = change.conf_change(leave);
-        if let Change::Admit { newcomer, .. } = change
+        if let MemberChange::Admit { newcomer, .. } = change
             && self.members_after(&entry, std::slice::from_ref(newcomer)).is_none()
         {
-            return Err(Refusal::TooManyMembers);
+            return Err(LeaderRefusal::TooManyMembers);
         }
         let index = self.node.raft.raft_log.last_index() + 1;
         let proposed = self.node.propose_conf_change(Vec::new(), entry);
         self.after_step(now);
-        proposed.map(|()| index).map_err(|_| Refusal::Busy)
+        proposed.map(|()| index).map_err(|_| LeaderRefusal::Busy)
     }
 
     /// The next membership change that the leader should propose on its own, if any.
-    pub fn next_change(&self, liveness: impl Fn(ReplicaId) -> PeerLiveness) -> Option<Change> {
+    pub fn next_change(&self, liveness: impl Fn(ReplicaId) -> PeerLiveness) -> Option<MemberChange> {
         let raft = &self.node.raft;
         if self.leader_term.is_none() || raft.has_pending_conf() || !raft.apply_to_current_term() {
             return None;
@@ -377,12 +377,12 @@ impl Replica {
     }
 
     /// Starts a leadership transfer. Forfeits the lease for the rest of the term.
-    pub fn transfer(&mut self, target: ReplicaId, now: Instant) -> Result<(), Refusal> {
+    pub fn transfer(&mut self, target: ReplicaId, now: Instant) -> Result<(), LeaderRefusal> {
         if self.leader_term.is_none() {
-            return Err(Refusal::NotLeader);
+            return Err(LeaderRefusal::NotLeader);
         }
         if target == self.own || !self.members.votes(target) {
-            return Err(Refusal::Busy);
+            return Err(LeaderRefusal::Busy);
         }
         self.lease.forfeit();
         self.node.transfer_leader(target.0);
@@ -398,12 +398,12 @@ impl Replica {
     }
 
     /// Starts a read index round to confirm leadership. The returned ticket appears in [`Output::reads`].
-    pub fn read(&mut self, now: Instant) -> Result<u64, Refusal> {
+    pub fn read(&mut self, now: Instant) -> Result<u64, LeaderRefusal> {
         if self.leader_term.is_none() {
-            return Err(Refusal::NotLeader);
+            return Err(LeaderRefusal::NotLeader);
         }
         if !self.node.raft.commit_to_current_term() {
-            return Err(Refusal::Busy);
+            return Err(LeaderRefusal::Busy);
         }
         self.tickets += 1;
         self.node.read_index(self.tickets.to_le_bytes().to_vec());

@@ -8,7 +8,7 @@
 
 use super::machine::ReplicatedState;
 use super::members::Members;
-use super::wire::{Malformed, malformed};
+use super::wire::{WireError, malformed};
 use bytes::{Buf, Bytes, BytesMut};
 
 const CHUNK_BYTES_MAX: usize = 16 << 20;
@@ -35,7 +35,7 @@ pub fn encode_meta(hash: u128, members: &Members) -> Bytes {
     meta.into()
 }
 
-pub fn decode_meta(meta: &Bytes) -> Result<(u128, Members), Malformed> {
+pub fn decode_meta(meta: &Bytes) -> Result<(u128, Members), WireError> {
     let Some((hash, _)) = meta.split_first_chunk::<16>() else {
         return malformed("snapshot.meta", "too short");
     };
@@ -55,7 +55,7 @@ impl<S: ReplicatedState> Default for Assembler<S> {
 }
 
 impl<S: ReplicatedState> Assembler<S> {
-    pub fn piece(&mut self, piece: &[u8]) -> Result<(), Malformed> {
+    pub fn piece(&mut self, piece: &[u8]) -> Result<(), WireError> {
         self.rest.extend_from_slice(piece);
         while let Some((length, _)) = self.rest.split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
@@ -73,7 +73,7 @@ impl<S: ReplicatedState> Assembler<S> {
     }
 
     /// Returns the state if the image is complete and matches `hash`.
-    pub fn finish(self, hash: u128) -> Result<S, Malformed> {
+    pub fn finish(self, hash: u128) -> Result<S, WireError> {
         if !self.rest.is_empty() {
             return malformed("snapshot.chunk", "the last chunk is truncated");
         }

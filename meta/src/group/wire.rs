@@ -5,48 +5,48 @@ use bytes::Bytes;
 /// A decoding error that names the invalid field.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{field}: {why}")]
-pub struct Malformed {
+pub struct WireError {
     pub field: &'static str,
     pub why: String,
 }
 
-pub(super) fn malformed<T>(field: &'static str, why: impl Into<String>) -> Result<T, Malformed> {
-    Err(Malformed { field, why: why.into() })
+pub(super) fn malformed<T>(field: &'static str, why: impl Into<String>) -> Result<T, WireError> {
+    Err(WireError { field, why: why.into() })
 }
 
 /// Reads fields in sequence from a buffer.
-pub(super) struct Reader {
+pub(super) struct WireReader {
     bytes: Bytes,
 }
 
-impl Reader {
+impl WireReader {
     pub(super) fn new(bytes: Bytes) -> Self {
         Self { bytes }
     }
 
-    fn take(&mut self, field: &'static str, count: usize) -> Result<Bytes, Malformed> {
+    fn take(&mut self, field: &'static str, count: usize) -> Result<Bytes, WireError> {
         if self.bytes.len() < count {
             return malformed(field, format!("{count} bytes needed, {} left", self.bytes.len()));
         }
         Ok(self.bytes.split_to(count))
     }
 
-    pub(super) fn read_u8(&mut self, field: &'static str) -> Result<u8, Malformed> {
+    pub(super) fn read_u8(&mut self, field: &'static str) -> Result<u8, WireError> {
         Ok(self.take(field, 1)?[0])
     }
 
-    pub(super) fn read_u32(&mut self, field: &'static str) -> Result<u32, Malformed> {
+    pub(super) fn read_u32(&mut self, field: &'static str) -> Result<u32, WireError> {
         let raw = self.take(field, 4)?;
         Ok(u32::from_le_bytes(std::array::from_fn(|index| raw[index])))
     }
 
-    pub(super) fn read_u64(&mut self, field: &'static str) -> Result<u64, Malformed> {
+    pub(super) fn read_u64(&mut self, field: &'static str) -> Result<u64, WireError> {
         let raw = self.take(field, 8)?;
         Ok(u64::from_le_bytes(std::array::from_fn(|index| raw[index])))
     }
 
     /// Reads a string with a u32 length prefix.
-    pub(super) fn string(&mut self, field: &'static str) -> Result<Bytes, Malformed> {
+    pub(super) fn string(&mut self, field: &'static str) -> Result<Bytes, WireError> {
         let length = self.read_u32(field)?;
         self.take(field, length as usize)
     }
@@ -61,7 +61,7 @@ impl Reader {
     }
 
     /// Fails if bytes remain, since that means the format was misread.
-    pub(super) fn end(self, field: &'static str) -> Result<(), Malformed> {
+    pub(super) fn end(self, field: &'static str) -> Result<(), WireError> {
         if self.bytes.is_empty() {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! The `Cluster` service, used by operators and by joining servers.
 
 use super::Server;
-use super::slots::Slot;
+use super::slots::ReplicaSlot;
 use crate::command::{CommandKind, Reply};
 use crate::files::{FileServiceHandle, SESSIONS};
 use crate::group::ambiguity::ReplicaHealth;
@@ -42,12 +42,12 @@ impl<E: Env> ClusterService<E> {
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
         match self.server.slots.get(group) {
             None => state(ReplicaState::Absent),
-            Some(Slot::Starting) => state(ReplicaState::Unspecified),
-            Some(Slot::Lost(replica)) => {
+            Some(ReplicaSlot::Starting) => state(ReplicaState::Unspecified),
+            Some(ReplicaSlot::Lost(replica)) => {
                 let replica = replica.map_or(0, |replica| replica.0);
                 GroupStatus { replica, ..state(ReplicaState::Damaged) }
             }
-            Some(Slot::Serving(handle)) => match handle.view().await {
+            Some(ReplicaSlot::Serving(handle)) => match handle.view().await {
                 Ok(view) => group_status(group, &view),
                 Err(_) => state(ReplicaState::Unspecified),
             },

@@ -2,12 +2,12 @@
 
 use super::address::{Reachability, reachability};
 use super::rejoin::{self, LostReplica};
-use super::slots::Slot;
+use super::slots::ReplicaSlot;
 use super::{Server, ServerError, disk};
 use crate::files::FileStateMachine;
 use crate::group::driver::{self, GroupInit, RaftGroup, UncertainTail};
 use crate::group::machine::StateMachine;
-use crate::group::recovery::{Recovered, Recovery, recover};
+use crate::group::recovery::{RecoveredReplica, Recovery, recover};
 use crate::group::{Replica, stream};
 use crate::state::{State, StateConfig};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// The state in which a group starts on this server.
 pub(super) enum GroupStart {
-    Replica(Box<Recovered>),
+    Replica(Box<RecoveredReplica>),
     Lost(LostReplica),
 }
 
@@ -112,7 +112,7 @@ fn classify(recovery: Recovery, damage: Option<&String>) -> GroupStart {
         (Recovery::Absent, Some(why)) => lost(None, Default::default(), why.clone(), false),
         (Recovery::Inconsistent { replica, members, why }, _) => lost(replica, members, why, false),
         (Recovery::Replica(recovered), damage) => {
-            let Recovered { replica, members, fenced, .. } = &*recovered;
+            let RecoveredReplica { replica, members, fenced, .. } = &*recovered;
             match (fenced, damage) {
                 (Some(why), _) => lost(Some(*replica), members.clone(), why.clone(), true),
                 (None, Some(why)) => lost(Some(*replica), members.clone(), why.clone(), false),
@@ -135,7 +135,7 @@ async fn supervise<E: Env>(
         let recovered = match start {
             GroupStart::Replica(recovered) => recovered,
             GroupStart::Lost(lost) => {
-                server.slots.set(group, Slot::Lost(lost.old));
+                server.slots.set(group, ReplicaSlot::Lost(lost.old));
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
                 if uncertain.take().is_some_and(|uncertain| uncertain.resolve(group))
                     && let Err(error) = journal.resolve_tail().await
@@ -161,7 +161,7 @@ async fn supervise<E: Env>(
             new_service(&server, &journal, group, *recovered, (state, manifest), uncertain.clone());
         let handle = service.group().handle();
         server.config.tap.notify(&handle, &server.admission);
-        server.slots.set(group, Slot::Serving(handle));
+        server.slots.set(group, ReplicaSlot::Serving(handle));
         let why = driver::run(service).await;
         start = lost_replica(why, true);
     }
@@ -171,7 +171,7 @@ fn new_service<E: Env>(
     server: &Server<E>,
     journal: &Journal<E>,
     group: GroupId,
-    recovered: Recovered,
+    recovered: RecoveredReplica,
     (state, manifest): (State, Option<Manifest>),
     uncertain: Option<UncertainTail>,
 ) -> FileStateMachine<E> {
@@ -227,7 +227,7 @@ impl From<StorageError> for LoadError {
 async fn load<E: Env>(
     env: &E,
     group: GroupId,
-    recovered: &Recovered,
+    recovered: &RecoveredReplica,
 ) -> Result<(State, Option<Manifest>), LoadError> {
     let directory = disk::group_directory(group);
     let index = recovered.log.base();
@@ -258,7 +258,7 @@ async fn read<E: Env>(
     env: &E,
     group: GroupId,
     directory: &str,
-    recovered: &Recovered,
+    recovered: &RecoveredReplica,
 ) -> Result<(State, Option<Manifest>), LoadError> {
     let index = recovered.log.base();
     let (mut reader, manifest) = SnapshotReader::open(env, directory, index).await?;

@@ -61,7 +61,7 @@ impl Default for MaintenanceConfig {
 
 /// This leader's maintenance statistics, for status replies.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Progress {
+pub(super) struct MaintenanceProgress {
     /// The result of the last complete pass over all slices.
     pub(super) counts: Option<SliceCounts>,
     /// The number of parts rebuilt.
@@ -106,11 +106,11 @@ pub(super) async fn run<E: Env>(server: Arc<Server<E>>) {
         let Ok((view, state)) = handle.copy().await else { continue };
         if !leads(&view) {
             cursor = Cursor::default();
-            server.with_progress(|progress| *progress = Progress::default());
+            server.with_progress(|progress| *progress = MaintenanceProgress::default());
             continue;
         }
         server.with_registry(|registry| registry.lead(view.answer.term, server.env.clock().now()));
-        let round = Round { server: &server, handle, state, term: view.answer.term };
+        let round = MaintenanceRound { server: &server, handle, state, term: view.answer.term };
         round.collect(&mut cursor.grace).await;
         round.scan_inventory(&mut cursor.scan).await;
         round.repair(&mut cursor).await;
@@ -122,14 +122,14 @@ fn name(part: PartId, incarnation: u64) -> PartName {
 }
 
 /// One round.
-struct Round<'a, E: Env> {
+struct MaintenanceRound<'a, E: Env> {
     server: &'a Server<E>,
     handle: FileServiceHandle,
     state: State,
     term: u64,
 }
 
-impl<E: Env> Round<'_, E> {
+impl<E: Env> MaintenanceRound<'_, E> {
     fn now(&self) -> Instant {
         self.server.env.clock().now()
     }

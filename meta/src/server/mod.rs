@@ -30,7 +30,7 @@ use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::disk_space::DiskUsage;
 use crate::group::driver::Channels;
 use crate::registry::Registry;
-use maintenance::Progress;
+use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
@@ -60,13 +60,13 @@ struct Server<E: Env> {
     slots: Slots<E>,
     admission: rpc::Admission,
     registry: Mutex<Registry>,
-    progress: Mutex<Progress>,
+    progress: Mutex<MaintenanceProgress>,
     planner: Arc<Mutex<Planner>>,
     disk: Arc<DiskUsage>,
 }
 
 impl<E: Env> Server<E> {
-    fn with_progress<T>(&self, access: impl FnOnce(&mut Progress) -> T) -> T {
+    fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
         access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

@@ -1,8 +1,8 @@
 //! The `Raft` service: passes calls of other replicas to the group's task, and serves snapshots.
 
-use super::slots::Slot;
+use super::slots::ReplicaSlot;
 use super::{Server, disk};
-use crate::group::ambiguity::{Answer, ReplicaHealth};
+use crate::group::ambiguity::{InquiryAnswer, ReplicaHealth};
 use crate::group::driver::{divergence, inquire};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
@@ -43,7 +43,9 @@ impl<E: Env> RaftService<E> {
 
 impl<E: Env> Raft<E> for RaftService<E> {
     async fn step(&self, _: Call, request: RaftMessage) {
-        let Some(Slot::Serving(handle)) = self.server.slots.get(GroupId(request.group)) else { return };
+        let Some(ReplicaSlot::Serving(handle)) = self.server.slots.get(GroupId(request.group)) else {
+            return;
+        };
         // Drop malformed messages.
         let Ok(message) = Message::parse_from_carllerche_bytes(&request.payload) else { return };
         if (message.from, message.to) == (request.source, request.target) {
@@ -63,12 +65,12 @@ impl<E: Env> Raft<E> for RaftService<E> {
     async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         let group = GroupId(request.group);
         let answer = match self.server.slots.get(group) {
-            None => Answer::without_log(None, ReplicaHealth::Absent),
-            Some(Slot::Lost(replica)) => Answer::without_log(replica, ReplicaHealth::Damaged),
-            Some(Slot::Starting) => {
+            None => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
+            Some(ReplicaSlot::Lost(replica)) => InquiryAnswer::without_log(replica, ReplicaHealth::Damaged),
+            Some(ReplicaSlot::Starting) => {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }
-            Some(Slot::Serving(handle)) => {
+            Some(ReplicaSlot::Serving(handle)) => {
                 handle
                     .ask(Lane::Message, |reply| Input::Inquire { asker: ReplicaId(request.replica), reply })
                     .await?

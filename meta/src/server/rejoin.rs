@@ -10,7 +10,7 @@ use super::{Server, ServerConfig};
 use crate::group::Members;
 use crate::group::driver::{Channels, inquire};
 use crate::group::records::{Checkpoint, encode_checkpoint, encode_fenced};
-use crate::group::recovery::{Recovered, Recovery, recover};
+use crate::group::recovery::{RecoveredReplica, Recovery, recover};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId};
@@ -44,7 +44,7 @@ pub(super) async fn rejoin<E: Env>(
     journal: &Journal<E>,
     group: GroupId,
     lost: &LostReplica,
-) -> Option<Box<Recovered>> {
+) -> Option<Box<RecoveredReplica>> {
     let env = &server.env;
     announce(env, group, lost);
     let stream = StreamId(group.0);

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(super) type OpenSnapshot<E> = Arc<(SnapshotReader<E>, Manifest)>;
 
 #[derive(Clone)]
-pub(super) enum Slot {
+pub(super) enum ReplicaSlot {
     /// Recovery is in progress, so the replica's state is unknown.
     Starting,
     Serving(FileServiceHandle),
@@ -21,27 +21,27 @@ pub(super) enum Slot {
 }
 
 pub(super) struct Slots<E: Env> {
-    slots: Mutex<BTreeMap<GroupId, Slot>>,
+    slots: Mutex<BTreeMap<GroupId, ReplicaSlot>>,
     snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot<E>>>,
 }
 
 impl<E: Env> Slots<E> {
     pub(super) fn new(groups: &[GroupId]) -> Self {
-        let slots = groups.iter().map(|group| (*group, Slot::Starting)).collect();
+        let slots = groups.iter().map(|group| (*group, ReplicaSlot::Starting)).collect();
         Self { slots: Mutex::new(slots), snapshots: Mutex::new(BTreeMap::new()) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Slot>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, ReplicaSlot>> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set(&self, group: GroupId, slot: Slot) {
+    pub(super) fn set(&self, group: GroupId, slot: ReplicaSlot) {
         // An open snapshot belongs to the previous replica.
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
         self.lock().insert(group, slot);
     }
 
-    pub(super) fn get(&self, group: GroupId) -> Option<Slot> {
+    pub(super) fn get(&self, group: GroupId) -> Option<ReplicaSlot> {
         self.lock().get(&group).cloned()
     }
 
@@ -52,9 +52,11 @@ impl<E: Env> Slots<E> {
     /// Returns the group's handle if its replica is serving.
     pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
         match self.get(group) {
-            Some(Slot::Serving(handle)) => Ok(handle),
-            Some(Slot::Starting) => Err(Status::new(Code::Unavailable, format!("{group} is starting"))),
-            Some(Slot::Lost(_)) => {
+            Some(ReplicaSlot::Serving(handle)) => Ok(handle),
+            Some(ReplicaSlot::Starting) => {
+                Err(Status::new(Code::Unavailable, format!("{group} is starting")))
+            }
+            Some(ReplicaSlot::Lost(_)) => {
                 Err(Status::new(Code::Unavailable, format!("the replica of {group} is lost")))
             }
             None => Err(Status::new(Code::NotHere, format!("no {group} on this server"))),

@@ -6,7 +6,7 @@ use super::layout::{
     BatchEncoder, JournalState, SECTOR_BYTES_MAX, SECTOR_BYTES_MIN, SEGMENT, SEGMENT_BYTES_MAX,
     SegmentHeader, TailIssue, TailIssueKind,
 };
-use super::recovery::{Analysis, LogEnd, Scan, SegmentScans, analyze};
+use super::recovery::{Analysis, Scan, SegmentScans, WalkEnd, analyze};
 use super::shared::{CloseGuard, InitialState, JournalShared, Segment};
 use super::writer::Writer;
 use super::{FileOf, Journal, JournalConfig, JournalRecord, Position, Recovered, Tail, batcher};
@@ -94,7 +94,7 @@ pub(super) async fn open<E: Env>(
 }
 
 /// The tail to report, given the end found now and any earlier unresolved issue.
-pub(super) fn tail(end: &LogEnd, issue: Option<&TailIssue>) -> Tail {
+pub(super) fn tail(end: &WalkEnd, issue: Option<&TailIssue>) -> Tail {
     let Some(issue) = merge(end, issue) else { return Tail::Clean };
     match issue.kind {
         TailIssueKind::Ambiguous => {
@@ -109,8 +109,8 @@ pub(super) fn tail(end: &LogEnd, issue: Option<&TailIssue>) -> Tail {
 }
 
 /// Picks the more severe of two issues, or the earlier one if they are of the same kind.
-fn merge(end: &LogEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
-    let LogEnd::Uncertain(fresh) = end else { return known.cloned() };
+fn merge(end: &WalkEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
+    let WalkEnd::Uncertain(fresh) = end else { return known.cloned() };
     match known {
         Some(known) if known.kind >= fresh.kind => Some(known.clone()),
         _ => Some(fresh.clone()),
@@ -255,7 +255,7 @@ impl<'a, E: Env> JournalOpening<'a, E> {
         self.rewrite_unproven(&analysis).await?;
         let issue = merge(&analysis.end, analysis.state.issue.as_ref());
         let JournalState { first, .. } = analysis.state;
-        let appendable = analysis.active.filter(|_| analysis.end == LogEnd::Clean);
+        let appendable = analysis.active.filter(|_| analysis.end == WalkEnd::Clean);
         let (active, end) = match appendable {
             Some(active) => (active, analysis.position),
             None => {

@@ -102,7 +102,7 @@ pub(super) type SegmentScans = BTreeMap<u64, Option<Scan>>;
 
 /// Why the walk ended where it did.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum LogEnd {
+pub(super) enum WalkEnd {
     Clean,
     /// The write of the next batch never finished.
     Torn,
@@ -120,7 +120,7 @@ pub(super) struct Analysis {
     pub(super) first_confirmed: u64,
     /// Where the log ends, and why there.
     pub(super) position: Position,
-    pub(super) end: LogEnd,
+    pub(super) end: WalkEnd,
     /// The proven point: the highest position known to have been synced.
     pub(super) proven: Position,
     /// The segment in which the log ends. `None` if even the first one is unreadable.
@@ -142,7 +142,7 @@ pub(super) fn analyze(found: SegmentScans) -> Analysis {
     walk.run();
     let active = walk.active;
     let end = match active {
-        Some(_) => plant!("journal-cuts-damage-silently", walk.classify_end(proven), LogEnd::Clean),
+        Some(_) => plant!("journal-cuts-damage-silently", walk.classify_end(proven), WalkEnd::Clean),
         None => walk.classify_end(proven),
     };
     let pristine: Vec<u64> = walk
@@ -287,10 +287,10 @@ impl SegmentWalk {
         self.position = batch.end;
     }
 
-    fn classify_end(&self, proven: Position) -> LogEnd {
+    fn classify_end(&self, proven: Position) -> WalkEnd {
         let at = self.position;
         let damaged = |proven: Position, why| {
-            LogEnd::Uncertain(TailIssue { kind: TailIssueKind::Damaged, at, proven: proven.max(at), why })
+            WalkEnd::Uncertain(TailIssue { kind: TailIssueKind::Damaged, at, proven: proven.max(at), why })
         };
         if proven > at {
             let why = format!("nothing readable at {at}, though everything below {proven} was synced");
@@ -303,7 +303,7 @@ impl SegmentWalk {
             );
         }
         let ambiguous =
-            |why| LogEnd::Uncertain(TailIssue { kind: TailIssueKind::Ambiguous, at, proven, why });
+            |why| WalkEnd::Uncertain(TailIssue { kind: TailIssueKind::Ambiguous, at, proven, why });
         if let Some((sequence, _)) = self.found.last_key_value().filter(|(_, info)| info.is_none()) {
             return ambiguous(format!("the header of segment {sequence} is unreadable"));
         }
@@ -312,9 +312,9 @@ impl SegmentWalk {
         }
         let malformed = self.found.values().flatten().filter_map(|info| info.malformed).max();
         match malformed.filter(|malformed| *malformed >= at) {
-            Some(_) if plant!("torn-write-is-uncertain", self.is_torn(), false) => LogEnd::Torn,
+            Some(_) if plant!("torn-write-is-uncertain", self.is_torn(), false) => WalkEnd::Torn,
             Some(malformed) => ambiguous(format!("unreadable bytes between {at} and {malformed}")),
-            None => LogEnd::Clean,
+            None => WalkEnd::Clean,
         }
     }
 

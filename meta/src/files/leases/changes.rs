@@ -22,7 +22,7 @@ pub struct ClientChange<'a> {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Change {
+struct TrackedChange {
     keys: Vec<Key>,
     inodes: Vec<InodeId>,
 }
@@ -31,7 +31,7 @@ struct Change {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changes {
     last: u64,
-    in_flight: BTreeMap<u64, Change>,
+    in_flight: BTreeMap<u64, TrackedChange>,
     /// The number of changes that touch each inode.
     touched: BTreeMap<InodeId, u32>,
     /// The changes to each name. Only the first may proceed.
@@ -49,7 +49,7 @@ impl Changes {
         for key in &keys {
             self.names.entry(key.clone()).or_default().insert(self.last);
         }
-        self.in_flight.insert(self.last, Change { keys, inodes: Vec::new() });
+        self.in_flight.insert(self.last, TrackedChange { keys, inodes: Vec::new() });
         self.last
     }
 

@@ -3,7 +3,7 @@
 
 use super::RaftGroup;
 use crate::group::Members;
-use crate::group::ambiguity::{Answer, LogEnd, ReplicaHealth};
+use crate::group::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use crate::group::machine::StateMachine;
@@ -39,7 +39,7 @@ impl<M: StateMachine> RaftGroup<M> {
         }
         for peer in targets {
             if self.config.dead_replicas.contains(&peer) {
-                self.answered(peer, Some(Answer::without_log(Some(peer), ReplicaHealth::Damaged)));
+                self.answered(peer, Some(InquiryAnswer::without_log(Some(peer), ReplicaHealth::Damaged)));
             } else {
                 self.send_inquiry(peer);
             }
@@ -64,7 +64,7 @@ impl<M: StateMachine> RaftGroup<M> {
         });
     }
 
-    pub(super) fn answered(&mut self, peer: ReplicaId, answer: Option<Answer>) {
+    pub(super) fn answered(&mut self, peer: ReplicaId, answer: Option<InquiryAnswer>) {
         let Some(answer) = answer else { return };
         self.peers.learn(&answer.members);
         let now = self.now();
@@ -73,7 +73,7 @@ impl<M: StateMachine> RaftGroup<M> {
 }
 
 /// Converts an answer to its wire form.
-pub fn to_reply(answer: &Answer) -> InquireReply {
+pub fn to_reply(answer: &InquiryAnswer) -> InquireReply {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
     let state = match answer.health {
         ReplicaHealth::Serving => ReplicaState::Serving,
@@ -96,7 +96,7 @@ pub fn to_reply(answer: &Answer) -> InquireReply {
 }
 
 /// Parses a reply. Returns `None` if it is malformed, which counts as no reply.
-pub fn parse_reply(reply: &InquireReply) -> Option<Answer> {
+pub fn parse_reply(reply: &InquireReply) -> Option<InquiryAnswer> {
     let health = match ReplicaState::try_from(reply.state).ok()? {
         ReplicaState::Serving => ReplicaHealth::Serving,
         ReplicaState::Waiting => ReplicaHealth::Waiting,
@@ -113,7 +113,7 @@ pub fn parse_reply(reply: &InquireReply) -> Option<Answer> {
     if reply.term.max(reply.last_term).max(reply.last_index) > number_max {
         return None;
     }
-    Some(Answer {
+    Some(InquiryAnswer {
         replica: (reply.replica != 0).then_some(ReplicaId(reply.replica)),
         health,
         term: reply.term,

@@ -3,8 +3,8 @@
 use super::{RaftGroup, Waiter};
 use crate::group::handle::{Denied, MemberRequest, Responder};
 use crate::group::machine::StateMachine;
-use crate::group::members::Change;
-use crate::group::replica::Refusal;
+use crate::group::members::MemberChange;
+use crate::group::replica::LeaderRefusal;
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
@@ -38,18 +38,19 @@ impl<M: StateMachine> RaftGroup<M> {
         let liveness = |replica| self.peers.liveness(replica, self.config.voter_dead_after, now);
         let Some(change) = self.replica.next_change(liveness) else { return };
         // Exercises the rare case in which another leader has to leave the joint configuration.
-        let explicit = change != Change::LeaveJoint && self.env.buggify("joint configuration left by hand");
+        let explicit =
+            change != MemberChange::LeaveJoint && self.env.buggify("joint configuration left by hand");
         let leave = if explicit { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
         let proposed = self.replica.propose_change_with(&change, leave, now).is_ok();
-        if proposed && matches!(change, Change::Promote { .. }) {
+        if proposed && matches!(change, MemberChange::Promote { .. }) {
             probe!("learner promoted");
         }
-        if proposed && change == Change::LeaveJoint {
+        if proposed && change == MemberChange::LeaveJoint {
             probe!("leaving the joint configuration proposed");
         }
     }
 
-    pub(super) fn hand_over_to(&mut self, target: ReplicaId, now: Instant) -> Result<(), Refusal> {
+    pub(super) fn hand_over_to(&mut self, target: ReplicaId, now: Instant) -> Result<(), LeaderRefusal> {
         self.replica.transfer(target, now)?;
         let (group, replica, term) = (self.replica.group(), self.replica.id(), self.replica.term());
         self.env.note(Event::HandingOver { group, replica, term, target });
@@ -66,7 +67,7 @@ pub(super) fn change_members<M: StateMachine>(
     let members = group.replica.members();
     let change = match request {
         MemberRequest::Admit(newcomer) => members.admit(newcomer),
-        MemberRequest::Remove(replica) => members.get(replica).map(|_| Change::Remove(replica)),
+        MemberRequest::Remove(replica) => members.get(replica).map(|_| MemberChange::Remove(replica)),
     };
     if group.is_full(queued) || (change.is_some() && group.leads() && !group.is_ready_leader()) {
         return drop(reply.send(Err(Denied::Overloaded)));

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The kind of a write, which decides what happens once it is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Durable {
+pub(super) enum WriteKind {
     /// The records of a replica output.
     Output,
     /// The record that points to the snapshot at this index.
@@ -25,7 +25,7 @@ type Append = Pin<Box<dyn Future<Output = Result<Position, StorageError>> + Send
 
 #[derive(Default)]
 pub(super) struct Persisting {
-    appends: VecDeque<(Durable, Append)>,
+    appends: VecDeque<(WriteKind, Append)>,
 }
 
 impl Persisting {
@@ -41,7 +41,7 @@ impl Persisting {
         journal: &Journal<E>,
         stream: StreamId,
         records: Vec<Bytes>,
-        durable: Durable,
+        durable: WriteKind,
     ) {
         assert!(!records.is_empty(), "no records to write");
         let mut appends: VecDeque<_> =
@@ -62,7 +62,7 @@ impl Persisting {
     }
 
     /// Returns the oldest write and its journal position, once it is durable.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(Durable, u64), String>> {
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(WriteKind, u64), String>> {
         let Some((durable, append)) = self.appends.front_mut() else { return Poll::Pending };
         let durable = *durable;
         let Poll::Ready(result) = append.as_mut().poll(context) else { return Poll::Pending };

@@ -1,12 +1,12 @@
 //! Takes snapshots in the background from a clone of the state, offers them to lagging replicas, and fetches
 //! and installs the leader's snapshots.
 
-use super::{DriverConfig, Durable, RaftGroup};
+use super::{DriverConfig, RaftGroup, WriteKind};
 use crate::group::handle::{FetchedSnapshot, Input, LocalSnapshot};
 use crate::group::inbox::{Inbox, Lane};
 use crate::group::log::Offer;
 use crate::group::machine::{ReplicatedState, StateMachine};
-use crate::group::replica::Fetch;
+use crate::group::replica::SnapshotFetch;
 use crate::group::stream::{self, Assembler};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Env, sleep};
@@ -38,7 +38,7 @@ pub(super) struct Snapshots<S> {
     retry_at: Instant,
     fetching: Option<u64>,
     /// The offer to fetch after the current one.
-    next: Option<Fetch>,
+    next: Option<SnapshotFetch>,
     arrived: Option<Box<FetchedSnapshot<S>>>,
     /// When each outstanding offer was made.
     offered: BTreeMap<ReplicaId, Instant>,
@@ -198,7 +198,7 @@ impl<M: StateMachine> RaftGroup<M> {
         self.snapshots.newest = Some(manifest);
         // `taking` stays set until the checkpoint is durable. Otherwise the same snapshot would be taken
         // again.
-        self.write(vec![record], Durable::Checkpoint { index });
+        self.write(vec![record], WriteKind::Checkpoint { index });
     }
 
     /// Called when the journal record that points to the snapshot is durable.
@@ -242,7 +242,7 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     /// Starts fetching an offered snapshot, or queues the offer if another fetch is running.
-    pub(super) fn fetch(&mut self, fetch: Fetch) {
+    pub(super) fn fetch(&mut self, fetch: SnapshotFetch) {
         if self.snapshots.fetching.is_some() {
             probe!("snapshot offered while another is fetched");
             self.snapshots.next = Some(fetch);

@@ -2,7 +2,7 @@
 //! voters.
 
 use super::RaftGroup;
-use crate::group::disk_space::{DiskUsage, Reserve, SpaceGauge, SpaceLevel, majority_has_space};
+use crate::group::disk_space::{DiskReserve, DiskUsage, SpaceGauge, SpaceLevel, majority_has_space};
 use crate::group::machine::StateMachine;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
@@ -47,7 +47,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     pub(super) fn update_space(&mut self) {
         let before = self.space.is_full();
-        let reserve = Reserve {
+        let reserve = DiskReserve {
             segment: self.space.segment_bytes,
             snapshot: self.snapshots.newest_bytes(),
             journal: self.journal.pinned_bytes(self.stream()),

@@ -1,10 +1,10 @@
 //! The loop of a group's task. Every call of a state machine's hook starts here.
 
 use super::proposals::Waiter;
-use super::{Durable, RaftGroup};
+use super::{RaftGroup, WriteKind};
 use crate::group::handle::{Denied, GroupView, Input};
 use crate::group::machine::{AppliedEntry, ReplicatedState, StateMachine};
-use crate::group::replica::{Committed, Notice, Output};
+use crate::group::replica::{CommittedEntry, Notice, Output};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
@@ -17,7 +17,7 @@ const SKIP_ONE_IN: u64 = 5;
 
 enum WakeCause {
     Tick,
-    Durable(Durable, u64),
+    Durable(WriteKind, u64),
     Inbox,
 }
 
@@ -196,7 +196,7 @@ fn pump<M: StateMachine>(machine: &mut M) {
 
 fn execute<M: StateMachine>(machine: &mut M, output: Output) {
     if !output.records.is_empty() {
-        machine.group().write(output.records, Durable::Output);
+        machine.group().write(output.records, WriteKind::Output);
     }
     machine.group().send(output.send);
     for next in output.notices {
@@ -242,8 +242,8 @@ fn notice<M: StateMachine>(machine: &mut M, notice: Notice) {
     }
 }
 
-fn apply<M: StateMachine>(machine: &mut M, committed: Committed) {
-    let Committed { index, term, context, data } = committed;
+fn apply<M: StateMachine>(machine: &mut M, committed: CommittedEntry) {
+    let CommittedEntry { index, term, context, data } = committed;
     let own = machine.group();
     if own.is_fenced() || own.halted {
         return;

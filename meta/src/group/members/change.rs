@@ -6,7 +6,7 @@
 //! ```
 
 use super::{AUTO_PROMOTE, MEMBERS_MAX, Members, decode_address};
-use crate::group::wire::{Malformed, Reader, malformed, put_string};
+use crate::group::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
@@ -35,7 +35,7 @@ pub enum PeerLiveness {
 
 /// A change of the configuration that a leader may propose.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum MemberChange {
     /// Add a learner and remove older learners on the same server.
     Admit {
         newcomer: Newcomer,
@@ -51,9 +51,9 @@ pub enum Change {
     LeaveJoint,
 }
 
-impl Change {
+impl MemberChange {
     /// Builds the configuration entry. `leave`: whether a joint configuration is left automatically
-    /// ([`ConfChangeTransition::Auto`]) or by a [`Change::LeaveJoint`] (`Explicit`).
+    /// ([`ConfChangeTransition::Auto`]) or by a [`MemberChange::LeaveJoint`] (`Explicit`).
     pub fn conf_change(&self, leave: ConfChangeTransition) -> ConfChangeV2 {
         let single = |kind, replica: ReplicaId| {
             let mut change = ConfChangeSingle::default();
@@ -65,17 +65,17 @@ impl Change {
         let mut changes = Vec::new();
         let mut context = Vec::new();
         match self {
-            Change::Admit { newcomer, stale_learners } => {
+            MemberChange::Admit { newcomer, stale_learners } => {
                 changes.push(single(ConfChangeType::AddLearnerNode, newcomer.replica));
                 changes.extend(stale_learners.iter().map(removal));
                 context = encode_newcomers(std::slice::from_ref(newcomer));
             }
-            Change::Promote { learner, replaced } => {
+            MemberChange::Promote { learner, replaced } => {
                 changes.push(single(ConfChangeType::AddNode, *learner));
                 changes.extend(replaced.iter().map(removal));
             }
-            Change::Remove(replica) => changes.push(removal(replica)),
-            Change::LeaveJoint => {}
+            MemberChange::Remove(replica) => changes.push(removal(replica)),
+            MemberChange::LeaveJoint => {}
         }
         let mut change = ConfChangeV2::default();
         change.set_transition(leave);
@@ -97,8 +97,8 @@ fn encode_newcomers(newcomers: &[Newcomer]) -> Vec<u8> {
 }
 
 /// Decodes the new members from a configuration entry's context.
-pub fn decode_newcomers(bytes: Bytes) -> Result<Vec<Newcomer>, Malformed> {
-    let mut reader = Reader::new(bytes);
+pub fn decode_newcomers(bytes: Bytes) -> Result<Vec<Newcomer>, WireError> {
+    let mut reader = WireReader::new(bytes);
     let mut newcomers = Vec::new();
     while !reader.is_empty() {
         let replica = ReplicaId(reader.read_u64("newcomer.replica")?);
@@ -123,9 +123,9 @@ impl Members {
         leader: ReplicaId,
         caught_up: impl Fn(ReplicaId) -> bool,
         liveness: impl Fn(ReplicaId) -> PeerLiveness,
-    ) -> Option<Change> {
+    ) -> Option<MemberChange> {
         if self.is_joint() {
-            return Some(Change::LeaveJoint);
+            return Some(MemberChange::LeaveJoint);
         }
         let on = |server| self.iter().filter(move |(_, other)| other.server == server).map(|(id, _)| id);
         let of_replica = |id| if id == leader { PeerLiveness::Alive } else { liveness(id) };
@@ -147,16 +147,16 @@ impl Members {
                 PeerLiveness::Dead if older.is_empty() => on(server).collect(),
                 _ => older,
             };
-            Some(Change::Promote { learner, replaced })
+            Some(MemberChange::Promote { learner, replaced })
         });
         // Four voters tolerate no more failures than three.
         let is_surplus =
             worst == PeerLiveness::Dead && self.voters().len().is_multiple_of(2) && self.voters().len() > 2;
-        promotion.or((is_surplus && self.learners().is_empty()).then_some(Change::Remove(voter)))
+        promotion.or((is_surplus && self.learners().is_empty()).then_some(MemberChange::Remove(voter)))
     }
 
     /// The change that admits a newcomer, or `None` if it is a member already.
-    pub fn admit(&self, newcomer: Newcomer) -> Option<Change> {
+    pub fn admit(&self, newcomer: Newcomer) -> Option<MemberChange> {
         if self.get(newcomer.replica).is_some() {
             return None;
         }
@@ -165,6 +165,6 @@ impl Members {
             .filter(|(_, member)| member.server == newcomer.server && member.is_learner())
             .map(|(replica, _)| replica)
             .collect();
-        Some(Change::Admit { newcomer, stale_learners })
+        Some(MemberChange::Admit { newcomer, stale_learners })
     }
 }

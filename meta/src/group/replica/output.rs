@@ -18,7 +18,7 @@ pub struct Envelope {
 
 /// A committed entry to apply. Membership changes have already taken effect.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Committed {
+pub struct CommittedEntry {
     pub index: u64,
     pub term: u64,
     pub context: Bytes,
@@ -76,7 +76,7 @@ pub struct Output {
     /// Replace the state with the snapshot passed to [`snapshot_ready`](super::Replica::snapshot_ready).
     pub installed: Option<u64>,
     /// To be applied before the replica is called again.
-    pub committed: Vec<Committed>,
+    pub committed: Vec<CommittedEntry>,
     /// (Ticket, index): each read may be served once its index is applied.
     pub reads: Vec<(u64, u64)>,
     pub notices: Vec<Notice>,
@@ -84,7 +84,7 @@ pub struct Output {
 
 /// A leader's snapshot that must be fetched.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Fetch {
+pub struct SnapshotFetch {
     pub source: ReplicaId,
     pub index: u64,
     pub term: u64,
@@ -96,12 +96,12 @@ pub struct Fetch {
 pub enum Stepped {
     Accepted,
     /// The message is deferred until its snapshot is fetched and durable.
-    Fetch(Fetch),
+    Fetch(SnapshotFetch),
 }
 
 /// Why a leader-only operation was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum LeaderRefusal {
     NotLeader,
     /// Nothing was proposed: too much is in flight, or a leadership transfer is in progress.
     Busy,

@@ -2,7 +2,7 @@
 //! durable, and entries to apply.
 
 use super::Mode;
-use super::{Committed, Envelope, Members, Notice, Output, Pending, Replica, ReplicaId, Span};
+use super::{CommittedEntry, EntrySpan, Envelope, Members, Notice, Output, PendingReady, Replica, ReplicaId};
 use crate::group::members::Newcomer;
 use crate::group::{members, records};
 use bytes::Bytes;
@@ -53,7 +53,11 @@ impl Replica {
         let committed = ready.take_committed_entries();
         self.node.advance_append_async(ready);
         let recorded = !output.records.is_empty();
-        self.hold(Pending { ready: number, recorded, last, hard_state, held: messages }, &mut output, now);
+        self.hold(
+            PendingReady { ready: number, recorded, last, hard_state, held: messages },
+            &mut output,
+            now,
+        );
         self.apply(committed, &mut output);
         self.after_step(now);
         output.notices.append(&mut self.notices);
@@ -61,7 +65,7 @@ impl Replica {
     }
 
     /// Sends the messages that do not depend on unsynced state and holds the rest.
-    fn hold(&mut self, mut pending: Pending, output: &mut Output, now: Instant) {
+    fn hold(&mut self, mut pending: PendingReady, output: &mut Output, now: Instant) {
         let all = std::mem::take(&mut pending.held);
         let grants_pre_vote = |message: &&Message| {
             message.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !message.reject
@@ -119,7 +123,7 @@ impl Replica {
             upto = pending.ready;
             if pending.recorded {
                 self.durable = (pending.hard_state.term, pending.hard_state.vote);
-                self.spans.extend(pending.last.map(|last| Span { last, position }));
+                self.spans.extend(pending.last.map(|last| EntrySpan { last, position }));
             }
             self.wrap_messages(pending.held, &mut send, now);
         }
@@ -148,7 +152,7 @@ impl Replica {
                 data = Bytes::new();
             }
             let (index, term) = (entry.index, entry.term);
-            output.committed.push(Committed { index, term, context: entry.take_context(), data });
+            output.committed.push(CommittedEntry { index, term, context: entry.take_context(), data });
         }
         self.node.advance_apply_to(last);
     }

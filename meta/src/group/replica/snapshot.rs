@@ -4,7 +4,7 @@
 //! record: the checkpoint that replaces the log with the snapshot. A crash before that record leaves an
 //! unreferenced file; after it, recovery finds both.
 
-use super::{Fetch, Members, Offer, Output, RejectReason, Replica, Stepped};
+use super::{Members, Offer, Output, RejectReason, Replica, SnapshotFetch, Stepped};
 use crate::group::records::{self, Checkpoint};
 use bytes::Bytes;
 use mooseng_core::time::Instant;
@@ -41,7 +41,7 @@ impl Replica {
             self.incoming = Some(message);
             return Err("snapshot is already being fetched");
         }
-        let fetch = Fetch {
+        let fetch = SnapshotFetch {
             source: mooseng_core::id::ReplicaId(message.from),
             index,
             term: metadata.term,

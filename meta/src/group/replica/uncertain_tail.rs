@@ -1,6 +1,6 @@
 //! Recovery from an uncertain log tail, and fencing. See [`super::super::ambiguity`].
 
-use super::{Answer, LogEnd, Mode, Notice, Replica, ReplicaHealth};
+use super::{InquiryAnswer, LogEnd, Mode, Notice, Replica, ReplicaHealth};
 use mooseng_core::id::ReplicaId;
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
@@ -45,7 +45,7 @@ impl Replica {
     }
 
     /// Handles the reply to the inquiry sent to `asked`.
-    pub fn answered(&mut self, asked: ReplicaId, answer: &Answer, now: Instant) {
+    pub fn answered(&mut self, asked: ReplicaId, answer: &InquiryAnswer, now: Instant) {
         let (term, own) = (self.node.raft.term, self.end());
         match &mut self.mode {
             Mode::Inquiring(inquiry) => {
@@ -134,13 +134,13 @@ impl Replica {
     }
 
     /// This replica's reply to an inquiry.
-    pub fn answer(&self) -> Answer {
+    pub fn answer(&self) -> InquiryAnswer {
         let health = match &self.mode {
             Mode::Serving => ReplicaHealth::Serving,
             Mode::Inquiring(_) | Mode::CatchingUp { .. } => ReplicaHealth::Waiting,
             Mode::Fenced(_) => ReplicaHealth::Damaged,
         };
-        Answer {
+        InquiryAnswer {
             replica: Some(self.own),
             health,
             term: self.node.raft.term,

@@ -1,7 +1,7 @@
 //! Scans the inventories of the chunk servers, one server and one page at a time. [`crate::inventory`]
 //! evaluates the pages.
 
-use super::{Round, ScanCursor, name};
+use super::{MaintenanceRound, ScanCursor, name};
 use crate::files::request::ReadRequest;
 use crate::inventory::{self, ListedPart, Page};
 use crate::repair::{Order, Reason};
@@ -31,7 +31,7 @@ fn page(server: ServerId, after: Option<PartId>, reply: &InventoryReply) -> Page
     Page { server, after, parts: parts.collect(), complete: reply.complete }
 }
 
-impl<E: Env> Round<'_, E> {
+impl<E: Env> MaintenanceRound<'_, E> {
     /// Scans one page of one server's inventory. The state must be copied before the page is requested.
     pub(super) async fn scan_inventory(&self, scan: &mut ScanCursor) {
         let next = |after: Option<ServerId>| {

@@ -2,7 +2,7 @@
 
 use super::super::*;
 use super::group::Group;
-use crate::group::members::{Change, MEMBERS_MAX};
+use crate::group::members::{MEMBERS_MAX, MemberChange};
 use raft::eraftpb::ConfChangeTransition;
 use std::time::Duration;
 
@@ -214,7 +214,7 @@ fn lost_server_rejoins_as_a_new_replica() {
     let mut t = Group::with_a_learner();
     assert_eq!(t.state(4), "a");
     let change = t.replica(1).next_change(|_| PeerLiveness::Alive).expect("it has caught up");
-    assert!(matches!(change, Change::Promote { learner: ReplicaId(4), .. }));
+    assert!(matches!(change, MemberChange::Promote { learner: ReplicaId(4), .. }));
     t.change(1, &change);
     t.ticks(4);
     for id in [1, 2, 4] {
@@ -232,13 +232,13 @@ fn lost_server_rejoins_as_a_new_replica() {
 fn admission_is_refused_in_a_joint_configuration() {
     let mut t = Group::new(3);
     t.lead(1);
-    let (now, removal) = (t.now, Change::Remove(ReplicaId(3)));
+    let (now, removal) = (t.now, MemberChange::Remove(ReplicaId(3)));
     t.replica(1).propose_change_with(&removal, ConfChangeTransition::Explicit, now).unwrap();
     t.run_until_idle();
     assert!(t.replica(1).members().is_joint());
     let admit = t.replica(1).members().admit(Group::newcomer(4, 4)).unwrap();
-    assert_eq!(t.replica(1).propose_change(&admit, now), Err(Refusal::Busy));
-    t.change(1, &Change::LeaveJoint);
+    assert_eq!(t.replica(1).propose_change(&admit, now), Err(LeaderRefusal::Busy));
+    t.change(1, &MemberChange::LeaveJoint);
     t.change(1, &admit);
     assert_eq!(t.replica(1).members().learners(), [ReplicaId(4)]);
 }
@@ -254,7 +254,7 @@ fn member_limit_is_enforced() {
         t.change(1, &change);
     }
     let (now, change) = (t.now, admit(&mut t, 99));
-    assert_eq!(t.replica(1).propose_change(&change, now), Err(Refusal::TooManyMembers));
+    assert_eq!(t.replica(1).propose_change(&change, now), Err(LeaderRefusal::TooManyMembers));
     let entry = change.conf_change(ConfChangeTransition::Auto);
     t.replica(1).node.propose_conf_change(Vec::new(), entry).expect("bypasses the limit like an old build");
     t.run_until_idle();
@@ -269,13 +269,13 @@ fn member_limit_is_enforced() {
 fn removed_replica_does_not_disrupt_the_group() {
     let mut t = Group::new(3);
     t.lead(1);
-    t.change(1, &Change::Remove(ReplicaId(3)));
+    t.change(1, &MemberChange::Remove(ReplicaId(3)));
     let term = t.replica(1).term();
     t.ticks(60);
     assert_eq!((t.leader(), t.replica(1).term()), (Some(1), term));
     assert_eq!(
-        t.replica(1).propose_change(&Change::Remove(ReplicaId(1)), Instant::MAX),
-        Err(Refusal::Busy),
+        t.replica(1).propose_change(&MemberChange::Remove(ReplicaId(1)), Instant::MAX),
+        Err(LeaderRefusal::Busy),
         "a leader does not remove itself"
     );
 }

@@ -194,7 +194,7 @@ impl Group {
             assert_eq!(announced, index);
             node.state = state;
         }
-        let text = |entry: Committed| String::from_utf8_lossy(&entry.data).into_owned();
+        let text = |entry: CommittedEntry| String::from_utf8_lossy(&entry.data).into_owned();
         node.state.extend(output.committed.into_iter().map(text).filter(|text| !text.is_empty()));
         node.reads.extend(output.reads);
         node.notices.extend(output.notices);
@@ -215,7 +215,7 @@ impl Group {
         }
     }
 
-    fn fetch(&mut self, target: u64, fetch: &Fetch) {
+    fn fetch(&mut self, target: u64, fetch: &SnapshotFetch) {
         let now = self.now;
         let source = self.nodes.get(&fetch.source.0);
         let Some((term, state, members)) = source.and_then(|node| node.snapshots.get(&fetch.index)).cloned()
@@ -228,7 +228,7 @@ impl Group {
     }
 
     /// Completes a fetch with a fabricated, empty snapshot.
-    pub(super) fn inject_snapshot(&mut self, target: u64, fetch: &Fetch, members: Members) {
+    pub(super) fn inject_snapshot(&mut self, target: u64, fetch: &SnapshotFetch, members: Members) {
         let now = self.now;
         self.node(target).snapshots.insert(fetch.index, (fetch.term, Vec::new(), members.clone()));
         if self.replica(target).snapshot_ready(fetch.index, members, now) {
@@ -320,7 +320,7 @@ impl Group {
         self.run_until_idle();
     }
 
-    pub(super) fn change(&mut self, id: u64, change: &Change) {
+    pub(super) fn change(&mut self, id: u64, change: &MemberChange) {
         let now = self.now;
         self.replica(id).propose_change(change, now).expect("the leader accepts the change");
         self.run_until_idle();

@@ -118,7 +118,7 @@ fn mutant(rng: &mut impl Rng, t: &Group, to: u64) -> Message {
 }
 
 /// Completes a fetch with the configuration that the peer claimed, for replicas 0 to 4.
-fn inject_snapshot(t: &mut Group, own: u64, fetch: &Fetch, conf: &ConfState) {
+fn inject_snapshot(t: &mut Group, own: u64, fetch: &SnapshotFetch, conf: &ConfState) {
     let known: Vec<_> = (1..5).map(|id| Group::newcomer(id, id)).collect();
     match Members::default().after(conf, &known) {
         Some(members) => t.inject_snapshot(own, fetch, members),

@@ -2,7 +2,7 @@
 
 use super::super::*;
 use super::group::Group;
-use crate::group::ambiguity::{Answer, LogEnd, ReplicaHealth};
+use crate::group::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
 use raft::eraftpb::EntryType;
 
 #[test]
@@ -103,7 +103,7 @@ fn possibly_lost_vote_is_not_granted_again() {
         let members = t.replica(1).members().clone();
         let (replica, end) = (Some(ReplicaId(id)), LogEnd { term, index: 2 });
         let health = ReplicaHealth::Serving;
-        let answer = Answer { replica, health, term, end, counted: true, commit: 1, members };
+        let answer = InquiryAnswer { replica, health, term, end, counted: true, commit: 1, members };
         t.replica(2).answered(ReplicaId(id), &answer, now);
     }
     assert_eq!(t.replica(2).term(), term + 4);
@@ -218,8 +218,8 @@ fn possibly_promoted_learner_reports_its_log_as_counted() {
     let change = t.replica(1).next_change(|_| PeerLiveness::Alive).expect("it has caught up");
     let (term, end, commit) = (t.replica(1).term(), t.replica(4).end(), t.replica(4).answer().commit);
     let auto = ConfChangeTransition::Auto;
-    let data = |change: &Change| protobuf::Message::write_to_bytes(&change.conf_change(auto)).unwrap();
-    let [into, out] = [data(&change), data(&Change::LeaveJoint)];
+    let data = |change: &MemberChange| protobuf::Message::write_to_bytes(&change.conf_change(auto)).unwrap();
+    let [into, out] = [data(&change), data(&MemberChange::LeaveJoint)];
     let now = t.now;
     for (at, (data, counted)) in
         [(Some(into), false), (None, false), (Some(out), false), (None, true)].into_iter().enumerate()
