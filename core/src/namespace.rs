@@ -15,7 +15,7 @@ pub use lock::{
     set_range,
 };
 pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target};
-pub use permission::Permissions;
+pub use permission::{InodeFlags, Permissions};
 pub use xattr::{
     XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName, XattrNamespace,
 };
@@ -64,6 +64,7 @@ pub struct Attr {
     pub blocks: u64,
     /// Device number, or 0 for other file types.
     pub rdev: u32,
+    pub flags: InodeFlags,
 }
 
 /// Attributes to set. `None` leaves one unchanged.
@@ -266,6 +267,11 @@ pub enum Op<Node = InodeId> {
     SetAccessTimes {
         times: Vec<AccessTime>,
     },
+    /// Replaces the flags of a regular file or a directory, like chattr(1). Only root may change them.
+    SetFlags {
+        inode: Node,
+        flags: InodeFlags,
+    },
 }
 
 impl<Node> Op<Node> {
@@ -317,6 +323,7 @@ impl<Node> Op<Node> {
             Op::Lock { inode, lock } => Op::Lock { inode: node(inode), lock },
             Op::Unlock { inode, owner, range } => Op::Unlock { inode: node(inode), owner, range },
             Op::SetAccessTimes { times } => Op::SetAccessTimes { times },
+            Op::SetFlags { inode, flags } => Op::SetFlags { inode: node(inode), flags },
         }
     }
 }
@@ -371,6 +378,7 @@ impl Op {
             | Op::Punch { inode, .. }
             | Op::Lengthen { inode, .. }
             | Op::SetClass { inode, .. }
+            | Op::SetFlags { inode, .. }
             | Op::SetXattr { inode, .. }
             | Op::RemoveXattr { inode, .. }
             | Op::Lock { inode, .. }
@@ -532,7 +540,7 @@ pub struct DirEntry {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// For Mkdir, Create, Link, SetAttr, Symlink, Mknod, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
-    /// SetClass, Lock, Lookup, GetAttr and Access.
+    /// SetClass, SetFlags, Lock, Lookup, GetAttr and Access.
     Attr(Attr),
     /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock and SetAccessTimes.
     Done,

@@ -7,6 +7,7 @@
 mod attr;
 mod create;
 mod data;
+mod flags;
 mod link;
 mod lock;
 mod maintenance;
@@ -103,6 +104,7 @@ pub(crate) fn waits_for_deletion(
 }
 
 fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
+    flags::check_data_change(state, op)?;
     match op {
         Op::Mkdir { parent, name, mode, uid, gid } => {
             create::directory(state, ctx, *parent, name, (*mode, *uid, *gid))
@@ -145,6 +147,7 @@ fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
         Op::Lock { inode, lock } => lock::lock(state, ctx, *inode, lock),
         Op::Unlock { inode, owner, range } => lock::unlock(state, ctx, *inode, *owner, *range),
         Op::SetAccessTimes { times } => attr::set_access_times(state, times),
+        Op::SetFlags { inode, flags } => flags::set(state, ctx, *inode, *flags),
     }
 }
 

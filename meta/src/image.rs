@@ -31,9 +31,11 @@ use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
 use std::borrow::Borrow;
 
-/// The newest image format this build supports. Only images with inline slices use it; others use format 2,
-/// so that older builds can read them.
-pub const FORMAT: u8 = 3;
+/// The newest image format this build supports. An image has the oldest format that can express it, so that older
+/// builds can read it if possible.
+pub const FORMAT: u8 = FORMAT_FLAGS;
+const FORMAT_FLAGS: u8 = 4;
+const FORMAT_INLINE: u8 = 3;
 const FORMAT_OLDEST: u8 = 2;
 /// Length of the image prefix that identifies the format.
 pub const PREFIX_BYTES: usize = 8;
@@ -230,7 +232,11 @@ impl Iterator for Image {
         while !self.step(&mut chunk) {}
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
-        let format = if self.state.inline.len() > 0 { FORMAT } else { FORMAT_OLDEST };
+        let format = match &self.state {
+            state if state.uses_flags => FORMAT_FLAGS,
+            state if state.inline.len() > 0 => FORMAT_INLINE,
+            _ => FORMAT_OLDEST,
+        };
         let header = header(format, self.ordinal, &chunk[HEADER_BYTES..]);
         chunk[..HEADER_BYTES].copy_from_slice(&header);
         self.ordinal += 1;

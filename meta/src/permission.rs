@@ -3,7 +3,7 @@
 
 use crate::state::{Inode, MODE_MASK};
 use mooseng_core::namespace::{
-    Access, AttrChange, Caller, FileKind, NewTime, Refusal, SET_GID, XattrName, XattrNamespace,
+    Access, AttrChange, Caller, FileKind, InodeFlags, NewTime, Refusal, SET_GID, XattrName, XattrNamespace,
     without_set_id,
 };
 use mooseng_core::{plant, probe};
@@ -32,6 +32,8 @@ pub(crate) fn may_add(caller: &Caller, directory: &Inode) -> Result<(), Refusal>
 /// directory or of the inode may.
 pub(crate) fn may_remove(caller: &Caller, directory: &Inode, inode: &Inode) -> Result<(), Refusal> {
     may_add(caller, directory)?;
+    directory.flags.refuse_if_any()?;
+    plant!("immutable-file-removed", inode.flags.refuse_if_any()?, ());
     let owner = caller.is_root() || caller.uid == inode.uid || caller.uid == directory.uid;
     if directory.mode & STICKY == 0 || owner {
         return Ok(());
@@ -53,6 +55,14 @@ pub(crate) fn must_own(caller: &Caller, inode: &Inode) -> Result<(), Refusal> {
 
 /// May the caller change these attributes?
 pub(crate) fn may_change(caller: &Caller, inode: &Inode, change: &AttrChange) -> Result<(), Refusal> {
+    // Of an append-only inode, only both times may be set, and only to now.
+    let now = change.mtime.and(Some(NewTime::Now));
+    let touch = AttrChange { atime: now, mtime: now, by_handle: change.by_handle, ..AttrChange::default() };
+    if *change == touch {
+        inode.flags.refuse_if(InodeFlags::IMMUTABLE)?
+    } else {
+        inode.flags.refuse_if_any()?
+    }
     let (root, owner) = (caller.is_root(), caller.uid == inode.uid);
     let permitted = |permitted: bool| if permitted { Ok(()) } else { Err(Refusal::NotPermitted) };
     permitted(change.mode.is_none() || root || owner)?;
@@ -73,6 +83,7 @@ pub(crate) fn may_change(caller: &Caller, inode: &Inode, change: &AttrChange) ->
 
 /// May the caller set or remove this extended attribute?
 pub(crate) fn may_set_xattr(caller: &Caller, inode: &Inode, name: &XattrName) -> Result<(), Refusal> {
+    inode.flags.refuse_if_any()?;
     let permitted = match name.space() {
         XattrNamespace::Trusted | XattrNamespace::Security => caller.is_root(),
         // A sticky directory is often world-writable, but only its owner may change its attributes.

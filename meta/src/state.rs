@@ -100,6 +100,8 @@ pub struct State {
     pub(crate) scalars: Scalars,
     /// How many extents the command that is being applied may still delete: neither hashed nor in an image.
     pub(crate) deletable: u32,
+    /// An inode has or had flags. It is not hashed; the format of an image preserves it.
+    pub(crate) uses_flags: bool,
 }
 
 /// The values of a state that are in no table.
@@ -157,6 +159,7 @@ impl State {
             nonces: Tree::default(),
             scalars,
             deletable: u32::MAX,
+            uses_flags: false,
         }
     }
 

@@ -147,6 +147,7 @@ pub const BUGS: &[Bug] = &[
     },
     Bug { name: "stale-read-from-deposed-leader", oracles: &["leaders", "linearizable", "progress"] },
     Bug { name: "truncate-keeps-tail", oracles: &["data", "linearizable", "replicas", "durable"] },
+    Bug { name: "immutable-file-removed", oracles: &["tree", "linearizable", "replicas", "durable"] },
     Bug { name: "sticky-bit-ignored", oracles: &["tree", "linearizable", "replicas", "durable"] },
     Bug { name: "symlink-target-truncated", oracles: &["tree", "linearizable", "replicas", "durable"] },
     Bug {
@@ -219,6 +220,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("mounts", Bug { name: "resize-overtakes-writes", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "seek-misses-buffered-writes", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "mtime-set-before-flush", oracles: MOUNT_ORACLES }),
+    ("mounts", Bug { name: "write-ignores-flags", oracles: &["kept"] }),
     ("mounts", Bug { name: "unwritten-time-not-shown", oracles: MOUNT_ORACLES }),
     ("mounts", Bug { name: "cache-outlives-its-leases", oracles: MOUNT_ORACLES }),
 ];

@@ -51,6 +51,7 @@ fn attr(inode: InodeId) -> Attr {
         class: StorageClass::default(),
         blocks: 0,
         rdev: 0,
+        flags: Default::default(),
     }
 }
 

@@ -36,7 +36,7 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, without_set_id};
+use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
 use mooseng_core::plant;
 use shared::{MountContext, SharedFile};
 use state::CommittedSize;
@@ -113,6 +113,8 @@ const CLOSED_MAX: usize = 16_384;
 struct Entry<E: Env> {
     file: Weak<SharedFile<E>>,
     committed: CommittedSize,
+    /// The flags, and the version that had them. They include flags that this mount is about to set.
+    flags: (InodeFlags, u64),
 }
 
 struct FileTable<E: Env> {
@@ -147,7 +149,8 @@ impl<E: Env> FileTable<E> {
         }
         let file = Arc::new(SharedFile::new(mount.clone(), inode, class, size));
         let committed = file.with(|state| state.committed());
-        self.entries.insert(inode, Entry { file: Arc::downgrade(&file), committed });
+        self.entries
+            .insert(inode, Entry { file: Arc::downgrade(&file), committed, flags: Default::default() });
         file
     }
 }
@@ -220,6 +223,31 @@ impl<E: Env> Files<E> {
         if let Some(file) = self.find(attr.inode) {
             file.update(attr.class, attr.into());
         }
+        self.update_flags(attr);
+    }
+
+    /// Records a file's flags, if it is open and they are newer.
+    pub fn update_flags(&self, attr: &Attr) {
+        self.with_flags(attr.inode, |known| {
+            if attr.version > known.1 {
+                *known = (attr.flags, attr.version);
+            }
+        });
+    }
+
+    /// Records flags that a request may set at any time from now on.
+    pub fn expect_flags(&self, inode: InodeId, flags: InodeFlags) {
+        self.with_flags(inode, |known| known.0 = known.0.and(flags));
+    }
+
+    /// The flags that an open file may have. Under a delegation it has no others.
+    pub fn possible_flags(&self, inode: InodeId) -> InodeFlags {
+        self.with_flags(inode, |known| known.0).unwrap_or_default()
+    }
+
+    fn with_flags<T>(&self, inode: InodeId, work: impl FnOnce(&mut (InodeFlags, u64)) -> T) -> Option<T> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        open.entries.get_mut(&inode).map(|entry| work(&mut entry.flags))
     }
 
     /// The size that this mount sees, if the file is open.

@@ -270,6 +270,7 @@ mod tests {
             class: StorageClass::default(),
             blocks: 1,
             rdev: 0,
+            flags: Default::default(),
         }
     }
 

@@ -18,6 +18,12 @@ impl<E: Env> Mount<E> {
                 self.open_files.flush(*inode).await;
                 self.change_attr(caller, op).await
             }
+            Op::SetFlags { inode, flags } => {
+                // Flags would refuse the commit of earlier writes, so these must not wait for space.
+                self.open_files.try_flush(*inode).await?;
+                self.open_files.expect_flags(*inode, *flags);
+                self.change_attr(caller, op).await.inspect(|attr| self.open_files.update_flags(attr))
+            }
             _ => return self.change_after_writes(caller, op).await,
         };
         attr.map(Answer::Attr)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
-    Access, Attr, AttrChange, Caller, FileKind, Name, Op, Query, Refusal, without_set_id,
+    Access, Attr, AttrChange, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal, without_set_id,
 };
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
@@ -28,6 +28,8 @@ pub struct OpenMode {
     pub read: bool,
     pub write: bool,
     pub execute: bool,
+    /// The program opened it with O_APPEND.
+    pub append: bool,
     /// Reads leave the access time as it is (O_NOATIME).
     pub keeps_atime: bool,
 }
@@ -82,6 +84,10 @@ impl<E: Env> Mount<E> {
     ) -> Result<Opened, FsError> {
         let (last_request, at) = (self.lease_request(), self.env.clock().wall());
         let (attr, hold) = self.hold(caller, inode, mode).await?;
+        if mode.write && !mode.append && attr.flags.contains(InodeFlags::APPEND_ONLY) {
+            self.sessions.release(hold).await;
+            return Err(FsError::Refused(Refusal::NotPermitted));
+        }
         let has_other_writer = hold.has_other_writer;
         let handle = self.add_file(&attr, mode, hold, last_request)?;
         let keep_cache = self.sessions.pages().opened(inode, attr.version);
@@ -143,6 +149,7 @@ impl<E: Env> Mount<E> {
             return Err(FsError::Refused(Refusal::IsDirectory));
         }
         let open = self.open_files.open(attr.inode, attr.class, attr.into());
+        self.open_files.update_flags(attr);
         last_request.met_other_writer = hold.has_other_writer;
         let (committed, last_request, hold) =
             (Mutex::new(*attr), Mutex::new(last_request), Mutex::new(Some(hold)));
@@ -247,6 +254,7 @@ impl<E: Env> Mount<E> {
             return Err(FsError::BadHandle);
         }
         self.prepare_access(&file).await?;
+        plant!("write-ignores-flags", self.check_flags(&file, mode).await?, ());
         self.check_locks(file.open.inode(), &file.lockers)?;
         let offset = match mode.append {
             true => file.open.append(bytes, mode.drops_privileges).await?,
@@ -260,6 +268,21 @@ impl<E: Env> Mount<E> {
             file.open.commit_early();
         }
         Ok(offset)
+    }
+
+    /// Refuses a write that the file's flags forbid, before it is buffered.
+    async fn check_flags(&self, file: &File<E>, mode: WriteMode) -> Result<(), FsError> {
+        // The kernel does not know the flags, so it lets a program clear O_APPEND or map the file.
+        let evades_append = file.mode.append && !mode.append;
+        let forbidding =
+            InodeFlags::IMMUTABLE.and(if evades_append { InodeFlags::APPEND_ONLY } else { InodeFlags::NONE });
+        let inode = file.open.inode();
+        if self.open_files.possible_flags(inode).refuse_if(forbidding).is_ok() {
+            return Ok(());
+        }
+        // Another mount may have cleared the flags.
+        let current = attr(self.sessions.query(&Caller::ROOT, &Query::GetAttr { inode }).await?)?;
+        Ok(current.flags.refuse_if(forbidding)?)
     }
 
     /// Clears the set-id bits after a non-root user has changed the contents.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const READ_AND_WRITE: OpenMode =
-    OpenMode { read: true, write: true, execute: false, keeps_atime: false };
+    OpenMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
 const LONG: Duration = Duration::from_secs(300);
 const LOCKED: Result<bool, FsError> = Err(FsError::Refused(Refusal::Locked));
 

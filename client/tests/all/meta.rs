@@ -88,6 +88,7 @@ impl File {
             class: StorageClass::default(),
             blocks: 0,
             rdev: 0,
+            flags: Default::default(),
         }
     }
 

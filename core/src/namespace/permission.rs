@@ -4,6 +4,45 @@ use super::{Access, Attr, Caller, FileKind, Refusal, XattrName, XattrNamespace};
 
 const ANY_EXECUTE: u16 = 0o0111;
 
+/// The flags that chattr(1) sets. They restrict root, too.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct InodeFlags(u8);
+
+impl InodeFlags {
+    pub const NONE: Self = Self(0);
+    /// `+i`: the inode's contents, attributes and names cannot change.
+    pub const IMMUTABLE: Self = Self(1);
+    /// `+a`: like `+i`, but programs can append to a file, and add names to a directory.
+    pub const APPEND_ONLY: Self = Self(2);
+
+    /// Returns `None` if any other bit is set.
+    pub fn new(bits: u32) -> Option<Self> {
+        (bits <= 3).then_some(Self(bits as u8))
+    }
+
+    pub fn bits(self) -> u8 {
+        self.0
+    }
+
+    pub fn and(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    pub fn contains(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// Refuses a change if any of the flags in `forbidding` is set.
+    pub fn refuse_if(self, forbidding: Self) -> Result<(), Refusal> {
+        if self.0 & forbidding.0 == 0 { Ok(()) } else { Err(Refusal::NotPermitted) }
+    }
+
+    /// Refuses a change that both flags forbid.
+    pub fn refuse_if_any(self) -> Result<(), Refusal> {
+        self.refuse_if(Self::IMMUTABLE.and(Self::APPEND_ONLY))
+    }
+}
+
 /// The inode attributes that permission checks need.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Permissions {
@@ -11,12 +50,13 @@ pub struct Permissions {
     pub mode: u16,
     pub uid: u32,
     pub gid: u32,
+    pub flags: InodeFlags,
 }
 
 impl From<&Attr> for Permissions {
     fn from(attr: &Attr) -> Self {
-        let Attr { kind, mode, uid, gid, .. } = *attr;
-        Self { kind, mode, uid, gid }
+        let Attr { kind, mode, uid, gid, flags, .. } = *attr;
+        Self { kind, mode, uid, gid, flags }
     }
 }
 
@@ -24,6 +64,9 @@ impl Permissions {
     /// Checks `access` for the caller. The first matching class (owner, group, other) decides, even if a
     /// later one allows more.
     pub fn may(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
+        if access.contains(Access::WRITE) {
+            self.flags.refuse_if(InodeFlags::IMMUTABLE)?;
+        }
         if caller.is_root() {
             let executable = self.kind == FileKind::Directory || self.mode & ANY_EXECUTE != 0;
             return if access.contains(Access::EXECUTE) && !executable {
@@ -62,7 +105,8 @@ mod tests {
 
     #[test]
     fn the_first_matching_permission_class_decides() {
-        let permissions = Permissions { kind: FileKind::Regular, mode: 0o046, uid: 7, gid: 8 };
+        let permissions =
+            Permissions { kind: FileKind::Regular, mode: 0o046, uid: 7, gid: 8, flags: InodeFlags::NONE };
         let caller = |uid, gid, groups: &[u32]| Caller { uid, gid, groups: groups.to_vec() };
         let denied = Err(Refusal::AccessDenied);
         assert_eq!(permissions.may(&caller(7, 8, &[]), Access::READ), denied, "the owner");
@@ -77,7 +121,8 @@ mod tests {
 
     #[test]
     fn hidden_xattrs_are_reported_as_missing() {
-        let permissions = Permissions { kind: FileKind::Symlink, mode: 0o777, uid: 7, gid: 8 };
+        let permissions =
+            Permissions { kind: FileKind::Symlink, mode: 0o777, uid: 7, gid: 8, flags: InodeFlags::NONE };
         let (owner, missing) = (Caller { uid: 7, ..Caller::default() }, Err(Refusal::NoAttribute));
         let name = |name: &'static str| XattrName::new(name).unwrap();
         assert_eq!(permissions.may_get_xattr(&owner, &name("trusted.a")), missing);

@@ -3,7 +3,7 @@
 use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
 use mooseng_client::mount::{OpenMode, Reserve, Seek};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, FileKind, NewTime, XattrMode};
+use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, XattrMode};
 use mooseng_core::time::WallTime;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -85,6 +85,7 @@ pub(super) fn open_mode(flags: i32) -> OpenMode {
     const READ_WRITE: i32 = 2;
     // The kernel's FMODE_EXEC: the file is opened for execution.
     const EXECUTE: i32 = 0o40;
+    const APPEND: i32 = 0o2_000;
     const NO_ATIME: i32 = 0o1_000_000;
     let access = flags & ACCESS;
     let execute = flags & EXECUTE != 0;
@@ -92,6 +93,7 @@ pub(super) fn open_mode(flags: i32) -> OpenMode {
         read: access != WRITE_ONLY && !execute,
         write: access == WRITE_ONLY || access == READ_WRITE,
         execute,
+        append: flags & APPEND != 0,
         keeps_atime: flags & NO_ATIME != 0,
     }
 }
@@ -121,6 +123,49 @@ pub(super) fn xattr_mode(flags: i32) -> Option<XattrMode> {
         CREATE => Some(XattrMode::Create),
         REPLACE => Some(XattrMode::Replace),
         _ => None,
+    }
+}
+
+/// The argument of a pair of ioctls that get and set inode flags. It starts with 32 bits of flags.
+pub(super) struct FlagsArgument {
+    pub(super) get: u32,
+    set: u32,
+    bytes: usize,
+    bits: [(InodeFlags, u32); 2],
+}
+
+const FLAGS_ARGUMENTS: [FlagsArgument; 2] = [
+    // FS_IOC_GETFLAGS and FS_IOC_SETFLAGS.
+    FlagsArgument {
+        get: 0x8008_6601,
+        set: 0x4008_6602,
+        bytes: 4,
+        bits: [(InodeFlags::IMMUTABLE, 0x10), (InodeFlags::APPEND_ONLY, 0x20)],
+    },
+    // FS_IOC_FSGETXATTR and FS_IOC_FSSETXATTR: `struct fsxattr`.
+    FlagsArgument {
+        get: 0x801c_581f,
+        set: 0x401c_5820,
+        bytes: 28,
+        bits: [(InodeFlags::IMMUTABLE, 0x08), (InodeFlags::APPEND_ONLY, 0x10)],
+    },
+];
+
+impl FlagsArgument {
+    pub(super) fn of(command: u32) -> Option<&'static Self> {
+        FLAGS_ARGUMENTS.iter().find(|argument| [argument.get, argument.set].contains(&command))
+    }
+
+    pub(super) fn encode(&self, flags: InodeFlags) -> Vec<u8> {
+        let bits: u32 = self.bits.iter().filter(|(flag, _)| flags.contains(*flag)).map(|(_, bit)| bit).sum();
+        let mut bytes = bits.to_ne_bytes().to_vec();
+        bytes.resize(self.bytes, 0);
+        bytes
+    }
+
+    /// `None` if the argument sets anything else, such as another flag or a project id.
+    pub(super) fn decode(&self, bytes: &[u8]) -> Option<InodeFlags> {
+        (0..).map_while(InodeFlags::new).find(|flags| bytes.starts_with(&self.encode(*flags)))
     }
 }
 
@@ -201,7 +246,7 @@ mod tests {
         let (read, write) = (true, true);
         let none = OpenMode::default();
         assert_eq!(open_mode(0o100_000), OpenMode { read, ..none });
-        assert_eq!(open_mode(0o2_001), OpenMode { write, ..none });
+        assert_eq!(open_mode(0o2_001), OpenMode { write, append: true, ..none });
         assert_eq!(open_mode(2), OpenMode { read, write, ..none });
         assert_eq!(open_mode(0o40), OpenMode { execute: true, ..none });
         assert_eq!(open_mode(0o1_000_000), OpenMode { read, keeps_atime: true, ..none });

@@ -3,7 +3,7 @@
 use super::adapter::{Adapter, MountRef, entry_key, inode_id, reply_empty, reply_xattr};
 use super::contents::{FileIo, IoRoute};
 use super::convert::{
-    file_type, kind_of, new_time, number, open_mode, permissions, reserve, seek, xattr_mode,
+    FlagsArgument, file_type, kind_of, new_time, number, open_mode, permissions, reserve, seek, xattr_mode,
 };
 use super::errno::errno;
 use super::locks::LockRequest;
@@ -11,9 +11,9 @@ use super::process::Process;
 use bytes::Bytes;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
-    InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use mooseng_client::mount::{FsError, FsSpace, HandleId, WriteMode, xattr_lookup_name};
 use mooseng_core::namespace::{
@@ -282,6 +282,35 @@ impl Filesystem for Adapter {
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let op = || Ok(Op::RemoveXattr { name: xattr_lookup_name(name.as_bytes())?, inode: inode_id(ino)? });
         self.serve_change(request, op(), reply);
+    }
+
+    /// Gets or sets inode flags, for lsattr(1) and chattr(1).
+    fn ioctl(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        cmd: u32,
+        in_data: &[u8],
+        _out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        let Some(argument) = FlagsArgument::of(cmd) else { return reply.error(Errno::ENOTTY) };
+        let wanted = (cmd != argument.get).then(|| argument.decode(in_data).ok_or(FsError::Unsupported));
+        let work = move |mount: MountRef, caller, wanted| async move {
+            let inode = inode_id(ino)?;
+            match wanted {
+                None => Ok(argument.encode(mount.getattr(&caller, inode).await?.flags)),
+                Some(flags) => {
+                    mount.change(&caller, &Op::SetFlags { inode, flags }).await.map(|_| Vec::new())
+                }
+            }
+        };
+        self.serve_with(request, wanted.transpose(), work, |result| match result {
+            Ok(bytes) => reply.ioctl(0, &bytes),
+            Err(error) => reply.error(error),
+        });
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {

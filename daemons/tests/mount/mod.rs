@@ -3,6 +3,7 @@
 mod access_times;
 mod admin;
 mod conform;
+mod flags;
 mod handles;
 mod kills;
 mod leases;

@@ -10,8 +10,8 @@ use mooseng_core::{plant, probe};
 /// Adds a hard link.
 ///
 /// Refusals, in order: inode missing, parent missing, parent not a directory, no search permission, name
-/// exists, no write permission, inode is a directory, inode is an orphan, link limit reached, no free entry
-/// key.
+/// exists, no write permission, inode has flags, inode is a directory, inode is an orphan, link limit reached, no
+/// free entry key.
 pub(super) fn link(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -29,6 +29,7 @@ pub(super) fn link(
         EntryLookup::Full => None,
     };
     permission::may_add(ctx.caller, directory)?;
+    record.flags.refuse_if_any()?;
     if is_directory {
         plant!("link-to-directory-allowed", return Err(Refusal::NotPermitted), ());
     }

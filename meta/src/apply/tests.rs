@@ -3,6 +3,7 @@
 mod access_time;
 mod bounds;
 mod data;
+mod flags;
 mod lock;
 mod model;
 mod permission;

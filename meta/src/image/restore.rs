@@ -1,7 +1,9 @@
 //! Rebuilds a state from image chunks. They come from disk or the network, so they are validated: damaged,
 //! missing, reordered or unsupported chunks give a one-line error.
 
-use super::{FORMAT, FORMAT_OLDEST, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, is_supported};
+use super::{
+    FORMAT, FORMAT_FLAGS, FORMAT_OLDEST, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, is_supported,
+};
 use crate::state::{
     AllocatedReplica, CachedReply, CachingSession, ChunkServer, Counter, Cut, Entry, Extent, Garbage, Inline,
     Inode, Live, Lock, Orphan, Pending, Reader, Scalars, Session, SliceCounter, State, StateConfig,
@@ -86,6 +88,9 @@ impl Restorer {
         let mut reader = Reader::new(records);
         while !reader.is_empty() {
             self.record(&mut reader).map_err(|field| format!("invalid {field}"))?;
+        }
+        if let Some(state) = &mut self.state {
+            state.uses_flags |= raw_header[7] >= FORMAT_FLAGS;
         }
         Ok(())
     }

@@ -218,8 +218,8 @@ fn invalid_images_are_refused_with_a_one_line_error() {
     let ordinal = chunks.len();
     assert_eq!(refusal(&longer), format!("image refused: chunk {ordinal}: damaged, or out of order"));
     let mut newer = chunks.clone();
-    newer[0] = Bytes::from([&b"mng-img\x04"[..], &chunks[0][8..]].concat());
-    let expected = "image refused: chunk 0: format 4, this build reads 2 to 3: use the build that wrote it";
+    newer[0] = Bytes::from([&b"mng-img\x05"[..], &chunks[0][8..]].concat());
+    let expected = "image refused: chunk 0: format 5, this build reads 2 to 4: use the build that wrote it";
     assert_eq!(refusal(&newer), expected);
     let mut restorer = Restorer::new();
     assert!(restorer.chunk(b"garbage").is_err());

@@ -4,7 +4,7 @@ use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_class;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Attr, FileKind, Permissions, Target};
+use mooseng_core::namespace::{Attr, FileKind, InodeFlags, Permissions, Target};
 use mooseng_core::time::WallTime;
 
 /// Bits of a packed storage class: five for `K - 1`, six for `M`, one for `strict`.
@@ -31,6 +31,7 @@ pub(crate) struct Inode {
     pub(crate) gid: u32,
     pub(crate) mode: u16,
     pub(crate) kind: FileKind,
+    pub(crate) flags: InodeFlags,
 }
 
 // This size determines the memory per empty file.
@@ -50,6 +51,7 @@ impl Inode {
             gid,
             mode: mode & MODE_MASK,
             kind: FileKind::Regular,
+            flags: InodeFlags::NONE,
         }
     }
 
@@ -144,7 +146,7 @@ impl Inode {
     }
 
     pub(crate) fn rights(&self) -> Permissions {
-        Permissions { kind: self.kind, mode: self.mode, uid: self.uid, gid: self.gid }
+        Permissions { kind: self.kind, mode: self.mode, uid: self.uid, gid: self.gid, flags: self.flags }
     }
 
     pub(crate) fn attr(&self, inode: InodeId) -> Attr {
@@ -163,6 +165,7 @@ impl Inode {
             class: self.class(),
             blocks: self.covered.div_ceil(512),
             rdev: self.rdev(),
+            flags: self.flags,
         }
     }
 }
@@ -212,6 +215,16 @@ pub(super) fn take_kind(reader: &mut Reader<'_>, inode: InodeId) -> Result<FileK
     if fits { Ok(kind) } else { Err("file kind") }
 }
 
+/// Writes a mode, with the flags above its 12 bits. A record without flags is the same as before they existed.
+pub(super) fn put_mode(mode: u16, flags: InodeFlags, sink: &mut impl Sink) {
+    sink.u16(u16::from(flags.bits()) << 12 | mode);
+}
+
+pub(super) fn take_mode(reader: &mut Reader<'_>) -> Result<(u16, InodeFlags), &'static str> {
+    let bits = reader.u16("mode")?;
+    Ok((bits & MODE_MASK, InodeFlags::new(u32::from(bits >> 12)).ok_or("mode")?))
+}
+
 impl StateRecord for Inode {
     type Key = InodeId;
     const TABLE: u8 = 1;
@@ -219,7 +232,7 @@ impl StateRecord for Inode {
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());
         sink.u8(kind_number(self.kind));
-        sink.u16(self.mode);
+        put_mode(self.mode, self.flags, sink);
         sink.u32(self.links);
         sink.u32(self.uid);
         sink.u32(self.gid);
@@ -235,10 +248,7 @@ impl StateRecord for Inode {
     fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
         let id = take_id(reader, "inode id")?;
         let kind = take_kind(reader, id)?;
-        let mode = reader.u16("mode")?;
-        if mode & !MODE_MASK != 0 {
-            return Err("mode");
-        }
+        let (mode, flags) = take_mode(reader)?;
         let links = reader.u32("links")?;
         let uid = reader.u32("uid")?;
         let gid = reader.u32("gid")?;
@@ -262,7 +272,20 @@ impl StateRecord for Inode {
         let covered = reader.u64("covered bytes")?;
         Ok((
             id,
-            Self { version_and_class, covered, payload, atime, mtime, ctime, links, uid, gid, mode, kind },
+            Self {
+                version_and_class,
+                covered,
+                payload,
+                atime,
+                mtime,
+                ctime,
+                links,
+                uid,
+                gid,
+                mode,
+                kind,
+                flags,
+            },
         ))
     }
 }

@@ -1,6 +1,6 @@
 //! The small records: sessions, cached replies, id counters, and allocated replica ids.
 
-use super::inode::{kind_number, take_id, take_kind};
+use super::inode::{kind_number, put_mode, take_id, take_kind, take_mode};
 use super::record::{Reader, Sink, StateRecord};
 use super::slice::{take_class, take_slice};
 use mooseng_core::id::{ReplicaId, ServerId, SessionId, SliceId, Slot};
@@ -203,7 +203,7 @@ impl StateRecord for AllocatedReplica {
 fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {
     sink.u64(attr.inode.raw());
     sink.u8(kind_number(attr.kind));
-    sink.u16(attr.mode);
+    put_mode(attr.mode, attr.flags, sink);
     sink.u32(attr.links);
     sink.u32(attr.uid);
     sink.u32(attr.gid);
@@ -219,10 +219,12 @@ fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {
 
 fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
     let inode = take_id(reader, "inode of an answer")?;
+    let (kind, (mode, flags)) = (take_kind(reader, inode)?, take_mode(reader)?);
     Ok(Attr {
         inode,
-        kind: take_kind(reader, inode)?,
-        mode: reader.u16("mode")?,
+        kind,
+        mode,
+        flags,
         links: reader.u32("links")?,
         uid: reader.u32("uid")?,
         gid: reader.u32("gid")?,

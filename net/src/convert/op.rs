@@ -7,7 +7,7 @@ use super::table::{Field, enums, fields, messages, oneof};
 use crate::proto::namespace as proto;
 use mooseng_core::namespace::{
     Access, AccessTime, Attr, AttrChange, CALLER_GROUPS_MAX, Caller, CommitTerms, FileKind, FileLock,
-    NewTime, Op, Query, RenameMode, SliceInfo, XattrMode,
+    InodeFlags, NewTime, Op, Query, RenameMode, SliceInfo, XattrMode,
 };
 use mooseng_core::time::WallTime;
 
@@ -34,6 +34,7 @@ oneof! {
         "remove_xattr" => RemoveXattr { inode, name }
         "lock" => Lock { inode, lock }
         "set_access_times" => SetAccessTimes { times }
+        "set_flags" => SetFlags { inode, flags }
     }
     put {
         Op::Commit { inode, slices, extents, mtime, terms } => proto::op::Kind::Commit(proto::Commit {
@@ -99,7 +100,9 @@ oneof! {
 }
 
 messages! {
-    "attr" => Attr { inode, kind, mode, links, uid, gid, size, atime, mtime, ctime, version, class, blocks, rdev }
+    "attr" => Attr {
+        inode, kind, mode, links, uid, gid, size, atime, mtime, ctime, version, class, blocks, rdev, flags,
+    }
     "set_access_times.times" => AccessTime { inode, atime, seen_version, seen_atime }
 }
 
@@ -111,6 +114,8 @@ enums! {
 
 fields! {
     Access as u32: |access| u32::from(access.bits()), access;
+    InodeFlags as u32: |flags| u32::from(flags.bits()),
+        |field, wire| InodeFlags::new(wire).ok_or_else(|| Malformed::new(field, format!("unknown flags {wire:#x}")));
     AccessTime as proto::AccessTime: |time| time.into(), |_, wire| wire.try_into();
     AttrChange as Option<proto::AttrChange>:
         |change| Some((*change).into()), |field, wire| required(field, wire)?.try_into();

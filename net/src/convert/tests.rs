@@ -8,8 +8,8 @@ use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry, FileExtent, FileKind,
-    FileLock, HeldRange, InlinePlace, LockKind, LockOwner, LockRange, Name, NewTime, Op, Outcome, Query,
-    Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
+    FileLock, HeldRange, InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name, NewTime, Op, Outcome,
+    Query, Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
 };
 use mooseng_core::random::{Rng, stream};
 use mooseng_core::time::WallTime;
@@ -246,6 +246,7 @@ fn attr(rng: &mut ChaCha8Rng) -> Attr {
         class: class(rng),
         blocks: rng.word(),
         rdev: rng.word() as u32,
+        flags: InodeFlags::new(rng.below(4) as u32).unwrap(),
     }
 }
 

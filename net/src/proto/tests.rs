@@ -55,6 +55,7 @@ fn mutate_reply_encoding_is_stable() {
         class: 0x0000_0101,
         blocks: 8,
         rdev: 0,
+        flags: 0,
     };
     let outcome = namespace::Outcome { kind: Some(namespace::outcome::Kind::Attr(attr)) };
     let reply = metadata::MutateReply { outcome: Some(outcome), index: 12, ..Default::default() };

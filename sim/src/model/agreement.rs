@@ -7,7 +7,7 @@ use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, AttrChange, Caller, CommitTerms, FileExtent, FileKind, InlinePlace,
-    Name, NewSlice, NewTime, Op, Outcome, Query, RenameMode, Target, XattrMode, XattrName,
+    InodeFlags, Name, NewSlice, NewTime, Op, Outcome, Query, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::plant;
 use mooseng_core::random::{self, Rng};
@@ -367,6 +367,7 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     let mut generator = OpGenerator::new(random::stream(seed, "agreement", 0, 0));
     let mut read_rng = random::stream(seed, "agreement on reads", 0, 0);
     let mut inline_rng = random::stream(seed, "agreement on inline slices", 0, 0);
+    let mut flag_rng = random::stream(seed, "agreement on flags", 0, 0);
     let mut committed = Vec::new();
     let mut counts = [0, 0];
     shard.deleted_max = [u32::MAX, 1, 2, 5, 4_096][seed as usize % 5];
@@ -383,6 +384,13 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
         checked.unwrap_or_else(|why| {
             panic!("seed {seed}, {number}: {op:?} by {caller:?} gave {outcome:?}, not {why}")
         });
+        if seed >= 60 && flag_rng.chance(200_000) {
+            let flags = InodeFlags::new(*flag_rng.pick(&[0, 0, 1, 2, 3])).unwrap();
+            let op = Op::SetFlags { inode: *flag_rng.pick(&generator.ids), flags };
+            let outcome = shard.change(&caller, &op);
+            let checked = model.apply_as(None, &caller, 3_000 + number, &op, Some(&outcome));
+            checked.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
+        }
         let op = reads(&mut read_rng, &generator.ids);
         let outcome = shard.change(&Caller::ROOT, &op);
         let checked = model.apply_as(None, &Caller::ROOT, 1_000 + number, &op, Some(&outcome));
@@ -417,12 +425,12 @@ fn the_model_and_the_system_agree() {
         StateConfig::default(),
     ];
     let mut total = [0, 0];
-    for seed in 0..60 {
+    for seed in 0..120 {
         let counts = agree(seed, configs[seed as usize % configs.len()]);
         total = [total[0] + counts[0], total[1] + counts[1]];
     }
     let [succeeded, refused] = total;
-    assert!(succeeded > 2_000 && refused > 2_000, "{total:?}");
+    assert!(succeeded > 4_000 && refused > 4_000, "{total:?}");
 }
 
 /// Moves the parts of a slice, using both current and stale source locations.

@@ -93,6 +93,8 @@ struct ModelNode {
     rdev: u32,
     size: u64,
     class: StorageClass,
+    immutable: bool,
+    append_only: bool,
     /// Symbolic links only.
     target: Option<Target>,
     observed: Observed,
@@ -367,6 +369,8 @@ impl ModelNode {
             rdev: 0,
             size: 0,
             class: StorageClass::default(),
+            immutable: false,
+            append_only: false,
             target: None,
             observed: Observed::default(),
             entries: BTreeMap::new(),

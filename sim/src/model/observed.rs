@@ -129,6 +129,7 @@ impl Model {
             same("size", node.size, attr.size)?;
         }
         same("class", node.class, attr.class)?;
+        same("flags", u8::from(node.immutable) + 2 * u8::from(node.append_only), attr.flags.bits())?;
         same("blocks", blocks, attr.blocks)?;
         let atime = node.observed.observe_atime(attr.atime)?;
         same_if_known("mtime", node.observed.mtime, attr.mtime)?;

@@ -25,7 +25,9 @@ impl Model {
     }
 
     pub(super) fn unless_granted(&self, caller: &Caller, node: NodeKey, wanted: u16) -> Vec<Refusal> {
-        if self.grants(caller, node, wanted) { vec![] } else { vec![Refusal::AccessDenied] }
+        let denied = (!self.grants(caller, node, wanted)).then_some(Refusal::AccessDenied);
+        let immutable = (wanted & WRITE != 0 && self.nodes[&node].immutable).then_some(Refusal::NotPermitted);
+        denied.into_iter().chain(immutable).collect()
     }
 
     pub(super) fn access_refusals(&self, caller: &Caller, node: NodeKey, bits: u8) -> Vec<Refusal> {
@@ -54,7 +56,8 @@ impl Model {
     ) -> Vec<Refusal> {
         let mut reasons = self.add_refusals(caller, directory);
         let (parent, child) = (&self.nodes[&directory], &self.nodes[&child]);
-        if parent.mode & 0o1000 != 0 && ![0, parent.uid, child.uid].contains(&caller.uid) {
+        let sticky = parent.mode & 0o1000 != 0 && ![0, parent.uid, child.uid].contains(&caller.uid);
+        if sticky || parent.append_only || child.append_only || child.immutable {
             reasons.push(Refusal::NotPermitted);
         }
         reasons
@@ -105,6 +108,45 @@ impl Model {
         let Op::SetClass { inode, .. } = operation else { return vec![] };
         let owned = self.find(*inode).is_none_or(|node| [0, self.nodes[&node].uid].contains(&caller.uid));
         if owned { vec![] } else { vec![Refusal::NotPermitted] }
+    }
+
+    pub(super) fn set_flags_refusals(&self, caller: &Caller, node: NodeKey, bits: u8) -> Vec<Refusal> {
+        let node = &self.nodes[&node];
+        let (immutable, append_only) = (bits & 1 != 0, bits & 2 != 0);
+        let same = (immutable, append_only) == (node.immutable, node.append_only);
+        let permitted = match caller.uid {
+            0 => same || !(immutable && node.immutable),
+            uid => same && uid == node.uid,
+        };
+        let supported = matches!(node.kind, FileKind::Regular | FileKind::Directory);
+        let reasons = [(!permitted, Refusal::NotPermitted), (!supported, Refusal::Unsupported)];
+        reasons.into_iter().filter(|(applies, _)| *applies).map(|(_, reason)| reason).collect()
+    }
+
+    /// The refusals due to the flags of an inode that the operation changes by number.
+    pub(super) fn flag_refusals(&self, operation: &Op) -> Vec<Refusal> {
+        let (inode, counts_as_append) = match operation {
+            Op::Commit { inode, .. } | Op::Lengthen { inode, .. } | Op::CopyRange { inode, .. } => {
+                (inode, true)
+            }
+            Op::SetAttr { inode, change } => {
+                let others = (change.mode, change.uid, change.gid, change.size) != (None, None, None, None);
+                let times = (change.atime, change.mtime);
+                (inode, !others && matches!(times, (None, None) | (Some(NewTime::Now), Some(NewTime::Now))))
+            }
+            Op::Link { inode, .. }
+            | Op::Punch { inode, .. }
+            | Op::SetClass { inode, .. }
+            | Op::SetXattr { inode, .. }
+            | Op::RemoveXattr { inode, .. } => (inode, false),
+            _ => return vec![],
+        };
+        let node = self.find(*inode).map(|node| &self.nodes[&node]);
+        match node.is_some_and(|node| node.immutable || (node.append_only && !counts_as_append)) {
+            true if self.may_conflict(operation) => vec![Refusal::NotPermitted, Refusal::Conflict],
+            true => vec![Refusal::NotPermitted],
+            false => vec![],
+        }
     }
 
     /// Data changes clear the set-id bits, unless the caller is root and does not request it.

@@ -74,8 +74,13 @@ impl Model {
                 None => vec![Refusal::Stale],
                 Some(node) => self.xattr_refusals(caller, node, operation),
             },
+            Op::SetFlags { inode, flags } => match self.find(*inode) {
+                None => vec![Refusal::Stale],
+                Some(node) => self.set_flags_refusals(caller, node, flags.bits()),
+            },
             data => [self.data_refusals(session, data), self.owner_refusals(caller, data)].concat(),
         };
+        reasons.extend(self.flag_refusals(operation));
         reasons.sort();
         reasons.dedup();
         reasons
@@ -332,6 +337,13 @@ impl Model {
             Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => {
                 self.change_xattr(self.live(*inode), operation);
                 None
+            }
+            Op::SetFlags { inode, flags } => {
+                let key = self.live(*inode);
+                let node = self.node(key);
+                (node.immutable, node.append_only) = (flags.bits() & 1 != 0, flags.bits() & 2 != 0);
+                node.observed.attributes_change();
+                Some(key)
             }
             data => {
                 self.clear_set_id_on_write(caller, data);

@@ -47,6 +47,7 @@ pub(crate) fn attr(inode: InodeId, links: u32, version: u64) -> Attr {
         class,
         blocks,
         rdev,
+        flags: Default::default(),
     }
 }
 

@@ -47,20 +47,7 @@ fn mode_letters(kind: FileKind, mode: u16) -> String {
 
 pub(super) fn attr_lines(attr: &Attr) -> String {
     let Attr {
-        inode,
-        kind,
-        mode,
-        links,
-        uid,
-        gid,
-        size,
-        atime,
-        mtime,
-        ctime,
-        version,
-        class,
-        blocks,
-        rdev: _,
+        inode, kind, mode, links, uid, gid, size, atime, mtime, ctime, version, class, blocks, ..
     } = attr;
     let (kind, raw) = (kind_name(*kind), inode.raw());
     format!(
@@ -90,6 +77,7 @@ pub(super) fn attr_json(attr: &Attr) -> Value {
         "class": attr.class.to_string(),
         "blocks": attr.blocks,
         "rdev": attr.rdev,
+        "flags": attr.flags.bits(),
     })
 }
 

@@ -5,6 +5,7 @@
 //!   rename /a /b [keep|exchange]  link /a/f /g               chmod /a 700         truncate /f 10
 //!   symlink /a/s ../b             mknod /a/n fifo            mknod /a/n char 259 chown /f 5:6 [mode]
 //!   touch /f [7|now] [handle]     write /f 10                truncate, through an open file
+//!   chattr /f 1                   1: immutable, 2: append-only
 //!   rmdir /a => NotEmpty          the expected refusal
 //!   as 5:6,7 rmdir /a             as user 5 with groups 6 and 7; root otherwise
 //!   lookup /a/f                   access /a/f 4              read /a
@@ -21,8 +22,8 @@ use crate::query::query;
 use crate::state::StateConfig;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
-    Access, Answer, Attr, AttrChange, Caller, FileKind, Name, NewTime, Op, Outcome, Query, Refusal,
-    RenameMode, Target,
+    Access, Answer, Attr, AttrChange, Caller, FileKind, InodeFlags, Name, NewTime, Op, Outcome, Query,
+    Refusal, RenameMode, Target,
 };
 use mooseng_core::time::WallTime;
 
@@ -190,6 +191,9 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
         ["link", path, to] => {
             let (parent, name) = resolve(to)?;
             Op::Link { inode: inode(path)?, parent, name }
+        }
+        ["chattr", path, bits] => {
+            Op::SetFlags { inode: inode(path)?, flags: InodeFlags::new(bits.parse().unwrap()).unwrap() }
         }
         ["chmod", path, mode] => {
             let mode = u16::from_str_radix(mode, 8).unwrap();

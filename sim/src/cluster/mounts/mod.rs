@@ -139,9 +139,10 @@ fn is_uncertain(error: &FsError) -> bool {
     matches!(error, FsError::TimedOut { .. } | FsError::SessionLost)
 }
 
-/// Does it set the mtime, and leave the size?
-fn sets_mtime(op: &Op) -> bool {
-    matches!(op, Op::SetAttr { change, .. } if change.mtime.is_some() && change.size.is_none())
+/// Must all buffered writes be committed first? That holds for flags, and for an mtime without a size.
+fn needs_flush(op: &Op) -> bool {
+    matches!(op, Op::SetFlags { .. })
+        || matches!(op, Op::SetAttr { change, .. } if change.mtime.is_some() && change.size.is_none())
 }
 
 /// Is it a truncation to a size above 0?
@@ -250,8 +251,8 @@ impl MountClient {
             Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && keeps_data(&op) => {
                 return Err(StepError::Absent);
             }
-            // So does setting the mtime, which then changes nothing.
-            Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && sets_mtime(&op) => {
+            // So does setting the mtime or flags, which then changes nothing.
+            Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && needs_flush(&op) => {
                 in_flight.finish();
                 return Err(StepError::Absent);
             }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 static ROOT: Caller = Caller::ROOT;
 pub(super) const READ_AND_WRITE: OpenMode =
-    OpenMode { read: true, write: true, execute: false, keeps_atime: false };
+    OpenMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
 
 impl MountClient {
     pub(super) async fn find(&self, path: &StepPath) -> Result<InodeId, StepError> {

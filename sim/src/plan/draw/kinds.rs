@@ -9,8 +9,8 @@ use super::steps::{FILES, NAMES, StepDraw, in_root, xattr_name};
 use MountStep::{One, Scene};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::namespace::{
-    Access, AttrChange, FileKind, FileLock, HeldRange, LockKind, LockOwner, LockRange, Op, Query, RenameMode,
-    Target, XattrMode,
+    Access, AttrChange, FileKind, FileLock, HeldRange, InodeFlags, LockKind, LockOwner, LockRange, Op, Query,
+    RenameMode, Target, XattrMode,
 };
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
@@ -209,12 +209,14 @@ pub(super) const SESSION_EXTRAS: &[Extra<SessionExtra>] = &[
     Extra { streams: ["plan: locks", "plan: lock"], rates: &[0, 0, 100_000, 400_000], draw: lock },
     Extra { streams: ["plan: copying", "plan: copy"], rates: &[0, 0, 20_000, 100_000], draw: copy },
     Extra { streams: ["plan: reads", "plan: read"], rates: &[0, 0, 0, 150_000], draw: report_read },
+    Extra { streams: ["plan: flags", "plan: set flags"], rates: &[0, 0, 0, 0, 60_000], draw: set_flags },
 ];
 
 pub(super) const MOUNT_EXTRAS: &[Extra<MountScene>] = &[
     Extra { streams: ["plan: copying", "plan: copy"], rates: &[0, 30_000, 100_000], draw: MountDraw::copy },
     Extra { streams: ["plan: following", "plan: follow"], rates: &[0, 0, 50_000], draw: MountDraw::follow },
     Extra { streams: ["plan: following", "plan: reread"], rates: &[0, 0, 25_000], draw: MountDraw::reread },
+    Extra { streams: ["plan: flags", "plan: seal"], rates: &[0, 0, 0, 0, 20_000], draw: MountDraw::seal },
 ];
 
 impl<Draw> Extra<Draw> {
@@ -287,4 +289,11 @@ fn copy(rng: &mut ChaCha8Rng) -> Action {
 fn report_read(rng: &mut ChaCha8Rng) -> Action {
     let inode = in_root(rng.pick::<&str>(&[FILES[0], FILES[1], NAMES[0], NAMES[1]]));
     Action::ReportRead { inode, later: *rng.pick(&[1, 1_000, 1_000_000_000]) }
+}
+
+/// Sets or clears the flags of inodes that change often.
+fn set_flags(rng: &mut ChaCha8Rng) -> Action {
+    let inode = in_root(rng.pick::<&str>(&[FILES[0], FILES[1], NAMES[0], NAMES[1]]));
+    let flags = InodeFlags::new(*rng.pick(&[0, 0, 0, 1, 2, 3])).expect("two bits");
+    Action::Change(Op::SetFlags { inode, flags })
 }

@@ -4,7 +4,7 @@
 use super::super::{Action, Base, Plan, Step, StepPath, Weights};
 use super::kinds::{self, MOUNT, MOUNT_EXTRAS, MountStep};
 use super::random_subset;
-use mooseng_core::namespace::{AttrChange, Caller, Name, NewTime, Op, RenameMode};
+use mooseng_core::namespace::{AttrChange, Caller, InodeFlags, Name, NewTime, Op, RenameMode};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use rand_chacha::ChaCha8Rng;
@@ -38,8 +38,14 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let interrupted = *rng.pick(&[0, 0, 0, 20_000]);
     let files = rng.between(1, NAMES);
     let extras: Vec<_> = MOUNT_EXTRAS.iter().map(|extra| (extra, extra.rate(seed))).collect();
-    let mut draw =
-        MountDraw { mounts: vec![Vec::new(); mounts], due: 0, last_due: vec![0; mounts], files, labels: 0 };
+    let mut draw = MountDraw {
+        mounts: vec![Vec::new(); mounts],
+        due: 0,
+        last_due: vec![0; mounts],
+        files,
+        labels: 0,
+        is_concurrent: weights.concurrent,
+    };
     draw.begin(&mut rng);
     for number in 0..actions {
         let mut rng = random::stream(seed, "plan: mount step", 0, number);
@@ -80,6 +86,7 @@ pub(in crate::plan) struct MountDraw {
     files: u64,
     /// The number of labeled directories. A label still refers to its directory after a rename or removal.
     labels: u32,
+    is_concurrent: bool,
 }
 
 impl MountDraw {
@@ -323,6 +330,23 @@ impl MountDraw {
             }
         }
         self.push(writer, Action::CloseFile { file });
+    }
+
+    /// Any mount makes a file immutable while one has buffered writes to it, and goes on writing.
+    pub(super) fn seal(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
+        // Only the sequential model knows when a write must be refused.
+        if self.is_concurrent {
+            return;
+        }
+        let (file, sealer) = (path("", "sealed"), rng.below(self.mounts.len() as u64) as usize);
+        self.push(mount, Action::create(file.clone()));
+        for flags in [InodeFlags::IMMUTABLE, InodeFlags::NONE] {
+            self.push_later(mount, Action::Put { file: file.clone(), offset: 0, length: self.length(rng) });
+            self.push_later(sealer, Action::Change(Op::SetFlags { inode: file.clone(), flags }));
+            self.push_later(mount, Action::getattr(file.clone()));
+        }
+        self.push_later(sealer, Action::Get { file: file.clone(), offset: 0, length: 300_000 });
+        self.push(sealer, Action::CloseFile { file });
     }
 
     /// Like `cp`, from a file that was just written to.

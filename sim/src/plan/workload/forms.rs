@@ -87,6 +87,7 @@ forms! { Op<StepPath> {
     "create-xattr" => SetXattr { inode: Path, name: Word, value: Word, mode: Is(XattrMode::Create) }
     "replace-xattr" => SetXattr { inode: Path, name: Word, value: Word, mode: Is(XattrMode::Replace) }
     "remove-xattr" => RemoveXattr { inode: Path, name: Word }
+    "set-flags" => SetFlags { inode: Path, flags: Bits }
     "unlock" => Unlock { inode: Path, owner: Owner, range: Range }
 }}
 

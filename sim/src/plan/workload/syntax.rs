@@ -5,8 +5,8 @@ use super::super::path::{Base, StepPath};
 use bytes::Bytes;
 use mooseng_core::class::{ParseClassError, StorageClass};
 use mooseng_core::namespace::{
-    Access, AttrChange, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, NewTime, Target,
-    XATTR_BYTES_MAX, XattrName,
+    Access, AttrChange, FileLock, HeldRange, InodeFlags, LockKind, LockOwner, LockRange, Name, NewTime,
+    Target, XATTR_BYTES_MAX, XattrName,
 };
 use mooseng_core::time::WallTime;
 use std::fmt::Display;
@@ -214,7 +214,7 @@ impl Syntax<u16> for Mode {
     }
 }
 
-/// `bits=5`, as for access(2).
+/// `bits=5`: a sum of single bits.
 pub(super) struct Bits;
 
 impl Syntax<Access> for Bits {
@@ -225,6 +225,17 @@ impl Syntax<Access> for Bits {
     fn read(&self, words: &mut Words<'_>) -> Result<Access, String> {
         let access = Access::new(words.number("bits")?.unwrap_or(0));
         Ok(access.ok_or("`bits`: must be a sum of 4 (read), 2 (write), 1 (execute)")?)
+    }
+}
+
+impl Syntax<InodeFlags> for Bits {
+    fn write(&self, flags: &InodeFlags, line: &mut String) {
+        push_value(line, "bits", Some(flags.bits()));
+    }
+
+    fn read(&self, words: &mut Words<'_>) -> Result<InodeFlags, String> {
+        let flags = InodeFlags::new(words.number("bits")?.unwrap_or(0));
+        Ok(flags.ok_or("`bits`: must be a sum of 1 (immutable) and 2 (append-only)")?)
     }
 }
 
