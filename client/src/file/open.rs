@@ -271,11 +271,7 @@ impl<E: Env> OpenFile<E> {
         if plant!("shared-write-waits-in-memory", write_through || !self.is_delegated(), false) {
             probe!("a write to a shared file is committed at once");
             self.fsync().await?;
-            if self.file.with(|state| state.was_refused(first_set, last_set)) {
-                return Err(FileError::NoSpace {
-                    what: "the cluster has no space for this write".to_owned(),
-                });
-            }
+            self.file.with(|state| state.check_refusals(first_set, last_set))?;
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use super::shared::Piece;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
-use mooseng_core::namespace::CommitTerms;
+use mooseng_core::namespace::{CommitTerms, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
@@ -134,8 +134,9 @@ pub(super) struct FileState {
     /// How many of the errors an fsync has reported.
     errors_reported: u64,
     error_last: Option<FileError>,
-    /// The write-through sets that found no space, as first and last numbers. Only their own writes fail.
-    refused: VecDeque<(u64, u64)>,
+    /// The write-through sets that found no space or an immutable file, as first and last numbers.
+    /// Only their own writes fail.
+    refused: VecDeque<(u64, u64, FileError)>,
     /// The change that failed last, and its error.
     failed_last: Option<(u64, FileError)>,
     /// The lowest offset of data that were discarded because a queued truncation removes them.
@@ -529,8 +530,10 @@ impl FileState {
                 self.update(size);
             }
             Ok(None) => {}
-            Err(error @ FileError::NoSpace { .. }) if is_write_through => {
-                self.record_refusal(number);
+            Err(error @ (FileError::NoSpace { .. } | FileError::Refused(Refusal::NotPermitted)))
+                if is_write_through =>
+            {
+                self.record_refusal(number, error.clone());
                 self.failed_last = Some((number, error));
             }
             Err(error) => {
@@ -545,18 +548,19 @@ impl FileState {
     }
 
     /// Merges the oldest ranges instead of forgetting them, so that a refused write never appears to succeed.
-    fn record_refusal(&mut self, number: u64) {
+    fn record_refusal(&mut self, number: u64, error: FileError) {
         const RANGES_MAX: usize = 64;
-        self.refused.push_back((number, number));
+        self.refused.push_back((number, number, error));
         if self.refused.len() > RANGES_MAX {
             self.refused[1].0 = self.refused[0].0;
             self.refused.pop_front();
         }
     }
 
-    /// Did any of the sets from `first` to `last` find no space?
-    pub(super) fn was_refused(&self, first: u64, last: u64) -> bool {
-        self.refused.iter().any(|&(from, to)| from <= last && first <= to)
+    /// Fails if any of the sets from `first` to `last` was refused.
+    pub(super) fn check_refusals(&self, first: u64, last: u64) -> Result<(), FileError> {
+        let refused = self.refused.iter().find(|(from, to, _)| *from <= last && first <= *to);
+        refused.map_or(Ok(()), |(.., error)| Err(error.clone()))
     }
 
     fn failed(&mut self, error: FileError) {

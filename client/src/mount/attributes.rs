@@ -3,7 +3,7 @@
 use super::{FsError, HandleId, Mount, unexpected_reply};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Query, Target};
+use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, InodeFlags, Op, Query, Target};
 use mooseng_core::plant;
 
 impl<E: Env> Mount<E> {
@@ -39,6 +39,8 @@ impl<E: Env> Mount<E> {
             }
         }
         let Some(size) = change.size else { return self.set(caller, inode, change).await };
+        // A queued truncation discards buffered data, even if the leader refuses it later.
+        self.check_flags(inode, InodeFlags::IMMUTABLE.and(InodeFlags::APPEND_ONLY)).await?;
         // Order the truncation with local writes to the file.
         match file {
             Some(file) => file.open.truncate(size).await?,

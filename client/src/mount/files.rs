@@ -35,6 +35,11 @@ pub struct OpenMode {
 }
 
 impl OpenMode {
+    /// The kernel does not know the flags, so it lets a program clear O_APPEND or map an append-only file.
+    pub(super) fn flags_against_overwrite(self) -> InodeFlags {
+        if self.append { InodeFlags::APPEND_ONLY } else { InodeFlags::NONE }
+    }
+
     fn access(self) -> Access {
         let wants = [(self.read, Access::READ), (self.write, Access::WRITE), (self.execute, Access::EXECUTE)];
         let wanted = wants.into_iter().filter(|(wanted, _)| *wanted);
@@ -254,7 +259,10 @@ impl<E: Env> Mount<E> {
             return Err(FsError::BadHandle);
         }
         self.prepare_access(&file).await?;
-        plant!("write-ignores-flags", self.check_flags(&file, mode).await?, ());
+        let forbidding = if mode.append { InodeFlags::NONE } else { file.mode.flags_against_overwrite() };
+        let forbidding =
+            plant!("write-ignores-flags", forbidding.and(InodeFlags::IMMUTABLE), InodeFlags::NONE);
+        self.check_flags(file.open.inode(), forbidding).await?;
         self.check_locks(file.open.inode(), &file.lockers)?;
         let offset = match mode.append {
             true => file.open.append(bytes, mode.drops_privileges).await?,
@@ -270,13 +278,8 @@ impl<E: Env> Mount<E> {
         Ok(offset)
     }
 
-    /// Refuses a write that the file's flags forbid, before it is buffered.
-    async fn check_flags(&self, file: &File<E>, mode: WriteMode) -> Result<(), FsError> {
-        // The kernel does not know the flags, so it lets a program clear O_APPEND or map the file.
-        let evades_append = file.mode.append && !mode.append;
-        let forbidding =
-            InodeFlags::IMMUTABLE.and(if evades_append { InodeFlags::APPEND_ONLY } else { InodeFlags::NONE });
-        let inode = file.open.inode();
+    /// Refuses a change of an open file that has one of these flags, before the change is buffered or queued.
+    pub(super) async fn check_flags(&self, inode: InodeId, forbidding: InodeFlags) -> Result<(), FsError> {
         if self.open_files.possible_flags(inode).refuse_if(forbidding).is_ok() {
             return Ok(());
         }

@@ -4,7 +4,8 @@ use super::files::READ_TRIES;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::extent::FileExtent;
-use mooseng_core::namespace::{Answer, Caller, Op, Query, Refusal};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Caller, InodeFlags, Op, Query, Refusal};
 use mooseng_core::plant;
 
 /// The mode of fallocate(2).
@@ -68,6 +69,7 @@ impl<E: Env> Mount<E> {
         }
         let end = offset.checked_add(length).filter(|_| length > 0);
         let end = end.ok_or(FsError::Refused(Refusal::Invalid))?;
+        self.drop_privileges_if_flagged(caller, file.open.inode()).await?;
         if matches!(mode, Reserve::Punch | Reserve::Zero) {
             // Earlier writes must be committed before the punch.
             plant!("punch-overtakes-writes", file.open.fsync().await?, ());
@@ -101,17 +103,23 @@ impl<E: Env> Mount<E> {
         &self,
         caller: &Caller,
         (source, offset): (HandleId, u64),
-        (target, target_offset): (HandleId, u64),
+        (target_handle, target_offset): (HandleId, u64),
         length: u64,
     ) -> Result<u64, FsError> {
         let at = self.env.clock().wall();
-        let (source, target) = (self.files.get(source)?, self.files.get(target)?);
+        let (source, target) = (self.files.get(source)?, self.files.get(target_handle)?);
         if !source.mode.read || !target.mode.write {
             return Err(FsError::BadHandle);
         }
         let inode = target.open.inode();
         self.check_locks(source.open.inode(), &source.lockers)?;
         self.check_locks(inode, &target.lockers)?;
+        if target.mode.append {
+            // Only a lease shows the current flags.
+            self.lease_pages(target_handle).await?;
+            self.check_flags(inode, target.mode.flags_against_overwrite()).await?;
+        }
+        self.drop_privileges_if_flagged(caller, inode).await?;
         // An interrupted caller keeps its cached pages of the target, although the copy may take effect.
         self.sessions.pages().invalidate(inode);
         let is_same = source.open.inode() == inode;
@@ -137,6 +145,12 @@ impl<E: Env> Mount<E> {
             self.drop_privileges(inode).await?;
         }
         Ok(copied)
+    }
+
+    /// Flags forbid clearing the set-id bits. That must fail the call before the contents change.
+    async fn drop_privileges_if_flagged(&self, caller: &Caller, inode: InodeId) -> Result<(), FsError> {
+        let is_flagged = self.open_files.possible_flags(inode) != InodeFlags::NONE;
+        if is_flagged && !caller.is_root() { self.drop_privileges(inode).await } else { Ok(()) }
     }
 
     /// The first data or hole offset at or after `from`; `None` past the end of the file.

@@ -11,7 +11,7 @@ use super::errno::errno;
 use super::kernel::Kernel;
 use bytes::Bytes;
 use fuser::{
-    FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
+    Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
 };
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, HandleId, WriteMode};
@@ -45,6 +45,14 @@ impl IoRoute {
 }
 
 impl FileIo {
+    /// The kernel keeps a mapped page as clean if its write-back fails. Readers must not see it.
+    fn fail_write(self, kernel: &Kernel, reply: ReplyWrite, error: Errno) {
+        reply.error(error);
+        if self.route == IoRoute::Mapped {
+            kernel.drop_contents(self.inode, || {});
+        }
+    }
+
     /// Requests a lease if the page cache needs one. Returns whether to drop the pages after the reply.
     async fn lease(self, mount: &MountRef, kernel: &Kernel) -> Result<bool, FsError> {
         match self.route {
@@ -111,7 +119,7 @@ impl Adapter {
             let _runtime = self.runtime.enter();
             match self.mount.write(io.handle, io.offset, data, mode).now_or_never() {
                 Some(Ok(_)) => return reply.written(length),
-                Some(Err(error)) => return reply.error(errno(&error)),
+                Some(Err(error)) => return io.fail_write(&self.kernel, reply, errno(&error)),
                 None => {}
             }
         }
@@ -133,7 +141,7 @@ impl Adapter {
                     kernel.drop_range(io.inode, io.offset, length.into(), || {});
                 }
             }
-            Err(error) => reply.error(error),
+            Err(error) => io.fail_write(&kernel, reply, error),
         };
         self.serve_with(request, Ok((self.kernel.clone(), Bytes::copy_from_slice(data))), work, respond);
     }

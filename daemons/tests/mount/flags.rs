@@ -2,7 +2,7 @@
 
 use super::programs::installed;
 use super::{ExtraMount, Mounted, errno};
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::{OFlags, copy_file_range, fcntl_setfl};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -33,6 +33,7 @@ fn chattr_protects_inodes() {
         assert!(unsupported.contains("Operation not supported"), "{unsupported}");
         mounted.shell(&format!("chattr -R -a {name}; rm -r {name}"));
     }
+    file_with_two_writers(&mounted, &second.point.path().join("shared"));
     drop(second);
     mounted.stop();
 }
@@ -67,7 +68,22 @@ fn append_only_file(mounted: &Mounted, directory: &str, path: &Path) {
     log.write_all(b" two").expect("append");
     fcntl_setfl(&log, OFlags::empty()).expect("the kernel does not know the flag");
     refused(log.write_all_at(b"x", 0));
+    let source = path.with_extension("source");
+    fs::write(&source, "forged").expect("write");
+    let source = File::open(source).expect("open");
+    refused(copy_file_range(&source, Some(&mut 0), &log, Some(&mut 0), 6).map_err(io::Error::from));
     log.sync_all().expect("no buffered data were lost");
     earlier.write_all_at(b"O", 0).expect("as on ext4, an earlier descriptor may overwrite");
     assert_eq!(fs::read(path).expect("read"), b"One two");
+}
+
+/// Without a lease, the mount of `path` learns of the flag only from a refused commit.
+fn file_with_two_writers(mounted: &Mounted, path: &Path) {
+    let _other = File::create(mounted.path("shared")).expect("create");
+    let open = OpenOptions::new().write(true).open(path).expect("open");
+    open.write_all_at(b"before", 0).expect("write");
+    mounted.shell("chattr +i shared");
+    refused(open.write_all_at(b"during", 0));
+    mounted.shell("chattr -i shared");
+    open.write_all_at(b"after", 0).and_then(|()| open.sync_all()).expect("the refusal does not stay");
 }

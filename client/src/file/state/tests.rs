@@ -386,9 +386,9 @@ fn a_refused_write_does_not_hide_an_earlier_loss() {
 fn a_refusal_fails_only_its_own_set() {
     let mut state = FileState::new(size(0, 3));
     let sets = [false, true, false].map(|has_space| write_through(&mut state, has_space));
-    assert_eq!(sets.map(|set| state.was_refused(set, set)), [true, false, true]);
+    assert_eq!(sets.map(|set| state.check_refusals(set, set).is_err()), [true, false, true]);
     for _ in 0..100 {
         write_through(&mut state, false);
     }
-    assert!(state.was_refused(sets[0], sets[0]), "old refusals are not forgotten");
+    assert!(state.check_refusals(sets[0], sets[0]).is_err(), "old refusals are not forgotten");
 }
