@@ -344,6 +344,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("open-does-not-wait-for-write-back", "client/tests/all/plants.rs"),
     ("refused-change-keeps-its-place", "client/tests/all/plants.rs"),
     ("overwriting-outruns-compaction", "meta/src/files/back_pressure/tests.rs"),
+    ("inquiry-asks-snapshot-voters", "meta/src/group/replica/tests/uncertain_tail.rs"),
     ("learner-claims-its-log", "meta/src/group/replica/tests/uncertain_tail.rs"),
     ("release-races-with-create", "client/src/holds.rs"),
     ("foreign-cluster-accepted", "net/src/rpc/hello.rs"),

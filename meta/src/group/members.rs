@@ -162,6 +162,15 @@ impl Members {
         (next.members.len() <= MEMBERS_MAX).then_some(next)
     }
 
+    /// Makes the voters of `other` voters here, too.
+    pub fn add_voters_of(&mut self, other: &Members) {
+        for (replica, member) in other.iter().filter(|(_, member)| member.votes()) {
+            if !self.votes(replica) {
+                self.members.insert(replica, Member { roles: VOTER, ..member.clone() });
+            }
+        }
+    }
+
     fn lookup(&self, replica: ReplicaId, newcomers: &[Newcomer]) -> Option<Member> {
         if let Some(newcomer) = newcomers.iter().find(|newcomer| newcomer.replica == replica) {
             let roles = if newcomer.auto_promote { AUTO_PROMOTE } else { 0 };

@@ -108,13 +108,7 @@ impl Replica {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config.raft(replica.0, base), log, &logger)
             .expect("raft-rs accepts a recovered log and a validated configuration");
-        let mode = match fenced {
-            Some(reason) => Mode::Fenced(reason),
-            None if uncertain && plant!("ambiguous-tail-votes-at-once", true, false) => {
-                Mode::Inquiring(Inquiry::new(replica, members.clone(), hard_state.commit))
-            }
-            None => Mode::Serving,
-        };
+        let mode = fenced.map_or(Mode::Serving, Mode::Fenced);
         let started = plant!("restarted-voter-votes-at-once", (!fresh).then_some(now), None);
         let mut replica = Self {
             group,
@@ -145,6 +139,10 @@ impl Replica {
             notices: Vec::new(),
         };
         replica.set_members(members);
+        let is_uncertain = uncertain && replica.fenced().is_none();
+        if is_uncertain && plant!("ambiguous-tail-votes-at-once", true, false) {
+            replica.mode = Mode::Inquiring(replica.begin_inquiry());
+        }
         replica.after_step(now);
         replica
     }

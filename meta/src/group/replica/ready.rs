@@ -9,8 +9,8 @@ use bytes::Bytes;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
-use raft::{Changer, StateRole};
+use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType};
+use raft::{Changer, ProgressTracker, StateRole};
 
 impl Replica {
     /// Returns the next actions. After every input, call this until it returns `None`.
@@ -159,16 +159,7 @@ impl Replica {
 
     /// Dry-runs a membership change, because raft-rs cannot undo one. `None` if it is invalid.
     pub(super) fn members_after(&self, change: &ConfChangeV2, newcomers: &[Newcomer]) -> Option<Members> {
-        let mut changer = Changer::new(self.node.raft.prs());
-        let changed = if change.leave_joint() {
-            changer.leave_joint()
-        } else if let Some(auto_leave) = change.enter_joint() {
-            changer.enter_joint(auto_leave, change.get_changes())
-        } else {
-            changer.simple(change.get_changes())
-        };
-        let (conf, _) = changed.ok()?;
-        self.members.after(&conf.to_conf_state(), newcomers)
+        self.members.after(&dry_run(&mut self.node.raft.prs().clone(), change)?, newcomers)
     }
 
     /// Applies a committed membership change. All replicas ignore an invalid one.
@@ -198,6 +189,22 @@ impl Replica {
         probe!("members changed");
         output.notices.push(Notice::Members);
     }
+}
+
+/// Applies a change to a copy of raft-rs's tracker. Returns the new configuration, or `None` if the change is invalid.
+pub(super) fn dry_run(tracker: &mut ProgressTracker, change: &ConfChangeV2) -> Option<ConfState> {
+    let mut changer = Changer::new(tracker);
+    let changed = if change.leave_joint() {
+        changer.leave_joint()
+    } else if let Some(auto_leave) = change.enter_joint() {
+        changer.enter_joint(auto_leave, change.get_changes())
+    } else {
+        changer.simple(change.get_changes())
+    };
+    let (config, changes) = changed.ok()?;
+    let state = config.to_conf_state();
+    tracker.apply_conf(config, changes, 1);
+    Some(state)
 }
 
 fn ticket(context: &[u8], index: u64) -> Option<(u64, u64)> {

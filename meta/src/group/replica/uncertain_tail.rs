@@ -1,17 +1,43 @@
 //! Recovery from an uncertain log tail, and fencing. See [`super::super::ambiguity`].
 
-use super::{InquiryAnswer, LogEnd, Mode, Notice, Replica, ReplicaHealth};
+use super::ready::dry_run;
+use super::{Inquiry, InquiryAnswer, LogEnd, Members, Mode, Notice, Replica, ReplicaHealth};
+use crate::group::members::decode_newcomers;
 use mooseng_core::id::ReplicaId;
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use protobuf::Message as _;
 use raft::GetEntriesContext;
+use raft::ProgressTracker;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 /// Max bytes of unapplied entries to scan for membership changes.
 const UNAPPLIED_BYTES_MAX: u64 = 1 << 20;
 
 impl Replica {
+    /// Starts with the voters of the whole log, because the snapshot may predate their promotion. A change that is not
+    /// known to be committed adds voters and removes none.
+    pub(super) fn begin_inquiry(&self) -> Inquiry {
+        let log = &self.node.raft.raft_log;
+        let (mut tracker, mut logged) = (self.node.raft.prs().clone(), self.members.clone());
+        let (mut members, mut index) = (logged.clone(), log.committed);
+        let last = plant!("inquiry-asks-snapshot-voters", log.last_index(), self.applied);
+        let entries = (self.applied + 1..=last)
+            .flat_map(|at| log.slice(at, at + 1, None, GetEntriesContext::empty(false)));
+        for entry in entries.flatten().filter(|entry| entry.get_entry_type() != EntryType::EntryNormal) {
+            let Some(next) = replay_change(&mut tracker, &logged, &entry) else { continue };
+            logged = next;
+            if entry.index <= log.committed {
+                members = logged.clone();
+            } else {
+                members.add_voters_of(&logged);
+                // A reply replaces these members only if its sender has applied this entry.
+                index = entry.index - 1;
+            }
+        }
+        Inquiry::new(self.own, members, index)
+    }
+
     /// Resets the leader's progress for a member that reported an uncertain tail. It may have lost entries,
     /// so its earlier acknowledgements no longer count and its log is probed again.
     pub fn reset_progress(&mut self, replica: ReplicaId, now: Instant) {
@@ -37,7 +63,7 @@ impl Replica {
     }
 
     /// The newest membership learned during recovery. It may be newer than this replica's own.
-    pub fn inquired_members(&self) -> Option<&super::Members> {
+    pub fn inquired_members(&self) -> Option<&Members> {
         match &self.mode {
             Mode::Inquiring(inquiry) | Mode::CatchingUp { inquiry, .. } => Some(inquiry.members()),
             _ => None,
@@ -150,6 +176,13 @@ impl Replica {
             members: self.members.clone(),
         }
     }
+}
+
+/// The members after a configuration entry. `None` if the entry is invalid, so that all replicas ignore it.
+fn replay_change(tracker: &mut ProgressTracker, members: &Members, entry: &Entry) -> Option<Members> {
+    let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;
+    let newcomers = decode_newcomers(change.get_context().to_vec().into()).ok()?;
+    members.after(&dry_run(tracker, &change)?, &newcomers)
 }
 
 /// Whether entries after this one may commit without a majority of the previous voters.

@@ -240,3 +240,26 @@ fn possibly_promoted_learner_reports_its_log_as_counted() {
         assert_eq!((answer.end.index, answer.counted), (end.index + 1 + at as u64, counted));
     }
 }
+
+/// Replica 1 has a snapshot from before the promotion of 4, and loses an entry that only it and 4 have.
+fn voters_asked_after_a_promotion(is_commit_known: bool) -> Vec<ReplicaId> {
+    let mut t = Group::with_a_learner();
+    t.change(1, &MemberChange::Promote { learner: ReplicaId(4), replaced: Vec::new() });
+    if is_commit_known {
+        t.put(1, "b");
+    }
+    t.put(1, "lost");
+    t.restart_uncertain(1, 1);
+    t.replica(1).inquiries()
+}
+
+#[test]
+fn an_inquiry_includes_voters_that_were_promoted_after_the_snapshot() {
+    for is_commit_known in [false, true] {
+        assert_eq!(voters_asked_after_a_promotion(is_commit_known), [2, 3, 4].map(ReplicaId));
+        mooseng_core::plant::activate(Some("inquiry-asks-snapshot-voters"));
+        let asked = voters_asked_after_a_promotion(is_commit_known);
+        mooseng_core::plant::activate(None);
+        assert_eq!(asked, [2, 3].map(ReplicaId), "the planted bug was not detected");
+    }
+}
