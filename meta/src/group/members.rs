@@ -361,6 +361,21 @@ mod tests {
     }
 
     #[test]
+    fn a_dead_learner_is_not_promoted_and_does_not_keep_a_dead_voter() {
+        let next = |voters: &[u64], dead: &[u64]| {
+            let mut conf = ConfState::default();
+            conf.set_voters(voters.to_vec());
+            conf.set_learners(vec![5]);
+            let members = three().after(&conf, &[newcomer(4, 4), newcomer(5, 5)]).unwrap();
+            let liveness =
+                |id: ReplicaId| if dead.contains(&id.0) { PeerLiveness::Dead } else { PeerLiveness::Alive };
+            members.next_change(ReplicaId(1), |_| true, liveness)
+        };
+        assert_eq!([next(&[1, 2, 3], &[5]), next(&[1, 2, 3], &[3, 5])], [None, None]);
+        assert_eq!(next(&[1, 2, 3, 4], &[3, 5]), Some(MemberChange::Remove(ReplicaId(3))));
+    }
+
+    #[test]
     fn a_learner_that_caught_up_replaces_its_servers_older_replica() {
         let mut conf = three().conf_state();
         conf.set_learners(vec![4]);

@@ -138,7 +138,9 @@ impl Members {
         let worst = plant!("dead-voter-stays", worst, worst.min(PeerLiveness::Alive));
         let mut ready = self
             .iter()
-            .filter(|(id, member)| member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*id));
+            .filter(|(id, member)| member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*id))
+            // An idle log does not move, so a learner that has died still looks caught up.
+            .filter(|(id, _)| liveness(*id) == PeerLiveness::Alive);
         let promotion = ready.find_map(|(learner, member)| {
             let older: Vec<ReplicaId> =
                 on(member.server).filter(|id| *id != learner && *id != leader).collect();
@@ -152,7 +154,8 @@ impl Members {
         // Four voters tolerate no more failures than three.
         let is_surplus =
             worst == PeerLiveness::Dead && self.voters().len().is_multiple_of(2) && self.voters().len() > 2;
-        promotion.or((is_surplus && self.learners().is_empty()).then_some(MemberChange::Remove(voter)))
+        let has_candidate = self.learners().into_iter().any(|id| liveness(id) != PeerLiveness::Dead);
+        promotion.or((is_surplus && !has_candidate).then_some(MemberChange::Remove(voter)))
     }
 
     /// The change that admits a newcomer, or `None` if it is a member already.
