@@ -307,6 +307,8 @@ impl<M: StateMachine> RaftGroup<M> {
         assert_eq!(manifest.index, index, "the snapshot that was announced is installed");
         self.state = state;
         self.recent_hashes.begin(index, hash);
+        // The disputed state is gone.
+        self.hash_vote = None;
         let (group, replica) = (self.replica.group(), self.replica.id());
         self.env.note(Event::SnapshotInstalled { group, replica, index, hash });
         self.replica.offer(offer(&manifest, &members));
