@@ -145,14 +145,12 @@ async fn supervise<E: Env>(
                 joined
             }
         };
-        let (replica, members) = (recovered.replica, recovered.members.clone());
-        let lost_replica = |why, fenced| {
-            GroupStart::Lost(LostReplica { old: Some(replica), members: members.clone(), why, fenced })
-        };
+        let old = Some(recovered.replica);
+        let lost_replica = |why, members, fenced| GroupStart::Lost(LostReplica { old, members, why, fenced });
         let (state, manifest) = match load(env, group, &recovered).await {
             Ok(loaded) => loaded,
             Err(LoadError::Gone(why)) => {
-                start = lost_replica(why, false);
+                start = lost_replica(why, recovered.members.clone(), false);
                 continue;
             }
             Err(LoadError::Failed(why)) => return env.halt(why),
@@ -162,8 +160,8 @@ async fn supervise<E: Env>(
         let handle = service.group().handle();
         server.config.tap.notify(&handle, &server.admission);
         server.slots.set(group, ReplicaSlot::Serving(handle));
-        let why = driver::run(service).await;
-        start = lost_replica(why, true);
+        let (why, members) = driver::run(service).await;
+        start = lost_replica(why, members, true);
     }
 }
 

@@ -55,6 +55,11 @@ pub(super) async fn rejoin<E: Env>(
         return None;
     }
     let seeds = seeds(&server.config, &lost.members);
+    if seeds.is_empty() {
+        env.note(Event::Note(format!(
+            "{group}: no other server is known; restart this one with --join to rejoin"
+        )));
+    }
     if !server.config.rejoin || seeds.is_empty() {
         return None;
     }

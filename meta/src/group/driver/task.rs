@@ -2,6 +2,7 @@
 
 use super::proposals::Waiter;
 use super::{RaftGroup, WriteKind};
+use crate::group::Members;
 use crate::group::handle::{Denied, GroupView, Input};
 use crate::group::machine::{AppliedEntry, ReplicatedState, StateMachine};
 use crate::group::replica::{CommittedEntry, Notice, Output};
@@ -21,8 +22,8 @@ enum WakeCause {
     Inbox,
 }
 
-/// Runs a state machine and its group until the replica is fenced, and returns the reason.
-pub async fn run<M: StateMachine>(mut machine: M) -> String {
+/// Runs a state machine and its group until the replica is fenced, and returns the reason and the last members.
+pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
     let group = machine.group();
     let (env, interval) = (group.env.clone(), group.config.group.tick);
     group.begin();
@@ -34,7 +35,7 @@ pub async fn run<M: StateMachine>(mut machine: M) -> String {
             return futures::future::pending().await;
         }
         if let Some(reason) = group.ended.take() {
-            return reason;
+            return (reason, group.replica.members().clone());
         }
         match poll_fn(|context| poll(group, context, timer.as_mut())).await {
             WakeCause::Tick => {
