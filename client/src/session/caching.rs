@@ -261,8 +261,7 @@ impl<E: Env> SessionShared<E> {
                     Self::sync_holds(self, Some(AttachReason::Requested(reply.attach_term)));
                 }
                 let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls);
-                // A recall makes a deferred close due.
-                Self::sync_holds(self, None);
+                Self::report_due_closes(self);
                 let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
                 if recalls.epoch != epoch {
                     // The leader waits at most one lease duration for old leases.

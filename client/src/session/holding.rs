@@ -251,15 +251,21 @@ impl<E: Env> SessionShared<E> {
         Ok((answered(reply.outcome, reply.index)?, granted))
     }
 
+    /// Reports the deferred closes whose leases have ended.
+    pub(super) fn report_due_closes(shared: &Arc<Self>) {
+        let due = shared.cache_owner.as_ref().map(CacheOwner::take_due_closes).unwrap_or_default();
+        if plant!("deferred-close-never-reported", !due.is_empty(), false) {
+            due.into_iter().for_each(|inode| shared.holds().end_deferred(inode));
+            Self::sync_holds(shared, None);
+        }
+    }
+
     /// Starts the task that sends pending releases and, if needed, the list of open files. At most one runs
     /// at a time.
     pub(super) fn sync_holds(shared: &Arc<Self>, attach_wanted: Option<AttachReason>) {
         if let (Some(AttachReason::Requested(term)), Some(cache_owner)) = (attach_wanted, &shared.cache_owner)
         {
             cache_owner.set_unattached_term(term);
-        }
-        for inode in shared.cache_owner.iter().flat_map(CacheOwner::take_due_closes) {
-            plant!("deferred-close-never-reported", shared.holds().end_deferred(inode), ());
         }
         {
             let inner = &mut *shared.lock();
