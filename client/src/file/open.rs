@@ -260,7 +260,13 @@ impl<E: Env> OpenFile<E> {
             // Each piece lies within one chunk, so that it is one run.
             let to_boundary = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
             let (bytes, tail) = rest.split_at(rest.len().min(step).min(to_boundary));
-            let piece = Piece { offset, bytes, clear_set_id, continues: offset > start, append: false };
+            let piece = Piece {
+                offset,
+                bytes,
+                clear_set_id,
+                continues: (offset > start).then_some(last_set),
+                append: false,
+            };
             if let Some(accepted) = self.write_piece(piece).await? {
                 (first_set, last_set) = (first_set.min(accepted.set), accepted.set);
                 write_through |= !accepted.delegated;
@@ -280,16 +286,19 @@ impl<E: Env> OpenFile<E> {
     pub async fn append(&self, bytes: &[u8], clear_set_id: bool) -> Result<u64, FileError> {
         self.check_errors()?;
         let step = self.piece_bytes_max();
-        let (mut start, mut rest) = (None, bytes);
+        let (mut start, mut last_set, mut rest) = (None, None, bytes);
         while !rest.is_empty() {
             let bytes = &rest[..rest.len().min(step)];
-            let piece = Piece { offset: 0, bytes, clear_set_id, continues: start.is_some(), append: true };
+            let piece = Piece { offset: 0, bytes, clear_set_id, continues: last_set.take(), append: true };
             let (offset, accepted) = match self.write_piece(piece).await? {
-                Some(accepted) => (accepted.offset, accepted.bytes),
+                Some(accepted) => {
+                    last_set = Some(accepted.set);
+                    (accepted.offset, accepted.bytes)
+                }
                 None => {
                     // The bytes are committed contiguously, so they must fit one slice.
                     let bytes = &bytes[..bytes.len().min(self.file.mount.config.slice_bytes_max)];
-                    let end = self.file.append(Piece { bytes, continues: false, ..piece }).await?;
+                    let end = self.file.append(Piece { bytes, continues: None, ..piece }).await?;
                     (end.saturating_sub(bytes.len() as u64), bytes.len())
                 }
             };

@@ -69,8 +69,8 @@ pub(super) struct Piece<'a> {
     pub(super) bytes: &'a [u8],
     /// The writer is unprivileged: set-user-id and set-group-id bits are cleared.
     pub(super) clear_set_id: bool,
-    /// It is not the first piece of its call.
-    pub(super) continues: bool,
+    /// The set that holds the previous piece of its call.
+    pub(super) continues: Option<u64>,
     /// Write at the end of the file and ignore `offset`.
     pub(super) append: bool,
 }
@@ -174,7 +174,7 @@ impl<E: Env> SharedFile<E> {
             return Err(Blocked::MountLimit);
         };
         let fits = inner.state.fits_commit(bytes, &config.commit, config.slice_bytes_max);
-        if !fits || inner.state.delegation_differs(delegation) {
+        if !fits || inner.state.delegation_differs(delegation) || inner.state.needs_own_set(piece) {
             inner.seal();
         }
         let set = inner.state.number_next();

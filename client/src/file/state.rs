@@ -60,8 +60,10 @@ struct Change {
     clear_set_id: bool,
     /// The delegation under which the set was written, if any. Such writes do not wait for their commit.
     delegation: Option<Delegation>,
-    /// The set continues a write that began in the previous set.
-    continues: bool,
+    /// The set begins with the rest of a write whose previous piece is in this earlier set.
+    continues: Option<u64>,
+    /// That earlier set has failed or will be dropped, so this one will be dropped, too.
+    is_lost: bool,
     uploading: bool,
     /// Its writers got this error while an earlier set waited for space, so it must not be committed.
     refused: Option<FileError>,
@@ -114,8 +116,8 @@ pub(super) struct FileState {
     open_delegation: Option<Delegation>,
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
-    /// The open set continues a write that began in the previous set.
-    open_continues: bool,
+    /// See [`Change::continues`].
+    open_continues: Option<u64>,
     changes: VecDeque<Change>,
     change_next: u64,
     /// A caller waits for all changes with lower numbers.
@@ -137,8 +139,8 @@ pub(super) struct FileState {
     /// The write-through sets that found no space or an immutable file, as first and last numbers.
     /// Only their own writes fail.
     refused: VecDeque<(u64, u64, FileError)>,
-    /// The change that failed last, and its error.
-    failed_last: Option<(u64, FileError)>,
+    /// The changes that failed last, and their errors.
+    failures: VecDeque<(u64, FileError)>,
     /// The lowest offset of data that were discarded because a queued truncation removes them.
     discarded_from: Option<u64>,
     /// Why write-back waits for free space, while it does.
@@ -219,14 +221,18 @@ impl FileState {
         !self.open.is_empty() && self.open_delegation != delegation
     }
 
+    /// Must this piece begin a set? It does if another write has come between it and its previous piece.
+    pub(super) fn needs_own_set(&self, piece: Piece<'_>) -> bool {
+        piece.continues.is_some_and(|set| set != self.change_next)
+    }
+
     /// Adds a write to the open set. Returns how many bytes the set grew by.
     pub(super) fn write(&mut self, piece: Piece<'_>, delegation: Option<Delegation>) -> usize {
         self.set_base();
         let before = self.open.bytes();
         if before == 0 {
-            self.open_delegation = delegation;
+            (self.open_delegation, self.open_continues) = (delegation, piece.continues);
         }
-        self.open_continues |= before == 0 && piece.continues;
         self.open.write(piece.offset, piece.bytes);
         self.open_clears_set_id |= piece.clear_set_id;
         self.open.bytes() - before
@@ -346,13 +352,15 @@ impl FileState {
         self.change_next += 1;
         let bytes = runs.iter().map(|run| run.bytes.len()).sum();
         let is_set = truncate_to.is_none();
+        let is_lost = is_set && self.is_open_set_lost();
         self.changes.push_back(Change {
             number,
             runs,
             bytes,
             clear_set_id: is_set && std::mem::take(&mut self.open_clears_set_id),
             delegation: if is_set { self.open_delegation.take() } else { None },
-            continues: is_set && std::mem::take(&mut self.open_continues),
+            is_lost,
+            continues: self.open_continues.take_if(|_| is_set),
             uploading: false,
             refused: None,
             truncate_to,
@@ -383,22 +391,14 @@ impl FileState {
 
     /// The runs of write sets that will be committed, and whose offsets are known.
     fn sealed(&self) -> impl Iterator<Item = &[Run]> {
-        let live = self.changes.iter().skip(plant!("reads-show-rest-of-failed-write", self.sets_lost(), 0));
+        let live = self.changes.iter().filter(|change| !change.is_lost);
         live.filter(|change| change.append.is_none()).map(|change| &change.runs[..])
     }
 
-    /// How many sets at the front of the queue continue a write whose first part failed. None of them will be
-    /// committed: see [`Self::reason_to_drop`].
-    fn sets_lost(&self) -> usize {
-        let next = self.changes.front().map_or(self.change_next, |first| first.number);
-        let failed = self.error_before(next).is_some();
-        self.changes.iter().take_while(|change| failed && change.continues).count()
-    }
-
+    /// Does the open set continue a write whose earlier part will not be committed? See [`Self::reason_to_drop`].
     fn is_open_set_lost(&self) -> bool {
-        let failed = self.error_before(self.change_next).is_some();
-        let lost = if self.changes.is_empty() { failed } else { self.sets_lost() == self.changes.len() };
-        plant!("reads-show-rest-of-failed-write", self.open_continues && lost, false)
+        let is_lost = |set| self.changes.iter().any(|change| change.number == set && change.is_lost);
+        self.open_continues.is_some_and(|set| self.error_of(set).is_some() || is_lost(set))
     }
 
     fn set_base(&mut self) {
@@ -437,7 +437,7 @@ impl FileState {
     }
 
     /// Why the first set must not be committed, if so. A write is never committed without its first part,
-    /// which may be in the previous set. An append is never committed after an earlier change failed: its
+    /// which may be in an earlier set. An append is never committed after an earlier change failed: its
     /// caller gets that error, and its bytes would take the place of the lost ones.
     pub(super) fn reason_to_drop(&self, number: u64) -> Option<FileError> {
         let first = self.changes.front().filter(|first| first.number == number)?;
@@ -447,13 +447,12 @@ impl FileState {
         if let Some(append) = &first.append {
             return self.error_since(append.errors).err();
         }
-        let first = Some(first).filter(|first| first.continues)?;
-        self.error_before(first.number).cloned()
+        self.error_of(first.continues?).cloned()
     }
 
-    /// The error of the change right before this one, if it failed.
-    fn error_before(&self, number: u64) -> Option<&FileError> {
-        self.failed_last.as_ref().filter(|(failed, _)| failed + 1 == number).map(|(_, error)| error)
+    /// The error of this change, if it has failed lately.
+    fn error_of(&self, number: u64) -> Option<&FileError> {
+        self.failures.iter().rfind(|(failed, _)| *failed == number).map(|(_, error)| error)
     }
 
     pub(super) fn is_write_through(&self, number: u64) -> bool {
@@ -534,10 +533,10 @@ impl FileState {
                 if is_write_through =>
             {
                 self.record_refusal(number, error.clone());
-                self.failed_last = Some((number, error));
+                self.record_failure(number, error);
             }
             Err(error) => {
-                self.failed_last = Some((number, error.clone()));
+                self.record_failure(number, error.clone());
                 plant!("fsync-forgets-failed-flush", self.failed(error), drop(error));
             }
         }
@@ -545,6 +544,20 @@ impl FileState {
         // The map may have changed, whatever the outcome.
         self.invalidate_maps();
         self.wake();
+    }
+
+    fn record_failure(&mut self, number: u64, error: FileError) {
+        self.failures.push_back((number, error));
+        if self.failures.len() > SETS_MAX {
+            self.failures.pop_front();
+        }
+        let mut lost = vec![number];
+        for change in &mut self.changes {
+            if change.continues.is_some_and(|set| lost.contains(&set)) {
+                change.is_lost = plant!("reads-show-rest-of-failed-write", true, false);
+                lost.push(change.number);
+            }
+        }
     }
 
     /// Merges the oldest ranges instead of forgetting them, so that a refused write never appears to succeed.

@@ -25,7 +25,7 @@ fn write(state: &mut FileState, offset: u64, bytes: &[u8], delegated_at: u64) {
 }
 
 fn write_as(state: &mut FileState, offset: u64, bytes: &[u8], delegation: Option<Delegation>) {
-    let piece = Piece { offset, bytes, clear_set_id: false, continues: false, append: false };
+    let piece = Piece { offset, bytes, clear_set_id: false, continues: None, append: false };
     state.write(piece, delegation);
 }
 
@@ -146,7 +146,7 @@ fn a_lengthening_is_queued_and_removes_nothing() {
 fn no_write_is_committed_without_its_beginning() {
     let mut state = FileState::new(size(0, 1));
     let mut sets = Vec::new();
-    for (offset, continues) in [(0, false), (3, true), (6, true), (9, false)] {
+    for (offset, continues) in [(0, None), (3, Some(0)), (6, Some(1)), (9, None)] {
         state
             .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
         sets.push(sealed(&mut state));
@@ -157,6 +157,25 @@ fn no_write_is_committed_without_its_beginning() {
     }
 }
 
+/// Found by cluster seed 0x187a, where the rest of the write was committed behind a hole.
+#[test]
+fn another_write_between_two_pieces_does_not_save_the_second() {
+    let mut state = FileState::new(size(0, 1));
+    let piece =
+        |offset, continues| Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false };
+    state.write(piece(3, None), leased(0));
+    let first = sealed(&mut state);
+    state.write(piece(0, None), leased(0));
+    assert!(state.needs_own_set(piece(6, Some(first))));
+    let other = sealed(&mut state);
+    state.write(piece(6, Some(first)), leased(0));
+    let second = sealed(&mut state);
+    state.finished(first, Err(FileError::TooLarge));
+    assert_eq!((state.reason_to_drop(other), overlay(&state, 0, 9)), (None, b"abc......".to_vec()));
+    state.finished(other, Ok(Some(size(3, 2))));
+    assert_eq!(state.reason_to_drop(second), Some(FileError::TooLarge));
+}
+
 #[test]
 fn an_append_is_dropped_after_a_failed_write() {
     for fails in [false, true] {
@@ -164,7 +183,7 @@ fn an_append_is_dropped_after_a_failed_write() {
         write(&mut state, 0, b"abc", 0);
         let set = sealed(&mut state);
         let (report, _reported) = oneshot::channel();
-        let piece = Piece { offset: 0, bytes: b"def", clear_set_id: false, continues: false, append: true };
+        let piece = Piece { offset: 0, bytes: b"def", clear_set_id: false, continues: None, append: true };
         state.queue_append(piece, report);
         state.finished(set, if fails { Err(FileError::TooLarge) } else { Ok(Some(size(3, 2))) });
         assert_eq!(state.reason_to_drop(set + 1).is_some(), fails);
@@ -180,11 +199,11 @@ fn read_after_first_piece_failed(sealed_too: bool) -> Vec<u8> {
             .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
         if sealed_too || offset < 6 { state.seal() } else { None }
     };
-    let first = piece(0, false).unwrap().0;
-    piece(3, true);
-    piece(6, true);
+    let first = piece(0, None).unwrap().0;
+    piece(3, Some(0));
+    piece(6, Some(1));
     if sealed_too {
-        piece(9, false);
+        piece(9, None);
     }
     state.finished(first, Err(FileError::TooLarge));
     overlay(&state, 0, 12)
