@@ -97,7 +97,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     config.atime.mode = options.atime_mode();
     let source = config.session.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let state: PathBuf = settings.get("state")?;
-    let path = state.join(format!("metadata-servers-{:08x}", crc32c(source.as_bytes())));
+    let mut sorted: Vec<&str> = source.split(',').collect();
+    sorted.sort_unstable();
+    let path = state.join(format!("metadata-servers-{:08x}", crc32c(sorted.join(",").as_bytes())));
     let place = MountPoint::prepare(point)?;
     if matches.get_flag("background") {
         let arguments = std::env::args_os().skip(1).filter(|argument| argument != "--background");
