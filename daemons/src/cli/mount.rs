@@ -95,11 +95,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let options: KernelOptions = settings.find("options")?.unwrap_or_default();
     config.atime.mode = options.atime_mode();
-    let source = config.session.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let mut addresses: Vec<_> = config.session.servers.iter().map(ToString::to_string).collect();
+    let source = addresses.join(",");
     let state: PathBuf = settings.get("state")?;
-    let mut sorted: Vec<&str> = source.split(',').collect();
-    sorted.sort_unstable();
-    let path = state.join(format!("metadata-servers-{:08x}", crc32c(sorted.join(",").as_bytes())));
+    // Mounts that list the same servers in another order share one file.
+    addresses.sort_unstable();
+    let path = state.join(format!("metadata-servers-{:08x}", crc32c(addresses.join(",").as_bytes())));
     let place = MountPoint::prepare(point)?;
     if matches.get_flag("background") {
         let arguments = std::env::args_os().skip(1).filter(|argument| argument != "--background");
