@@ -6,7 +6,6 @@ use crate::time::Instant;
 use futures::future::{Either, join_all, select};
 use std::future::{pending, ready};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub async fn time_is_monotonic<E: Env>(env: E) {
@@ -44,21 +43,15 @@ pub async fn a_deadline_that_has_passed_does_not_wait<E: Env>(env: E) {
 }
 
 pub async fn sleeps_do_not_wait_for_each_other<E: Env>(env: E) {
-    let order = Arc::new(Mutex::new(Vec::new()));
-    let start = env.clock().now();
-    let deadline = move |rank: u32| start + 20 * MILLISECOND * rank;
-    let sleeps = [5_u32, 1, 4, 2, 3].map(|rank| {
-        let (env, order) = (env.clone(), order.clone());
-        async move {
-            env.clock().sleep_until(deadline(rank)).await;
-            order.lock().expect("not poisoned").push((rank, env.clock().now()));
-        }
+    let clock = env.clock();
+    let start = clock.now();
+    // If the machine stalls past several deadlines, those sleeps may end in any order.
+    let sleeps = [5_u32, 1, 4, 2, 3].map(|rank| async move {
+        let deadline = start + 20 * MILLISECOND * rank;
+        clock.sleep_until(deadline).await;
+        assert!(clock.now() >= deadline, "sleep {rank} ended early");
     });
     join_all(sleeps).await;
-    // If the machine stalls past several deadlines, those sleeps may end in any order.
-    for &(rank, ended) in order.lock().expect("not poisoned").iter() {
-        assert!(ended >= deadline(rank), "sleep {rank} ended early");
-    }
     let late = env.clock().sleep_until(env.clock().now() + Duration::from_secs(3_600));
     let is_short_first = matches!(select(pin!(late), pin!(sleep(&env, MILLISECOND))).await, Either::Right(_));
     assert!(is_short_first, "a short sleep waited for a long one that began earlier");
