@@ -23,9 +23,10 @@
 //!
 //! All other bytes are zero. If the file has no role, it is inferred from the directory's contents.
 
+use crate::disk::{create_dir_durably, open_if_exists, remove_if_exists};
 use crate::envelope::{Fault, Format};
 use crate::error::StorageError;
-use crate::field::{Fields, ancestors, join};
+use crate::field::{Fields, join};
 use bytes::Bytes;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::id::{ClusterId, ServerId};
@@ -102,10 +103,7 @@ impl Identity {
     pub async fn format<E: Env>(&self, env: &E, directory: &str, role: Role) -> Result<(), StorageError> {
         let disk = env.disk();
         if !directory.is_empty() {
-            disk.create_dir(directory).await?;
-            for above in ancestors(directory) {
-                disk.sync_dir(above).await?;
-            }
+            create_dir_durably(env, directory).await?;
         }
         let (path, new_path) = (join(directory, NAME), join(directory, NEW_NAME));
         if disk.list(directory).await?.iter().any(|name| name == NAME) {
@@ -115,10 +113,7 @@ impl Identity {
                 remedy: "start the server on it, or empty it if that server is decommissioned",
             });
         }
-        match disk.remove(&new_path).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
+        remove_if_exists(env, &new_path).await?;
         let file = disk.open(&new_path, OpenMode::New).await?;
         file.write_at(0, Bytes::from(self.image(role))).await?;
         file.sync().await?;
@@ -130,10 +125,8 @@ impl Identity {
     /// Reads the identity of `directory`. Refused if it belongs to a server of another role.
     pub async fn read<E: Env>(env: &E, directory: &str, role: Role) -> Result<Self, StorageError> {
         let path = join(directory, NAME);
-        let file = match env.disk().open(&path, OpenMode::Existing).await {
-            Ok(file) => file,
-            Err(DiskError::NotFound { .. }) => return Err(StorageError::Absent { file: path }),
-            Err(error) => return Err(error.into()),
+        let Some(file) = open_if_exists(env, &path).await? else {
+            return Err(StorageError::Absent { file: path });
         };
         let (mut identity, mut stored_role) = (Err(Fault::Broken), Err(Fault::Broken));
         for (copy, at) in [0, COPY_AT].into_iter().enumerate() {

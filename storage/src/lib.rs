@@ -4,6 +4,7 @@
 //! This crate stores bytes and verifies their integrity; higher layers interpret them. All I/O goes through
 //! [`mooseng_core::env`].
 
+mod disk;
 mod envelope;
 mod error;
 mod field;

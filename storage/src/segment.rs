@@ -6,8 +6,13 @@
 use crate::envelope::UNREADABLE;
 use crate::error::StorageError;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::env::{DiskError, File};
+use mooseng_core::env::{DiskError, Env, File};
 use mooseng_core::probe;
+use mooseng_core::random::Rng;
+
+pub(crate) const SECTOR_BYTES_MIN: u32 = 512;
+const SECTOR_BYTES_MAX: u32 = 65_536;
+pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 /// Zeros are written in pieces of this size, and synced every few of them, so that a log's own
 /// syncs never wait behind a whole segment.
@@ -37,6 +42,29 @@ pub(crate) fn numbered(name: &str, suffix: &str) -> Option<u64> {
         return None;
     }
     digits.parse().ok().filter(|sequence| (1..u64::MAX).contains(sequence))
+}
+
+/// Validates the `sector_bytes` setting.
+pub(crate) fn check_sector_bytes(sector: u32) -> Result<(), StorageError> {
+    if sector.is_power_of_two() && (SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector) {
+        return Ok(());
+    }
+    let why = format!("{sector} is not a power of two from 512 to 65536");
+    Err(StorageError::Config { field: "sector_bytes", why })
+}
+
+/// Whether a segment header may state these sizes.
+pub(crate) fn are_valid_sizes(segment_bytes: u64, sector_bytes: u32) -> bool {
+    check_sector_bytes(sector_bytes).is_ok()
+        && segment_bytes.is_multiple_of(u64::from(sector_bytes))
+        && (2 * u64::from(sector_bytes)..=SEGMENT_BYTES_MAX).contains(&segment_bytes)
+}
+
+/// Draws the random ID that all segments of a new journal or store carry.
+pub(crate) fn new_id<E: Env>(env: &E, purpose: &'static str, directory: &str) -> [u8; 16] {
+    let hash = blake3::hash(directory.as_bytes());
+    let mut rng = env.rng(purpose, u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])));
+    (u128::from(rng.word()) | u128::from(rng.word()) << 64).to_le_bytes()
 }
 
 /// Writes the header and zero-fills up to `length`. The caller must sync.

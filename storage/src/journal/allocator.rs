@@ -8,6 +8,7 @@ use super::layout::SegmentHeader;
 use super::shared::{AllocatorJob, JournalShared, Segment};
 use super::writer;
 use super::{JournalConfig, Position};
+use crate::disk::{FileOf, open_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{fill, segment_name};
@@ -22,15 +23,15 @@ const SPARE: &str = "spare";
 /// How long to wait for space on a full disk before trying again.
 const FULL_WAIT: Duration = Duration::from_millis(500);
 
-pub(super) struct Allocator<E: Env, F> {
+pub(super) struct Allocator<E: Env> {
     pub(super) env: E,
     pub(super) directory: String,
     pub(super) config: JournalConfig,
     pub(super) journal: [u8; 16],
-    pub(super) shared: Arc<JournalShared<F>>,
+    pub(super) shared: Arc<JournalShared<FileOf<E>>>,
 }
 
-impl<E: Env> Allocator<E, <E::Disk as Disk>::File> {
+impl<E: Env> Allocator<E> {
     pub(super) async fn run(self) {
         let mut disk_full = false;
         loop {
@@ -95,7 +96,7 @@ pub(super) async fn try_prepare<E: Env>(
     directory: &str,
     header: &SegmentHeader,
     disk_full: &mut bool,
-) -> Result<Option<<E::Disk as Disk>::File>, StorageError> {
+) -> Result<Option<FileOf<E>>, StorageError> {
     match prepare(env, directory, header).await {
         Ok(file) => {
             if std::mem::take(disk_full) {
@@ -120,13 +121,12 @@ pub(super) async fn prepare<E: Env>(
     env: &E,
     directory: &str,
     header: &SegmentHeader,
-) -> Result<<E::Disk as Disk>::File, StorageError> {
+) -> Result<FileOf<E>, StorageError> {
     let disk = env.disk();
     let spare = join(directory, SPARE);
-    let (file, reused) = match disk.open(&spare, OpenMode::Existing).await {
-        Ok(file) => (file, true),
-        Err(DiskError::NotFound { .. }) => (disk.open(&spare, OpenMode::New).await?, false),
-        Err(error) => return Err(error.into()),
+    let (file, reused) = match open_if_exists(env, &spare).await? {
+        Some(file) => (file, true),
+        None => (disk.open(&spare, OpenMode::New).await?, false),
     };
     if reused && file.length().await? != header.segment_bytes {
         file.set_len(header.segment_bytes).await?;
@@ -152,11 +152,8 @@ pub(super) async fn retire<E: Env>(env: &E, directory: &str, sequence: u64) -> R
     let disk = env.disk();
     let name = join(directory, &segment_name(sequence));
     let spare = join(directory, SPARE);
-    let retired = match disk.open(&spare, OpenMode::Existing).await {
-        Ok(_) => disk.remove(&name).await,
-        Err(DiskError::NotFound { .. }) => disk.rename(&name, &spare).await,
-        Err(error) => Err(error),
-    };
+    let has_spare = open_if_exists(env, &spare).await?.is_some();
+    let retired = if has_spare { disk.remove(&name).await } else { disk.rename(&name, &spare).await };
     match retired {
         Ok(()) => Ok(disk.sync_dir(directory).await?),
         // Some segments below the first needed one never got a durable name.

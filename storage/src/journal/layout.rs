@@ -60,6 +60,7 @@
 use super::{JournalRecord, Position, StreamId, stamp};
 use crate::envelope::{Fault, Format};
 use crate::field::Fields;
+use crate::segment::are_valid_sizes;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::plant;
@@ -69,9 +70,6 @@ pub(super) const SEGMENT: Format =
 /// A segment whose batches have no stamps. It is read and filled, but no new one is prepared.
 const SEGMENT_UNSTAMPED: Format = Format { version: 1, ..SEGMENT };
 
-pub(super) const SECTOR_BYTES_MIN: u32 = 512;
-pub(super) const SECTOR_BYTES_MAX: u32 = 65_536;
-pub(super) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 pub(super) const BATCH_HEADER_BYTES: usize = 48;
 pub(super) const RECORD_HEADER_BYTES: usize = 16;
 /// Max size of a state record, including its header.
@@ -141,12 +139,7 @@ impl SegmentHeader {
     }
 
     fn is_valid(&self) -> bool {
-        let sector = self.sector_bytes;
-        sector.is_power_of_two()
-            && (SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector)
-            && self.segment_bytes.is_multiple_of(u64::from(sector))
-            && self.segment_bytes >= 2 * u64::from(sector)
-            && self.segment_bytes <= SEGMENT_BYTES_MAX
+        are_valid_sizes(self.segment_bytes, self.sector_bytes)
             && self.base.0 <= POSITION_MAX
             && self.sequence >= 1
     }

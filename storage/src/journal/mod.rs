@@ -22,9 +22,10 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+use crate::disk::FileOf;
 use crate::error::StorageError;
 use bytes::Bytes;
-use mooseng_core::env::{Disk, Env};
+use mooseng_core::env::Env;
 use shared::{Item, JournalRequest, JournalShared};
 use std::fmt;
 use std::future::Future;
@@ -95,8 +96,6 @@ pub struct Recovered {
     pub records: Vec<JournalRecord>,
     pub tail: Tail,
 }
-
-type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
 /// A handle to an open journal. Its tasks run until the last handle is dropped and all queued appends are
 /// written.

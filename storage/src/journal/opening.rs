@@ -2,22 +2,21 @@
 //! the result durable before the caller can rely on it.
 
 use super::allocator::{self, Allocator};
-use super::layout::{
-    BatchEncoder, JournalState, SECTOR_BYTES_MAX, SECTOR_BYTES_MIN, SEGMENT, SEGMENT_BYTES_MAX,
-    SegmentHeader, TailIssue, TailIssueKind,
-};
+use super::layout::{BatchEncoder, JournalState, SEGMENT, SegmentHeader, TailIssue, TailIssueKind};
 use super::recovery::{Analysis, Scan, SegmentScans, WalkEnd, analyze};
 use super::shared::{CloseGuard, InitialState, JournalShared, Segment};
 use super::writer::Writer;
-use super::{FileOf, Journal, JournalConfig, JournalRecord, Position, Recovered, Tail, batcher};
+use super::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail, batcher};
+use crate::disk::{FileOf, create_dir_durably, list_if_exists};
 use crate::envelope::Fault;
 use crate::error::StorageError;
-use crate::field::{ancestors, join};
-use crate::segment::{read, segment_name, sequence_of};
+use crate::field::join;
+use crate::segment::{
+    SECTOR_BYTES_MIN, SEGMENT_BYTES_MAX, check_sector_bytes, new_id, read, segment_name, sequence_of,
+};
 use bytes::Bytes;
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::probe;
-use mooseng_core::random::Rng;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -27,9 +26,7 @@ impl JournalConfig {
     fn check(&self) -> Result<(), StorageError> {
         let refuse = |field, why: String| Err(StorageError::Config { field, why });
         let sector = self.sector_bytes;
-        if !sector.is_power_of_two() || !(SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector) {
-            return refuse("sector_bytes", format!("{sector} is not a power of two from 512 to 65536"));
-        }
+        check_sector_bytes(sector)?;
         let segment = self.segment_bytes;
         if !(SEGMENT_BYTES_MIN.max(2 * u64::from(sector))..=SEGMENT_BYTES_MAX).contains(&segment) {
             return refuse(
@@ -50,23 +47,15 @@ pub(super) async fn format<E: Env>(
     config: &JournalConfig,
 ) -> Result<(), StorageError> {
     config.check()?;
-    let disk = env.disk();
-    disk.create_dir(directory).await?;
-    for above in ancestors(directory) {
-        disk.sync_dir(above).await?;
-    }
-    if let Some(name) = disk.list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
+    create_dir_durably(env, directory).await?;
+    if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
         return Err(StorageError::Refused {
             file: join(directory, name),
             why: "a journal already exists".to_owned(),
             remedy: "open it, or empty the data directory if its server is decommissioned",
         });
     }
-    let path_hash = blake3::hash(directory.as_bytes());
-    let mut rng = env.rng("journal", u64::from_le_bytes(std::array::from_fn(|at| path_hash.as_bytes()[at])));
-    let mut journal = [0; 16];
-    journal[..8].copy_from_slice(&rng.word().to_le_bytes());
-    journal[8..].copy_from_slice(&rng.word().to_le_bytes());
+    let journal = new_id(env, "journal", directory);
     let header = allocator::header(env, config, journal, 1, Position(0), Position(0));
     allocator::prepare(env, directory, &header).await?;
     Ok(())
@@ -136,11 +125,7 @@ struct JournalOpening<'a, E: Env> {
 
 impl<'a, E: Env> JournalOpening<'a, E> {
     async fn read(env: &'a E, directory: &'a str, config: JournalConfig) -> Result<Self, StorageError> {
-        let names = match env.disk().list(directory).await {
-            Ok(names) => names,
-            Err(DiskError::NotFound { .. }) => Vec::new(),
-            Err(error) => return Err(error.into()),
-        };
+        let names = list_if_exists(env, directory).await?;
         let sequences: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
         let Some(last) = sequences.last().copied() else {
             return Err(StorageError::Absent { file: join(directory, &segment_name(1)) });

@@ -26,9 +26,10 @@ pub use layout::Manifest;
 pub use reader::SnapshotReader;
 pub use writer::SnapshotWriter;
 
+use crate::disk::{create_dir_durably, list_if_exists, remove_if_exists};
 use crate::error::StorageError;
-use crate::field::{ancestors, join};
-use mooseng_core::env::{Disk, DiskError, Env};
+use crate::field::join;
+use mooseng_core::env::{Disk, Env};
 use mooseng_core::probe;
 
 const SUFFIX: &str = ".snapshot";
@@ -51,21 +52,13 @@ fn index_of(name: &str, suffix: &str) -> Option<u64> {
 
 /// Creates the directory if needed and removes partial snapshots. Call it once, before the first writer.
 pub async fn open_directory<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
-    let disk = env.disk();
-    disk.create_dir(directory).await?;
-    for above in ancestors(directory) {
-        disk.sync_dir(above).await?;
-    }
+    create_dir_durably(env, directory).await?;
     remove_unfinished(env, directory).await
 }
 
 /// Removes all partial snapshots, if the directory exists. No writer may be active.
 pub async fn remove_unfinished<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
-    let names = match env.disk().list(directory).await {
-        Ok(names) => names,
-        Err(DiskError::NotFound { .. }) => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
+    let names = list_if_exists(env, directory).await?;
     for name in names.iter().filter(|name| index_of(name, PARTIAL_SUFFIX).is_some()) {
         env.disk().remove(&join(directory, name)).await?;
         probe!("snapshot torn temp cleaned");
@@ -81,18 +74,11 @@ pub async fn discard<E: Env>(env: &E, directory: &str, index: u64) {
 
 /// The indexes of the finished snapshots, in order.
 pub async fn list<E: Env>(env: &E, directory: &str) -> Result<Vec<u64>, StorageError> {
-    match env.disk().list(directory).await {
-        Ok(names) => Ok(names.iter().filter_map(|name| index_of(name, SUFFIX)).collect()),
-        Err(DiskError::NotFound { .. }) => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-    }
+    Ok(list_if_exists(env, directory).await?.iter().filter_map(|name| index_of(name, SUFFIX)).collect())
 }
 
 /// Removes a snapshot if it exists. Open readers keep working. The removal is not synced: at worst an old
 /// snapshot reappears after a crash.
 pub async fn remove<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
-    match env.disk().remove(&path(directory, index)).await {
-        Ok(()) | Err(DiskError::NotFound { .. }) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    Ok(remove_if_exists(env, &path(directory, index)).await?)
 }

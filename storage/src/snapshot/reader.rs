@@ -5,15 +5,16 @@ use super::layout::{
     decode_block,
 };
 use super::{Manifest, path};
+use crate::disk::{FileOf, open_if_exists};
 use crate::envelope::Fault;
 use crate::error::StorageError;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, File};
 use mooseng_core::probe;
 
 /// An open snapshot. It stays readable after its file is removed.
 pub struct SnapshotReader<E: Env> {
-    file: <E::Disk as Disk>::File,
+    file: FileOf<E>,
     path: String,
     offsets: Offsets,
     root: [u8; 32],
@@ -27,10 +28,8 @@ impl<E: Env> SnapshotReader<E> {
     /// Opens the snapshot at `index` and returns its manifest. Blocks are verified as they are read.
     pub async fn open(env: &E, directory: &str, index: u64) -> Result<(Self, Manifest), StorageError> {
         let path = path(directory, index);
-        let file = match env.disk().open(&path, OpenMode::Existing).await {
-            Ok(file) => file,
-            Err(DiskError::NotFound { .. }) => return Err(StorageError::Absent { file: path }),
-            Err(error) => return Err(error.into()),
+        let Some(file) = open_if_exists(env, &path).await? else {
+            return Err(StorageError::Absent { file: path });
         };
         let (header, header_bytes) =
             match SnapshotHeader::decode(&read(&file, &path, 0, HEADER.bytes_max).await?) {

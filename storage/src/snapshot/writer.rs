@@ -2,22 +2,22 @@
 
 use super::layout::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Footer, META_BYTES_MAX, SnapshotHeader, encode_block};
 use super::{Manifest, partial_path, path};
+use crate::disk::{FileOf, remove_if_exists};
 use crate::error::StorageError;
 use bytes::{Buf, Bytes};
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 
 /// Bytes written between syncs. One large sync at the end would stall the journal's syncs.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// A snapshot being written. Dropped before [`SnapshotWriter::finish`] it leaves a partial file,
-/// which [`super::discard`] and
-/// [`super::open_directory`] remove.
+/// A snapshot being written. Dropping it before [`SnapshotWriter::finish`] leaves a partial file, which
+/// [`super::discard`] and [`super::open_directory`] remove.
 pub struct SnapshotWriter<E: Env> {
     env: E,
     directory: String,
-    file: <E::Disk as Disk>::File,
+    file: FileOf<E>,
     header: SnapshotHeader,
     hasher: blake3::Hasher,
     /// Image bytes received so far. `rest` buffers the unwritten remainder, less than a block.
@@ -43,10 +43,7 @@ impl<E: Env> SnapshotWriter<E> {
             return Err(StorageError::TooLarge { bytes: meta.len(), bytes_max: META_BYTES_MAX });
         }
         let path = partial_path(directory, index);
-        match env.disk().remove(&path).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
+        remove_if_exists(env, &path).await?;
         let file = env.disk().open(&path, OpenMode::New).await?;
         let header = SnapshotHeader { group, index, term, meta };
         let mut writer = Self {

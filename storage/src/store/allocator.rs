@@ -3,10 +3,10 @@
 //! One prepared segment is a reserve that new parts cannot use, so that deletes and compaction still work on
 //! a full disk.
 
-use super::FileOf;
 use super::layout::{SEQUENCE_MAX, SegmentRecord, StoreSegmentHeader};
 use super::shared::{StoreSegment, StoreShared};
 use super::table::SegmentTable;
+use crate::disk::{FileOf, remove_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{fill, segment_name};
@@ -52,9 +52,11 @@ pub(super) async fn run<E: Env>(shared: Arc<StoreShared<E>>, mut jobs: Unbounded
                 write_table(&shared, &header, used, records).await
             }
             StoreAllocatorJob::Prepare => Ok(()),
-            StoreAllocatorJob::Discard(path) => remove(&shared.env, &path).await,
+            StoreAllocatorJob::Discard(path) => {
+                remove_if_exists(&shared.env, &path).await.map_err(Into::into)
+            }
         };
-        if let Err(error) = async { done.and(refill(&shared).await) }.await {
+        if let Err(error) = done.and(refill(&shared).await) {
             return shared.halt(&error);
         }
         job = jobs.next().await;
@@ -141,7 +143,7 @@ pub(super) async fn prepare<E: Env>(
 ) -> Result<FileOf<E>, StorageError> {
     let disk = env.disk();
     let spare = join(directory, SPARE);
-    remove(env, &spare).await?;
+    remove_if_exists(env, &spare).await?;
     let file = disk.open(&spare, OpenMode::New).await?;
     let filled = async {
         fill(&file, &header.encode(), header.segment_bytes).await?;
@@ -149,21 +151,13 @@ pub(super) async fn prepare<E: Env>(
     };
     if let Err(error) = filled.await {
         if matches!(error, StorageError::Disk(DiskError::NoSpace { .. })) {
-            remove(env, &spare).await?;
+            remove_if_exists(env, &spare).await?;
         }
         return Err(error);
     }
     disk.rename(&spare, &join(directory, &segment_name(u64::from(header.sequence)))).await?;
     disk.sync_dir(directory).await?;
     Ok(file)
-}
-
-/// Removes a file if it exists.
-pub(super) async fn remove<E: Env>(env: &E, path: &str) -> Result<(), StorageError> {
-    match env.disk().remove(path).await {
-        Ok(()) | Err(DiskError::NotFound { .. }) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// Writes a segment's table, so that startup need not scan the segment. A missing table loses no data.
@@ -180,7 +174,7 @@ pub(super) async fn write_table<E: Env>(
     }
     let table = SegmentTable { store: shared.store, sequence, epoch: header.epoch, used, records };
     let (partial, path) = (shared.path(TABLE_PARTIAL), shared.path(&table_name(sequence)));
-    remove(&shared.env, &partial).await?;
+    remove_if_exists(&shared.env, &partial).await?;
     let written = async {
         let file = shared.env.disk().open(&partial, OpenMode::New).await?;
         file.write_at(0, Bytes::from(table.encode())).await?;
@@ -191,7 +185,7 @@ pub(super) async fn write_table<E: Env>(
     match written.await {
         Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
             probe!("store found no space for a table");
-            remove(&shared.env, &partial).await
+            Ok(remove_if_exists(&shared.env, &partial).await?)
         }
         done => done,
     }

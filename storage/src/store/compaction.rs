@@ -3,18 +3,19 @@
 //! part stays until that part is deleted: other copies may be damaged too, and this one may have the last
 //! good copy of a leaf.
 
-use super::allocator::{StoreAllocatorJob, remove, table_name};
+use super::allocator::{StoreAllocatorJob, table_name};
 use super::index::{IndexEntry, Location};
 use super::layout::{Put, SegmentRecord, StoreSegmentHeader, Tombstone};
 use super::shared::{FileKey, WriteOp, WriteOutcome};
 use super::table::SegmentTable;
 use super::writer::bytes_of;
 use super::{Store, StoreError, scan};
+use crate::disk::{open_if_exists, remove_if_exists};
 use crate::error::StorageError;
-use crate::segment::{read, segment_name};
+use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
 use futures::channel::oneshot;
 use mooseng_core::checksum::{first_bad_leaf, root};
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::{plant, probe};
 
 /// Bytes to queue for the writer before waiting for them to become durable.
@@ -148,7 +149,7 @@ impl<E: Env> Compaction<'_, E> {
             return Ok(table.records);
         }
         let path = shared.segment_path(self.sequence);
-        let file = shared.env.disk().open(&path, OpenMode::Existing).await.map_err(StorageError::from)?;
+        let file = shared.env.disk().open(&path, OpenMode::Existing).await?;
         let (header, image) = read_segment(&file).await?.ok_or(StoreError::Damaged)?;
         let name = segment_name(u64::from(self.sequence));
         Ok(scan::scan(&header, &image, &name).records)
@@ -256,9 +257,9 @@ impl<E: Env> Compaction<'_, E> {
     async fn remove_files(&self) -> Result<(), StorageError> {
         let shared = &self.store.shared;
         let directory = &shared.directory;
-        remove(&shared.env, &shared.path(&table_name(self.sequence))).await?;
+        remove_if_exists(&shared.env, &shared.path(&table_name(self.sequence))).await?;
         shared.env.disk().sync_dir(directory).await?;
-        remove(&shared.env, &shared.segment_path(self.sequence)).await?;
+        remove_if_exists(&shared.env, &shared.segment_path(self.sequence)).await?;
         shared.env.disk().sync_dir(directory).await?;
         Ok(())
     }
@@ -266,11 +267,7 @@ impl<E: Env> Compaction<'_, E> {
 
 /// Reads a segment table. Returns `None` if it is missing or corrupt.
 pub(super) async fn read_table<E: Env>(env: &E, path: &str) -> Result<Option<SegmentTable>, StorageError> {
-    let file = match env.disk().open(path, OpenMode::Existing).await {
-        Ok(file) => file,
-        Err(DiskError::NotFound { .. }) => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
+    let Some(file) = open_if_exists(env, path).await? else { return Ok(None) };
     let length = file.length().await?.min(super::table::TABLE.bytes_max as u64);
     let bytes = read(&file, 0, length).await?;
     match SegmentTable::decode(&bytes) {
@@ -284,7 +281,7 @@ pub(super) async fn read_table<E: Env>(env: &E, path: &str) -> Result<Option<Seg
 pub(super) async fn read_segment<F: File>(
     file: &F,
 ) -> Result<Option<(StoreSegmentHeader, bytes::Bytes)>, StorageError> {
-    let start = read(file, 0, u64::from(super::layout::SECTOR_BYTES_MIN)).await?;
+    let start = read(file, 0, u64::from(SECTOR_BYTES_MIN)).await?;
     let Ok(header) = StoreSegmentHeader::decode(&start) else { return Ok(None) };
     let image = read(file, 0, header.segment_bytes).await?;
     Ok(Some((header, image)))

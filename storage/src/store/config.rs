@@ -1,8 +1,8 @@
 //! Chunk store settings.
 
-use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES};
-use super::layout::{SECTOR_BYTES_MAX, SECTOR_BYTES_MIN, SEGMENT_BYTES_MAX, area_bytes};
+use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, area_bytes};
 use crate::error::StorageError;
+use crate::segment::{SEGMENT_BYTES_MAX, check_sector_bytes};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
@@ -44,9 +44,7 @@ impl StoreConfig {
     pub(super) fn check(&self) -> Result<(), StorageError> {
         let refuse = |field, why: String| Err(StorageError::Config { field, why });
         let sector = self.sector_bytes;
-        if !sector.is_power_of_two() || !(SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector) {
-            return refuse("sector_bytes", format!("{sector} is not a power of two from 512 to 65536"));
-        }
+        check_sector_bytes(sector)?;
         let segment = self.segment_bytes;
         if !(8 << 10..=SEGMENT_BYTES_MAX).contains(&segment) || !segment.is_multiple_of(u64::from(sector)) {
             return refuse(

@@ -5,9 +5,10 @@ use super::index::{DeletePlan, IndexEntry};
 use super::large::halt;
 use super::shared::{FileKey, StoreShared, WriteOp, WriteOutcome, large_file};
 use super::{DeleteOutcome, Store, StoreError};
+use crate::disk::remove_if_exists;
 use futures::channel::oneshot;
 use futures::future::join_all;
-use mooseng_core::env::{Disk, DiskError, Env};
+use mooseng_core::env::{Disk, Env};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use std::collections::BTreeMap;
@@ -69,10 +70,8 @@ async fn remove<E: Env>(
 ) -> Result<(), StoreError> {
     let disk = shared.env.disk();
     for (part, entry) in parts {
-        match disk.remove(&shared.large_path(&large_file(*part, entry))).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(halt(shared, error)),
-        }
+        let path = shared.large_path(&large_file(*part, entry));
+        remove_if_exists(&shared.env, &path).await.map_err(|error| halt(shared, error))?;
     }
     let synced =
         plant!("chunk-delete-acked-before-durable", disk.sync_dir(&shared.large_directory()).await, Ok(()));

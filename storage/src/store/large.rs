@@ -4,7 +4,8 @@
 use super::allocator::StoreAllocatorJob;
 use super::index::{IndexEntry, Location};
 use super::shared::{Reservation, StoreShared, large_file};
-use super::{FileOf, Sealed, Store, StoreError};
+use super::{Sealed, Store, StoreError};
+use crate::disk::{FileOf, remove_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
 use bytes::Bytes;
@@ -45,7 +46,7 @@ impl<E: Env> Store<E> {
         let file = match shared.env.disk().open(&path, OpenMode::New).await {
             Ok(file) => file,
             Err(DiskError::NoSpace { .. }) => return Err(StoreError::NoSpace),
-            Err(error) => return Err(StorageError::from(error).into()),
+            Err(error) => return Err(error.into()),
         };
         Ok(Upload { store: self.clone(), file, path, closed: false })
     }
@@ -113,16 +114,9 @@ impl<E: Env> Upload<E> {
         let incarnation = shared.incarnation();
         let entry = IndexEntry::new(incarnation, length, Location::Large);
         let large = large_file(part, &entry);
-        match self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await {
-            Ok(()) => {}
-            Err(DiskError::NoSpace { .. }) => {
-                self.discard().await?;
-                return Err(StoreError::NoSpace);
-            }
-            Err(error) => return Err(self.halt(error)),
-        }
         let disk = shared.env.disk();
         let renamed = async {
+            self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await?;
             plant!("chunk-large-part-named-before-sync", self.file.sync().await?, ());
             disk.rename(&self.path, &shared.large_path(&large)).await?;
             disk.sync_dir(&shared.large_directory()).await
@@ -142,10 +136,7 @@ impl<E: Env> Upload<E> {
     /// Removes the temporary file.
     pub async fn discard(mut self) -> Result<(), StoreError> {
         self.closed = true;
-        match self.store.shared.env.disk().remove(&self.path).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => Ok(()),
-            Err(error) => Err(StorageError::from(error).into()),
-        }
+        Ok(remove_if_exists(&self.store.shared.env, &self.path).await?)
     }
 
     fn halt(&self, error: DiskError) -> StoreError {

@@ -48,6 +48,7 @@
 
 use crate::envelope::{Fault, Format};
 use crate::field::Fields;
+use crate::segment::are_valid_sizes;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::{crc32c, encode_checksums};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX};
@@ -56,9 +57,6 @@ use mooseng_core::id::{PartId, SliceId};
 pub(super) const SEGMENT: Format =
     Format { magic: b"MOOSESEG", version: 1, name: "segment of a chunk store", bytes_max: 512 };
 
-pub(super) const SECTOR_BYTES_MIN: u32 = 512;
-pub(super) const SECTOR_BYTES_MAX: u32 = 65_536;
-pub(super) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 pub(super) const BATCH_HEADER_BYTES: usize = 40;
 pub(super) const RECORD_BYTES: usize = 64;
 /// The highest segment number.
@@ -118,13 +116,7 @@ impl StoreSegmentHeader {
     }
 
     fn is_valid(&self) -> bool {
-        let sector = self.sector_bytes;
-        sector.is_power_of_two()
-            && (SECTOR_BYTES_MIN..=SECTOR_BYTES_MAX).contains(&sector)
-            && self.segment_bytes.is_multiple_of(u64::from(sector))
-            && self.segment_bytes >= 2 * u64::from(sector)
-            && self.segment_bytes <= SEGMENT_BYTES_MAX
-            && (1..=SEQUENCE_MAX).contains(&self.sequence)
+        are_valid_sizes(self.segment_bytes, self.sector_bytes) && (1..=SEQUENCE_MAX).contains(&self.sequence)
     }
 
     /// Offset of the first batch.

@@ -40,7 +40,7 @@ use allocator::StoreAllocatorJob;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use mooseng_core::checksum;
-use mooseng_core::env::{Disk, DiskSpace, Env};
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Env};
 use mooseng_core::id::PartId;
 use shared::{QueuedOp, StoreShared, WriteOp, WriteOutcome};
 use std::sync::Arc;
@@ -66,6 +66,12 @@ pub enum StoreError {
     /// The disk failed. After a failed write or sync, the server stops.
     #[error(transparent)]
     Storage(#[from] StorageError),
+}
+
+impl From<DiskError> for StoreError {
+    fn from(error: DiskError) -> Self {
+        Self::Storage(error.into())
+    }
 }
 
 /// Identifies a durably stored copy of a part.
@@ -104,7 +110,6 @@ pub struct Usage {
     pub segments: u64,
 }
 
-type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
 
 /// A handle to an open store. The store runs until the last handle is dropped and all queued writes have
@@ -226,7 +231,7 @@ impl<E: Env> Store<E> {
 
     /// Total and free bytes of the whole disk.
     pub async fn space(&self) -> Result<DiskSpace, StoreError> {
-        Ok(self.shared.env.disk().space().await.map_err(StorageError::from)?)
+        Ok(self.shared.env.disk().space().await?)
     }
 
     /// Queues an operation for the writer and waits until it is durable.

@@ -1,7 +1,7 @@
 //! Formats and opens a store. Opening reads the tables of full segments, lists the large parts and scans
 //! segments without a table. It makes the recovered state durable before serving requests.
 
-use super::allocator::{self, SPARE, StoreAllocatorJob, TABLE_PARTIAL, remove, table_name, table_of};
+use super::allocator::{self, SPARE, StoreAllocatorJob, TABLE_PARTIAL, table_name, table_of};
 use super::compaction::{read_segment, read_table};
 use super::index::Index;
 use super::large::INCOMING;
@@ -10,17 +10,17 @@ use super::scan::{Damage, SegmentScan, scan};
 use super::shared::{LARGE_DIRECTORY, StoreSegment, StoreShared, StoreState};
 use super::table::LargeFile;
 use super::writer::StoreWriter;
-use super::{FileOf, Store, StoreConfig};
+use super::{Store, StoreConfig};
+use crate::disk::{FileOf, create_dir_durably, list_if_exists, remove_if_exists};
 use crate::envelope::Fault;
 use crate::error::StorageError;
-use crate::field::{ancestors, join};
-use crate::segment::{read, segment_name, sequence_of};
+use crate::field::join;
+use crate::segment::{SECTOR_BYTES_MIN, new_id, read, segment_name, sequence_of};
 use bytes::Bytes;
-use futures::channel::mpsc::{self, UnboundedSender};
+use futures::channel::mpsc;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::event::Event;
 use mooseng_core::probe;
-use mooseng_core::random::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -41,24 +41,15 @@ pub(super) async fn format<E: Env>(
     config: &StoreConfig,
 ) -> Result<(), StorageError> {
     config.check()?;
-    let disk = env.disk();
-    let large = join(directory, LARGE_DIRECTORY);
-    disk.create_dir(&large).await?;
-    for ancestor in ancestors(&large) {
-        disk.sync_dir(ancestor).await?;
-    }
-    if let Some(name) = disk.list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
+    create_dir_durably(env, &join(directory, LARGE_DIRECTORY)).await?;
+    if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
         return Err(StorageError::Refused {
             file: join(directory, name),
             why: "a chunk store already exists".to_owned(),
             remedy: "open it, or empty the data directory if its server was permanently removed",
         });
     }
-    let hash = blake3::hash(directory.as_bytes());
-    let mut rng = env.rng("chunk store", u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])));
-    let mut store = [0; 16];
-    store[..8].copy_from_slice(&rng.word().to_le_bytes());
-    store[8..].copy_from_slice(&rng.word().to_le_bytes());
+    let store = new_id(env, "chunk store", directory);
     allocator::prepare(env, directory, &allocator::header(env, config, store, 1)).await?;
     Ok(())
 }
@@ -132,11 +123,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
 
     /// Lists the segments and tables, and removes temporary files.
     async fn list(&mut self) -> Result<(), StorageError> {
-        let names = match self.env.disk().list(self.directory).await {
-            Ok(names) => names,
-            Err(DiskError::NotFound { .. }) => Vec::new(),
-            Err(error) => return Err(error.into()),
-        };
+        let names = list_if_exists(self.env, self.directory).await?;
         let number = |number: Option<u64>| {
             number.and_then(|number| u32::try_from(number).ok()).filter(|number| *number <= SEQUENCE_MAX)
         };
@@ -146,7 +133,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             } else if let Some(sequence) = number(table_of(name)) {
                 self.tables.insert(sequence);
             } else if name == SPARE || name == TABLE_PARTIAL {
-                remove(self.env, &self.path(name)).await?;
+                remove_if_exists(self.env, &self.path(name)).await?;
             } else if name != LARGE_DIRECTORY {
                 self.damage(self.path(name), "unexpected file in the chunk store");
             }
@@ -158,7 +145,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             let (file, table) = (join(self.directory, &segment_name(u64::from(*lost))), table_name(*lost));
             let what = "missing; its parts are lost on this server".to_owned();
             self.opened.damage.push(Damage { file, what });
-            remove(self.env, &join(self.directory, &table)).await?;
+            remove_if_exists(self.env, &join(self.directory, &table)).await?;
         }
         Ok(())
     }
@@ -179,7 +166,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             if let Some(file) = LargeFile::from_name(&name) {
                 large.push(file);
             } else if name.starts_with(INCOMING) {
-                remove(self.env, &join(&directory, &name)).await?;
+                remove_if_exists(self.env, &join(&directory, &name)).await?;
             } else {
                 self.damage(join(&directory, &name), "unexpected file in the chunk store");
             }
@@ -209,7 +196,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         let path = self.segment_path(sequence);
         let file = self.env.disk().open(&path, OpenMode::Existing).await?;
         let Some((header, image)) = read_segment(&file).await? else {
-            let start = read(&file, 0, u64::from(super::layout::SECTOR_BYTES_MIN)).await?;
+            let start = read(&file, 0, u64::from(SECTOR_BYTES_MIN)).await?;
             if let Err(fault @ Fault::Version(_)) = StoreSegmentHeader::decode(&start) {
                 return Err(SEGMENT.explain(fault, &path));
             }
@@ -307,7 +294,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         records: Vec<SegmentRecord>,
     ) -> Store<E> {
         let (queue, items) = mpsc::unbounded();
-        let (jobs, job_receiver): (UnboundedSender<StoreAllocatorJob>, _) = mpsc::unbounded();
+        let (jobs, job_receiver) = mpsc::unbounded();
         for Scanned { header, scan, .. } in self.scanned.into_values() {
             let _ = jobs.unbounded_send(StoreAllocatorJob::Full {
                 header,
@@ -349,7 +336,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             prepared.push_front(StoreSegment { file, header });
         }
         while wrong_size && let Some(segment) = prepared.pop_back() {
-            remove(self.env, &self.segment_path(segment.header.sequence)).await?;
+            remove_if_exists(self.env, &self.segment_path(segment.header.sequence)).await?;
             self.env.disk().sync_dir(self.directory).await?;
             *next_sequence = segment.header.sequence;
             self.sequences.remove(&segment.header.sequence);

@@ -3,7 +3,8 @@
 use super::index::{IndexEntry, Location};
 use super::layout::{area_bytes, leaf_count};
 use super::shared::{StoreShared, large_file};
-use super::{ExtentOf, FileOf, Store, StoreError};
+use super::{ExtentOf, Store, StoreError};
+use crate::disk::FileOf;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;

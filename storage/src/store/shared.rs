@@ -4,14 +4,15 @@
 use super::index::{Index, IndexEntry, Location};
 use super::layout::StoreSegmentHeader;
 use super::table::LargeFile;
-use super::{FileOf, StoreConfig, StoreError};
+use super::{StoreConfig, StoreError};
+use crate::disk::{FileOf, open_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::segment_name;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use futures::channel::oneshot;
-use mooseng_core::env::{Clock, Disk, DiskError, Env, OpenMode};
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
 use mooseng_core::random::{Rng, mix};
@@ -259,11 +260,7 @@ impl<E: Env> StoreShared<E> {
                 return Ok(file.clone());
             }
         }
-        let file = match self.env.disk().open(&path, OpenMode::Existing).await {
-            Ok(file) => file,
-            Err(DiskError::NotFound { .. }) => return Err(StoreError::Absent),
-            Err(error) => return Err(StorageError::from(error).into()),
-        };
+        let file = open_if_exists(&self.env, &path).await?.ok_or(StoreError::Absent)?;
         let mut state = self.lock();
         let tick = state.next_tick();
         if state.files.len() >= self.config.files_open_max

@@ -4,12 +4,12 @@
 //! A failed write or sync stops the server, because the on-disk state is unknown. A full disk only fails the
 //! request.
 
-use super::FileOf;
 use super::allocator::StoreAllocatorJob;
 use super::index::{DeletePlan, Location};
 use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, SegmentRecord, StoreBatchEncoder, area_bytes};
 use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp, WriteOutcome};
 use super::{StoreError, allocator};
+use crate::disk::FileOf;
 use crate::error::StorageError;
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
