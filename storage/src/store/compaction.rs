@@ -167,7 +167,7 @@ impl<E: Env> Compaction<'_, E> {
             return Ok(None);
         }
         let Ok((data, sums)) = self.store.raw(put.part, &entry).await else {
-            return Err(self.quarantine(put, &entry, "cannot be read and was not moved"));
+            return Err(self.store.quarantine(put.part, &entry, "cannot be read and was not moved"));
         };
         let (sums, intact) = plant!(
             "chunk-compaction-checksums-corrupt-data",
@@ -179,16 +179,10 @@ impl<E: Env> Compaction<'_, E> {
             (mooseng_core::checksum::leaves(put.part, 0, &data), true)
         );
         if !intact {
-            return Err(self.quarantine(put, &entry, "is damaged and was not moved"));
+            return Err(self.store.quarantine(put.part, &entry, "is damaged and was not moved"));
         }
         let root = root(put.part, u64::from(put.length), &sums);
         Ok(Some(WriteOp::Move { part: put.part, entry, root, sums, data }))
-    }
-
-    /// Quarantines a part that cannot be moved, which also pins its segment.
-    fn quarantine(&self, put: &Put, entry: &IndexEntry, why: &str) -> StoreError {
-        self.store.quarantine(put.part, entry, why);
-        StoreError::Damaged
     }
 
     fn move_tombstone(&self, tombstone: &Tombstone) -> Option<WriteOp> {

@@ -2,7 +2,7 @@
 
 use super::index::{IndexEntry, Location};
 use super::layout::{area_bytes, leaf_count};
-use super::shared::{StoreShared, large_file};
+use super::shared::large_file;
 use super::{ExtentOf, Store, StoreError};
 use crate::disk::FileOf;
 use bytes::{Bytes, BytesMut};
@@ -37,9 +37,12 @@ pub enum Health {
     Absent,
 }
 
-/// A part's open file, with the offsets of its data and checksums.
-struct OpenPart<F> {
-    file: F,
+/// A part's open file, with the offsets of its data and checksums. Failed reads quarantine the part.
+struct OpenPart<'a, E: Env> {
+    store: &'a Store<E>,
+    part: PartId,
+    entry: IndexEntry,
+    file: FileOf<E>,
     data_at: u64,
     sums_at: u64,
 }
@@ -53,19 +56,17 @@ impl<E: Env> Store<E> {
         offset: u32,
         length: u32,
     ) -> Result<PartRange<ExtentOf<E>>, StoreError> {
-        let (entry, open) = self.find(part).await?;
-        let (end, sums) = self.sums_of_range(part, &entry, &open, offset, length).await?;
-        if sums.is_empty() {
-            return Ok(PartRange { part_length: entry.length, sums, data: Body::Empty });
-        }
-        let first = offset / LEAF_BYTES;
-        let data = if entry.damaged {
-            Body::Bytes(self.read_leaves(part, &entry, &open, first, &sums).await?)
+        let open = self.find(part).await?;
+        let (end, sums) = open.sums_of_range(offset, length).await?;
+        let data = if sums.is_empty() {
+            Body::Empty
+        } else if open.entry.damaged {
+            Body::Bytes(open.read_leaves(offset / LEAF_BYTES, &sums).await?)
         } else {
             let extent = open.file.extent(open.data_at + u64::from(offset), u64::from(end - offset)).await;
-            Body::Extent(extent.map_err(|error| self.unreadable(part, &entry, error))?)
+            Body::Extent(extent.map_err(|error| open.unreadable(&error))?)
         };
-        Ok(PartRange { part_length: entry.length, sums, data })
+        Ok(PartRange { part_length: open.entry.length, sums, data })
     }
 
     /// Reads the leaves that a short range touches into memory, with their checksums. Does not verify them.
@@ -75,85 +76,20 @@ impl<E: Env> Store<E> {
         offset: u32,
         length: u32,
     ) -> Result<(Bytes, Vec<u32>), StoreError> {
-        let (entry, open) = self.find(part).await?;
-        if entry.damaged {
-            return Err(StoreError::Damaged);
-        }
-        let (end, sums) = self.sums_of_range(part, &entry, &open, offset, length).await?;
-        let at = open.data_at + u64::from(offset);
-        Ok((self.read_exact(part, &entry, &open.file, at, (end - offset) as usize).await?, sums))
-    }
-
-    /// Returns the end offset and the checksums of the leaves that a range touches.
-    async fn sums_of_range(
-        &self,
-        part: PartId,
-        entry: &IndexEntry,
-        open: &OpenPart<FileOf<E>>,
-        offset: u32,
-        length: u32,
-    ) -> Result<(u32, Vec<u32>), StoreError> {
-        assert!(offset.is_multiple_of(LEAF_BYTES), "a range is leaf-aligned");
-        let end = u64::from(offset) + u64::from(length);
-        let end = end.next_multiple_of(u64::from(LEAF_BYTES)).min(u64::from(entry.length)) as u32;
-        if end <= offset {
-            return Ok((offset, Vec::new()));
-        }
-        let at = open.sums_at + u64::from(offset / LEAF_BYTES) * 4;
-        let sums = self.read_exact(part, entry, &open.file, at, leaf_count(end - offset) * 4).await?;
-        Ok((end, decode_checksums(&sums)))
-    }
-
-    /// Reads leaves of a damaged part one by one, so that an unreadable sector costs only the leaves that it
-    /// touches; in an extent it would end the connection. Zeros replace what cannot be read. `Damaged` if no
-    /// leaf verifies.
-    async fn read_leaves(
-        &self,
-        part: PartId,
-        entry: &IndexEntry,
-        open: &OpenPart<FileOf<E>>,
-        first: u32,
-        sums: &[u32],
-    ) -> Result<Bytes, StoreError> {
-        let mut bytes = BytesMut::new();
-        let mut any_verifies = false;
-        for (number, sum) in (first..).zip(sums) {
-            let offset = number * LEAF_BYTES;
-            let length = LEAF_BYTES.min(entry.length - offset) as usize;
-            let end = bytes.len() + length;
-            if let Ok(read) = open.file.read_at(open.data_at + u64::from(offset), length).await {
-                any_verifies |= leaf(part, u64::from(number), &read) == *sum;
-                bytes.extend_from_slice(&read);
-            }
-            bytes.resize(end, 0);
-        }
-        if any_verifies { Ok(bytes.freeze()) } else { Err(StoreError::Damaged) }
+        let open = self.find_undamaged(part).await?;
+        let (end, sums) = open.sums_of_range(offset, length).await?;
+        Ok((open.data(offset, end - offset).await?, sums))
     }
 
     /// Reads and verifies a whole part, and returns it with its checksums. Fails if it is quarantined.
     pub async fn read_whole(&self, part: PartId) -> Result<(Bytes, Vec<u32>), StoreError> {
-        let (entry, open) = self.find(part).await?;
-        if entry.damaged {
-            return Err(StoreError::Damaged);
-        }
-        let (data, sums) = self.read_all(part, &entry, &open).await?;
+        let open = self.find_undamaged(part).await?;
+        let sums = open.sums().await?;
+        let data = open.data(0, open.entry.length).await?;
         if first_bad_leaf(part, 0, &data, &sums).is_some() {
-            self.quarantine(part, &entry, "does not match its checksums");
-            return Err(StoreError::Damaged);
+            return Err(open.quarantine("does not match its checksums"));
         }
         Ok((data, sums))
-    }
-
-    async fn read_all(
-        &self,
-        part: PartId,
-        entry: &IndexEntry,
-        open: &OpenPart<FileOf<E>>,
-    ) -> Result<(Bytes, Vec<u32>), StoreError> {
-        let sums =
-            self.read_exact(part, entry, &open.file, open.sums_at, leaf_count(entry.length) * 4).await?;
-        let data = self.read_exact(part, entry, &open.file, open.data_at, entry.length as usize).await?;
-        Ok((data, decode_checksums(&sums)))
     }
 
     /// Reads a small part's data and checksums without verifying them.
@@ -162,8 +98,8 @@ impl<E: Env> Store<E> {
         part: PartId,
         entry: &IndexEntry,
     ) -> Result<(Bytes, Vec<u32>), StoreError> {
-        let open = self.shared.open_part(part, entry).await?;
-        let area = self.read_exact(part, entry, &open.file, open.sums_at, area_bytes(entry.length)).await?;
+        let open = self.open_part(part, entry).await?;
+        let area = open.read_exact(open.sums_at, area_bytes(entry.length)).await?;
         let (sums, data) = area.split_at(leaf_count(entry.length) * 4);
         Ok((area.slice_ref(data), decode_checksums(sums)))
     }
@@ -171,122 +107,136 @@ impl<E: Env> Store<E> {
     /// Verifies a whole part and quarantines it if it is damaged. Releases a quarantined part that verifies
     /// again, because the disk error may have been transient.
     pub async fn verify(&self, part: PartId) -> Result<Health, StoreError> {
-        let health = match self.check_part(part).await {
-            Ok(()) => Health::Good,
-            Err(StoreError::Damaged) => Health::Bad,
-            Err(StoreError::Absent) => Health::Absent,
-            Err(error) => return Err(error),
-        };
-        Ok(health)
-    }
-
-    async fn check_part(&self, part: PartId) -> Result<(), StoreError> {
-        let (entry, open) = self.find(part).await?;
-        let sums = self.sums_in(part, &entry, &open).await?;
-        if entry.location() == Location::Large {
-            let large = large_file(part, &entry);
-            let footer_at = large.sums_at() + sums.len() as u64 * 4;
-            let footer = self
-                .read_exact(part, &entry, &open.file, footer_at, large.end_bytes() - sums.len() * 4)
-                .await?;
-            if large.decode_footer(&footer) != Ok(root(part, u64::from(entry.length), &sums)) {
-                self.quarantine(part, &entry, "does not match its root hash");
-                return Err(StoreError::Damaged);
-            }
+        match async { self.find(part).await?.verify().await }.await {
+            Ok(()) => Ok(Health::Good),
+            Err(StoreError::Damaged) => Ok(Health::Bad),
+            Err(StoreError::Absent) => Ok(Health::Absent),
+            Err(error) => Err(error),
         }
-        let mut offset = 0;
-        while offset < entry.length {
-            let length = VERIFY_BYTES.min(entry.length - offset);
-            let at = open.data_at + u64::from(offset);
-            let data = self.read_exact(part, &entry, &open.file, at, length as usize).await?;
-            let first = u64::from(offset / LEAF_BYTES);
-            if let Some(leaf) = first_bad_leaf(part, first, &data, &sums[first as usize..]) {
-                self.quarantine(part, &entry, &format!("has a checksum mismatch in leaf {leaf}"));
-                return Err(StoreError::Damaged);
-            }
-            offset += length;
-        }
-        if entry.damaged && self.shared.lock().index.clear_damaged(part, &entry) {
-            self.shared.note(format!("part {part} verifies again: released from quarantine"));
-        }
-        Ok(())
     }
 
     /// Reads a part's stored checksums.
     pub(super) async fn sums(&self, part: PartId, entry: &IndexEntry) -> Result<Vec<u32>, StoreError> {
-        let open = self.shared.open_part(part, entry).await?;
-        self.sums_in(part, entry, &open).await
+        self.open_part(part, entry).await?.sums().await
     }
 
-    async fn sums_in(
-        &self,
-        part: PartId,
-        entry: &IndexEntry,
-        open: &OpenPart<FileOf<E>>,
-    ) -> Result<Vec<u32>, StoreError> {
-        let length = leaf_count(entry.length) * 4;
-        Ok(decode_checksums(&self.read_exact(part, entry, &open.file, open.sums_at, length).await?))
-    }
-
-    async fn find(&self, part: PartId) -> Result<(IndexEntry, OpenPart<FileOf<E>>), StoreError> {
+    async fn find(&self, part: PartId) -> Result<OpenPart<'_, E>, StoreError> {
         for _ in 0..LOOKUPS_MAX {
             let entry = self.shared.entry(part)?.ok_or(StoreError::Absent)?;
-            match self.shared.open_part(part, &entry).await {
+            match self.open_part(part, &entry).await {
                 Err(StoreError::Absent) if self.shared.entry(part)? == Some(entry) => {
-                    self.quarantine(part, &entry, "is missing its file");
-                    return Err(StoreError::Damaged);
+                    return Err(self.quarantine(part, &entry, "is missing its file"));
                 }
                 Err(StoreError::Absent) => {
                     probe!("store part moved during lookup");
                 }
-                Err(error) => return Err(error),
-                Ok(open) => return Ok((entry, open)),
+                opened => return opened,
             }
         }
         Err(StoreError::Busy("the part is being moved by compaction"))
     }
 
-    /// Reads exactly `length` bytes. Quarantines the part on an error or a short read.
-    async fn read_exact(
-        &self,
-        part: PartId,
-        entry: &IndexEntry,
-        file: &FileOf<E>,
-        offset: u64,
-        length: usize,
-    ) -> Result<Bytes, StoreError> {
-        let read = file.read_at(offset, length).await;
-        let bytes = read.map_err(|error| self.unreadable(part, entry, error))?;
-        if bytes.len() < length {
-            self.quarantine(part, entry, "is truncated");
-            return Err(StoreError::Damaged);
-        }
-        Ok(bytes)
+    async fn find_undamaged(&self, part: PartId) -> Result<OpenPart<'_, E>, StoreError> {
+        let open = self.find(part).await?;
+        if open.entry.damaged { Err(StoreError::Damaged) } else { Ok(open) }
     }
 
-    fn unreadable(&self, part: PartId, entry: &IndexEntry, error: DiskError) -> StoreError {
-        self.quarantine(part, entry, &format!("cannot be read: {error}"));
-        StoreError::Damaged
+    async fn open_part(&self, part: PartId, entry: &IndexEntry) -> Result<OpenPart<'_, E>, StoreError> {
+        let file = self.shared.file(part, entry).await?;
+        let (sums_at, data_at) = match entry.location() {
+            Location::Segment { offset, .. } => {
+                (u64::from(offset), u64::from(offset) + leaf_count(entry.length) as u64 * 4)
+            }
+            Location::Large => (large_file(part, entry).sums_at(), 0),
+        };
+        Ok(OpenPart { store: self, part, entry: *entry, file, data_at, sums_at })
     }
 
-    /// Quarantines a part and logs the reason.
-    pub(super) fn quarantine(&self, part: PartId, entry: &IndexEntry, why: &str) {
+    /// Quarantines a part and logs the reason. Returns the error for the caller.
+    pub(super) fn quarantine(&self, part: PartId, entry: &IndexEntry, why: &str) -> StoreError {
         if self.shared.lock().index.set_damaged(part, entry) {
             probe!("stored part quarantined");
             self.shared.note(format!("part {part} {why}: quarantined"));
         }
+        StoreError::Damaged
     }
 }
 
-impl<E: Env> StoreShared<E> {
-    async fn open_part(&self, part: PartId, entry: &IndexEntry) -> Result<OpenPart<FileOf<E>>, StoreError> {
-        let file = self.file(part, entry).await?;
-        Ok(match entry.location() {
-            Location::Segment { offset, .. } => {
-                let sums_at = u64::from(offset);
-                OpenPart { file, sums_at, data_at: sums_at + leaf_count(entry.length) as u64 * 4 }
+impl<E: Env> OpenPart<'_, E> {
+    async fn verify(&self) -> Result<(), StoreError> {
+        let (part, entry, shared) = (self.part, &self.entry, &self.store.shared);
+        let sums = self.sums().await?;
+        if entry.location() == Location::Large {
+            let (large, sums_bytes) = (large_file(part, entry), sums.len() * 4);
+            let footer =
+                self.read_exact(self.sums_at + sums_bytes as u64, large.end_bytes() - sums_bytes).await?;
+            if large.decode_footer(&footer) != Ok(root(part, u64::from(entry.length), &sums)) {
+                return Err(self.quarantine("does not match its root hash"));
             }
-            Location::Large => OpenPart { file, sums_at: large_file(part, entry).sums_at(), data_at: 0 },
-        })
+        }
+        for offset in (0..entry.length).step_by(VERIFY_BYTES as usize) {
+            let data = self.data(offset, VERIFY_BYTES.min(entry.length - offset)).await?;
+            let first = u64::from(offset / LEAF_BYTES);
+            if let Some(leaf) = first_bad_leaf(part, first, &data, &sums[first as usize..]) {
+                return Err(self.quarantine(&format!("has a checksum mismatch in leaf {leaf}")));
+            }
+        }
+        if entry.damaged && shared.lock().index.clear_damaged(part, entry) {
+            shared.note(format!("part {part} verifies again: released from quarantine"));
+        }
+        Ok(())
+    }
+
+    async fn sums(&self) -> Result<Vec<u32>, StoreError> {
+        Ok(decode_checksums(&self.read_exact(self.sums_at, leaf_count(self.entry.length) * 4).await?))
+    }
+
+    /// Returns the end offset and the checksums of the leaves that a range touches.
+    async fn sums_of_range(&self, offset: u32, length: u32) -> Result<(u32, Vec<u32>), StoreError> {
+        assert!(offset.is_multiple_of(LEAF_BYTES), "a range is leaf-aligned");
+        let end = u64::from(offset) + u64::from(length);
+        let end = end.next_multiple_of(u64::from(LEAF_BYTES)).min(u64::from(self.entry.length)) as u32;
+        if end <= offset {
+            return Ok((offset, Vec::new()));
+        }
+        let at = self.sums_at + u64::from(offset / LEAF_BYTES) * 4;
+        Ok((end, decode_checksums(&self.read_exact(at, leaf_count(end - offset) * 4).await?)))
+    }
+
+    async fn data(&self, offset: u32, length: u32) -> Result<Bytes, StoreError> {
+        self.read_exact(self.data_at + u64::from(offset), length as usize).await
+    }
+
+    /// Reads leaves of a damaged part one by one, so that an unreadable sector costs only the leaves that it
+    /// touches; in an extent it would end the connection. Zeros replace what cannot be read. `Damaged` if no
+    /// leaf verifies.
+    async fn read_leaves(&self, first: u32, sums: &[u32]) -> Result<Bytes, StoreError> {
+        let mut bytes = BytesMut::new();
+        let mut any_verifies = false;
+        for (number, sum) in (first..).zip(sums) {
+            let offset = number * LEAF_BYTES;
+            let length = LEAF_BYTES.min(self.entry.length - offset) as usize;
+            let end = bytes.len() + length;
+            if let Ok(read) = self.file.read_at(self.data_at + u64::from(offset), length).await {
+                any_verifies |= leaf(self.part, u64::from(number), &read) == *sum;
+                bytes.extend_from_slice(&read);
+            }
+            bytes.resize(end, 0);
+        }
+        if any_verifies { Ok(bytes.freeze()) } else { Err(StoreError::Damaged) }
+    }
+
+    /// Reads exactly `length` bytes of the file. Quarantines the part on an error or a short read.
+    async fn read_exact(&self, at: u64, length: usize) -> Result<Bytes, StoreError> {
+        let bytes = self.file.read_at(at, length).await.map_err(|error| self.unreadable(&error))?;
+        if bytes.len() < length { Err(self.quarantine("is truncated")) } else { Ok(bytes) }
+    }
+
+    fn unreadable(&self, error: &DiskError) -> StoreError {
+        self.quarantine(&format!("cannot be read: {error}"))
+    }
+
+    fn quarantine(&self, why: &str) -> StoreError {
+        self.store.quarantine(self.part, &self.entry, why)
     }
 }
