@@ -116,10 +116,7 @@ impl<E: Env, F: File> Writer<E, F> {
         let batch = self.encode(items);
         self.proven_written = self.proven;
         if plant!("journal-ack-before-sync", false, true) {
-            self.segment.file.write_at(self.offset(), batch.bytes.clone()).await?;
-            self.acknowledge(batch);
-            self.segment.file.sync().await?;
-            return Ok(true);
+            return self.planted_early_reply(batch).await;
         }
         check_sync(self.segment.file.write_durably(self.offset(), batch.bytes.clone()).await)?;
         self.acknowledge(batch);
@@ -190,6 +187,13 @@ impl<E: Env, F: File> Writer<E, F> {
         self.proven_written = self.proven;
         self.end = end;
         Ok(())
+    }
+
+    /// A planted bug: replies before the batch is synced.
+    async fn planted_early_reply(&mut self, batch: EncodedBatch) -> Result<bool, DiskError> {
+        self.segment.file.write_at(self.offset(), batch.bytes.clone()).await?;
+        self.acknowledge(batch);
+        self.segment.file.sync().await.map(|()| true)
     }
 
     fn fail(&self, error: &DiskError) {

@@ -14,7 +14,7 @@ use crate::disk::{open_if_exists, remove_if_exists};
 use crate::error::StorageError;
 use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
 use futures::channel::oneshot;
-use mooseng_core::checksum::{first_bad_leaf, root};
+use mooseng_core::checksum::{self, first_bad_leaf};
 use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::{plant, probe};
 
@@ -117,14 +117,8 @@ impl<E: Env> Compaction<'_, E> {
         self.send(&mut pending)?;
         plant!(
             "chunk-compaction-frees-before-durable",
-            {
-                self.wait(&mut pending).await?;
-                self.verify_moved(&moved).await?;
-            },
-            // Drops parts from the index while their moves are still in flight.
-            for (put, _) in &moved {
-                shared.lock().index.remove(put.part);
-            }
+            self.confirm(&mut pending, &moved).await?,
+            super::planted::forget(&mut shared.lock().index, &moved)
         );
         let stranded = shared.lock().index.quarantine_remaining(self.sequence);
         for (part, _) in stranded.iter().filter(|(_, entry)| !entry.damaged) {
@@ -169,19 +163,16 @@ impl<E: Env> Compaction<'_, E> {
         let Ok((data, sums)) = self.store.raw(put.part, &entry).await else {
             return Err(self.store.quarantine(put.part, &entry, "cannot be read and was not moved"));
         };
-        let (sums, intact) = plant!(
+        let (root, sums) = plant!(
             "chunk-compaction-checksums-corrupt-data",
-            {
-                let intact = root(put.part, u64::from(put.length), &sums) == put.root
-                    && first_bad_leaf(put.part, 0, &data, &sums).is_none();
-                (sums, intact)
-            },
-            (mooseng_core::checksum::leaves(put.part, 0, &data), true)
+            (put.root, sums),
+            super::planted::checksums(put, &data)
         );
-        if !intact {
+        if checksum::root(put.part, u64::from(put.length), &sums) != root
+            || first_bad_leaf(put.part, 0, &data, &sums).is_some()
+        {
             return Err(self.store.quarantine(put.part, &entry, "is damaged and was not moved"));
         }
-        let root = root(put.part, u64::from(put.length), &sums);
         Ok(Some(WriteOp::Move { part: put.part, entry, root, sums, data }))
     }
 
@@ -208,8 +199,14 @@ impl<E: Env> Compaction<'_, E> {
         Ok(())
     }
 
-    /// Verifies the moved parts. On damage, points the index back to the old copy and fails.
-    async fn verify_moved(&self, moved: &[(Put, IndexEntry)]) -> Result<(), StoreError> {
+    /// Waits until the moved parts are durable, and verifies them. On damage, points the index back to the old
+    /// copy and fails.
+    async fn confirm(
+        &self,
+        pending: &mut PendingMoves,
+        moved: &[(Put, IndexEntry)],
+    ) -> Result<(), StoreError> {
+        self.wait(pending).await?;
         let shared = &self.store.shared;
         for (put, old) in moved {
             let Some(entry) = shared.entry(put.part)?.filter(|entry| entry.incarnation == put.incarnation)

@@ -18,6 +18,7 @@ mod index;
 mod large;
 mod layout;
 mod opening;
+mod planted;
 mod quarantine;
 mod reading;
 mod scan;

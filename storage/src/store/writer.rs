@@ -11,6 +11,7 @@ use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp, WriteOutcome};
 use super::{StoreError, allocator};
 use crate::disk::FileOf;
 use crate::error::StorageError;
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::channel::oneshot;
@@ -112,22 +113,16 @@ impl<E: Env> StoreWriter<E> {
         let end = self.end + bytes.len() as u64;
         assert!(end <= header.segment_bytes, "the batch fits its segment");
         if plant!("chunk-ack-before-sync", false, true) {
-            self.segment.file.write_at(self.end, bytes).await?;
-            self.finish(&records, effects);
-            self.segment.file.sync().await?;
-        } else {
-            match self.segment.file.write_durably(self.end, bytes).await {
-                Ok(()) => self.finish(&records, effects),
-                Err(DiskError::NoSpace { .. }) => {
-                    probe!("store found no space inside a segment");
-                    effects
-                        .replies
-                        .into_iter()
-                        .for_each(|(done, _)| drop(done.send(Err(StoreError::NoSpace))));
-                    return Ok(());
-                }
-                Err(error) => return Err(error.into()),
+            return self.planted_early_reply(bytes, records, effects).await;
+        }
+        match self.segment.file.write_durably(self.end, bytes).await {
+            Ok(()) => self.finish(&records, effects),
+            Err(DiskError::NoSpace { .. }) => {
+                probe!("store found no space inside a segment");
+                effects.replies.into_iter().for_each(|(done, _)| drop(done.send(Err(StoreError::NoSpace))));
+                return Ok(());
             }
+            Err(error) => return Err(error.into()),
         }
         self.end = end;
         self.records.extend(records);
@@ -253,6 +248,21 @@ impl<E: Env> StoreWriter<E> {
         }
         let _ = self.jobs.unbounded_send(StoreAllocatorJob::Full { header: full.header, used, records });
         Ok(true)
+    }
+
+    /// A planted bug: replies before the batch is synced.
+    async fn planted_early_reply(
+        &mut self,
+        bytes: Bytes,
+        records: Vec<SegmentRecord>,
+        effects: Effects,
+    ) -> Result<(), StorageError> {
+        self.segment.file.write_at(self.end, bytes.clone()).await?;
+        self.finish(&records, effects);
+        self.segment.file.sync().await?;
+        self.end += bytes.len() as u64;
+        self.records.extend(records);
+        Ok(())
     }
 
     fn fail_all(&mut self) {

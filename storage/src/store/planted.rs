@@ -1,0 +1,20 @@
+//! The wrong code of planted bugs that need more than one line. None of it runs unless its bug is active.
+
+#![allow(dead_code, reason = "unused in builds without planted bugs")]
+
+use super::index::{Index, IndexEntry};
+use super::layout::Put;
+use mooseng_core::checksum::{leaves, root};
+
+/// Drops parts from the index while their moves are still in flight.
+pub(super) fn forget(index: &mut Index, moved: &[(Put, IndexEntry)]) {
+    for (put, _) in moved {
+        index.remove(put.part);
+    }
+}
+
+/// Computes a new root and new checksums, which match `data` even if it is corrupt.
+pub(super) fn checksums(put: &Put, data: &[u8]) -> ([u8; 32], Vec<u32>) {
+    let sums = leaves(put.part, 0, data);
+    (root(put.part, u64::from(put.length), &sums), sums)
+}
