@@ -26,7 +26,7 @@ use crate::disk::FileOf;
 use crate::error::StorageError;
 use bytes::Bytes;
 use mooseng_core::env::Env;
-use shared::{Item, JournalRequest, JournalShared};
+use shared::{JournalRequest, JournalShared};
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -150,13 +150,12 @@ impl<E: Env> Journal<E> {
         stream: StreamId,
         records: Vec<Bytes>,
     ) -> impl Future<Output = Result<Position, StorageError>> + Send + 'static {
-        let queued = self.shared.push(|done| Item::new(JournalRequest::Records { stream, records }, done));
-        async move { queued?.await.unwrap_or_else(|_| Err(shared::stopped("it closed before the sync"))) }
+        self.shared.submit(JournalRequest::Records { stream, records })
     }
 
     /// Max size of one append, including a 16-byte header per record.
     pub fn append_bytes_max(&self) -> usize {
-        self.shared.append_bytes_max()
+        self.shared.append_bytes_max
     }
 
     /// Resolves when less than `queue_bytes_max` is queued, or the journal has stopped. Provides backpressure
@@ -179,7 +178,6 @@ impl<E: Env> Journal<E> {
     /// Durably records that the groups have handled the tail reported by `open`. Once this returns, later
     /// opens no longer report it.
     pub async fn resolve_tail(&self) -> Result<(), StorageError> {
-        let queued = self.shared.push(|done| Item::new(JournalRequest::ResolveTail, done))?;
-        queued.await.unwrap_or_else(|_| Err(shared::stopped("it closed before the sync"))).map(|_| ())
+        self.shared.submit(JournalRequest::ResolveTail).await.map(drop)
     }
 }

@@ -4,9 +4,9 @@
 use super::allocator::{self, Allocator};
 use super::layout::{BatchEncoder, JournalState, SEGMENT, SegmentHeader, TailIssue, TailIssueKind};
 use super::recovery::{Analysis, Scan, SegmentScans, WalkEnd, analyze};
-use super::shared::{CloseGuard, InitialState, JournalShared, Segment};
+use super::shared::{CloseGuard, JournalShared, LogState, Segment};
 use super::writer::Writer;
-use super::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail, batcher};
+use super::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
 use crate::disk::{FileOf, create_dir_durably, list_if_exists};
 use crate::envelope::Fault;
 use crate::error::StorageError;
@@ -257,19 +257,18 @@ impl<'a, E: Env> JournalOpening<'a, E> {
             }
         };
         let segment = self.segment(active);
-        let shared = Arc::new(JournalShared::new(InitialState {
-            append_bytes_max: batcher::append_bytes_max(self.config.segment_bytes, self.config.sector_bytes),
-            batch_bytes_max: self.config.batch_bytes_max,
-            queue_bytes_max: self.config.queue_bytes_max,
+        let log = LogState {
             pins: analysis.pins,
             active,
             end,
             first,
+            first_written: first,
             prepared: pristine.into_iter().map(|sequence| self.segment(sequence)).collect(),
             next_sequence: self.next_sequence,
             next_base: self.next_base,
             retire,
-        }));
+        };
+        let shared = Arc::new(JournalShared::new(&self.config, log));
         self.start(&shared, segment, end, analysis.proven, issue);
         let guard = Arc::new(CloseGuard(shared.clone()));
         Ok(Journal { shared, _handles: guard })

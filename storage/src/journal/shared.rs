@@ -4,7 +4,7 @@
 use super::batcher::{self, Next};
 use super::layout::SegmentHeader;
 use super::pins::Pins;
-use super::{Position, StreamId};
+use super::{JournalConfig, Position, StreamId};
 use crate::error::StorageError;
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -29,16 +29,6 @@ pub(super) struct Item {
     pub(super) request: JournalRequest,
     pub(super) bytes: usize,
     pub(super) done: oneshot::Sender<Outcome>,
-}
-
-impl Item {
-    pub(super) fn new(request: JournalRequest, done: oneshot::Sender<Outcome>) -> Self {
-        let bytes = match &request {
-            JournalRequest::Records { records, .. } => batcher::append_bytes(records),
-            JournalRequest::ResolveTail => 0,
-        };
-        Self { request, bytes, done }
-    }
 }
 
 /// A segment that is ready to be written.
@@ -69,7 +59,7 @@ pub(super) enum AllocatorJob {
 }
 
 pub(super) struct JournalShared<F> {
-    append_bytes_max: usize,
+    pub(super) append_bytes_max: usize,
     batch_bytes_max: usize,
     queue_bytes_max: usize,
     inner: Mutex<SharedJournalState<F>>,
@@ -81,20 +71,7 @@ struct SharedJournalState<F> {
     /// Why the journal stopped, if it has.
     stopped: Option<String>,
     closed: bool,
-    pins: Pins,
-    /// The segment being written, and where the log ends.
-    active: u64,
-    end: Position,
-    proven: Position,
-    /// The first needed segment: the current value, the last persisted value, and the value up to which
-    /// segments were queued for retirement.
-    first: u64,
-    first_written: u64,
-    first_retired: u64,
-    prepared: VecDeque<Segment<F>>,
-    next_sequence: u64,
-    next_base: Position,
-    retire: Vec<u64>,
+    log: LogState<F>,
     writer: Option<Waker>,
     allocator: Option<Waker>,
     capacity_waiters: Vec<Waker>,
@@ -107,22 +84,23 @@ impl<F> SharedJournalState<F> {
     }
 }
 
-/// The state of a journal right after opening.
-pub(super) struct InitialState<F> {
-    pub(super) append_bytes_max: usize,
-    pub(super) batch_bytes_max: usize,
-    pub(super) queue_bytes_max: usize,
+/// Where the log ends, and which segments are needed, prepared or to be retired.
+pub(super) struct LogState<F> {
     pub(super) pins: Pins,
+    /// The segment being written.
     pub(super) active: u64,
+    /// The end of the last synced batch.
     pub(super) end: Position,
+    /// The first needed segment, and the last persisted value of it.
     pub(super) first: u64,
+    pub(super) first_written: u64,
     pub(super) prepared: VecDeque<Segment<F>>,
     pub(super) next_sequence: u64,
     pub(super) next_base: Position,
     pub(super) retire: Vec<u64>,
 }
 
-pub(super) fn stopped(why: &str) -> StorageError {
+fn stopped(why: &str) -> StorageError {
     StorageError::Stopped { why: why.to_owned() }
 }
 
@@ -142,31 +120,21 @@ fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
 }
 
 impl<F> JournalShared<F> {
-    pub(super) fn new(initial: InitialState<F>) -> Self {
+    pub(super) fn new(config: &JournalConfig, log: LogState<F>) -> Self {
         let inner = SharedJournalState {
             queue: VecDeque::new(),
             queue_bytes: 0,
             stopped: None,
             closed: false,
-            pins: initial.pins,
-            active: initial.active,
-            end: initial.end,
-            proven: initial.end,
-            first: initial.first,
-            first_written: initial.first,
-            first_retired: initial.first,
-            prepared: initial.prepared,
-            next_sequence: initial.next_sequence,
-            next_base: initial.next_base,
-            retire: initial.retire,
+            log,
             writer: None,
             allocator: None,
             capacity_waiters: Vec::new(),
         };
         Self {
-            append_bytes_max: initial.append_bytes_max,
-            batch_bytes_max: initial.batch_bytes_max,
-            queue_bytes_max: initial.queue_bytes_max,
+            append_bytes_max: batcher::append_bytes_max(config.segment_bytes, config.sector_bytes),
+            batch_bytes_max: config.batch_bytes_max,
+            queue_bytes_max: config.queue_bytes_max,
             inner: Mutex::new(inner),
         }
     }
@@ -176,25 +144,27 @@ impl<F> JournalShared<F> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn append_bytes_max(&self) -> usize {
-        self.append_bytes_max
+    /// Queues a request at once. The future resolves when it is durable.
+    pub(super) fn submit(&self, request: JournalRequest) -> impl Future<Output = Outcome> + Send + use<F> {
+        let queued = self.push(request);
+        async move { queued?.await.unwrap_or_else(|_| Err(stopped("it closed before the sync"))) }
     }
 
-    pub(super) fn push(
-        &self,
-        item: impl FnOnce(oneshot::Sender<Outcome>) -> Item,
-    ) -> Result<oneshot::Receiver<Outcome>, StorageError> {
-        let (done, receiver) = oneshot::channel();
-        let item = item(done);
-        if item.bytes > self.append_bytes_max {
-            return Err(StorageError::TooLarge { bytes: item.bytes, bytes_max: self.append_bytes_max });
+    fn push(&self, request: JournalRequest) -> Result<oneshot::Receiver<Outcome>, StorageError> {
+        let bytes = match &request {
+            JournalRequest::Records { records, .. } => batcher::append_bytes(records),
+            JournalRequest::ResolveTail => 0,
+        };
+        if bytes > self.append_bytes_max {
+            return Err(StorageError::TooLarge { bytes, bytes_max: self.append_bytes_max });
         }
+        let (done, receiver) = oneshot::channel();
         let mut inner = self.lock();
         if let Some(why) = &inner.stopped {
             return Err(stopped(why));
         }
-        inner.queue_bytes += item.bytes;
-        inner.queue.push_back(item);
+        inner.queue_bytes += bytes;
+        inner.queue.push_back(Item { request, bytes, done });
         wake(&mut inner.writer);
         Ok(receiver)
     }
@@ -213,19 +183,19 @@ impl<F> JournalShared<F> {
 
     pub(super) fn release(&self, stream: StreamId, below: Position) {
         let mut inner = self.lock();
-        let below = below.min(inner.end);
-        inner.pins.release(stream, below);
-        let active = inner.active;
-        let first = inner.pins.first_needed(active).max(inner.first);
-        if first > inner.first {
-            inner.first = first;
+        let below = below.min(inner.log.end);
+        inner.log.pins.release(stream, below);
+        let active = inner.log.active;
+        let first = inner.log.pins.first_needed(active).max(inner.log.first);
+        if first > inner.log.first {
+            inner.log.first = first;
             wake(&mut inner.writer);
         }
     }
 
     pub(super) fn pinned_bytes(&self, stream: StreamId) -> u64 {
         let inner = self.lock();
-        inner.pins.pinned_bytes(stream, inner.end)
+        inner.log.pins.pinned_bytes(stream, inner.log.end)
     }
 
     /// Resolves when there is something to write, or the journal is closed.
@@ -239,7 +209,7 @@ impl<F> JournalShared<F> {
                 Poll::Ready(Work::Batch)
             } else if inner.closed {
                 Poll::Ready(Work::End)
-            } else if inner.first > inner.first_written {
+            } else if inner.log.first > inner.log.first_written {
                 Poll::Ready(Work::Batch)
             } else {
                 park(&mut inner.writer, context)
@@ -264,25 +234,22 @@ impl<F> JournalShared<F> {
     /// The first needed segment, and whether that value still has to be persisted.
     pub(super) fn first(&self) -> (u64, bool) {
         let inner = self.lock();
-        (inner.first, inner.first > inner.first_written)
+        (inner.log.first, inner.log.first > inner.log.first_written)
     }
 
     /// Records a synced batch that ends at `end` and holds `records`. `first` comes from its state record, if
     /// it has one.
     pub(super) fn synced(&self, end: Position, records: &[(StreamId, Position)], first: Option<u64>) {
         let mut inner = self.lock();
-        let active = inner.active;
+        let active = inner.log.active;
         for (stream, position) in records {
-            inner.pins.add(active, *stream, *position);
+            inner.log.pins.add(active, *stream, *position);
         }
-        inner.end = end;
-        inner.proven = end;
+        inner.log.end = end;
         if let Some(first) = first {
-            inner.first_written = first;
-            let retired: Vec<u64> = (inner.first_retired..first).collect();
+            let retired = std::mem::replace(&mut inner.log.first_written, first)..first;
             if !retired.is_empty() {
-                inner.first_retired = first;
-                inner.retire.extend(retired);
+                inner.log.retire.extend(retired);
                 wake(&mut inner.allocator);
             }
         }
@@ -295,8 +262,8 @@ impl<F> JournalShared<F> {
     {
         poll_fn(|context| {
             let mut inner = self.lock();
-            if let Some(segment) = inner.prepared.pop_front() {
-                inner.active = segment.header.sequence;
+            if let Some(segment) = inner.log.prepared.pop_front() {
+                inner.log.active = segment.header.sequence;
                 wake(&mut inner.allocator);
                 return Poll::Ready(Some(segment));
             }
@@ -314,11 +281,11 @@ impl<F> JournalShared<F> {
             if inner.is_finished() {
                 return Poll::Ready(AllocatorJob::End);
             }
-            if !inner.retire.is_empty() {
-                return Poll::Ready(AllocatorJob::Retire(std::mem::take(&mut inner.retire)));
+            if !inner.log.retire.is_empty() {
+                return Poll::Ready(AllocatorJob::Retire(std::mem::take(&mut inner.log.retire)));
             }
-            if inner.prepared.len() < PREPARED_SEGMENTS {
-                let (sequence, base, proven) = (inner.next_sequence, inner.next_base, inner.proven);
+            if inner.log.prepared.len() < PREPARED_SEGMENTS {
+                let (sequence, base, proven) = (inner.log.next_sequence, inner.log.next_base, inner.log.end);
                 return Poll::Ready(AllocatorJob::Prepare { sequence, base, proven });
             }
             park(&mut inner.allocator, context)
@@ -328,10 +295,10 @@ impl<F> JournalShared<F> {
     /// Makes a prepared segment available to the writer.
     pub(super) fn add_prepared(&self, segment: Segment<F>) {
         let mut inner = self.lock();
-        assert_eq!(segment.header.sequence, inner.next_sequence, "segments are prepared in order");
-        inner.next_sequence += 1;
-        inner.next_base = segment.header.end();
-        inner.prepared.push_back(segment);
+        assert_eq!(segment.header.sequence, inner.log.next_sequence, "segments are prepared in order");
+        inner.log.next_sequence += 1;
+        inner.log.next_base = segment.header.end();
+        inner.log.prepared.push_back(segment);
         wake(&mut inner.writer);
     }
 
