@@ -205,13 +205,11 @@ mod tests {
     const IDENTITY_ONE: Identity = Identity { cluster: ClusterId(0xc1), server: ServerId(3) };
 
     fn format(machine: &Machine, faults: Faults) -> RunEnd<Result<(), StorageError>> {
-        let env = machine.clone();
-        machine.run(faults, async move { IDENTITY_ONE.format(&env, "", Role::Metadata).await })
+        machine.run(faults, IDENTITY_ONE.format(machine, "", Role::Metadata))
     }
 
     fn read_as(machine: &Machine, role: Role) -> Result<Identity, StorageError> {
-        let env = machine.clone();
-        machine.finish(async move { Identity::read(&env, "", role).await })
+        machine.finish(Identity::read(machine, "", role))
     }
 
     fn read(machine: &Machine) -> Result<Identity, StorageError> {
@@ -282,18 +280,16 @@ mod tests {
     fn either_copy_is_enough() {
         let machine = Machine::new(1);
         assert_eq!(format(&machine, Faults::default()), RunEnd::Done(Ok(())));
-        let whole = machine.with_images(|images| images.dump())["identity"].clone();
+        let whole = machine.dump()["identity"].clone();
         for at in 0..whole.len() {
-            machine.with_images(|images| {
-                images.alter("identity", |bytes| {
-                    bytes.clone_from(&whole);
-                    bytes[at] ^= 1;
-                })
+            machine.alter("identity", |bytes| {
+                bytes.clone_from(&whole);
+                bytes[at] ^= 1;
             });
             assert_eq!(read(&machine), Ok(IDENTITY_ONE), "byte {at}");
         }
         machine.with_images(|images| _ = images.unreadable.insert(("identity".to_owned(), 0)));
-        machine.with_images(|images| images.alter("identity", |bytes| bytes.clone_from(&whole)));
+        machine.alter("identity", |bytes| bytes.clone_from(&whole));
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));
     }
 

@@ -16,18 +16,18 @@ fn image(len: usize) -> Bytes {
     (0..len as u64).map(|at| mix(at) as u8).collect::<Vec<u8>>().into()
 }
 
-async fn write(env: Machine, len: usize, piece: usize) -> Manifest {
-    open_directory(&env, DIRECTORY).await.unwrap();
+async fn write(machine: &Machine, len: usize, piece: usize) -> Manifest {
+    open_directory(machine, DIRECTORY).await.unwrap();
     let meta = Bytes::from_static(b"members");
-    let mut writer = SnapshotWriter::create(&env, DIRECTORY, GroupId(1), 42, 7, meta).await.unwrap();
+    let mut writer = SnapshotWriter::create(machine, DIRECTORY, GroupId(1), 42, 7, meta).await.unwrap();
     for piece in image(len).chunks(piece) {
         writer.write(Bytes::copy_from_slice(piece)).await.unwrap();
     }
     writer.finish().await.unwrap()
 }
 
-async fn read(env: Machine) -> Result<(Manifest, Bytes), StorageError> {
-    let (mut reader, manifest) = SnapshotReader::open(&env, DIRECTORY, 42).await?;
+async fn read(machine: &Machine) -> Result<(Manifest, Bytes), StorageError> {
+    let (mut reader, manifest) = SnapshotReader::open(machine, DIRECTORY, 42).await?;
     let mut bytes = BytesMut::new();
     while let Some(piece) = reader.next().await? {
         bytes.extend_from_slice(&piece);
@@ -38,14 +38,14 @@ async fn read(env: Machine) -> Result<(Manifest, Bytes), StorageError> {
 
 fn written(len: usize) -> (Machine, Manifest) {
     let machine = Machine::new(1);
-    let manifest = machine.finish(write(machine.clone(), len, 10_000));
+    let manifest = machine.finish(write(&machine, len, 10_000));
     (machine, manifest)
 }
 
 #[test]
 fn the_bytes_are_pinned() {
     let (machine, manifest) = written(100);
-    insta::assert_snapshot!(hex(&machine.with_images(|images| images.dump())[PATH]));
+    insta::assert_snapshot!(hex(&machine.dump()[PATH]));
     insta::assert_snapshot!(hex(&manifest.encode()));
 }
 
@@ -55,10 +55,10 @@ fn an_image_round_trips_with_any_write_size() {
         let mut roots = Vec::new();
         for piece in [1_000, BLOCK_BYTES, 1 << 20] {
             let machine = Machine::new(1);
-            let manifest = machine.finish(write(machine.clone(), len, piece));
+            let manifest = machine.finish(write(&machine, len, piece));
             assert_eq!((manifest.group, manifest.index, manifest.term), (GroupId(1), 42, 7));
             assert_eq!((manifest.bytes, &manifest.meta[..]), (len as u64, &b"members"[..]));
-            assert_eq!(machine.finish(read(machine.clone())), Ok((manifest.clone(), image(len))));
+            assert_eq!(machine.finish(read(&machine)), Ok((manifest.clone(), image(len))));
             assert_eq!(Manifest::decode(&manifest.encode()), Some(manifest.clone()));
             roots.push(manifest.root);
         }
@@ -70,9 +70,8 @@ fn an_image_round_trips_with_any_write_size() {
 fn read_at_returns_any_range() {
     let len = 200_000;
     let (machine, _) = written(len);
-    let env = machine.clone();
-    machine.finish(async move {
-        let (reader, _) = SnapshotReader::open(&env, DIRECTORY, 42).await.unwrap();
+    machine.finish(async {
+        let (reader, _) = SnapshotReader::open(&machine, DIRECTORY, 42).await.unwrap();
         let mut rng = stream(1, "parts", 0, 0);
         for _ in 0..200 {
             let offset = rng.below(len as u64 + 10);
@@ -88,27 +87,22 @@ fn read_at_returns_any_range() {
 #[test]
 fn a_snapshot_is_complete_or_absent_after_a_crash() {
     let whole = Machine::new(1);
-    whole.finish(write(whole.clone(), 150_000, 50_000));
+    whole.finish(write(&whole, 150_000, 50_000));
     let (operations, _) = whole.operations();
     let (mut complete, mut cleaned) = (0, 0);
     for crash_at in 0..operations {
         for seed in 0..4 {
             let machine = Machine::new(seed);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
-            assert_eq!(machine.run(faults, write(machine.clone(), 150_000, 50_000)), RunEnd::Crashed);
+            assert_eq!(machine.run(faults, write(&machine, 150_000, 50_000)), RunEnd::Crashed);
             machine.lose_power();
-            cleaned += machine.with_images(|images| images.dump()).len();
-            let env = machine.clone();
-            let listed = machine.finish(async move {
-                open_directory(&env, DIRECTORY).await.unwrap();
-                list(&env, DIRECTORY).await.unwrap()
+            cleaned += machine.dump().len();
+            let listed = machine.finish(async {
+                open_directory(&machine, DIRECTORY).await.unwrap();
+                list(&machine, DIRECTORY).await.unwrap()
             });
-            assert_eq!(
-                machine.with_images(|images| images.dump()).len(),
-                listed.len(),
-                "nothing partial is left"
-            );
-            match machine.finish(read(machine.clone())) {
+            assert_eq!(machine.dump().len(), listed.len(), "nothing partial is left");
+            match machine.finish(read(&machine)) {
                 Ok((_, bytes)) => {
                     assert_eq!((bytes, listed), (image(150_000), vec![42]));
                     complete += 1;
@@ -127,15 +121,13 @@ fn a_snapshot_is_complete_or_absent_after_a_crash() {
 fn damage_is_always_detected() {
     let len = BLOCK_BYTES + 500;
     let (machine, _) = written(len);
-    let bytes = machine.with_images(|images| images.dump())[PATH].clone();
+    let bytes = machine.dump()[PATH].clone();
     let result = |change: &dyn Fn(&mut Vec<u8>)| {
-        machine.with_images(|images| {
-            images.alter(PATH, |file| {
-                file.clone_from(&bytes);
-                change(file);
-            })
+        machine.alter(PATH, |file| {
+            file.clone_from(&bytes);
+            change(file);
         });
-        machine.finish(read(machine.clone()))
+        machine.finish(read(&machine))
     };
     let near_the_ends = (0..200).chain(bytes.len() - 700..bytes.len());
     for at in near_the_ends.chain((200..bytes.len()).step_by(1_009)) {
@@ -154,10 +146,10 @@ fn damage_is_always_detected() {
 fn foreign_and_truncated_files_are_reported_as_damage() {
     let (machine, _) = written(100);
     let line = |bytes: &[u8]| {
-        machine.with_images(|images| images.alter(PATH, |file| *file = bytes.to_vec()));
-        machine.finish(read(machine.clone())).unwrap_err().to_string()
+        machine.alter(PATH, |file| *file = bytes.to_vec());
+        machine.finish(read(&machine)).unwrap_err().to_string()
     };
-    let whole = machine.with_images(|images| images.dump())[PATH].clone();
+    let whole = machine.dump()[PATH].clone();
     assert_eq!(
         line(b"GIF89a......"),
         format!("{PATH}: its magic number is wrong; recovery needs another replica")
@@ -172,15 +164,15 @@ fn foreign_and_truncated_files_are_reported_as_damage() {
 #[test]
 fn another_version_is_refused_not_reported_as_damage() {
     let (machine, _) = written(100);
-    let whole = machine.with_images(|images| images.dump())[PATH].clone();
+    let whole = machine.dump()[PATH].clone();
     let header = Format { version: 2, ..HEADER }.seal(b"");
     let mut footer = whole.clone();
     let at = footer.len() - FOOTER_BYTES;
     let sealed = Format { version: 2, ..FOOTER }.seal(&whole[at + 16..whole.len() - 4]);
     footer.splice(at.., sealed);
     for bytes in [header, footer] {
-        machine.with_images(|images| images.alter(PATH, |file| file.clone_from(&bytes)));
-        let error = machine.finish(read(machine.clone())).unwrap_err();
+        machine.alter(PATH, |file| file.clone_from(&bytes));
+        let error = machine.finish(read(&machine)).unwrap_err();
         assert!(matches!(error, StorageError::Refused { .. }), "{error:?}");
         let wanted = "this snapshot has format version 2, and this program knows 1; start the version of MooseNG \
                       that wrote it";
@@ -195,14 +187,12 @@ fn swapped_blocks_are_detected() {
     let header =
         SnapshotHeader { group: GroupId(1), index: 42, term: 7, meta: Bytes::from_static(b"members") };
     let (start, size) = (header.encode().len(), BLOCK_BYTES + 8);
-    machine.with_images(|images| {
-        images.alter(PATH, |file| {
-            let first = file[start..start + size].to_vec();
-            file.copy_within(start + size..start + 2 * size, start);
-            file[start + size..start + 2 * size].copy_from_slice(&first);
-        })
+    machine.alter(PATH, |file| {
+        let first = file[start..start + size].to_vec();
+        file.copy_within(start + size..start + 2 * size, start);
+        file[start + size..start + 2 * size].copy_from_slice(&first);
     });
-    let error = machine.finish(read(machine.clone())).unwrap_err();
+    let error = machine.finish(read(&machine)).unwrap_err();
     assert_eq!(
         error.to_string(),
         format!("{PATH}: block 0 fails its checksum; recovery needs another replica")
@@ -212,22 +202,21 @@ fn swapped_blocks_are_detected() {
 #[test]
 fn an_unfinished_snapshot_is_replaced_and_an_old_one_removed() {
     let machine = Machine::new(1);
-    let env = machine.clone();
-    machine.finish(async move {
-        open_directory(&env, DIRECTORY).await.unwrap();
-        let create = |term| SnapshotWriter::create(&env, DIRECTORY, GroupId(1), 42, term, Bytes::new());
+    machine.finish(async {
+        open_directory(&machine, DIRECTORY).await.unwrap();
+        let create = |term| SnapshotWriter::create(&machine, DIRECTORY, GroupId(1), 42, term, Bytes::new());
         let mut dropped = create(1).await.unwrap();
         dropped.write(image(100_000)).await.unwrap();
         drop(dropped);
-        assert_eq!(list(&env, DIRECTORY).await.unwrap(), []);
+        assert_eq!(list(&machine, DIRECTORY).await.unwrap(), []);
         assert_eq!(create(2).await.unwrap().finish().await.unwrap().term, 2);
-        assert_eq!(list(&env, DIRECTORY).await.unwrap(), [42]);
-        let (mut reader, _) = SnapshotReader::open(&env, DIRECTORY, 42).await.unwrap();
-        remove(&env, DIRECTORY, 42).await.unwrap();
-        remove(&env, DIRECTORY, 42).await.unwrap();
-        assert_eq!(list(&env, DIRECTORY).await.unwrap(), []);
+        assert_eq!(list(&machine, DIRECTORY).await.unwrap(), [42]);
+        let (mut reader, _) = SnapshotReader::open(&machine, DIRECTORY, 42).await.unwrap();
+        remove(&machine, DIRECTORY, 42).await.unwrap();
+        remove(&machine, DIRECTORY, 42).await.unwrap();
+        assert_eq!(list(&machine, DIRECTORY).await.unwrap(), []);
         assert_eq!(reader.next().await.unwrap(), None, "an open snapshot can still be read");
-        assert_eq!(list(&env, "elsewhere").await.unwrap(), []);
+        assert_eq!(list(&machine, "elsewhere").await.unwrap(), []);
     });
 }
 

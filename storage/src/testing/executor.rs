@@ -2,17 +2,21 @@
 
 use super::disk::Images;
 use super::{Faults, Machine};
+use futures::future::BoxFuture;
+use mooseng_core::env::DiskError;
 use mooseng_core::event::Event;
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
-pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// A task that is running. The main task may borrow from the test.
+type Task<'a> = (Pin<Box<dyn Future<Output = ()> + 'a>>, Arc<Flag>);
 
 /// Polls after which a run is considered stuck.
 const POLLS_MAX: u64 = 2_000_000;
@@ -22,7 +26,7 @@ pub(super) struct MachineState {
     pub(super) rng: ChaCha8Rng,
     pub(super) faults: Faults,
     pub(super) now: u64,
-    pub(super) spawned: Vec<Task>,
+    pub(super) spawned: Vec<BoxFuture<'static, ()>>,
     pub(super) halted: Option<String>,
     pub(super) notes: Vec<Event>,
     pub(super) operations: u64,
@@ -30,14 +34,6 @@ pub(super) struct MachineState {
     crashed: bool,
     timers: BTreeMap<(u64, u64), Waker>,
     last_timer_id: u64,
-}
-
-/// The outcome of a disk operation.
-pub(super) enum IoOutcome {
-    Succeed,
-    Fail,
-    /// Power is lost: the operation never completes.
-    Crash,
 }
 
 /// How a run ended.
@@ -66,26 +62,19 @@ impl MachineState {
         }
     }
 
-    pub(super) fn delay(&mut self) -> u64 {
-        self.rng.between(1_000, 100_000)
-    }
-
-    pub(super) fn operation(&mut self, sync: bool) -> IoOutcome {
+    /// Counts a disk operation and returns its result. `None` if the power is lost and it never completes.
+    pub(super) fn operation(&mut self, sync: bool) -> Option<Result<(), DiskError>> {
         let number = self.operations;
         self.operations += 1;
         let syncs = self.syncs;
         self.syncs += u64::from(sync);
         if self.crashed || self.faults.crash_at == Some(number) {
             self.crashed = true;
-            return IoOutcome::Crash;
+            return None;
         }
-        if sync && self.faults.fail_sync_at == Some(syncs) { IoOutcome::Fail } else { IoOutcome::Succeed }
+        let failure = || DiskError::Io { path: "test".to_owned(), what: "the disk failed".to_owned() };
+        Some(if sync && self.faults.fail_sync_at == Some(syncs) { Err(failure()) } else { Ok(()) })
     }
-}
-
-pub(super) async fn sleep(machine: &Machine, wait: u64) {
-    let deadline = machine.state().now + wait;
-    sleep_until(machine.clone(), deadline).await;
 }
 
 pub(super) async fn sleep_until(machine: Machine, deadline: u64) {
@@ -130,11 +119,7 @@ impl Wake for Flag {
     }
 }
 
-pub(super) fn run<T: Send + 'static>(
-    machine: &Machine,
-    faults: Faults,
-    main: impl Future<Output = T> + Send + 'static,
-) -> RunEnd<T> {
+pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output = T>) -> RunEnd<T> {
     let left = {
         let mut state = machine.state();
         let MachineState { faults: current, operations, syncs, crashed, halted, spawned, timers, .. } =
@@ -144,17 +129,13 @@ pub(super) fn run<T: Send + 'static>(
         std::mem::take(spawned)
     };
     drop(left);
-    let result = Arc::new(Mutex::new(None));
-    let sink = result.clone();
-    let main: Task = Box::pin(async move {
-        let value = main.await;
-        *sink.lock().unwrap() = Some(value);
-    });
-    let mut tasks: Vec<Option<(Task, Arc<Flag>)>> = Vec::new();
-    machine.state().spawned.push(main);
+    let result = Cell::new(None);
+    let ready = || Arc::new(Flag(AtomicBool::new(true)));
+    let main = Box::pin(async { result.set(Some(main.await)) });
+    let mut tasks: Vec<Option<Task<'_>>> = vec![Some((main, ready()))];
     for _ in 0..POLLS_MAX {
         for task in std::mem::take(&mut machine.state().spawned) {
-            tasks.push(Some((task, Arc::new(Flag(AtomicBool::new(true))))));
+            tasks.push(Some((task, ready())));
         }
         if let Some(ready) = pick(machine, &tasks) {
             poll(&mut tasks[ready]);
@@ -166,7 +147,7 @@ pub(super) fn run<T: Send + 'static>(
             let state = machine.state();
             (state.crashed, state.halted.clone())
         };
-        if let Some(value) = result.lock().unwrap().take() {
+        if let Some(value) = result.take() {
             return RunEnd::Done(value);
         }
         if crashed {
@@ -179,14 +160,14 @@ pub(super) fn run<T: Send + 'static>(
     panic!("the run exceeded POLLS_MAX");
 }
 
-fn pick(machine: &Machine, tasks: &[Option<(Task, Arc<Flag>)>]) -> Option<usize> {
+fn pick(machine: &Machine, tasks: &[Option<Task<'_>>]) -> Option<usize> {
     let ready: Vec<usize> = (0..tasks.len())
         .filter(|index| tasks[*index].as_ref().is_some_and(|(_, flag)| flag.0.load(Ordering::Relaxed)))
         .collect();
     (!ready.is_empty()).then(|| *machine.state().rng.pick(&ready))
 }
 
-fn poll(slot: &mut Option<(Task, Arc<Flag>)>) {
+fn poll(slot: &mut Option<Task<'_>>) {
     let (task, flag) = slot.as_mut().unwrap();
     flag.0.store(false, Ordering::Relaxed);
     let waker = Waker::from(flag.clone());

@@ -11,15 +11,15 @@ pub(crate) use hex::hex;
 
 use disk::Images;
 use executor::MachineState;
-use mooseng_core::env::{Clock, DiskError, Env};
+use mooseng_core::env::{Clock, DiskError, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
-use std::future::{Future, poll_fn};
+use std::future::{Future, pending};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::Poll;
+use std::time::Duration;
 
 /// A node whose disk persists across runs.
 #[derive(Clone)]
@@ -56,16 +56,12 @@ impl Machine {
     }
 
     /// Runs `main` and what it spawns until it is done, or a fault ends it.
-    pub(crate) fn run<T: Send + 'static>(
-        &self,
-        faults: Faults,
-        main: impl Future<Output = T> + Send + 'static,
-    ) -> RunEnd<T> {
+    pub(crate) fn run<T>(&self, faults: Faults, main: impl Future<Output = T>) -> RunEnd<T> {
         executor::run(self, faults, main)
     }
 
     /// Like `run`, without faults. Panics unless `main` completes.
-    pub(crate) fn finish<T: Send + 'static>(&self, main: impl Future<Output = T> + Send + 'static) -> T {
+    pub(crate) fn finish<T>(&self, main: impl Future<Output = T>) -> T {
         match self.run(Faults::default(), main) {
             RunEnd::Done(value) => value,
             RunEnd::Crashed => panic!("crashed without an injected fault"),
@@ -95,18 +91,23 @@ impl Machine {
         access(&mut self.state().images)
     }
 
+    /// The files as readers see them.
+    pub(crate) fn dump(&self) -> Dump {
+        self.state().images.dump()
+    }
+
+    /// Modifies a file directly, in both the live and the durable image.
+    pub(crate) fn alter(&self, path: &str, alter: impl Fn(&mut Vec<u8>)) {
+        self.state().images.alter(path, alter);
+    }
+
     /// Applies a random delay and any injected fault to the next disk operation.
     async fn operate(&self, sync: bool) -> Result<(), DiskError> {
-        let wait = self.state().delay();
-        executor::sleep(self, wait).await;
+        let delay = self.state().rng.between(1_000, 100_000);
+        sleep(self, Duration::from_nanos(delay)).await;
         let outcome = self.state().operation(sync);
-        match outcome {
-            executor::IoOutcome::Succeed => Ok(()),
-            executor::IoOutcome::Fail => {
-                Err(DiskError::Io { path: "test".to_owned(), what: "the disk failed".to_owned() })
-            }
-            executor::IoOutcome::Crash => poll_fn(|_| Poll::Pending).await,
-        }
+        let Some(result) = outcome else { return pending().await };
+        result
     }
 }
 

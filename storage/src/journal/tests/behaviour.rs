@@ -1,6 +1,6 @@
 //! Journal behaviour in normal operation, on a full disk and after failed syncs.
 
-use super::workload::{DIRECTORY, Expected, Round, config, formatted, record, reopen, run_round};
+use super::workload::{DIRECTORY, Expected, Round, config, formatted, open, path, record, reopen, run_round};
 use crate::error::StorageError;
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
 use crate::testing::{Faults, Machine, RunEnd};
@@ -8,9 +8,8 @@ use bytes::Bytes;
 use futures::future::{join_all, poll_immediate};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
-use std::future::Future;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 const STREAM: StreamId = StreamId(1);
@@ -23,35 +22,29 @@ fn numbers(recovered: &Recovered) -> Vec<u64> {
         .collect()
 }
 
-async fn open(env: &Machine, config: &JournalConfig) -> (Journal<Machine>, Recovered) {
-    Journal::open(env, DIRECTORY, config.clone()).await.unwrap()
-}
-
-/// Runs a body with a freshly formatted machine and its configuration.
-fn with_new_journal<T, F>(
-    config: JournalConfig,
-    body: impl FnOnce(Machine, JournalConfig) -> F,
-) -> (Machine, T)
-where
-    T: Send + 'static,
-    F: Future<Output = T> + Send + 'static,
-{
-    let machine = formatted(1, &config);
-    let value = machine.finish(body(machine.clone(), config));
+/// Runs `body` on a new, open journal. Returns the machine too, for reopening.
+fn with_new_journal<T>(
+    config: &JournalConfig,
+    body: impl AsyncFnOnce(&Machine, Journal<Machine>) -> T,
+) -> (Machine, T) {
+    let machine = formatted(1, config);
+    let value = machine.finish(async {
+        let (journal, _) = open(&machine, config).await;
+        body(&machine, journal).await
+    });
     (machine, value)
 }
 
 #[test]
 fn appends_of_many_streams_share_syncs() {
     let (machine, ()) =
-        with_new_journal(JournalConfig { segment_bytes: 1 << 20, ..config() }, |env, config| async move {
-            let (journal, _) = open(&env, &config).await;
-            sleep(&env, Duration::from_secs(1)).await;
-            let (_, before) = env.operations();
+        with_new_journal(&JournalConfig { segment_bytes: 1 << 20, ..config() }, async |machine, journal| {
+            sleep(machine, Duration::from_secs(1)).await;
+            let (_, before) = machine.operations();
             let appends = (0..64).map(|id| journal.append(StreamId(id), vec![Bytes::from_static(b"x")]));
             let positions: Vec<Position> = join_all(appends).await.into_iter().map(Result::unwrap).collect();
             assert!(positions.is_sorted(), "in the order of the calls");
-            let (_, after) = env.operations();
+            let (_, after) = machine.operations();
             assert!(after - before <= 3, "{} syncs for 64 appends", after - before);
         });
     assert_eq!(reopen(&machine, &config()).records.len(), 64);
@@ -59,8 +52,7 @@ fn appends_of_many_streams_share_syncs() {
 
 #[test]
 fn appends_are_written_in_call_order_even_if_not_awaited() {
-    let (machine, ()) = with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
+    let (machine, ()) = with_new_journal(&config(), async |_, journal| {
         drop(journal.append(STREAM, vec![record(STREAM, 0)]));
         let second = journal.append(STREAM, vec![record(STREAM, 1)]);
         let third = journal.append(STREAM, vec![record(STREAM, 2)]);
@@ -72,8 +64,7 @@ fn appends_are_written_in_call_order_even_if_not_awaited() {
 
 #[test]
 fn an_empty_append_waits_for_those_before_it() {
-    with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
+    with_new_journal(&config(), async |_, journal| {
         let first = journal.append(STREAM, vec![record(STREAM, 0)]);
         let barrier = journal.append(STREAM, Vec::new()).await.unwrap();
         let first = poll_immediate(pin!(first)).await.expect("it is durable").unwrap();
@@ -83,8 +74,7 @@ fn an_empty_append_waits_for_those_before_it() {
 
 #[test]
 fn a_full_queue_applies_backpressure() {
-    with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
+    with_new_journal(&config(), async |_, journal| {
         assert!(poll_immediate(pin!(journal.wait_for_capacity())).await.is_some());
         let appends: Vec<_> =
             (0..20).map(|number| journal.append(STREAM, vec![Bytes::from(vec![number; 1_000])])).collect();
@@ -102,8 +92,7 @@ fn a_full_queue_applies_backpressure() {
 /// A slow stream pins segments. Once it releases them they are reused, and disk usage stays low.
 #[test]
 fn released_segments_are_reused() {
-    let (machine, ()) = with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
+    let (machine, ()) = with_new_journal(&config(), async |machine, journal| {
         let slow = journal.append(StreamId(2), vec![record(StreamId(2), 0)]).await.unwrap();
         for number in 0..200 {
             let position = journal.append(STREAM, vec![record(STREAM, number)]).await.unwrap();
@@ -111,15 +100,15 @@ fn released_segments_are_reused() {
         }
         assert!(journal.pinned_bytes(STREAM) < 1_024, "all but the last record are released");
         assert!(journal.pinned_bytes(StreamId(2)) > 50_000);
-        let full = env.with_images(|images| images.dump()).len();
+        let full = machine.dump().len();
         assert!(full > 8, "{full} files");
         journal.release(StreamId(2), Position(slow.0 + 1));
         for number in 200..260 {
             let position = journal.append(STREAM, vec![record(STREAM, number)]).await.unwrap();
             journal.release(STREAM, position);
-            sleep(&env, Duration::from_millis(5)).await;
+            sleep(machine, Duration::from_millis(5)).await;
         }
-        let left = env.with_images(|images| images.dump());
+        let left = machine.dump();
         assert!(left.len() <= 4, "{:?}", left.keys());
         assert_eq!(journal.pinned_bytes(StreamId(2)), 0);
     });
@@ -131,17 +120,14 @@ fn released_segments_are_reused() {
 /// An idle journal proves its last sync, so that losing the last batch is detected as damage.
 #[test]
 fn an_idle_journal_proves_its_last_sync() {
-    let (machine, position) = with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
+    let (machine, position) = with_new_journal(&config(), async |machine, journal| {
         let position = journal.append(STREAM, vec![record(STREAM, 0)]).await.unwrap();
-        let (_, syncs) = env.operations();
-        sleep(&env, Duration::from_secs(1)).await;
-        assert!(env.operations().1 - syncs <= 2, "only the allocator may sync");
+        let (_, syncs) = machine.operations();
+        sleep(machine, Duration::from_secs(1)).await;
+        assert!(machine.operations().1 - syncs <= 2, "only the allocator may sync");
         position
     });
-    machine.with_images(|images| {
-        images.alter(&format!("{DIRECTORY}/{:020}.segment", 1), |bytes| bytes[position.0 as usize] ^= 1)
-    });
+    machine.alter(&path(1), |bytes| bytes[position.0 as usize] ^= 1);
     assert!(matches!(reopen(&machine, &config()).tail, Tail::Damaged { .. }));
 }
 
@@ -149,20 +135,17 @@ fn an_idle_journal_proves_its_last_sync() {
 fn a_failed_sync_stops_the_server_and_nothing_is_acknowledged_after_it() {
     let config = config();
     let machine = formatted(1, &config);
-    let (results, env, opening) = (Arc::new(Mutex::new(Vec::new())), machine.clone(), config.clone());
-    let sink = results.clone();
+    let mut acknowledged = 0;
     // Skip the first syncs: opening syncs the directory, and the allocator may sync next.
     let faults = Faults { fail_sync_at: Some(4), ..Faults::default() };
-    let end = machine.run(faults, async move {
-        let (journal, _) = open(&env, &opening).await;
+    let end = machine.run(faults, async {
+        let (journal, _) = open(&machine, &config).await;
         for number in 0..100 {
-            let result = journal.append(STREAM, vec![record(STREAM, number)]).await;
-            sink.lock().unwrap().push(result);
+            acknowledged += u64::from(journal.append(STREAM, vec![record(STREAM, number)]).await.is_ok());
         }
     });
     let RunEnd::Halted(why) = end else { panic!("{end:?}") };
     assert!(why.starts_with("journal journal: ") && why.contains("the disk failed"), "{why}");
-    let acknowledged = results.lock().unwrap().iter().filter(|result| result.is_ok()).count() as u64;
     // The page cache still holds the data that failed to sync. Opening must not assume it is durable.
     let first = reopen(&machine, &config);
     assert!(first.records.len() as u64 >= acknowledged);
@@ -174,39 +157,36 @@ fn a_failed_sync_stops_the_server_and_nothing_is_acknowledged_after_it() {
 fn appends_after_a_failure_are_errors() {
     let config = config();
     let machine = formatted(1, &config);
-    let (env, opening) = (machine.clone(), config.clone());
-    let results: Arc<Mutex<Vec<Result<Position, StorageError>>>> = Arc::default();
-    let sink = results.clone();
-    let end = machine.run(Faults { fail_sync_at: Some(3), ..Faults::default() }, async move {
-        let (journal, _) = open(&env, &opening).await;
+    let mut results = Vec::new();
+    let end = machine.run(Faults { fail_sync_at: Some(3), ..Faults::default() }, async {
+        let (journal, _) = open(&machine, &config).await;
         let many = (0..40).map(|number| journal.append(STREAM, vec![record(STREAM, number)]));
         let many: Vec<_> = many.collect();
         let mut all = join_all(many).await;
         all.push(journal.append(STREAM, vec![record(STREAM, 99)]).await);
         all.push(journal.resolve_tail().await.map(|()| Position(0)));
-        *sink.lock().unwrap() = all;
+        results = all;
     });
     // The machine halts immediately, so only results produced before that are checked.
     assert!(matches!(end, RunEnd::Halted(_)), "{end:?}");
-    for result in results.lock().unwrap().iter() {
+    for result in results {
         assert!(matches!(result, Ok(_) | Err(StorageError::Stopped { .. })), "{result:?}");
     }
 }
 
 #[test]
 fn a_full_disk_makes_appends_wait_until_there_is_space() {
-    let (_, ()) = with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
-        sleep(&env, Duration::from_secs(1)).await;
-        env.with_images(|images| images.bytes_max = Some(3 * 8_192));
+    with_new_journal(&config(), async |machine, journal| {
+        sleep(machine, Duration::from_secs(1)).await;
+        machine.with_images(|images| images.bytes_max = Some(3 * 8_192));
         let appends = (0..60).map(|number| journal.append(STREAM, vec![record(STREAM, number)]));
         let mut all = pin!(join_all(appends.collect::<Vec<_>>()));
-        let waited = mooseng_core::env::timeout(&env, Duration::from_secs(5), &mut all).await;
+        let waited = mooseng_core::env::timeout(machine, Duration::from_secs(5), &mut all).await;
         assert!(waited.is_err(), "60 records need more than three segments");
         assert!(
-            env.notes().iter().any(|note| matches!(note, Event::Note(line) if line.contains("no space")))
+            machine.notes().iter().any(|note| matches!(note, Event::Note(line) if line.contains("no space")))
         );
-        env.with_images(|images| images.bytes_max = None);
+        machine.with_images(|images| images.bytes_max = None);
         assert!(all.await.into_iter().all(|result| result.is_ok()));
     });
 }
@@ -215,19 +195,17 @@ fn a_full_disk_makes_appends_wait_until_there_is_space() {
 /// otherwise waits for space.
 #[test]
 fn a_torn_journal_opens_on_a_full_disk() {
-    let first = format!("{DIRECTORY}/{:020}.segment", 1);
-    let (machine, retired) = with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
+    let first = path(1);
+    let (machine, retired) = with_new_journal(&config(), async |machine, journal| {
         let mut position = Position(0);
         for number in 0..60 {
             position = journal.append(STREAM, vec![record(STREAM, number)]).await.unwrap();
         }
-        let retired = env.with_images(|images| images.dump())[&first].clone();
+        let retired = machine.dump()[&first].clone();
         journal.release(STREAM, position);
-        sleep(&env, Duration::from_secs(1)).await;
+        sleep(machine, Duration::from_secs(1)).await;
         retired
     });
-    let first = format!("{DIRECTORY}/{:020}.segment", 1);
     machine.with_images(|images| {
         let last = images.dump().into_keys().rfind(|name| name.ends_with(".segment")).unwrap();
         images.alter(&last, |bytes| *bytes.last_mut().unwrap() = 1);
@@ -243,17 +221,16 @@ fn a_torn_journal_opens_on_a_full_disk() {
                 images.bytes_max = images.bytes_max.map(|bytes| bytes + retired.len());
             });
         }
-        let env = machine.clone();
-        let tail = machine.finish(async move {
-            let mut opening = pin!(Journal::open(&env, DIRECTORY, config()));
-            match mooseng_core::env::timeout(&env, Duration::from_secs(5), &mut opening).await {
+        let tail = machine.finish(async {
+            let mut opening = pin!(Journal::open(&machine, DIRECTORY, config()));
+            match mooseng_core::env::timeout(&machine, Duration::from_secs(5), &mut opening).await {
                 Ok(opened) => {
                     assert!(left_behind, "there is no space");
                     opened.unwrap().1.tail
                 }
                 Err(_) => {
                     assert!(!left_behind, "an unneeded segment must be reclaimed");
-                    env.with_images(|images| images.bytes_max = None);
+                    machine.with_images(|images| images.bytes_max = None);
                     opening.await.unwrap().1.tail
                 }
             }
@@ -267,12 +244,12 @@ fn a_torn_journal_opens_on_a_full_disk() {
 fn an_ambiguous_tail_is_reported_until_resolved() {
     let config = config();
     let machine = formatted(1, &config);
-    let expected: Arc<Mutex<Expected>> = Arc::default();
+    let expected = Mutex::new(Expected::default());
     let round = |seed, resolve_tail| Round { seed, streams: 2, calls: 5, resolve_tail, release: false };
     run_round(&machine, &expected, &config, round(1, false), Faults::default());
-    let dump = machine.with_images(|images| images.dump());
+    let dump = machine.dump();
     let last = dump.keys().rfind(|name| name.ends_with(".segment")).unwrap();
-    machine.with_images(|images| images.alter(last, |bytes| *bytes.last_mut().unwrap() = 1));
+    machine.alter(last, |bytes| *bytes.last_mut().unwrap() = 1);
     let Tail::Ambiguous { after, .. } = reopen(&machine, &config).tail else { panic!("tail not ambiguous") };
     for seed in 2..5 {
         let end = run_round(&machine, &expected, &config, round(seed, false), Faults::default());
@@ -295,23 +272,22 @@ fn an_ambiguous_tail_is_reported_until_resolved() {
 fn an_acknowledged_tail_resolution_survives_a_crash() {
     let config = config();
     let torn = formatted(1, &config);
-    let segment = format!("{DIRECTORY}/{:020}.segment", 1);
-    torn.with_images(|images| images.alter(&segment, |bytes| bytes[6_000] = 1));
+    let segment = path(1);
+    torn.alter(&segment, |bytes| bytes[6_000] = 1);
     let mut seen = [0, 0];
     for crash_at in 0..40 {
         let machine = torn.copy(crash_at);
-        let (env, opening, resolved) = (machine.clone(), config.clone(), Arc::new(Mutex::new(false)));
-        let sink = resolved.clone();
-        machine.run(Faults { crash_at: Some(crash_at), ..Faults::default() }, async move {
-            let (journal, recovered) = open(&env, &opening).await;
+        let mut resolved = false;
+        machine.run(Faults { crash_at: Some(crash_at), ..Faults::default() }, async {
+            let (journal, recovered) = open(&machine, &config).await;
             assert!(matches!(recovered.tail, Tail::Ambiguous { .. }), "{recovered:?}");
             journal.resolve_tail().await.unwrap();
-            *sink.lock().unwrap() = true;
-            sleep(&env, Duration::from_secs(1)).await;
+            resolved = true;
+            sleep(&machine, Duration::from_secs(1)).await;
         });
         machine.lose_power();
         let clean = reopen(&machine, &config).tail == Tail::Clean;
-        assert!(clean || !*resolved.lock().unwrap(), "crash at {crash_at}: the resolution was lost");
+        assert!(clean || !resolved, "crash at {crash_at}: the resolution was lost");
         seen[usize::from(clean)] += 1;
     }
     assert!(seen[0] > 0 && seen[1] > 0, "{seen:?}");
@@ -323,7 +299,7 @@ fn segment_and_sector_sizes_may_change_between_opens() {
     let small = config();
     let large = JournalConfig { segment_bytes: 65_536, sector_bytes: 4_096, ..config() };
     let machine = formatted(1, &small);
-    let expected: Arc<Mutex<Expected>> = Arc::default();
+    let expected = Mutex::new(Expected::default());
     for (seed, config) in [&small, &large, &small, &large, &large].into_iter().enumerate() {
         let round =
             Round { seed: seed as u64, streams: 2, calls: 20, resolve_tail: false, release: seed % 2 == 1 };
@@ -337,15 +313,14 @@ fn segment_and_sector_sizes_may_change_between_opens() {
 
 #[test]
 fn queued_appends_are_written_after_the_last_handle_is_dropped() {
-    let (machine, ()) = with_new_journal(config(), |env, config| async move {
-        let (journal, _) = open(&env, &config).await;
+    let (machine, ()) = with_new_journal(&config(), async |machine, journal| {
         let other = journal.clone();
         drop(journal);
         for number in 0..20 {
             drop(other.append(STREAM, vec![record(STREAM, number)]));
         }
         drop(other);
-        sleep(&env, Duration::from_secs(2)).await;
+        sleep(machine, Duration::from_secs(2)).await;
     });
     assert_eq!(numbers(&reopen(&machine, &config())), (0..20).collect::<Vec<u64>>());
 }

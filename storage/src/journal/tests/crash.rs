@@ -4,7 +4,7 @@ use super::workload::{Expected, Round, config, formatted, reopen, run_round};
 use crate::journal::Tail;
 use crate::testing::{Faults, RunEnd};
 use mooseng_core::random::{Rng, stream};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 const SEEDS: u64 = 120;
 
@@ -17,12 +17,12 @@ fn round(seed: u64) -> Round {
 fn a_crash_anywhere_loses_nothing_acknowledged() {
     let config = config();
     let whole = formatted(1, &config);
-    run_round(&whole, &Arc::default(), &config, round(1), Faults::default());
+    run_round(&whole, &Mutex::default(), &config, round(1), Faults::default());
     let (operations, _) = whole.operations();
     assert!(operations > 40, "the workload does {operations} disk operations");
     for crash_at in 0..operations {
         for seed in 0..6 {
-            let expected: Arc<Mutex<Expected>> = Arc::default();
+            let expected = Mutex::new(Expected::default());
             let machine = formatted(1, &config);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
             assert_eq!(run_round(&machine, &expected, &config, round(1), faults), RunEnd::Crashed);
@@ -53,7 +53,7 @@ fn repeated_crashes_lose_nothing_acknowledged() {
         config.sector_bytes = *rng.pick(&[512, 4_096]);
         config.segment_bytes = *rng.pick(&[8_192, 16_384, 65_536]);
         config.batch_bytes_max = *rng.pick(&[1, 1_000, 10_000]);
-        let expected: Arc<Mutex<Expected>> = Arc::default();
+        let expected = Mutex::new(Expected::default());
         let machine = formatted(seed, &config);
         for _ in 0..6 {
             let round = Round {

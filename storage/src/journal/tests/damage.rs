@@ -1,6 +1,6 @@
 //! Corruption of synced data: every loss is reported, and nothing else is lost with it.
 
-use super::workload::{DIRECTORY, Expected, Round, config, formatted, reopen, run_round};
+use super::workload::{DIRECTORY, Round, config, formatted, open, path, reopen, run_round};
 use crate::error::StorageError;
 use crate::journal::layout::SegmentHeader;
 use crate::journal::opening::tail;
@@ -9,7 +9,7 @@ use crate::journal::{Journal, JournalConfig, JournalRecord, Position, Recovered,
 use crate::testing::{Faults, Machine};
 use bytes::Bytes;
 use mooseng_core::random::{Rng, stream};
-use std::sync::Arc;
+use std::sync::Mutex;
 
 /// A machine with a few segments of records, and their expected contents.
 struct Fixture {
@@ -21,20 +21,16 @@ struct Fixture {
     proven: Position,
 }
 
-fn path(sequence: u64) -> String {
-    format!("{DIRECTORY}/{sequence:020}.segment")
-}
-
 fn fixture() -> Fixture {
     let config = config();
     let machine = formatted(3, &config);
     let round = Round { seed: 5, streams: 2, calls: 12, resolve_tail: false, release: false };
-    run_round(&machine, &Arc::new(Expected::default().into()), &config, round, Faults::default());
+    run_round(&machine, &Mutex::default(), &config, round, Faults::default());
     let recovered = reopen(&machine, &config);
     assert_eq!(recovered.tail, Tail::Clean);
     let mut batches = Vec::new();
     let mut proven = Position(0);
-    let dump = machine.with_images(|images| images.dump());
+    let dump = machine.dump();
     for (_, image) in dump.iter().filter(|(name, _)| name.ends_with(".segment")) {
         let header = SegmentHeader::decode(image).unwrap();
         for batch in Scan::new(header, &Bytes::copy_from_slice(image)).batches {
@@ -56,13 +52,11 @@ impl Fixture {
     fn open_after(&self, change: impl FnOnce(&Machine)) -> Result<Recovered, StorageError> {
         let machine = self.machine.copy(7);
         change(&machine);
-        let config = self.config.clone();
-        let env = machine.clone();
-        machine.finish(async move { Ok(Journal::open(&env, DIRECTORY, config).await?.1) })
+        machine.finish(async { Ok(Journal::open(&machine, DIRECTORY, self.config.clone()).await?.1) })
     }
 
     fn open_altered(&self, sequence: u64, alter: impl Fn(&mut Vec<u8>)) -> Result<Recovered, StorageError> {
-        self.open_after(|machine| machine.with_images(|images| images.alter(&path(sequence), alter)))
+        self.open_after(|machine| machine.alter(&path(sequence), alter))
     }
 
     /// Asserts that no wrong record is returned and no loss goes unreported.
@@ -78,7 +72,7 @@ impl Fixture {
 
     /// The bytes of the segments, in order.
     fn images(&self) -> Vec<Vec<u8>> {
-        let dump = self.machine.with_images(|images| images.dump());
+        let dump = self.machine.dump();
         dump.into_iter().filter(|(name, _)| name.ends_with(".segment")).map(|(_, image)| image).collect()
     }
 }
@@ -158,12 +152,9 @@ fn a_truncated_or_extended_segment_still_opens() {
     assert!(matches!(shorter.tail, Tail::Damaged { .. }), "{:?}", shorter.tail);
     let longer = fixture.open_altered(1, |bytes| bytes.resize(bytes.len() + 9_000, 7)).unwrap();
     assert_eq!((longer.records, longer.tail), (fixture.records.clone(), Tail::Clean));
-    let mut last = String::new();
-    let names = fixture.machine.with_images(|images| images.dump());
-    names.keys().filter(|name| name.ends_with(".segment")).for_each(|name| last.clone_from(name));
-    let truncated = fixture.open_after(|machine| {
-        machine.with_images(|images| images.alter(&last, |bytes| bytes.truncate(bytes.len() - 512)));
-    });
+    let last = fixture.machine.dump().into_keys().rfind(|name| name.ends_with(".segment")).unwrap();
+    let truncated =
+        fixture.open_after(|machine| machine.alter(&last, |bytes| bytes.truncate(bytes.len() - 512)));
     assert_ne!(truncated.unwrap().tail, Tail::Clean, "the truncated range may have held records");
 }
 
@@ -201,14 +192,13 @@ fn a_sector_of_zeros_below_the_proven_point_is_damage() {
 fn damage_is_reported_until_resolved() {
     let fixture = fixture();
     let machine = fixture.machine.copy(9);
-    machine.with_images(|images| images.alter(&path(1), |bytes| bytes[5_000] ^= 1));
+    machine.alter(&path(1), |bytes| bytes[5_000] ^= 1);
     let first = reopen(&machine, &fixture.config);
     assert!(matches!(first.tail, Tail::Damaged { .. }), "{:?}", first.tail);
-    let before = machine.with_images(|images| images.dump())[&path(2)].clone();
+    let before = machine.dump()[&path(2)].clone();
 
-    let (env, config) = (machine.clone(), fixture.config.clone());
-    let appended = machine.finish(async move {
-        let (journal, again) = Journal::open(&env, DIRECTORY, config).await.unwrap();
+    let appended = machine.finish(async {
+        let (journal, again) = open(&machine, &fixture.config).await;
         assert_eq!(again, first, "the same report and the same records");
         journal.append(super::StreamId(9), vec![Bytes::from_static(b"after the damage")]).await.unwrap();
         first.records.len()
@@ -217,11 +207,10 @@ fn damage_is_reported_until_resolved() {
     assert!(matches!(third.tail, Tail::Damaged { .. }), "{:?}", third.tail);
     assert_eq!(third.records.len(), appended + 1);
     assert_eq!(&third.records[appended].bytes[..], b"after the damage");
-    assert_eq!(machine.with_images(|images| images.dump())[&path(2)], before, "the evidence stays");
+    assert_eq!(machine.dump()[&path(2)], before, "the evidence stays");
 
-    let (env, config) = (machine.clone(), fixture.config.clone());
-    machine.finish(async move {
-        Journal::open(&env, DIRECTORY, config).await.unwrap().0.resolve_tail().await.unwrap();
+    machine.finish(async {
+        open(&machine, &fixture.config).await.0.resolve_tail().await.unwrap();
     });
     let resolved = reopen(&machine, &fixture.config);
     assert_eq!((resolved.tail, resolved.records), (Tail::Clean, third.records));

@@ -1,27 +1,22 @@
 //! Files and requests that the journal refuses, and the resulting error messages.
 
-use super::workload::{DIRECTORY, Round, config, formatted, run_round};
+use super::workload::{DIRECTORY, Round, config, formatted, open, path, run_round};
 use crate::error::StorageError;
 use crate::journal::layout::{SEGMENT, SegmentHeader};
 use crate::journal::{Journal, JournalConfig, StreamId};
 use crate::testing::{Faults, Machine};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c;
-use std::sync::Arc;
-
-fn path(sequence: u64) -> String {
-    format!("{DIRECTORY}/{sequence:020}.segment")
-}
+use std::sync::Mutex;
 
 fn open_error(machine: &Machine, config: JournalConfig) -> StorageError {
-    let env = machine.clone();
-    machine.finish(async move { Journal::open(&env, DIRECTORY, config).await.map(|_| ()).unwrap_err() })
+    machine.finish(async { Journal::open(machine, DIRECTORY, config).await.map(|_| ()).unwrap_err() })
 }
 
 fn error_message(machine: &Machine) -> String {
-    let before = machine.with_images(|images| images.dump());
+    let before = machine.dump();
     let error = open_error(machine, config());
-    assert_eq!(machine.with_images(|images| images.dump()), before, "nothing was changed");
+    assert_eq!(machine.dump(), before, "nothing was changed");
     error.to_string()
 }
 
@@ -37,7 +32,7 @@ fn opening_an_empty_directory_fails() {
 #[test]
 fn a_foreign_file_is_refused() {
     let machine = formatted(1, &config());
-    machine.with_images(|images| images.alter(&path(1), |bytes| bytes[..8].copy_from_slice(b"SQLite f")));
+    machine.alter(&path(1), |bytes| bytes[..8].copy_from_slice(b"SQLite f"));
     assert_eq!(
         error_message(&machine),
         "journal/00000000000000000001.segment: not a MooseNG journal segment; move it away, or point the \
@@ -49,7 +44,7 @@ fn a_foreign_file_is_refused() {
 #[test]
 fn a_journal_without_any_valid_header_is_damaged() {
     let machine = formatted(1, &config());
-    machine.with_images(|images| images.alter(&path(1), |bytes| bytes[20] ^= 1));
+    machine.alter(&path(1), |bytes| bytes[20] ^= 1);
     assert_eq!(
         error_message(&machine),
         "journal/00000000000000000001.segment: no segment of this journal has a valid header; recovery \
@@ -60,12 +55,10 @@ fn a_journal_without_any_valid_header_is_damaged() {
 #[test]
 fn a_newer_version_is_refused() {
     let machine = formatted(1, &config());
-    machine.with_images(|images| {
-        images.alter(&path(1), |bytes| {
-            bytes[8] = 3;
-            let checksum = crc32c(&bytes[..80]);
-            bytes[80..84].copy_from_slice(&checksum.to_le_bytes());
-        })
+    machine.alter(&path(1), |bytes| {
+        bytes[8] = 3;
+        let checksum = crc32c(&bytes[..80]);
+        bytes[80..84].copy_from_slice(&checksum.to_le_bytes());
     });
     assert_eq!(
         error_message(&machine),
@@ -79,31 +72,29 @@ fn a_newer_version_is_refused() {
 #[test]
 fn a_failed_record_check_leaves_the_journal_unchanged() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let (journal, _) = Journal::open(&env, DIRECTORY, config()).await.unwrap();
+    machine.finish(async {
+        let (journal, _) = open(&machine, &config()).await;
         for text in ["one", "two"] {
             journal.append(StreamId(1), vec![Bytes::from(text)]).await.unwrap();
         }
     });
-    let before = machine.with_images(|images| images.dump());
-    let env = machine.clone();
-    machine.finish(async move {
+    let before = machine.dump();
+    machine.finish(async {
         let refused = StorageError::Config { field: "record", why: "of another kind".into() };
         let error = refused.clone();
-        let opened = Journal::open_checked(&env, DIRECTORY, config(), move |records| {
+        let opened = Journal::open_checked(&machine, DIRECTORY, config(), move |records| {
             assert_eq!(records.iter().map(|record| &record.bytes[..]).collect::<Vec<_>>(), [b"one", b"two"]);
             Err(error)
         });
         assert_eq!(opened.await.map(|_| ()), Err(refused));
     });
-    assert_eq!(machine.with_images(|images| images.dump()), before, "nothing was changed");
+    assert_eq!(machine.dump(), before, "nothing was changed");
 }
 
 #[test]
 fn a_segment_of_another_journal_is_refused() {
     let (machine, other) = (formatted(1, &config()), formatted(2, &config()));
-    let foreign = other.with_images(|images| images.dump())[&path(1)].clone();
+    let foreign = other.dump()[&path(1)].clone();
     let mut header = SegmentHeader::decode(&foreign).unwrap();
     header.sequence = 2;
     header.base = header.end();
@@ -120,7 +111,7 @@ fn a_segment_of_another_journal_is_refused() {
 #[test]
 fn a_segment_under_another_name_is_refused() {
     let machine = formatted(1, &config());
-    let bytes = machine.with_images(|images| images.dump())[&path(1)].clone();
+    let bytes = machine.dump()[&path(1)].clone();
     machine.with_images(|images| images.put(&path(2), &bytes));
     assert!(error_message(&machine).contains("another place in this one"));
 }
@@ -128,10 +119,7 @@ fn a_segment_under_another_name_is_refused() {
 #[test]
 fn formatting_twice_is_refused() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    let error = machine.finish(async move {
-        Journal::format(&env, DIRECTORY, &config()).await.map(|_: ()| ()).unwrap_err()
-    });
+    let error = machine.finish(Journal::format(&machine, DIRECTORY, &config())).unwrap_err();
     assert_eq!(
         error.to_string(),
         "journal/00000000000000000001.segment: a journal already exists; open it, or empty the data directory if \
@@ -160,9 +148,8 @@ fn config_errors_name_their_field() {
 #[test]
 fn only_appends_above_the_size_limit_are_refused() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let (journal, _) = Journal::open(&env, DIRECTORY, config()).await.unwrap();
+    machine.finish(async {
+        let (journal, _) = open(&machine, &config()).await;
         let longest = journal.append_bytes_max();
         let append = |len: usize| journal.append(StreamId(1), vec![Bytes::from(vec![7; len - 16])]);
         assert_eq!(
@@ -182,15 +169,14 @@ fn random_bytes_are_never_recovered_as_records() {
         let mut rng = stream(seed, "rubbish", 0, 0);
         let machine = formatted(seed, &config());
         let round = Round { seed, streams: 1, calls: 0, resolve_tail: false, release: false };
-        run_round(&machine, &Arc::default(), &config(), round, Faults::default());
+        run_round(&machine, &Mutex::default(), &config(), round, Faults::default());
         machine.with_images(|images| {
             let noise: Vec<u8> = (0..8_192).map(|_| rng.word() as u8).collect();
             let from = *rng.pick(&[0, 84, 512, 4_096]);
             images.alter(&path(rng.between(1, 1)), |bytes| bytes[from..].copy_from_slice(&noise[from..]));
         });
-        let env = machine.clone();
         let opened =
-            machine.finish(async move { Journal::open(&env, DIRECTORY, config()).await.map(|it| it.1) });
+            machine.finish(async { Journal::open(&machine, DIRECTORY, config()).await.map(|it| it.1) });
         match opened {
             Ok(recovered) => assert_eq!(recovered.records, []),
             Err(error) => assert!(matches!(error, StorageError::Refused { .. }), "{error}"),

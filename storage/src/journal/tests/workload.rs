@@ -9,7 +9,7 @@ use mooseng_core::env::{DiskError, Env};
 use mooseng_core::random::{Rng, mix, stream};
 use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 pub(super) const DIRECTORY: &str = "journal";
@@ -97,12 +97,12 @@ pub(super) struct Round {
 
 /// Opens the journal, checks the recovered records, and appends from several streams concurrently.
 pub(super) async fn work(
-    machine: Machine,
-    expected: Arc<Mutex<Expected>>,
-    config: JournalConfig,
-    round: Round,
+    machine: &Machine,
+    expected: &Mutex<Expected>,
+    config: &JournalConfig,
+    round: &Round,
 ) -> Tail {
-    let (journal, recovered) = match Journal::open(&machine, DIRECTORY, config).await {
+    let (journal, recovered) = match Journal::open(machine, DIRECTORY, config.clone()).await {
         Ok(opened) => opened,
         Err(error @ StorageError::Disk(DiskError::Io { .. })) => {
             // As a server does when its journal does not open.
@@ -115,18 +115,16 @@ pub(super) async fn work(
     if round.resolve_tail && recovered.tail != Tail::Clean {
         journal.resolve_tail().await.unwrap();
     }
-    let writers = (1..=round.streams)
-        .map(|id| write(machine.clone(), journal.clone(), expected.clone(), StreamId(id), round.clone()));
-    join_all(writers).await;
+    join_all((1..=round.streams).map(|id| write(machine, &journal, expected, StreamId(id), round))).await;
     recovered.tail
 }
 
 async fn write(
-    machine: Machine,
-    journal: Journal<Machine>,
-    expected: Arc<Mutex<Expected>>,
+    machine: &Machine,
+    journal: &Journal<Machine>,
+    expected: &Mutex<Expected>,
     id: StreamId,
-    round: Round,
+    round: &Round,
 ) {
     let mut rng = stream(round.seed, "workload", id.0, 0);
     let mut waiting = Vec::new();
@@ -141,10 +139,9 @@ async fn write(
             first
         };
         let append = journal.append(id, (first..first + count).map(|number| record(id, number)).collect());
-        let shared = expected.clone();
         waiting.push(async move {
             let position = append.await.unwrap();
-            let mut expected = shared.lock().unwrap();
+            let mut expected = expected.lock().unwrap();
             let model = expected.streams.get_mut(&id).unwrap();
             assert_eq!(model.acknowledged, first, "acknowledged in order");
             model.acknowledged = first + count;
@@ -156,10 +153,10 @@ async fn write(
             }
         }
         if round.release && rng.below(4) == 0 {
-            release(&journal, &expected, id);
+            release(journal, expected, id);
         }
         if rng.below(8) == 0 {
-            mooseng_core::env::sleep(&machine, Duration::from_millis(rng.below(60))).await;
+            mooseng_core::env::sleep(machine, Duration::from_millis(rng.below(60))).await;
         }
     }
     for wait in waiting {
@@ -179,25 +176,31 @@ fn release(journal: &Journal<Machine>, expected: &Mutex<Expected>, id: StreamId)
 /// A machine with an empty journal.
 pub(super) fn formatted(seed: u64, config: &JournalConfig) -> Machine {
     let machine = Machine::new(seed);
-    let (env, config) = (machine.clone(), config.clone());
-    machine.finish(async move { Journal::format(&env, DIRECTORY, &config).await.unwrap() });
+    machine.finish(Journal::format(&machine, DIRECTORY, config)).unwrap();
     machine
 }
 
 /// Runs one round. Returns the tail reported at opening, if the round completes.
 pub(super) fn run_round(
     machine: &Machine,
-    expected: &Arc<Mutex<Expected>>,
+    expected: &Mutex<Expected>,
     config: &JournalConfig,
     round: Round,
     faults: Faults,
 ) -> RunEnd<Tail> {
-    let task = work(machine.clone(), expected.clone(), config.clone(), round);
-    machine.run(faults, task)
+    machine.run(faults, work(machine, expected, config, &round))
+}
+
+pub(super) async fn open(machine: &Machine, config: &JournalConfig) -> (Journal<Machine>, Recovered) {
+    Journal::open(machine, DIRECTORY, config.clone()).await.unwrap()
 }
 
 /// Opens the journal, closes it and returns what was recovered.
 pub(super) fn reopen(machine: &Machine, config: &JournalConfig) -> Recovered {
-    let (env, config) = (machine.clone(), config.clone());
-    machine.finish(async move { Journal::open(&env, DIRECTORY, config).await.unwrap().1 })
+    machine.finish(async { open(machine, config).await.1 })
+}
+
+/// The path of a segment.
+pub(super) fn path(sequence: u64) -> String {
+    format!("{DIRECTORY}/{sequence:020}.segment")
 }

@@ -1,6 +1,6 @@
 //! Tests normal operation and a full disk.
 
-use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put};
+use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put, with_store};
 use crate::store::{DeleteOutcome, Health, Sealed, Store, StoreConfig, StoreError};
 use crate::testing::{Faults, RunEnd};
 use futures::future::join_all;
@@ -12,16 +12,12 @@ use std::time::Duration;
 fn parts_are_readable_after_a_restart() {
     let machine = formatted(1, &config());
     let lengths = [0, 1, 4_095, 4_096, 4_097, 6_000, 6_001, 12_288, 20_000];
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         for (number, length) in lengths.into_iter().enumerate() {
             put(&store, part(number as u64), length).await.unwrap();
         }
     });
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         for (number, length) in lengths.into_iter().enumerate() {
             let part = part(number as u64);
             let (data, sums) = store.read_whole(part).await.unwrap();
@@ -40,9 +36,7 @@ fn parts_are_readable_after_a_restart() {
 #[test]
 fn put_is_idempotent_and_rejects_different_data() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         for length in [500, 10_000] {
             let part = part(length);
             let data = bytes(part, length as usize);
@@ -62,9 +56,7 @@ fn put_is_idempotent_and_rejects_different_data() {
 #[test]
 fn a_deleted_part_can_be_stored_again_with_a_new_incarnation() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         for (part, length) in [(part(1), 500), (part(2), 10_000)] {
             let first = put(&store, part, length).await.unwrap();
             assert_eq!(store.delete(&[(part, first ^ 1)]).await, Ok(vec![DeleteOutcome::Conflict]));
@@ -88,19 +80,16 @@ fn a_deleted_part_can_be_stored_again_with_a_new_incarnation() {
 fn concurrent_puts_share_a_sync() {
     let config = StoreConfig { segment_bytes: 65_536, ..config() };
     let machine = formatted(1, &config);
-    let (env, settings) = (machine.clone(), config.clone());
-    machine.finish(async move {
-        let _store = opened(&env, &settings).await;
-        sleep(&env, Duration::from_secs(1)).await;
+    machine.finish(async {
+        let _store = opened(&machine, &config).await;
+        sleep(&machine, Duration::from_secs(1)).await;
     });
     let opening = {
-        let (env, settings) = (machine.clone(), config.clone());
-        machine.finish(async move { drop(opened(&env, &settings).await) });
+        machine.finish(async { drop(opened(&machine, &config).await) });
         machine.operations().1
     };
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config).await;
+    machine.finish(async {
+        let store = opened(&machine, &config).await;
         let puts = join_all((0..40).map(|number| put(&store, part(number), 300))).await;
         assert!(puts.iter().all(Result::is_ok));
     });
@@ -111,9 +100,7 @@ fn concurrent_puts_share_a_sync() {
 #[test]
 fn the_space_of_deleted_parts_is_reclaimed() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         for round in 0..30 {
             for number in 0..8 {
                 put(&store, part(round * 8 + number), 3_000).await.unwrap();
@@ -130,24 +117,21 @@ fn the_space_of_deleted_parts_is_reclaimed() {
         }
         assert_eq!(store.usage().parts, 12);
         assert!(store.usage().segments <= 6, "{:?}", store.usage());
-        sleep(&env, Duration::from_secs(1)).await;
+        sleep(&machine, Duration::from_secs(1)).await;
     });
-    let names: Vec<String> = machine.with_images(|images| images.dump()).into_keys().collect();
+    let names: Vec<String> = machine.dump().into_keys().collect();
     assert_eq!(names.iter().filter(|name| name.ends_with(".part")).count(), 6, "{names:?}");
     assert!(names.len() < 24, "{names:?}");
-    let env = machine.clone();
-    assert_eq!(machine.finish(async move { opened(&env, &config()).await.usage().parts }), 12);
+    assert_eq!(machine.finish(async { opened(&machine, &config()).await.usage().parts }), 12);
 }
 
 #[test]
 fn a_full_disk_rejects_puts_until_parts_are_deleted() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
-        sleep(&env, Duration::from_secs(1)).await;
-        let used: usize = env.with_images(|images| images.dump()).values().map(Vec::len).sum();
-        env.with_images(|images| images.bytes_max = Some(used + 30_000));
+    with_store(&machine, async |store| {
+        sleep(&machine, Duration::from_secs(1)).await;
+        let used: usize = machine.dump().values().map(Vec::len).sum();
+        machine.with_images(|images| images.bytes_max = Some(used + 30_000));
         let mut stored = Vec::new();
         let mut refused = 0;
         for number in 0..40 {
@@ -164,7 +148,7 @@ fn a_full_disk_rejects_puts_until_parts_are_deleted() {
         let outcomes = store.delete(&stored).await.unwrap();
         assert!(outcomes.iter().all(|outcome| *outcome == DeleteOutcome::Done));
         while store.compact().await.unwrap().segments > 0 {}
-        sleep(&env, Duration::from_secs(1)).await;
+        sleep(&machine, Duration::from_secs(1)).await;
         for number in 100..103 {
             put(&store, part(number), 5_000).await.unwrap();
         }
@@ -178,9 +162,8 @@ fn compaction_terminates() {
     let small = StoreConfig { segment_bytes: 64 << 10, ..config() };
     for (config, length, moves_max) in [(large, 7_900, 2), (small, 40, 20)] {
         let machine = formatted(1, &config);
-        let env = machine.clone();
-        machine.finish(async move {
-            let store = opened(&env, &config).await;
+        machine.finish(async {
+            let store = opened(&machine, &config).await;
             for number in 0..400 {
                 put(&store, part(number), length).await.unwrap();
             }
@@ -197,16 +180,15 @@ fn compaction_terminates() {
 #[test]
 fn format_refuses_an_existing_store_and_open_requires_one() {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let again = Store::format(&env, DIRECTORY, &config()).await.unwrap_err();
+    machine.finish(async {
+        let again = Store::format(&machine, DIRECTORY, &config()).await.unwrap_err();
         assert!(again.to_string().contains("a chunk store already exists; open it"), "{again}");
-        let Err(nothing) = Store::open(&env, "elsewhere", config()).await else {
+        let Err(nothing) = Store::open(&machine, "elsewhere", config()).await else {
             panic!("open created a store")
         };
         assert!(nothing.to_string().ends_with("not found; format the data directory first"), "{nothing}");
         let odd = StoreConfig { small_bytes_max: 20_000, ..config() };
-        let Err(refused) = Store::open(&env, DIRECTORY, odd).await else { panic!("opened") };
+        let Err(refused) = Store::open(&machine, DIRECTORY, odd).await else { panic!("opened") };
         assert!(refused.to_string().starts_with("small_bytes_max: a part of 20000 bytes"), "{refused}");
     });
 }
@@ -215,16 +197,13 @@ fn format_refuses_an_existing_store_and_open_requires_one() {
 fn a_failed_sync_stops_the_server() {
     for length in [500, 10_000] {
         let machine = formatted(1, &config());
-        let env = machine.clone();
-        machine.finish(async move {
-            let store = opened(&env, &config()).await;
-            sleep(&env, Duration::from_secs(1)).await;
+        with_store(&machine, async |store| {
+            sleep(&machine, Duration::from_secs(1)).await;
             drop(store);
         });
-        let env = machine.clone();
         let faults = Faults { fail_sync_at: Some(3), ..Faults::default() };
-        let end = machine.run(faults, async move {
-            let store = opened(&env, &config()).await;
+        let end = machine.run(faults, async {
+            let store = opened(&machine, &config()).await;
             loop {
                 for number in 0.. {
                     put(&store, part(number), length).await.unwrap();

@@ -1,7 +1,7 @@
 //! Tests that damaged parts are detected, quarantined and reported without affecting other parts. Their
 //! intact leaves are still served, and their data stays until they are deleted.
 
-use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put};
+use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put, with_store};
 use crate::error::StorageError;
 use crate::store::{Health, Store, StoreError};
 use crate::testing::Machine;
@@ -16,14 +16,12 @@ const LARGE: u64 = 100;
 /// Twenty small parts and a large one, in several segments with tables.
 fn filled() -> Machine {
     let machine = formatted(1, &config());
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         for number in 0..PARTS {
             put(&store, part(number), LENGTH).await.unwrap();
         }
         put(&store, part(LARGE), 10_000).await.unwrap();
-        sleep(&env, Duration::from_secs(1)).await;
+        sleep(&machine, Duration::from_secs(1)).await;
     });
     machine
 }
@@ -31,9 +29,8 @@ fn filled() -> Machine {
 /// Opens the store and replaces its bad parts. Returns the counts of good, bad and absent parts, and the
 /// damage reported on opening.
 fn check_and_repair(machine: &Machine) -> ([u64; 3], Vec<String>) {
-    let env = machine.clone();
-    machine.finish(async move {
-        let (store, opened) = Store::open(&env, DIRECTORY, config()).await.unwrap();
+    machine.finish(async {
+        let (store, opened) = Store::open(machine, DIRECTORY, config()).await.unwrap();
         let mut counts = [0; 3];
         for number in (0..PARTS).chain([LARGE]) {
             let health = store.verify(part(number)).await.unwrap();
@@ -54,7 +51,7 @@ fn check_and_repair(machine: &Machine) -> ([u64; 3], Vec<String>) {
 
 fn find(machine: &Machine, path: &str, number: u64) -> usize {
     let data = bytes(part(number), LENGTH);
-    let image = machine.with_images(|images| images.dump())[path].clone();
+    let image = machine.dump()[path].clone();
     image.windows(64).position(|window| window == &data[..64]).unwrap()
 }
 
@@ -65,7 +62,7 @@ const TABLE: &str = "store/00000000000000000001.table";
 fn a_corrupt_part_is_detected_and_others_are_unaffected() {
     let machine = filled();
     let at = find(&machine, FIRST, 1);
-    machine.with_images(|images| images.alter(FIRST, |bytes| bytes[at + 7] ^= 4));
+    machine.alter(FIRST, |bytes| bytes[at + 7] ^= 4);
     assert_eq!(check_and_repair(&machine), ([PARTS, 1, 0], Vec::new()));
     assert_eq!(check_and_repair(&machine), ([PARTS + 1, 0, 0], Vec::new()), "the bad part was replaced");
 }
@@ -84,15 +81,10 @@ fn an_unreadable_part_does_not_block_compaction() {
     let machine = filled();
     let at = find(&machine, FIRST, 1);
     machine.with_images(|images| images.unreadable.insert((FIRST.to_owned(), at / 512 + 1)));
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         let before = store.usage().segments;
         let kept = [0, 1, 7, 13, PARTS - 1];
-        let gone: Vec<_> =
-            (0..PARTS).filter(|number| !kept.contains(number)).map(|number| (part(number), 0)).collect();
-        store.delete(&gone).await.unwrap();
-        while store.compact().await.unwrap().segments > 0 {}
+        keep_only(&store, &kept).await;
         let usage = store.usage();
         assert!(usage.segments < before && usage.segments <= 4, "{before} segments, then {usage:?}");
         for number in kept {
@@ -123,13 +115,11 @@ fn a_part_that_verifies_again_leaves_quarantine() {
     for by_compaction in [false, true] {
         let machine = filled();
         let sector = (FIRST.to_owned(), find(&machine, FIRST, 1) / 512 + 1);
-        let env = machine.clone();
-        machine.finish(async move {
-            let store = opened(&env, &config()).await;
-            env.with_images(|images| images.unreadable.insert(sector.clone()));
+        with_store(&machine, async |store| {
+            machine.with_images(|images| images.unreadable.insert(sector.clone()));
             assert_eq!(store.verify(part(1)).await, Ok(Health::Bad));
             assert_eq!((store.usage().damaged, store.quarantined_since(0, 9)), (1, vec![(1, part(1))]));
-            env.with_images(|images| images.unreadable.remove(&sector));
+            machine.with_images(|images| images.unreadable.remove(&sector));
             if by_compaction {
                 keep_only(&store, &[1, 3]).await;
             } else {
@@ -138,7 +128,7 @@ fn a_part_that_verifies_again_leaves_quarantine() {
             assert_eq!((store.usage().damaged, store.quarantined_since(0, 9)), (0, Vec::new()));
             assert_eq!(store.read_whole(part(1)).await.unwrap().0, bytes(part(1), LENGTH));
         });
-        let is_there = machine.with_images(|images| images.dump()).contains_key(FIRST);
+        let is_there = machine.dump().contains_key(FIRST);
         assert_eq!(is_there, !by_compaction, "compaction moves a part that verifies");
     }
 }
@@ -146,14 +136,12 @@ fn a_part_that_verifies_again_leaves_quarantine() {
 #[test]
 fn a_disk_that_cannot_be_read_for_a_while_loses_nothing() {
     let machine = filled();
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    with_store(&machine, async |store| {
         let sectors = (0..32).map(|sector| (FIRST.to_owned(), sector));
-        env.with_images(|images| images.unreadable.extend(sectors));
+        machine.with_images(|images| images.unreadable.extend(sectors));
         keep_only(&store, &[1, 3, 9]).await;
         assert_eq!(store.usage().damaged, 2);
-        env.with_images(|images| images.unreadable.clear());
+        machine.with_images(|images| images.unreadable.clear());
         for number in [1, 3, 9] {
             assert_eq!(store.verify(part(number)).await, Ok(Health::Good), "part {number}");
         }
@@ -162,7 +150,7 @@ fn a_disk_that_cannot_be_read_for_a_while_loses_nothing() {
             assert_eq!(store.read_whole(part(number)).await.unwrap().0, bytes(part(number), LENGTH));
         }
     });
-    assert!(!machine.with_images(|images| images.dump()).contains_key(FIRST), "the segment is compacted");
+    assert!(!machine.dump().contains_key(FIRST), "the segment is compacted");
 }
 
 /// Other copies may be damaged elsewhere, so this one may hold the only intact copy of a leaf.
@@ -170,17 +158,15 @@ fn a_disk_that_cannot_be_read_for_a_while_loses_nothing() {
 fn leaves_of_a_damaged_part_that_verify_are_served() {
     for (length, is_readable) in [(6_000, true), (6_000, false), (10_000, true), (10_000, false)] {
         let machine = formatted(1, &config());
-        let env = machine.clone();
-        machine.finish(async move {
-            let store = opened(&env, &config()).await;
+        with_store(&machine, async |store| {
             put(&store, part(1), length).await.unwrap();
             let data = bytes(part(1), length);
             let position = |image: &Vec<u8>| image.windows(64).position(|window| window == &data[..64]);
-            let files = env.with_images(|images| images.dump());
+            let files = machine.dump();
             let (path, at) =
                 files.iter().find_map(|(path, image)| Some((path.clone(), position(image)?))).unwrap();
             let bad = at + 5_000;
-            env.with_images(|images| match is_readable {
+            machine.with_images(|images| match is_readable {
                 true => images.alter(&path, |bytes| bytes[bad] ^= 1),
                 false => assert!(images.unreadable.insert((path.clone(), bad / 512))),
             });
@@ -203,23 +189,21 @@ fn leaves_of_a_damaged_part_that_verify_are_served() {
 fn compaction_does_not_move_a_corrupt_part() {
     let machine = filled();
     let at = find(&machine, FIRST, 1);
-    machine.with_images(|images| images.alter(FIRST, |bytes| bytes[at + 7] ^= 4));
-    let env = machine.clone();
-    machine.finish(async move {
-        let store = opened(&env, &config()).await;
+    machine.alter(FIRST, |bytes| bytes[at + 7] ^= 4);
+    with_store(&machine, async |store| {
         store.delete(&[(part(0), 0), (part(2), 0)]).await.unwrap();
         compact_all(&store).await;
         assert_eq!(store.verify(part(1)).await, Ok(Health::Bad));
         assert_eq!(store.usage().damaged, 1);
         assert_eq!(store.verify(part(3)).await, Ok(Health::Good));
-        let image = env.with_images(|images| images.dump())[FIRST].clone();
+        let image = machine.dump()[FIRST].clone();
         let stays = image[at + 64..at + LENGTH] == bytes(part(1), LENGTH)[64..];
         assert!(stays, "its bytes stay until it is deleted");
         store.delete(&[(part(1), 0)]).await.unwrap();
         assert_eq!((store.usage().damaged, store.verify(part(1)).await), (0, Ok(Health::Absent)));
         compact_all(&store).await;
     });
-    let names = machine.with_images(|images| images.dump());
+    let names = machine.dump();
     assert!(!names.contains_key(FIRST) && !names.contains_key(TABLE));
 }
 
@@ -272,20 +256,19 @@ fn a_lost_segment_is_reported_and_others_stay_readable() {
 #[test]
 fn a_truncated_or_corrupt_large_part_is_quarantined() {
     let machine = filled();
-    let path =
-        machine.with_images(|images| images.dump()).into_keys().find(|path| path.ends_with(".part")).unwrap();
-    let whole = machine.with_images(|images| images.dump())[&path].clone();
+    let path = machine.dump().into_keys().find(|path| path.ends_with(".part")).unwrap();
+    let whole = machine.dump()[&path].clone();
     for at in (0..whole.len()).step_by(97).chain([10_000, whole.len() - 1]) {
         if (10_000..12_288).contains(&at) {
             continue;
         }
         let machine = machine.copy(1);
-        machine.with_images(|images| images.alter(&path, |bytes| bytes[at] ^= 0x20));
+        machine.alter(&path, |bytes| bytes[at] ^= 0x20);
         assert_eq!(check_and_repair(&machine).0, [PARTS, 1, 0], "byte {at}");
     }
     for length in [0, 5_000, 12_288, whole.len() - 1] {
         let machine = machine.copy(1);
-        machine.with_images(|images| images.alter(&path, |bytes| bytes.truncate(length)));
+        machine.alter(&path, |bytes| bytes.truncate(length));
         assert_eq!(check_and_repair(&machine).0, [PARTS, 1, 0], "truncated to {length}");
     }
     machine.with_images(|images| images.lose(&path));
@@ -294,19 +277,14 @@ fn a_truncated_or_corrupt_large_part_is_quarantined() {
 
 #[test]
 fn another_stores_segment_is_refused() {
-    let (machine, other) = (filled(), Machine::new(9));
-    let env = other.clone();
-    other.finish(async move { Store::format(&env, DIRECTORY, &config()).await.unwrap() });
-    let foreign = other.with_images(|images| images.dump())[FIRST].clone();
+    let (machine, other) = (filled(), formatted(9, &config()));
+    let foreign = other.dump()[FIRST].clone();
     machine.with_images(|images| {
         images.lose(TABLE);
         images.alter(FIRST, |bytes| bytes.clone_from(&foreign));
     });
-    let env = machine.clone();
-    let Err(error) = machine.finish(async move { Store::open(&env, DIRECTORY, config()).await.map(drop) })
-    else {
-        panic!("opened")
-    };
+    let error =
+        machine.finish(async { Store::open(&machine, DIRECTORY, config()).await.map(drop) }).unwrap_err();
     assert!(matches!(error, StorageError::Refused { .. }), "{error}");
     assert!(error.to_string().contains("belongs to another chunk store"), "{error}");
 }
@@ -314,15 +292,10 @@ fn another_stores_segment_is_refused() {
 /// Without a readable segment, the store's ID is unknown.
 #[test]
 fn an_unreadable_store_is_refused_with_a_remedy() {
-    let machine = Machine::new(1);
-    let env = machine.clone();
-    machine.finish(async move { Store::format(&env, DIRECTORY, &config()).await.unwrap() });
-    machine.with_images(|images| images.alter(FIRST, |bytes| bytes.fill(0)));
-    let env = machine.clone();
-    let Err(error) = machine.finish(async move { Store::open(&env, DIRECTORY, config()).await.map(drop) })
-    else {
-        panic!("opened")
-    };
+    let machine = formatted(1, &config());
+    machine.alter(FIRST, |bytes| bytes.fill(0));
+    let error =
+        machine.finish(async { Store::open(&machine, DIRECTORY, config()).await.map(drop) }).unwrap_err();
     assert_eq!(
         error.to_string(),
         format!(

@@ -71,8 +71,6 @@ fn every_bit_flip_in_metadata_is_detected() {
             assert!(!decodes(&flipped), "bit {bit}");
         }
     };
-    let mut image = vec![0; 1_024];
-    image.extend_from_slice(&bytes);
     flips(&bytes, 40 + 2 * RECORD_BYTES, &|flipped| {
         let mut image = vec![0; 1_024];
         image.extend_from_slice(flipped);

@@ -40,13 +40,17 @@ pub(super) fn bytes(part: PartId, length: usize) -> Bytes {
 
 pub(super) fn formatted(seed: u64, config: &StoreConfig) -> Machine {
     let machine = Machine::new(seed);
-    let (env, config) = (machine.clone(), config.clone());
-    machine.finish(async move { Store::format(&env, DIRECTORY, &config).await.unwrap() });
+    machine.finish(Store::format(&machine, DIRECTORY, config)).unwrap();
     machine
 }
 
 pub(super) async fn opened(machine: &Machine, config: &StoreConfig) -> Store<Machine> {
     Store::open(machine, DIRECTORY, config.clone()).await.unwrap().0
+}
+
+/// Opens the store with the usual settings and runs `body` on it.
+pub(super) fn with_store<T>(machine: &Machine, body: impl AsyncFnOnce(Store<Machine>) -> T) -> T {
+    machine.finish(async { body(opened(machine, &config()).await).await })
 }
 
 pub(super) async fn put(store: &Store<Machine>, part: PartId, length: usize) -> Result<u64, StoreError> {
