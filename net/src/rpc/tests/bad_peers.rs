@@ -1,6 +1,6 @@
 //! Peers with another protocol version, and peers that send malformed input.
 
-use super::fixture::{ECHO, Fixture};
+use super::fixture::{ECHO, Fixture, with_fixture, with_server};
 use crate::rpc::header::{Header, Kind};
 use crate::rpc::hello::{LocalHello, Versions};
 use crate::rpc::{CallError, ChannelConfig, ServerConfig};
@@ -13,8 +13,7 @@ fn versions(oldest: u32, newest: u32) -> Versions {
 
 #[test]
 fn overlapping_versions_connect() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         fixture.open(ServerConfig { versions: versions(1, 2), ..ServerConfig::default() }).await;
         let channel = fixture.channel(ChannelConfig { versions: versions(2, 3), ..ChannelConfig::default() });
         assert!(channel.call(&ECHO, Bytes::new(), Body::Empty, fixture.within(100)).await.is_ok());
@@ -24,13 +23,15 @@ fn overlapping_versions_connect() {
 
 #[test]
 fn a_version_mismatch_is_logged_on_both_sides() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig { versions: versions(1, 2), build: "0.2", ..ServerConfig::default() }).await;
+    with_fixture(async |fixture| {
+        fixture
+            .open(ServerConfig { versions: versions(1, 2), build: "0.2", ..ServerConfig::default() })
+            .await;
         let config = ChannelConfig { versions: versions(4, 5), build: "0.5", ..ChannelConfig::default() };
         let channel = fixture.channel(config);
         for _ in 0..3 {
-            let error = channel.call(&ECHO, Bytes::new(), Body::Empty, fixture.within(500)).await.unwrap_err();
+            let error =
+                channel.call(&ECHO, Bytes::new(), Body::Empty, fixture.within(500)).await.unwrap_err();
             assert!(matches!(&error, CallError::Unreachable(why) if why.contains("upgrade")), "{error}");
         }
         let callers_line = "server: peer (build 0.2) speaks protocol versions 1 to 2, this build (0.5) 4 to 5: \
@@ -64,10 +65,7 @@ fn bytes(head: Header) -> Bytes {
 
 #[test]
 fn a_malformed_frame_disconnects_only_its_sender() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         assert!(fixture.wait(&channel, 1, 100).await.is_ok());
         let malformed = [
             Bytes::from_static(b"short"),
@@ -89,8 +87,7 @@ fn a_malformed_frame_disconnects_only_its_sender() {
 
 #[test]
 fn a_peer_without_a_valid_hello_is_disconnected() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         fixture.open(ServerConfig::default()).await;
         let (mut sender, mut receiver) =
             fixture.env.net().connect(&Fixture::address()).await.unwrap().split();
@@ -112,8 +109,7 @@ fn a_peer_without_a_valid_hello_is_disconnected() {
 
 #[test]
 fn logging_of_failed_handshakes_is_rate_limited() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         fixture.open(ServerConfig::default()).await;
         for _ in 0..100 {
             let (mut sender, mut receiver) =
@@ -141,8 +137,7 @@ fn a_server_that_sends_malformed_frames_is_disconnected() {
         Bytes::from([&Header::for_call(Kind::Refusal, 1).encode()[..], b"\xff\xff\xff"].concat()),
     ];
     for (index, malformed) in replies.into_iter().enumerate() {
-        let fixture = Fixture::new();
-        fixture.env.run(async {
+        with_fixture(async |fixture| {
             let mut listener = fixture.env.net().listen(&Fixture::address()).await.unwrap();
             let channel = fixture.channel(ChannelConfig::default());
             let server = async {
@@ -162,10 +157,7 @@ fn a_server_that_sends_malformed_frames_is_disconnected() {
 
 #[test]
 fn damage_on_the_wire_ends_the_connection_on_both_sides() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         let (lost, ()) = futures::future::join(fixture.wait(&channel, 500, 1_000), async {
             fixture.pause(1).await;
             fixture.env.network().corrupt();

@@ -1,7 +1,6 @@
 //! Calls on a healthy connection: concurrency, deadlines and limits.
 
-use super::fixture::with_client_quota;
-use super::fixture::{ECHO, Fixture, LEAD, NEWS, WAIT};
+use super::fixture::{ECHO, LEAD, NEWS, WAIT, with_client_quota, with_fixture, with_server};
 use crate::rpc::{CallError, ChannelConfig, Code, Method, ServerConfig};
 use bytes::Bytes;
 use futures::future::{join, join_all};
@@ -10,10 +9,7 @@ use std::time::Duration;
 
 #[test]
 fn messages_and_bodies_round_trip() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         let body = Body::Bytes(Bytes::from_static(b"body"));
         let reply =
             channel.call(&ECHO, Bytes::from_static(b"message"), body, fixture.within(100)).await.unwrap();
@@ -26,10 +22,7 @@ fn messages_and_bodies_round_trip() {
 
 #[test]
 fn calls_share_a_connection_and_complete_out_of_order() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         let done = std::sync::Mutex::new(Vec::new());
         let calls = [30, 10, 20, 5].map(|millis| {
             let (fixture, channel, done) = (&fixture, &channel, &done);
@@ -48,10 +41,7 @@ fn calls_share_a_connection_and_complete_out_of_order() {
 
 #[test]
 fn a_refusal_carries_its_code_and_leader_hint() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         let refusal = channel.call(&LEAD, Bytes::new(), Body::Empty, fixture.within(100)).await.unwrap_err();
         let CallError::Status(status) = refusal else { panic!("{refusal}") };
         assert_eq!((status.code, status.leader), (Code::NotLeader, Some(Address::new("elsewhere"))));
@@ -70,10 +60,7 @@ fn a_refusal_carries_its_code_and_leader_hint() {
 
 #[test]
 fn the_deadline_ends_the_call_on_both_sides() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         assert_eq!(fixture.wait(&channel, 500, 40).await, Err(CallError::Deadline));
         assert_eq!(fixture.now_millis(), 40);
         fixture.pause(1).await;
@@ -86,8 +73,7 @@ fn the_deadline_ends_the_call_on_both_sides() {
 
 #[test]
 fn a_servers_own_limit_ends_a_call_that_would_wait_forever() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let deadline_max = Duration::from_millis(70);
         fixture.open(ServerConfig { deadline_max, ..ServerConfig::default() }).await;
         let channel = fixture.channel(ChannelConfig::default());
@@ -101,10 +87,7 @@ fn a_servers_own_limit_ends_a_call_that_would_wait_forever() {
 
 #[test]
 fn dropping_a_call_aborts_its_handler() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         let timed_out =
             timeout(&fixture.env, Duration::from_millis(10), fixture.wait(&channel, 500, 1_000)).await;
         assert!(timed_out.is_err());
@@ -119,9 +102,8 @@ fn dropping_a_call_aborts_its_handler() {
 /// The cancel frame is optional.
 #[test]
 fn without_a_cancel_the_handler_is_aborted_at_the_deadline() {
-    let fixture = Fixture::new();
-    fixture.env.buggify_at("rpc-cancel-not-sent");
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
+        fixture.env.buggify_at("rpc-cancel-not-sent");
         fixture.open(ServerConfig::default()).await;
         let channel = fixture.channel(ChannelConfig::default());
         let timed_out =
@@ -136,10 +118,7 @@ fn without_a_cancel_the_handler_is_aborted_at_the_deadline() {
 
 #[test]
 fn an_overloaded_server_refuses_calls_at_once() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(with_client_quota(|quota| quota.connection_calls_max = 2)).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(with_client_quota(|quota| quota.connection_calls_max = 2), async |fixture, channel| {
         let calls = (0..3).map(|_| fixture.wait(&channel, 50, 1_000));
         let results = join(join_all(calls), async {
             fixture.pause(1).await;
@@ -155,8 +134,7 @@ fn an_overloaded_server_refuses_calls_at_once() {
 
 #[test]
 fn the_limit_on_all_calls_holds_across_connections() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         fixture.open(with_client_quota(|quota| quota.calls_max = 2)).await;
         let channels: Vec<_> = (0..3).map(|_| fixture.channel(ChannelConfig::default())).collect();
         let results = join_all(channels.iter().map(|channel| fixture.wait(channel, 50, 1_000))).await;
@@ -167,8 +145,7 @@ fn the_limit_on_all_calls_holds_across_connections() {
 
 #[test]
 fn one_way_messages_arrive_in_order_and_are_dropped_when_the_queue_is_full() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         fixture.open(ServerConfig::default()).await;
         let channel = fixture.channel(ChannelConfig { queue_frames_max: 3, ..ChannelConfig::default() });
         let sent: Vec<_> = (0..5).map(|news| channel.notify(&NEWS, Bytes::from(news.to_string()))).collect();
@@ -184,10 +161,7 @@ fn one_way_messages_arrive_in_order_and_are_dropped_when_the_queue_is_full() {
 
 #[test]
 fn a_stalled_connection_applies_back_pressure() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(with_client_quota(|quota| quota.connection_calls_max = 4)).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(with_client_quota(|quota| quota.connection_calls_max = 4), async |fixture, channel| {
         let echo = || channel.call(&ECHO, Bytes::new(), Body::Empty, fixture.within(500));
         assert!(echo().await.is_ok());
         let results = join(join_all((0..40).map(|_| echo())), async {
@@ -206,10 +180,7 @@ fn a_stalled_connection_applies_back_pressure() {
 
 #[test]
 fn the_connection_closes_with_the_last_clone_of_the_channel() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         let clone = channel.clone();
         assert!(fixture.wait(&channel, 1, 100).await.is_ok());
         assert_eq!(fixture.env.tasks(), 3, "the server, its connection and the caller's link");

@@ -27,6 +27,20 @@ pub(super) fn with_client_quota(change: impl FnOnce(&mut Quota)) -> ServerConfig
     config
 }
 
+/// Runs a test on a new fixture, whose server has not started.
+pub(super) fn with_fixture<T>(test: impl AsyncFnOnce(Fixture) -> T) -> T {
+    let fixture = Fixture::new();
+    fixture.env.run(test(fixture.clone()))
+}
+
+/// Runs a test with a started server and a default channel to it.
+pub(super) fn with_server(config: ServerConfig, test: impl AsyncFnOnce(Fixture, Channel<TestEnv>)) {
+    with_fixture(async |fixture| {
+        fixture.open(config).await;
+        test(fixture.clone(), fixture.channel(ChannelConfig::default())).await;
+    });
+}
+
 #[derive(Clone)]
 pub(super) struct Fixture {
     pub(super) env: TestEnv,
@@ -45,7 +59,7 @@ impl Drop for DropLogger {
 }
 
 impl Fixture {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
         Self { env: TestEnv::new(), log: Arc::default() }
     }
 
@@ -63,11 +77,13 @@ impl Fixture {
 
     /// Starts the server.
     pub(super) async fn open(&self, config: ServerConfig) {
+        self.serve(self.clone(), config).await;
+    }
+
+    /// Starts the server with another handler.
+    pub(super) async fn serve(&self, handler: impl Handler<TestEnv>, config: ServerConfig) {
         let listener = self.env.net().listen(&Self::address()).await.unwrap();
-        let (env, handler) = (self.env.clone(), self.clone());
-        self.env.spawn("server", async move {
-            serve(env, listener, handler, config, Admission::new(&config)).await
-        });
+        self.env.spawn("server", serve(self.env.clone(), listener, handler, config, Admission::new(&config)));
     }
 
     pub(super) fn channel(&self, config: ChannelConfig) -> Channel<TestEnv> {

@@ -1,6 +1,6 @@
 //! Peers that are unreachable, disconnect, stop responding, or come back.
 
-use super::fixture::{ECHO, Fixture, NEWS};
+use super::fixture::{ECHO, Fixture, NEWS, with_fixture, with_server};
 use crate::rpc::backoff::BackoffConfig;
 use crate::rpc::breaker::BreakerConfig;
 use crate::rpc::hello::{LocalHello, Versions};
@@ -18,10 +18,7 @@ async fn echo(fixture: &Fixture, channel: &Channel<TestEnv>) -> Result<(), CallE
 
 #[test]
 fn a_lost_connection_reports_which_calls_may_have_executed() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         assert_eq!(echo(&fixture, &channel).await, Ok(()));
         let (sent, unsent, ()) = join3(
             fixture.wait(&channel, 500, 1_000),
@@ -56,8 +53,7 @@ fn a_lost_connection_reports_which_calls_may_have_executed() {
 
 #[test]
 fn an_unreachable_peer_is_retried_with_backoff_until_it_starts() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let channel = fixture.channel(ChannelConfig {
             backoff: BackoffConfig { first: Duration::from_millis(10), max: Duration::from_millis(80) },
             breaker: BreakerConfig { failures_max: 1_000, ..BreakerConfig::default() },
@@ -82,8 +78,7 @@ fn an_unreachable_peer_is_retried_with_backoff_until_it_starts() {
 
 #[test]
 fn the_breaker_opens_and_one_probe_finds_the_peer_again() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let channel = fixture.channel(ChannelConfig {
             backoff: BackoffConfig { first: Duration::from_millis(1), max: Duration::from_millis(1) },
             breaker: BreakerConfig {
@@ -114,8 +109,7 @@ fn the_breaker_opens_and_one_probe_finds_the_peer_again() {
 /// After a cooldown, makes two calls that are both cancelled when one is refused, like the parts of an
 /// upload. Returns whether the breaker closes again.
 fn recovers_after_cancelled_probe() -> bool {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let cooldown = Duration::from_millis(100);
         let channel = fixture.channel(ChannelConfig {
             backoff: BackoffConfig { first: Duration::from_millis(1), max: Duration::from_millis(1) },
@@ -147,8 +141,7 @@ fn a_cancelled_probe_is_replaced_by_a_ping() {
 
 #[test]
 fn repeated_timeouts_open_the_breaker() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         fixture.open(ServerConfig::default()).await;
         let breaker = BreakerConfig { failures_max: 3, ..BreakerConfig::default() };
         let liveness =
@@ -172,8 +165,7 @@ fn repeated_timeouts_open_the_breaker() {
 /// A handshake does not count as a reply.
 #[test]
 fn a_server_that_crashes_on_every_call_opens_the_breaker() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let mut listener = fixture.env.net().listen(&Fixture::address()).await.unwrap();
         fixture.env.spawn("falls over", async move {
             while let Ok(accepted) = listener.accept().await {
@@ -195,10 +187,7 @@ fn a_server_that_crashes_on_every_call_opens_the_breaker() {
 
 #[test]
 fn an_unresponsive_peer_is_disconnected() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         assert_eq!(echo(&fixture, &channel).await, Ok(()));
         fixture.env.network().silence(true);
         let before = fixture.now_millis();
@@ -211,10 +200,7 @@ fn an_unresponsive_peer_is_disconnected() {
 
 #[test]
 fn a_slow_peer_stays_connected() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         assert!(fixture.wait(&channel, 9_000, 10_000).await.is_ok());
         // One-way messages get no reply, but pings do.
         for _ in 0..100 {
@@ -227,24 +213,23 @@ fn a_slow_peer_stays_connected() {
 
 #[test]
 fn an_idle_connection_is_closed_and_reopened() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig { idle_max: Duration::from_secs(5), ..ServerConfig::default() }).await;
-        let channel = fixture.channel(ChannelConfig::default());
-        assert_eq!(echo(&fixture, &channel).await, Ok(()));
-        fixture.pause(4_999).await;
-        assert_eq!(echo(&fixture, &channel).await, Ok(()));
-        fixture.pause(5_001).await;
-        assert_eq!(fixture.env.tasks(), 1, "only the server is left");
-        assert_eq!(echo(&fixture, &channel).await, Ok(()));
-        assert_eq!(fixture.env.network().connected(), 2);
-    });
+    with_server(
+        ServerConfig { idle_max: Duration::from_secs(5), ..ServerConfig::default() },
+        async |fixture, channel| {
+            assert_eq!(echo(&fixture, &channel).await, Ok(()));
+            fixture.pause(4_999).await;
+            assert_eq!(echo(&fixture, &channel).await, Ok(()));
+            fixture.pause(5_001).await;
+            assert_eq!(fixture.env.tasks(), 1, "only the server is left");
+            assert_eq!(echo(&fixture, &channel).await, Ok(()));
+            assert_eq!(fixture.env.network().connected(), 2);
+        },
+    );
 }
 
 #[test]
 fn a_stopping_server_finishes_calls_in_flight() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let listener = fixture.env.net().listen(&Fixture::address()).await.unwrap();
         let server = serve(
             fixture.env.clone(),
@@ -273,9 +258,8 @@ fn a_stopping_server_finishes_calls_in_flight() {
 
 #[test]
 fn a_connection_may_break_after_any_frame() {
-    let fixture = Fixture::new();
-    fixture.env.buggify_at("rpc-connection-lost-after-a-send");
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
+        fixture.env.buggify_at("rpc-connection-lost-after-a-send");
         fixture.open(ServerConfig::default()).await;
         let channel = fixture.channel(ChannelConfig::default());
         assert!(matches!(echo(&fixture, &channel).await, Err(CallError::Lost(_))));

@@ -1,6 +1,6 @@
 //! The generated traits, handlers and clients, end to end.
 
-use super::fixture::{ECHO, Fixture};
+use super::fixture::{ECHO, Fixture, with_fixture, with_server};
 use crate::convert;
 use crate::proto::cluster::cluster_methods;
 use crate::proto::metadata::{
@@ -13,12 +13,10 @@ use crate::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftClient, RaftHandler,
     RaftMessage, StateHash, raft_methods,
 };
-use crate::rpc::{
-    Admission, BodyOf, Call, CallError, Channel, ChannelConfig, Code, Method, ServerConfig, Status, serve,
-};
+use crate::rpc::{BodyOf, Call, CallError, Channel, ChannelConfig, Code, ServerConfig, Status};
 use crate::testing::TestEnv;
 use bytes::Bytes;
-use mooseng_core::env::{Body, Env, Net};
+use mooseng_core::env::Body;
 use std::sync::{Arc, Mutex};
 
 /// Method numbers are part of the wire format and must never change.
@@ -123,27 +121,15 @@ impl Raft<TestEnv> for Server {
 }
 
 async fn open(fixture: &Fixture, server: &Server) -> Channel<TestEnv> {
-    let listener = fixture.env.net().listen(&Fixture::address()).await.unwrap();
     let metadata = MetadataHandler::<TestEnv, _>::new(server.clone());
     let raft = RaftHandler::<TestEnv, _>::new(server.clone());
-    let env = fixture.env.clone();
-    fixture.env.spawn(
-        "server",
-        serve(
-            env,
-            listener,
-            (metadata, raft),
-            ServerConfig::default(),
-            Admission::new(&ServerConfig::default()),
-        ),
-    );
+    fixture.serve((metadata, raft), ServerConfig::default()).await;
     fixture.channel(ChannelConfig::default())
 }
 
 #[test]
 fn two_services_share_a_server_and_a_connection() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let server = Server::default();
         let channel = open(&fixture, &server).await;
         let metadata = MetadataClient::new(channel.clone());
@@ -165,8 +151,7 @@ fn two_services_share_a_server_and_a_connection() {
 
 #[test]
 fn errors_name_the_malformed_field_or_method() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
+    with_fixture(async |fixture| {
         let channel = open(&fixture, &Server::default()).await;
         let metadata = MetadataClient::new(channel.clone());
         let request = OpenSessionRequest { nonce: Bytes::from_static(b"short"), caches: false };
@@ -192,15 +177,11 @@ fn errors_name_the_malformed_field_or_method() {
 /// The server executed the call even if its reply cannot be decoded.
 #[test]
 fn an_undecodable_reply_counts_as_maybe_executed() {
-    let fixture = Fixture::new();
-    fixture.env.run(async {
-        fixture.open(ServerConfig::default()).await;
-        let channel = fixture.channel(ChannelConfig::default());
+    with_server(ServerConfig::default(), async |fixture, channel| {
         // The echoed request does not decode as a reply: its first field has another type.
-        static ECHOED: Method = Method { number: 1, name: "Lab.Echo", one_way: false };
         let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), caches: false };
         let error = channel
-            .call_message::<_, OpenSessionReply>(&ECHOED, &request, Body::Empty, fixture.within(100))
+            .call_message::<_, OpenSessionReply>(&ECHO, &request, Body::Empty, fixture.within(100))
             .await
             .unwrap_err();
         assert!(error.maybe_executed() && matches!(error, CallError::Lost(_)));
