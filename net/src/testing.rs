@@ -22,12 +22,7 @@ use std::task::{Context, Poll, Waker};
 
 #[derive(Clone)]
 pub(crate) struct TestEnv {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    clock: TestClock,
-    net: TestNet,
+    net: Arc<TestNet>,
     scheduler: Arc<Mutex<Scheduler>>,
 }
 
@@ -62,8 +57,7 @@ impl ArcWake for Wake {
 impl TestEnv {
     pub(crate) fn new() -> Self {
         let scheduler = Arc::new(Mutex::new(Scheduler { task_next: 1, ..Scheduler::default() }));
-        let clock = TestClock { scheduler: scheduler.clone() };
-        Self { inner: Arc::new(Inner { clock, net: TestNet::default(), scheduler }) }
+        Self { net: Arc::default(), scheduler }
     }
 
     /// Runs the test to completion. Spawned tasks are dropped with the last handle.
@@ -111,7 +105,7 @@ impl TestEnv {
     }
 
     pub(crate) fn network(&self) -> &TestNet {
-        &self.inner.net
+        &self.net
     }
 
     pub(crate) fn notes(&self) -> Vec<String> {
@@ -127,17 +121,17 @@ impl TestEnv {
     }
 
     fn scheduler(&self) -> MutexGuard<'_, Scheduler> {
-        self.inner.scheduler.lock().unwrap()
+        self.scheduler.lock().unwrap()
     }
 }
 
 impl Env for TestEnv {
-    type Clock = TestClock;
+    type Clock = Self;
     type Disk = NullDisk;
     type Net = TestNet;
 
-    fn clock(&self) -> &TestClock {
-        &self.inner.clock
+    fn clock(&self) -> &Self {
+        self
     }
 
     fn disk(&self) -> &NullDisk {
@@ -145,7 +139,7 @@ impl Env for TestEnv {
     }
 
     fn net(&self) -> &TestNet {
-        &self.inner.net
+        &self.net
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
@@ -178,13 +172,9 @@ impl Env for TestEnv {
     }
 }
 
-pub(crate) struct TestClock {
-    scheduler: Arc<Mutex<Scheduler>>,
-}
-
-impl Clock for TestClock {
+impl Clock for TestEnv {
     fn now(&self) -> Instant {
-        Instant::from_nanos(self.scheduler.lock().unwrap().now)
+        Instant::from_nanos(self.scheduler().now)
     }
 
     fn wall(&self) -> WallTime {
