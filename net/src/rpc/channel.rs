@@ -21,7 +21,7 @@ use rand_chacha::ChaCha8Rng;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 pub struct Channel<E: Env> {
     guard: Arc<ChannelGuard<E>>,
@@ -138,6 +138,14 @@ impl<E: Env> Channel<E> {
     }
 }
 
+/// Releases the lock, then wakes the link's task.
+fn wake<X>(mut state: MutexGuard<'_, ChannelState<X>>) {
+    if let Some(waker) = state.waker.take() {
+        drop(state);
+        waker.wake();
+    }
+}
+
 fn too_large(method: &Method) -> CallError {
     CallError::Status(Status::new(Code::Invalid, format!("{}: the message is too large", method.name)))
 }
@@ -151,10 +159,7 @@ impl<E: Env> Drop for ChannelGuard<E> {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.closed = true;
-        if let Some(waker) = state.waker.take() {
-            drop(state);
-            waker.wake();
-        }
+        wake(state);
     }
 }
 
@@ -219,6 +224,12 @@ impl<X: Extent> ChannelState<X> {
         }
     }
 
+    fn wait<E: Env>(&mut self, env: &E, address: &Address, backoff: BackoffConfig) -> std::time::Duration {
+        let key = u64::from(mooseng_core::checksum::crc32c(address.as_str().as_bytes()));
+        let rng = self.rng.get_or_insert_with(|| env.rng("rpc backoff", key));
+        backoff.wait(self.failures, rng)
+    }
+
     pub(super) fn failed(&mut self, now: Instant) {
         if self.breaker.failed(now) == FailureEffect::Opened {
             probe!("rpc breaker opened");
@@ -248,9 +259,8 @@ impl<E: Env> ChannelInner<E> {
             state.link = LinkState::Connecting;
             drop(state);
             self.env.spawn("rpc link", link::run(self.clone()));
-        } else if let Some(waker) = state.waker.take() {
-            drop(state);
-            waker.wake();
+        } else {
+            wake(state);
         }
     }
 
@@ -297,21 +307,9 @@ impl<E: Env> ChannelInner<E> {
             state.table.ping();
             sends = true;
         }
-        if !sends {
-            return;
+        if sends {
+            wake(state);
         }
-        if let Some(waker) = state.waker.take() {
-            drop(state);
-            waker.wake();
-        }
-    }
-}
-
-impl<X: Extent> ChannelState<X> {
-    fn wait<E: Env>(&mut self, env: &E, address: &Address, backoff: BackoffConfig) -> std::time::Duration {
-        let key = u64::from(mooseng_core::checksum::crc32c(address.as_str().as_bytes()));
-        let rng = self.rng.get_or_insert_with(|| env.rng("rpc backoff", key));
-        backoff.wait(self.failures, rng)
     }
 }
 
@@ -328,14 +326,10 @@ impl<E: Env> Future for CallFuture<E> {
     type Output = CallResult;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
-        match Pin::new(&mut self.result).poll(context) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(result) => {
-                self.done = true;
-                let gone = || CallError::Lost("the caller's side is shutting down".to_owned());
-                Poll::Ready(result.unwrap_or_else(|oneshot::Canceled| Err(gone())))
-            }
-        }
+        let result = ready!(Pin::new(&mut self.result).poll(context));
+        self.done = true;
+        let gone = || CallError::Lost("the caller's side is shutting down".to_owned());
+        Poll::Ready(result.unwrap_or_else(|oneshot::Canceled| Err(gone())))
     }
 }
 
