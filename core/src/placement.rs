@@ -46,22 +46,6 @@ pub fn place(slice: SliceId, class: StorageClass, candidates: &[Candidate], take
     Placement { servers, racks_distinct: racks.distinct }
 }
 
-/// All usable servers, best score first, ignoring racks.
-pub fn ranked(slice: SliceId, candidates: &[Candidate]) -> Vec<ServerId> {
-    let mut scores: Vec<(PlacementScore, ServerId)> = candidates
-        .iter()
-        .filter(|candidate| may_hold(candidate))
-        .map(|one| (PlacementScore::new(slice, one), one.server))
-        .collect();
-    scores.sort_by(|left, right| left.0.order(&right.0).then(left.1.cmp(&right.1)));
-    scores.dedup_by_key(|(_, server)| *server);
-    scores.into_iter().map(|(_, server)| server).collect()
-}
-
-fn may_hold(candidate: &Candidate) -> bool {
-    candidate.usable && candidate.weight > 0
-}
-
 struct Racks<'a> {
     /// Available servers by rack, best last.
     free: BTreeMap<&'a str, Vec<(PlacementScore, ServerId)>>,
@@ -79,7 +63,7 @@ impl<'a> Racks<'a> {
         for candidate in unique {
             if taken.contains(&candidate.server) {
                 racks.hold(&candidate.rack);
-            } else if may_hold(candidate) {
+            } else if candidate.usable && candidate.weight > 0 {
                 let score = PlacementScore::new(slice, candidate);
                 racks.free.entry(&candidate.rack).or_default().push((score, candidate.server));
             }

@@ -89,7 +89,6 @@ fn candidate_order_and_duplicates_do_not_matter() {
     for number in 1..20 {
         let place = |candidates: &[Candidate]| place(slice(number), class("ec=8+4"), candidates, &[]);
         assert_eq!(place(&candidates), place(&others));
-        assert_eq!(ranked(slice(number), &candidates), ranked(slice(number), &others));
     }
 }
 
@@ -138,7 +137,8 @@ fn shares_follow_weights() {
 /// Placements are stored, but a changed hash would make rebalancing move everything.
 #[test]
 fn ranking_is_pinned() {
-    let order: Vec<u64> = ranked(slice(7), &servers(3, 2)).into_iter().map(|server| server.0).collect();
+    let placed = place(slice(7), class("copies=6"), &servers(1, 6), &[]);
+    let order: Vec<u64> = placed.servers.into_iter().flatten().map(|server| server.0).collect();
     assert_eq!(order, PINNED);
 }
 
