@@ -6,19 +6,19 @@ use rand_chacha::rand_core::{Rng as RawRng, SeedableRng};
 
 /// Returns the random stream for (seed, purpose, node, key). Using one stream never affects another.
 pub fn stream(seed: u64, purpose: &str, node: u64, key: u64) -> ChaCha8Rng {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&seed.to_le_bytes()).update(&node.to_le_bytes()).update(&key.to_le_bytes());
-    hasher.update(purpose.as_bytes());
-    ChaCha8Rng::from_seed(*hasher.finalize().as_bytes())
+    ChaCha8Rng::from_seed(hash(seed, purpose, node, key))
 }
 
 /// Returns a single random value for (seed, purpose, node, key), without creating a stream.
 pub fn once(seed: u64, purpose: &str, node: u64, key: u64) -> u64 {
+    let hash = hash(seed, purpose, node, key);
+    u64::from_le_bytes(std::array::from_fn(|index| hash[index]))
+}
+
+fn hash(seed: u64, purpose: &str, node: u64, key: u64) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&seed.to_le_bytes()).update(&node.to_le_bytes()).update(&key.to_le_bytes());
-    hasher.update(purpose.as_bytes());
-    let hash = hasher.finalize();
-    u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+    *hasher.update(purpose.as_bytes()).finalize().as_bytes()
 }
 
 /// A cheap, stable 64-bit hash (SplitMix64's finalizer).

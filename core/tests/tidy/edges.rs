@@ -3,6 +3,10 @@
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The packages that both the simulator and the daemons run.
+pub(crate) const LIBRARIES: &[&str] =
+    &["mooseng-core", "mooseng-net", "mooseng-storage", "mooseng-meta", "mooseng-chunk", "mooseng-client"];
+
 /// Each package and the workspace packages it may depend on.
 const EDGES: &[(&str, &[&str])] = &[
     ("mooseng-core", &[]),
@@ -11,29 +15,9 @@ const EDGES: &[(&str, &[&str])] = &[
     ("mooseng-meta", &["mooseng-core", "mooseng-net", "mooseng-storage"]),
     ("mooseng-chunk", &["mooseng-core", "mooseng-net", "mooseng-storage"]),
     ("mooseng-client", &["mooseng-core", "mooseng-net"]),
-    (
-        "mooseng-sim",
-        &[
-            "mooseng-core",
-            "mooseng-net",
-            "mooseng-storage",
-            "mooseng-meta",
-            "mooseng-chunk",
-            "mooseng-client",
-        ],
-    ),
+    ("mooseng-sim", LIBRARIES),
     ("mooseng-scenarios", &["mooseng-sim", "mooseng-core"]),
-    (
-        "mooseng",
-        &[
-            "mooseng-core",
-            "mooseng-net",
-            "mooseng-storage",
-            "mooseng-meta",
-            "mooseng-chunk",
-            "mooseng-client",
-        ],
-    ),
+    ("mooseng", LIBRARIES),
 ];
 
 /// Crates that access the operating system. Only the daemons and benches may depend on them; other crates use

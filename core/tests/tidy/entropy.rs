@@ -1,19 +1,9 @@
 //! Checks that docs/determinism.md lists every dependency of the logic crates that can draw entropy, read a
 //! clock or open a socket.
 
-use crate::edges::metadata;
+use crate::edges::{LIBRARIES, metadata};
 use cargo_metadata::{DependencyKind, PackageId};
 use std::collections::{BTreeMap, BTreeSet};
-
-const LOGIC: &[&str] = &[
-    "mooseng-core",
-    "mooseng-net",
-    "mooseng-storage",
-    "mooseng-meta",
-    "mooseng-chunk",
-    "mooseng-client",
-    "mooseng-sim",
-];
 
 /// Crates that can bypass `Env`.
 const NONDETERMINISTIC: &[&str] = &[
@@ -53,7 +43,9 @@ fn nondeterministic_dependencies_are_documented() {
     let mut open: Vec<&PackageId> = metadata
         .workspace_packages()
         .iter()
-        .filter(|package| LOGIC.contains(&package.name.as_str()))
+        .filter(|package| {
+            LIBRARIES.contains(&package.name.as_str()) || package.name.as_str() == "mooseng-sim"
+        })
         .map(|package| &package.id)
         .collect();
     let mut seen = BTreeSet::new();
