@@ -21,6 +21,14 @@ mod enabled {
         REACHED.set(0);
     }
 
+    /// Runs `test` with one planted bug active.
+    pub fn with_bug<T>(name: &'static str, test: impl FnOnce() -> T) -> T {
+        activate(Some(name));
+        let result = test();
+        activate(None);
+        result
+    }
+
     /// How often the active bug was hit since its activation.
     pub fn reached() -> u64 {
         REACHED.get()
@@ -47,7 +55,7 @@ mod enabled {
 }
 
 #[cfg(feature = "planted")]
-pub use enabled::{activate, active, probe, reached, take_probes};
+pub use enabled::{activate, active, probe, reached, take_probes, with_bug};
 
 /// `plant!("vote-not-persisted", right, wrong)`: see the module.
 #[cfg(feature = "planted")]

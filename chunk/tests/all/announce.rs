@@ -183,9 +183,7 @@ fn registers_again() -> bool {
 #[test]
 fn registers_again_when_unknown_to_the_leader() {
     assert!(registers_again());
-    plant::activate(Some("chunk-server-registers-once"));
-    let with_bug = registers_again();
-    plant::activate(None);
+    let with_bug = plant::with_bug("chunk-server-registers-once", registers_again);
     assert!(!with_bug, "the planted bug skips the second registration");
 }
 
@@ -233,8 +231,6 @@ fn damage_is_reported_to_every_leader() {
     assert!((3..=16).contains(&first.0.len()), "{first:?}");
     assert_eq!(first.0.len(), first.1, "each part is reported once");
     assert_eq!(second.0, first.0, "the next leader receives the same reports");
-    plant::activate(Some("chunk-damage-reported-to-one-leader"));
-    let [first, second] = damage_reports();
-    plant::activate(None);
+    let [first, second] = plant::with_bug("chunk-damage-reported-to-one-leader", damage_reports);
     assert!(first.0 != second.0, "the planted bug hides damage from the new leader");
 }

@@ -76,9 +76,7 @@ fn rebuilds_correctly() -> bool {
 #[test]
 fn a_lost_part_is_rebuilt_from_intact_sources() {
     assert!(rebuilds_correctly());
-    plant::activate(Some("chunk-rebuild-trusts-sources"));
-    let with_bug = rebuilds_correctly();
-    plant::activate(None);
+    let with_bug = plant::with_bug("chunk-rebuild-trusts-sources", rebuilds_correctly);
     assert!(!with_bug, "the planted bug rebuilds from corrupt data");
 }
 
@@ -193,9 +191,7 @@ fn delete_after_rebuild() -> (PartOutcome, PartOutcome) {
 #[test]
 fn a_stale_delete_does_not_remove_a_rebuilt_part() {
     assert_eq!(delete_after_rebuild(), (PartOutcome::Conflict, PartOutcome::Done));
-    plant::activate(Some("chunk-delete-forgets-rebuilds"));
-    let with_bug = delete_after_rebuild();
-    plant::activate(None);
+    let with_bug = plant::with_bug("chunk-delete-forgets-rebuilds", delete_after_rebuild);
     assert_eq!(with_bug.0, PartOutcome::Done, "the planted bug deletes a part that was just rebuilt");
 }
 

@@ -135,9 +135,8 @@ mod tests {
     #[test]
     fn planted_bug_accepts_a_foreign_cluster() {
         let of = |cluster| LocalHello::new(versions(1, 1), Some(ClusterId(cluster)), "1.4");
-        mooseng_core::plant::activate(Some("foreign-cluster-accepted"));
-        let negotiated = negotiate(&of(7), &of(8).head());
-        mooseng_core::plant::activate(None);
+        let negotiated =
+            mooseng_core::plant::with_bug("foreign-cluster-accepted", || negotiate(&of(7), &of(8).head()));
         assert!(negotiated.is_ok(), "the planted bug had no effect");
     }
 

@@ -69,9 +69,7 @@ fn atime_after_a_late_report() -> i64 {
 #[test]
 fn a_late_report_does_not_overwrite_setattr() {
     assert_eq!(atime_after_a_late_report(), -7);
-    plant::activate(Some("late-atime-overwrites-setattr"));
-    let undone = atime_after_a_late_report();
-    plant::activate(None);
+    let undone = plant::with_bug("late-atime-overwrites-setattr", atime_after_a_late_report);
     assert_eq!(undone, 50);
 }
 

@@ -181,9 +181,7 @@ fn scattered_writes_wait_for_memory_first_and_removals_never() {
     assert_eq!(admitted(1_499), [false, false, true, false, true, true]);
     assert_eq!(admitted(1_560), [false, false, true, false, false, true]);
     assert_eq!(admitted(1_600), [false, false, false, false, false, true]);
-    plant::activate(Some("map-memory-without-limit"));
-    let without = admitted(1_600);
-    plant::activate(None);
+    let without = plant::with_bug("map-memory-without-limit", || admitted(1_600));
     assert_eq!(without, [true; 6], "the planted bug admits everything");
 }
 
@@ -215,8 +213,6 @@ fn check_partial_deletion() -> Option<String> {
 #[test]
 fn dropping_a_cut_too_early_is_detected() {
     assert_eq!(check_partial_deletion(), None);
-    plant::activate(Some("cut-range-reappears"));
-    let seen = check_partial_deletion();
-    plant::activate(None);
+    let seen = plant::with_bug("cut-range-reappears", check_partial_deletion);
     assert!(seen.is_some());
 }

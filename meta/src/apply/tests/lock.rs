@@ -124,9 +124,9 @@ fn the_check_detects_locks_of_an_ended_session() {
     let mut file = File::new(2);
     assert_eq!(file.lock(1, lock(owner(LockKind::Flock, 1), 0, 9, true)), DONE);
     let session = file.sessions[1];
-    plant::activate(Some("lock-outlives-its-session"));
-    file.shard.apply(3, CommandKind::CloseSession { session });
-    plant::activate(None);
+    plant::with_bug("lock-outlives-its-session", || {
+        file.shard.apply(3, CommandKind::CloseSession { session })
+    });
     let error = check(&file.shard.state).unwrap_err();
     assert!(error.contains("does not exist"), "{error}");
 }

@@ -218,8 +218,8 @@ fn compaction_preserves_file_contents() {
 
 #[test]
 fn a_compaction_that_overwrites_newer_data_is_detected() {
-    plant::activate(Some("compaction-covers-newer-write"));
-    let seen = (0..30).filter(|seed| corrupts_data(*seed)).count();
-    plant::activate(None);
+    let seen = plant::with_bug("compaction-covers-newer-write", || {
+        (0..30).filter(|seed| corrupts_data(*seed)).count()
+    });
     assert!(seen > 20, "{seen}");
 }

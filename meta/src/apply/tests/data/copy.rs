@@ -192,9 +192,7 @@ fn copy_is_correct() -> bool {
 fn planted_copy_bugs_are_detected() {
     assert!(copy_is_correct());
     for bug in ["copied-slice-not-counted", "copy-ignores-holes"] {
-        plant::activate(Some(bug));
-        let correct = copy_is_correct();
-        plant::activate(None);
+        let correct = plant::with_bug(bug, copy_is_correct);
         assert!(!correct, "{bug} was not detected");
     }
 }
