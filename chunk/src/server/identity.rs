@@ -8,8 +8,10 @@ use mooseng_net::discovery;
 use mooseng_net::rpc::Channel;
 use mooseng_storage::{Identity, Role, StorageError, Store};
 
-fn server_error(error: &StorageError) -> ServerError {
-    ServerError(error.to_string())
+impl From<StorageError> for ServerError {
+    fn from(error: StorageError) -> Self {
+        Self(error.to_string())
+    }
 }
 
 /// Reads the data directory's identity, or creates it if absent. Refuses another server's directory.
@@ -41,10 +43,10 @@ pub(super) async fn load_or_create<E: Env>(
                 None => ask_cluster(env, config).await,
             };
             let identity = Identity { cluster, server: config.server };
-            identity.format(env, "", Role::Chunks).await.map_err(|error| server_error(&error))?;
+            identity.format(env, "", Role::Chunks).await?;
             Ok(identity)
         }
-        Err(error) => Err(server_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -66,10 +68,9 @@ pub(super) async fn open_store<E: Env>(env: &E, config: &ChunkServerConfig) -> R
         Ok((store, _)) => Ok(store),
         Err(StorageError::Absent { .. }) => {
             env.note(Event::Note(format!("{} has no chunk store yet: creating one", config.server)));
-            Store::<E>::format(env, STORE, &config.store).await.map_err(|error| server_error(&error))?;
-            let opened = Store::open(env, STORE, config.store.clone()).await;
-            opened.map(|(store, _)| store).map_err(|error| server_error(&error))
+            Store::<E>::format(env, STORE, &config.store).await?;
+            Ok(Store::open(env, STORE, config.store.clone()).await?.0)
         }
-        Err(error) => Err(server_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }

@@ -1,7 +1,7 @@
 //! Background tasks: rate-limited scrubbing, segment compaction, and expiry of idle uploads. None of them
 //! decides that a part is garbage. Every loop pauses between rounds, regardless of the configuration.
 
-use super::{Server, is_fatal, uploads};
+use super::{Server, is_fatal};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::probe;
@@ -81,7 +81,7 @@ pub(super) async fn expire_uploads<E: Env>(server: Arc<Server<E>>) {
     let idle_max = server.config.upload_idle_max;
     loop {
         sleep(&server.env, (idle_max / 2).max(PAUSE_MIN)).await;
-        let before = uploads::idle_before(server.env.clock().now(), idle_max);
+        let before = server.env.clock().now() - idle_max;
         if server.uploads.expire(before).await.is_err_and(|error| is_fatal(&error)) {
             return;
         }

@@ -81,7 +81,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Se
     env.spawn("compact", maintenance::compact(server.clone()));
     env.spawn("expire uploads", maintenance::expire_uploads(server.clone()));
     let admission = rpc::Admission::new(&rpc_config);
-    rpc::serve(env, listener, ChunkHandler::new(service::ChunkService::new(server)), rpc_config, admission)
+    rpc::serve(env, listener, ChunkHandler::new(service::ChunkService { server }), rpc_config, admission)
         .await;
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! avoid damaged ranges.
 
 use super::Server;
-use super::service::{outcome_of, status_of};
+use super::service::outcome_of;
 use crate::rebuild::{Fault, Rebuild};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -58,23 +58,17 @@ impl RebuildJob {
     pub(super) async fn execute<E: Env>(mut self, server: &Server<E>) -> Result<RebuildPartReply, Status> {
         let result = self.rebuild_part(server).await;
         let failed = self.rebuild.failed().map(u32::from).collect();
-        let reply = |outcome: PartOutcome| RebuildPartReply { outcome: outcome.into(), ..Default::default() };
-        match result {
+        let mut reply = RebuildPartReply { failed, ..Default::default() };
+        let outcome = match result {
             Ok(Some(Sealed { root, incarnation })) => {
                 server.rebuilt().record(self.part);
-                Ok(RebuildPartReply {
-                    root: root.to_vec().into(),
-                    incarnation,
-                    failed,
-                    ..reply(PartOutcome::Done)
-                })
+                (reply.root, reply.incarnation) = (root.to_vec().into(), incarnation);
+                PartOutcome::Done
             }
-            Ok(None) => Ok(RebuildPartReply { failed, ..reply(PartOutcome::TooFewSources) }),
-            Err(error) => match outcome_of(&error) {
-                Some(outcome) => Ok(RebuildPartReply { failed, ..reply(outcome) }),
-                None => Err(status_of(error)),
-            },
-        }
+            Ok(None) => PartOutcome::TooFewSources,
+            Err(error) => outcome_of(error)?,
+        };
+        Ok(RebuildPartReply { outcome: outcome.into(), ..reply })
     }
 
     /// Rebuilds and stores the part. Returns `None` if too few sources are readable.

@@ -2,7 +2,7 @@
 
 use super::Server;
 use super::repair::RebuildJob;
-use super::uploads::{Piece, PieceOutcome};
+use super::uploads::Piece;
 use crate::incoming::is_valid_run;
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub(super) struct ChunkService<E: Env> {
-    server: Arc<Server<E>>,
+    pub(super) server: Arc<Server<E>>,
 }
 
 impl<E: Env> Clone for ChunkService<E> {
@@ -49,20 +49,20 @@ fn part_to_read(range: &ReadPartRequest) -> Result<PartId, Status> {
     part(range.slice, range.index)
 }
 
-/// Maps a store error to the part's outcome, or to `None` if the whole call must fail.
-pub(super) fn outcome_of(error: &StoreError) -> Option<PartOutcome> {
+/// Maps a store error to the part's outcome, or to a status if the whole call must fail.
+pub(super) fn outcome_of(error: StoreError) -> Result<PartOutcome, Status> {
     match error {
-        StoreError::NoSpace => Some(PartOutcome::NoSpace),
-        StoreError::Absent => Some(PartOutcome::Absent),
-        StoreError::Damaged => Some(PartOutcome::Damaged),
-        StoreError::Conflict => Some(PartOutcome::Conflict),
-        StoreError::Mismatch => Some(PartOutcome::Mismatch),
-        StoreError::Busy(_) | StoreError::Storage(_) => None,
+        StoreError::NoSpace => Ok(PartOutcome::NoSpace),
+        StoreError::Absent => Ok(PartOutcome::Absent),
+        StoreError::Damaged => Ok(PartOutcome::Damaged),
+        StoreError::Conflict => Ok(PartOutcome::Conflict),
+        StoreError::Mismatch => Ok(PartOutcome::Mismatch),
+        StoreError::Busy(_) | StoreError::Storage(_) => Err(status_of(error)),
     }
 }
 
 /// Maps a store error to the status of a failed call.
-pub(super) fn status_of(error: StoreError) -> Status {
+fn status_of(error: StoreError) -> Status {
     match error {
         StoreError::Busy(why) => Status::overloaded(why),
         error => Status::new(Code::Unavailable, error.to_string()),
@@ -70,10 +70,6 @@ pub(super) fn status_of(error: StoreError) -> Status {
 }
 
 impl<E: Env> ChunkService<E> {
-    pub(super) fn new(server: Arc<Server<E>>) -> Self {
-        Self { server }
-    }
-
     /// Rejects requests meant for another server, such as the previous owner of this address.
     fn check_target(&self, server: u64) -> Result<(), Status> {
         let own = self.server.config.server.0;
@@ -125,10 +121,7 @@ impl<E: Env> ChunkService<E> {
         let Server { env, store, uploads, .. } = &*self.server;
         let now = env.clock().now();
         if !request.seal {
-            return match uploads.put(part, piece, now).await? {
-                PieceOutcome::Accepted => Ok(None),
-                PieceOutcome::Conflict => Err(StoreError::Conflict),
-            };
+            return uploads.put(part, piece, now).await.map(|()| None);
         }
         if piece.offset == 0 && piece.data.len() == request.length as usize {
             return store.put(part, piece.sums, piece.data).await.map(Some);
@@ -162,7 +155,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
             }
             Ok(None) if request.seal => Ok(reply(PartOutcome::Incomplete)),
             Ok(None) => Ok(reply(PartOutcome::Done)),
-            Err(error) => outcome_of(&error).map(reply).ok_or_else(|| status_of(error)),
+            Err(error) => outcome_of(error).map(reply),
         }
     }
 
@@ -179,8 +172,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
                 Ok((reply, range.data))
             }
             Err(error) => {
-                let outcome = outcome_of(&error).ok_or_else(|| status_of(error))?;
-                Ok((ReadPartReply { outcome: outcome.into(), ..Default::default() }, Body::Empty))
+                Ok((ReadPartReply { outcome: outcome_of(error)?.into(), ..Default::default() }, Body::Empty))
             }
         }
     }

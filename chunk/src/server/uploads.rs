@@ -13,7 +13,6 @@ use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 /// A run of bytes and its verified checksums.
 pub(super) struct Piece {
@@ -62,12 +61,6 @@ impl<E: Env> UploadState<E> {
     }
 }
 
-/// The result of a put that does not seal.
-pub(super) enum PieceOutcome {
-    Accepted,
-    Conflict,
-}
-
 impl<E: Env> Uploads<E> {
     pub(super) fn new(store: Store<E>, config: &ChunkServerConfig) -> Self {
         Self {
@@ -109,27 +102,22 @@ impl<E: Env> Uploads<E> {
         Ok(upload)
     }
 
-    /// Adds a run of bytes to the part's upload.
-    pub(super) async fn put(
-        &self,
-        part: PartId,
-        piece: Piece,
-        now: Instant,
-    ) -> Result<PieceOutcome, StoreError> {
+    /// Adds a run of bytes to the part's upload. Fails with `Conflict` if the run overlaps a different one.
+    pub(super) async fn put(&self, part: PartId, piece: Piece, now: Instant) -> Result<(), StoreError> {
         let slot = self.slot(part, now)?;
         let mut state = slot.lock().await;
         self.add_piece(&mut state, piece).await
     }
 
-    async fn add_piece(&self, state: &mut UploadState<E>, piece: Piece) -> Result<PieceOutcome, StoreError> {
+    async fn add_piece(&self, state: &mut UploadState<E>, piece: Piece) -> Result<(), StoreError> {
         if state.closed {
             return Err(StoreError::Busy("the upload was just sealed or has expired"));
         }
         let Piece { offset, sums, data } = piece;
         let length = data.len() as u32;
         match state.incoming.classify(offset, length, &sums) {
-            RunKind::Duplicate => return Ok(PieceOutcome::Accepted),
-            RunKind::Conflict => return Ok(PieceOutcome::Conflict),
+            RunKind::Duplicate => return Ok(()),
+            RunKind::Conflict => return Err(StoreError::Conflict),
             RunKind::New => {}
         }
         if state.file.is_none() && state.buffered_bytes + data.len() > self.small_bytes_max {
@@ -154,7 +142,7 @@ impl<E: Env> Uploads<E> {
             }
         }
         state.incoming.add(offset, length, sums);
-        Ok(PieceOutcome::Accepted)
+        Ok(())
     }
 
     /// Adds the last run, which may be empty, and seals the part. Returns `None` if bytes are missing, and
@@ -168,9 +156,7 @@ impl<E: Env> Uploads<E> {
     ) -> Result<Option<Sealed>, StoreError> {
         let slot = self.slot(part, now)?;
         let mut state = slot.lock().await;
-        if let PieceOutcome::Conflict = self.add_piece(&mut state, piece).await? {
-            return Err(StoreError::Conflict);
-        }
+        self.add_piece(&mut state, piece).await?;
         let Some(sums) = state.incoming.complete(length) else { return Ok(None) };
         state.closed = true;
         self.lock().remove(&part);
@@ -187,14 +173,9 @@ impl<E: Env> Uploads<E> {
 
     /// Discards uploads last used before `before`.
     pub(super) async fn expire(&self, before: Instant) -> Result<(), StoreError> {
-        let idle: Vec<Arc<AsyncMutex<UploadState<E>>>> = {
-            let mut parts = self.lock();
-            let idle: Vec<PartId> =
-                parts.iter().filter(|(_, slot)| slot.last_used < before).map(|(part, _)| *part).collect();
-            idle.iter().filter_map(|part| parts.remove(part)).map(|slot| slot.upload).collect()
-        };
-        for upload in idle {
-            let mut state = upload.lock().await;
+        let idle: Vec<_> = self.lock().extract_if(.., |_, slot| slot.last_used < before).collect();
+        for (_, slot) in idle {
+            let mut state = slot.upload.lock().await;
             state.closed = true;
             state.release_buffer();
             if let Some(file) = state.file.take() {
@@ -203,9 +184,4 @@ impl<E: Env> Uploads<E> {
         }
         Ok(())
     }
-}
-
-/// The expiry cutoff: uploads last used before this time are idle.
-pub(super) fn idle_before(now: Instant, idle_max: Duration) -> Instant {
-    now - idle_max
 }
