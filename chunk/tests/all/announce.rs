@@ -1,13 +1,11 @@
 //! Tests registration and heartbeats against two fake metadata servers.
 
-use crate::fixture::{address, bytes, config, name, part};
+use crate::fixture::{Caller, address, config, name, part};
 use mooseng_chunk::{ChunkServerConfig, run};
-use mooseng_core::checksum::{encode_checksums, leaves};
-use mooseng_core::env::{Address, Body, Clock, Env, Net};
+use mooseng_core::env::{Address, Env, Net};
 use mooseng_core::plant;
-use mooseng_net::proto::chunk::{ChunkClient, PutPartRequest};
 use mooseng_net::proto::cluster::*;
-use mooseng_net::rpc::{self, Call, Channel, ChannelConfig, Code, Status};
+use mooseng_net::rpc::{self, Call, Code, Status};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, Spot};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -192,21 +190,9 @@ fn damage_reports() -> [(BTreeSet<u64>, usize); 2] {
     let mut story = Story::new(3);
     let env = story.sim.env(story.client);
     let put = async move {
-        let channel = Channel::new(&env, address(1), ChannelConfig::default());
+        let caller = Caller::new(env, 1);
         for number in 1..=40 {
-            let part = part(number, 0);
-            let data = bytes(part, 1_500);
-            let request = PutPartRequest {
-                server: 1,
-                slice: part.slice.raw(),
-                sums: encode_checksums(&leaves(part, 0, &data)).into(),
-                seal: true,
-                length: data.len() as u32,
-                ..PutPartRequest::default()
-            };
-            let client = ChunkClient::new(channel.clone());
-            let deadline = env.clock().now() + Duration::from_secs(5);
-            client.put(&request, Body::Bytes(data), deadline).await.unwrap();
+            caller.store(1, part(number, 0), 1_500).await;
         }
     };
     story.sim.run(story.client, Duration::from_secs(60), put).expect("the parts are put");

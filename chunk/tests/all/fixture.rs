@@ -69,10 +69,7 @@ impl Fixture {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let env = self.sim.env(self.client);
-        let channel = |server| Channel::new(&env, address(server), ChannelConfig::default());
-        let channels = (1..=self.count).map(channel).collect();
-        let task = task(Caller { env: env.clone(), channels });
+        let task = task(Caller::new(self.sim.env(self.client), self.count));
         self.sim.run(self.client, Duration::from_secs(300), task).expect("the task ends")
     }
 
@@ -104,6 +101,12 @@ pub(crate) fn bytes(part: PartId, length: usize) -> Bytes {
 }
 
 impl Caller {
+    /// A client of the servers 1 to `count`.
+    pub(crate) fn new(env: SimEnv, count: u64) -> Self {
+        let channel = |server| Channel::new(&env, address(server), ChannelConfig::default());
+        Self { channels: (1..=count).map(channel).collect(), env }
+    }
+
     pub(crate) fn client(&self, server: u64) -> ChunkClient<SimEnv> {
         ChunkClient::new(self.channels[server as usize - 1].clone())
     }
@@ -136,6 +139,15 @@ impl Caller {
     pub(crate) async fn put(&self, server: u64, part: PartId, data: Bytes) -> Result<PartOutcome, CallError> {
         let length = data.len();
         Ok(self.put_run(server, part, 0, data, Some(length)).await?.outcome())
+    }
+
+    /// Stores the part's test data, which must succeed.
+    pub(crate) async fn store(&self, server: u64, part: PartId, length: usize) {
+        assert_eq!(self.put(server, part, bytes(part, length)).await.unwrap(), PartOutcome::Done);
+    }
+
+    pub(crate) async fn status(&self, server: u64) -> ChunkStatusReply {
+        self.client(server).status(&ChunkStatusRequest {}, self.deadline()).await.unwrap()
     }
 
     /// Reads and verifies a range of a part. The inner `Err` is the outcome of a failed read.

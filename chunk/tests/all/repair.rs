@@ -126,7 +126,7 @@ fn rebuilding_an_existing_intact_part_needs_no_source() {
     let class: StorageClass = "copies=2".parse().unwrap();
     let mut fixture = Fixture::new(13, 1);
     fixture.run(|caller| async move {
-        caller.put(1, part(1, 0), bytes(part(1, 0), LENGTH as usize)).await.unwrap();
+        caller.store(1, part(1, 0), LENGTH as usize).await;
         let rebuilt = rebuild(&caller, 1, rebuild_request(class, 1, 0, &[])).await;
         assert_eq!(rebuilt.outcome(), PartOutcome::Done);
         assert_eq!(rebuilt.incarnation, caller.inventory(1).await[0].incarnation);
@@ -142,9 +142,7 @@ fn rebuilding_an_existing_intact_part_needs_no_source() {
 fn a_source_that_cannot_be_read_is_reported() {
     let class: StorageClass = "copies=2".parse().unwrap();
     let mut fixture = Fixture::new(11, 2);
-    fixture.run(|caller| async move {
-        caller.put(1, part(1, 0), bytes(part(1, 0), LENGTH as usize)).await.unwrap();
-    });
+    fixture.run(|caller| async move { caller.store(1, part(1, 0), LENGTH as usize).await });
     let spot = Spot { prefix: "store/parts/".into(), from: Some(0), to: Some(200_000), newest: false };
     fixture.apply(Fault::LatentError { node: name(1), spot, sectors: 1 });
     fixture.run(|caller| async move {
@@ -217,8 +215,7 @@ fn scrubbing_finds_bit_rot_without_client_reads() {
         let mut fixture = Fixture::new(length as u64, 1);
         fixture.run(|caller| async move {
             for number in 1..=4 {
-                let part = part(number, 0);
-                assert_eq!(caller.put(1, part, bytes(part, length)).await.unwrap(), PartOutcome::Done);
+                caller.store(1, part(number, 0), length).await;
             }
         });
         for _ in 0..3 {
@@ -234,10 +231,10 @@ fn scrubbing_finds_bit_rot_without_client_reads() {
                 let part = part(slice.counter(), 0);
                 let lost = leaves_lost(&caller, part, length).await;
                 assert!(lost <= 3, "{lost} leaves are lost to three flipped bits");
-                assert_eq!(caller.put(1, part, bytes(part, length)).await.unwrap(), PartOutcome::Done);
+                caller.store(1, part, length).await;
                 assert_eq!(caller.read(1, part, 0, length).await.unwrap(), Ok(bytes(part, length)));
             }
-            let status = caller.client(1).status(&ChunkStatusRequest {}, caller.deadline()).await.unwrap();
+            let status = caller.status(1).await;
             assert!(status.damaged == 0 && status.scrubs > 1, "{status:?}");
         });
     }
@@ -248,9 +245,7 @@ fn scrubbing_finds_bit_rot_without_client_reads() {
 fn scrubbing_releases_an_intact_part_from_quarantine() {
     let mut fixture = Fixture::new(10, 1);
     let part = part(1, 0);
-    fixture.run(|caller| async move {
-        assert_eq!(caller.put(1, part, bytes(part, 36_000)).await.unwrap(), PartOutcome::Done);
-    });
+    fixture.run(|caller| async move { caller.store(1, part, 36_000).await });
     fixture.apply(Fault::MisdirectedRead { node: name(1), prefix: "store/parts/".into() });
     fixture.run(|caller| async move {
         let report = ReportBadRequest { slice: part.slice.raw(), index: 0, leaf: 0 };
@@ -268,7 +263,7 @@ fn a_damage_report_is_verified() {
     let mut fixture = Fixture::new(9, 1);
     let report = |leaf| ReportBadRequest { slice: part(1, 0).slice.raw(), index: 0, leaf };
     fixture.run(move |caller| async move {
-        caller.put(1, part(1, 0), bytes(part(1, 0), 36_000)).await.unwrap();
+        caller.store(1, part(1, 0), 36_000).await;
         let reply = caller.client(1).report_bad(&report(3), caller.deadline()).await.unwrap();
         assert_eq!(reply.outcome(), PartOutcome::Done);
     });

@@ -27,7 +27,7 @@ fn a_read_returns_the_stored_data() {
             let other = bytes(crate::fixture::part(99, 0), length.max(1));
             assert_eq!(caller.put(1, part, other).await.unwrap(), PartOutcome::Conflict);
         }
-        let status = caller.client(1).status(&ChunkStatusRequest {}, caller.deadline()).await.unwrap();
+        let status = caller.status(1).await;
         assert_eq!((status.cluster, status.server, status.parts, status.bytes), (7, 1, 5, 84_097));
     });
 }
@@ -136,15 +136,9 @@ fn idle_uploads_expire() {
             let part = part(number, 0);
             caller.put_run(1, part, 0, bytes(part, length), None).await.unwrap();
         }
-        let uploads = || {
-            let caller = caller.clone();
-            async move {
-                caller.client(1).status(&ChunkStatusRequest {}, caller.deadline()).await.unwrap().uploads
-            }
-        };
-        assert_eq!(uploads().await, 2);
+        assert_eq!(caller.status(1).await.uploads, 2);
         sleep(&caller.env, Duration::from_secs(60)).await;
-        assert_eq!(uploads().await, 0);
+        assert_eq!(caller.status(1).await.uploads, 0);
         let data = bytes(part(2, 0), 21 * LEAF);
         let late = caller.put_run(1, part(2, 0), 20 * LEAF, data.slice(20 * LEAF..), Some(data.len())).await;
         assert_eq!(late.unwrap().outcome(), PartOutcome::Incomplete);
