@@ -6,7 +6,7 @@
 //!              7 bytes          1 byte     from 0        of records  of all else
 //!
 //!   records  0 | configuration | scalars         once, first
-//!            1..21 | record                      tables in the order of `Image::step`, keys ascending
+//!            1..21 | record                      tables in the order of `table_writers`, keys ascending
 //!            255 | hash u128                     once, last
 //! ```
 //!
@@ -21,15 +21,13 @@ pub use crate::group::stream::{CHUNK_BYTES, CHUNK_BYTES_MIN};
 pub use restore::{ImageError, Restorer, restore};
 
 use crate::group::machine::ReplicatedState;
-use crate::state::{
-    AnswerKey, EntryKey, Extent, ExtentKey, LockKey, Sink, State, StateRecord, StateTable, XattrKey,
-};
+use crate::state::{Extent, ExtentKey, Sink, State, StateRecord, StateTable};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
-use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
 use std::borrow::Borrow;
+use std::collections::VecDeque;
 
 /// The newest image format this build supports. An image has the oldest format that can express it, so that older
 /// builds can read it if possible.
@@ -69,34 +67,38 @@ pub struct Image {
     state: State,
     chunk_bytes: usize,
     ordinal: u32,
-    at: At,
+    /// The tables that are not completely written yet.
+    tables: VecDeque<TableWriter>,
+    /// The trailer is written.
+    finished: bool,
 }
 
-/// The position in an image: the current table and the last key written.
-#[derive(Clone)]
-enum At {
-    Preamble,
-    Inodes(Option<InodeId>),
-    Entries(Option<EntryKey>),
-    Counters(Option<u16>),
-    Sessions(Option<SessionId>),
-    Answers(Option<AnswerKey>),
-    Replicas(Option<ServerId>),
-    Extents(Option<ExtentKey>),
-    Cuts(Option<ExtentKey>),
-    Live(Option<SliceId>),
-    Pending(Option<SliceId>),
-    Garbage(Option<SliceId>),
-    SliceCounters(Option<u16>),
-    ChunkServers(Option<ServerId>),
-    Caching(Option<SessionId>),
-    Targets(Option<InodeId>),
-    Orphans(Option<InodeId>),
-    Xattrs(Option<XattrKey>),
-    Locks(Option<LockKey>),
-    Inline(Option<SliceId>),
-    Trailer,
-    End,
+/// Continues writing one table into a chunk of a max length. Returns whether the table is complete.
+type TableWriter = Box<dyn FnMut(&State, &mut Vec<u8>, usize) -> bool + Send + Sync>;
+
+/// The tables of an image, in order.
+fn table_writers() -> VecDeque<TableWriter> {
+    VecDeque::from([
+        table_writer(|state| &state.inodes),
+        table_writer(|state| &state.entries),
+        table_writer(|state| &state.counters),
+        table_writer(|state| &state.sessions),
+        table_writer(|state| &state.answers),
+        table_writer(|state| &state.replicas),
+        table_writer(|state| &state.targets),
+        table_writer(|state| &state.orphans),
+        table_writer(|state| &state.xattrs),
+        extent_writer(),
+        table_writer(|state| &state.cuts),
+        table_writer(|state| &state.live),
+        table_writer(|state| &state.pending),
+        table_writer(|state| &state.garbage),
+        table_writer(|state| &state.slice_counters),
+        table_writer(|state| &state.chunk_servers),
+        table_writer(|state| &state.caching),
+        table_writer(|state| state.locks.table()),
+        table_writer(|state| &state.inline),
+    ])
 }
 
 impl Image {
@@ -104,87 +106,57 @@ impl Image {
     pub fn new(state: State, chunk_bytes: usize) -> Self {
         assert!(chunk_bytes >= CHUNK_BYTES_MIN, "chunk size below the minimum");
         let chunk_bytes = plant!("control-small-chunks", chunk_bytes, CHUNK_BYTES_MIN);
-        Self { state: crate::planted::in_image(state), chunk_bytes, ordinal: 0, at: At::Preamble }
+        let state = crate::planted::in_image(state);
+        Self { state, chunk_bytes, ordinal: 0, tables: table_writers(), finished: false }
     }
 
-    /// Writes the next section, or as much of it as fits. Returns whether the chunk is full.
-    fn step(&mut self, out: &mut Vec<u8>) -> bool {
-        let state = &self.state;
-        let max = self.chunk_bytes;
-        let (at, full) = match self.at.clone() {
-            At::Preamble => {
-                out.u8(PREAMBLE);
-                state.config.put(out);
-                state.scalars.put(out);
-                (At::Inodes(None), false)
+    /// Writes as many of the remaining records as fit into the chunk.
+    fn fill(&mut self, out: &mut Vec<u8>) {
+        if self.ordinal == 0 {
+            out.u8(PREAMBLE);
+            self.state.config.put(out);
+            self.state.scalars.put(out);
+        }
+        while let Some(write) = self.tables.front_mut() {
+            if !write(&self.state, out, self.chunk_bytes) {
+                return;
             }
-            At::Inodes(after) => fill(&state.inodes, after, out, max, At::Inodes, At::Entries(None)),
-            At::Entries(after) => fill(&state.entries, after, out, max, At::Entries, At::Counters(None)),
-            At::Counters(after) => fill(&state.counters, after, out, max, At::Counters, At::Sessions(None)),
-            At::Sessions(after) => fill(&state.sessions, after, out, max, At::Sessions, At::Answers(None)),
-            At::Answers(after) => fill(&state.answers, after, out, max, At::Answers, At::Replicas(None)),
-            At::Replicas(after) => fill(&state.replicas, after, out, max, At::Replicas, At::Targets(None)),
-            At::Targets(after) => fill(&state.targets, after, out, max, At::Targets, At::Orphans(None)),
-            At::Orphans(after) => fill(&state.orphans, after, out, max, At::Orphans, At::Xattrs(None)),
-            At::Xattrs(after) => fill(&state.xattrs, after, out, max, At::Xattrs, At::Extents(None)),
-            At::Extents(after) => {
-                let extents = after.map_or_else(|| state.extents.iter(), |key| state.extents.iter_from(&key));
-                match put_after::<Extent>(extents, after, out, max) {
-                    Ok(()) => (At::Cuts(None), false),
-                    Err(last) => (At::Extents(last), true),
-                }
-            }
-            At::Cuts(after) => fill(&state.cuts, after, out, max, At::Cuts, At::Live(None)),
-            At::Live(after) => fill(&state.live, after, out, max, At::Live, At::Pending(None)),
-            At::Pending(after) => fill(&state.pending, after, out, max, At::Pending, At::Garbage(None)),
-            At::Garbage(after) => fill(&state.garbage, after, out, max, At::Garbage, At::SliceCounters(None)),
-            At::SliceCounters(after) => {
-                fill(&state.slice_counters, after, out, max, At::SliceCounters, At::ChunkServers(None))
-            }
-            At::ChunkServers(after) => {
-                fill(&state.chunk_servers, after, out, max, At::ChunkServers, At::Caching(None))
-            }
-            At::Caching(after) => fill(&state.caching, after, out, max, At::Caching, At::Locks(None)),
-            At::Locks(after) => fill(state.locks.table(), after, out, max, At::Locks, At::Inline(None)),
-            At::Inline(after) => fill(&state.inline, after, out, max, At::Inline, At::Trailer),
-            At::Trailer if out.len() + TRAILER_BYTES > max && out.len() > HEADER_BYTES => (At::Trailer, true),
-            At::Trailer => {
-                out.u8(TRAILER);
-                out.extend_from_slice(&state.hash().to_le_bytes());
-                (At::End, true)
-            }
-            At::End => (At::End, true),
-        };
-        self.at = at;
-        full
+            self.tables.pop_front();
+        }
+        if out.len() + TRAILER_BYTES <= self.chunk_bytes || out.len() == HEADER_BYTES {
+            out.u8(TRAILER);
+            out.extend_from_slice(&self.state.hash().to_le_bytes());
+            self.finished = true;
+        }
     }
 }
 
-/// Continues writing a table. Returns the next position and whether the chunk is full.
-fn fill<R: StateRecord>(
-    table: &StateTable<R>,
-    after: Option<R::Key>,
-    out: &mut Vec<u8>,
-    max: usize,
-    resume: fn(Option<R::Key>) -> At,
-    next: At,
-) -> (At, bool) {
-    let records = after.as_ref().map_or_else(|| table.iter(), |key| table.iter_from(key));
-    match put_after::<R>(records, after, out, max) {
-        Ok(()) => (next, false),
-        Err(last) => (resume(last), true),
-    }
+fn table_writer<R: StateRecord<Key: Send + Sync> + 'static>(
+    table: fn(&State) -> &StateTable<R>,
+) -> TableWriter {
+    let mut last = None;
+    Box::new(move |state, out, max| {
+        put_after::<R>(table(state).iter_starting(last.as_ref()), &mut last, out, max)
+    })
 }
 
-/// Writes the records after a key, at least one if the chunk is empty. If not all fit, fails with the last
-/// key written.
+fn extent_writer() -> TableWriter {
+    let mut last: Option<ExtentKey> = None;
+    Box::new(move |state, out, max| {
+        let extents = last.map_or_else(|| state.extents.iter(), |key| state.extents.iter_from(&key));
+        put_after::<Extent>(extents, &mut last, out, max)
+    })
+}
+
+/// Writes the records after the key `last`, at least one if the chunk is empty, and advances `last`. Returns
+/// whether all of them fit.
 fn put_after<R: StateRecord>(
     records: impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)>,
-    after: Option<R::Key>,
+    last: &mut Option<R::Key>,
     out: &mut Vec<u8>,
     max: usize,
-) -> Result<(), Option<R::Key>> {
-    let mut last = after.clone();
+) -> bool {
+    let after = last.clone();
     for (key, record) in records.filter(|(key, _)| after.as_ref() != Some(key.borrow())) {
         let (key, record) = (key.borrow(), record.borrow());
         let before = out.len();
@@ -193,11 +165,11 @@ fn put_after<R: StateRecord>(
         assert!(out.len() - before <= RECORD_BYTES_MAX, "record too long");
         if out.len() > max && before > HEADER_BYTES {
             out.truncate(before);
-            return Err(last);
+            return false;
         }
-        last = Some(key.clone());
+        *last = Some(key.clone());
     }
-    Ok(())
+    true
 }
 
 impl ReplicatedState for State {
@@ -224,12 +196,12 @@ impl Iterator for Image {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        if matches!(self.at, At::End) {
+        if self.finished {
             return None;
         }
         let mut chunk = Vec::with_capacity(self.chunk_bytes);
         chunk.resize(HEADER_BYTES, 0);
-        while !self.step(&mut chunk) {}
+        self.fill(&mut chunk);
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
         let format = match &self.state {

@@ -242,11 +242,7 @@ impl State {
 
     /// Unlinked inodes that are not collected yet, starting after `after`.
     pub fn orphans_from(&self, after: Option<InodeId>) -> impl Iterator<Item = InodeId> + '_ {
-        let walk = match &after {
-            Some(after) => self.orphans.iter_from(after),
-            None => self.orphans.iter(),
-        };
-        walk.map(|(id, _)| *id).filter(move |id| Some(*id) != after)
+        self.orphans.iter_starting(after.as_ref()).map(|(id, _)| *id).filter(move |id| Some(*id) != after)
     }
 
     pub fn is_orphan(&self, inode: InodeId) -> bool {

@@ -116,7 +116,7 @@ impl Restorer {
             AllocatedReplica::TABLE => put(&mut state.replicas, reader),
             Extent::TABLE => {
                 let (key, extent) = Extent::take(reader)?;
-                state.extents.insert(key, extent).map_or(Ok(()), |_| Err("record (duplicate key)"))
+                unique(state.extents.insert(key, extent).is_none())
             }
             Cut::TABLE => put(&mut state.cuts, reader),
             Live::TABLE => put(&mut state.live, reader),
@@ -127,10 +127,7 @@ impl Restorer {
             Pending::TABLE => {
                 let (slice, pending) = Pending::take(reader)?;
                 state.pending_of.insert((pending.session, slice), ());
-                match state.pending.insert(slice, pending) {
-                    Some(_) => Err("record (duplicate key)"),
-                    None => Ok(()),
-                }
+                unique(state.pending.insert(slice, pending).is_none())
             }
             SymlinkTarget::TABLE => put(&mut state.targets, reader),
             CachingSession::TABLE => {
@@ -138,26 +135,20 @@ impl Restorer {
                 if state.sessions.get(&id).is_none() {
                     return Err("caching session (unknown id)");
                 }
-                match state.caching.insert(id, caches) {
-                    Some(_) => Err("record (duplicate key)"),
-                    None => Ok(()),
-                }
+                unique(state.caching.insert(id, caches).is_none())
             }
             Orphan::TABLE => put(&mut state.orphans, reader),
             Xattr::TABLE => put(&mut state.xattrs, reader),
             Lock::TABLE => {
                 let (key, lock) = Lock::take(reader)?;
-                if state.locks.insert(key, lock) { Ok(()) } else { Err("record (duplicate key)") }
+                unique(state.locks.insert(key, lock))
             }
             Session::TABLE => {
                 let (id, session) = Session::take(reader)?;
                 if state.nonces.insert(session.nonce, id).is_some() {
                     return Err("session (duplicate nonce)");
                 }
-                match state.sessions.insert(id, session) {
-                    Some(_) => Err("record (duplicate key)"),
-                    None => Ok(()),
-                }
+                unique(state.sessions.insert(id, session).is_none())
             }
             TRAILER => {
                 self.hash = Some(reader.u128("hash")?);
@@ -170,5 +161,9 @@ impl Restorer {
 
 fn put<R: StateRecord>(table: &mut StateTable<R>, reader: &mut Reader<'_>) -> Result<(), &'static str> {
     let (key, record) = R::take(reader)?;
-    if table.insert(key, record).is_some() { Err("record (duplicate key)") } else { Ok(()) }
+    unique(table.insert(key, record).is_none())
+}
+
+fn unique(is_new_key: bool) -> Result<(), &'static str> {
+    if is_new_key { Ok(()) } else { Err("record (duplicate key)") }
 }

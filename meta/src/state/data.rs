@@ -63,11 +63,8 @@ impl State {
 
     /// Live slices on chunk servers, in order, starting at `from`.
     pub fn slices_from(&self, from: Option<SliceId>) -> impl Iterator<Item = SliceInfo> + '_ {
-        let from = match &from {
-            Some(from) => self.live.iter_from(from),
-            None => self.live.iter(),
-        };
-        from.filter(|(_, live)| !live.is_inline()).map(|(slice, live)| live.info(*slice))
+        let slices = self.live.iter_starting(from.as_ref());
+        slices.filter(|(_, live)| !live.is_inline()).map(|(slice, live)| live.info(*slice))
     }
 
     pub fn garbage_count(&self) -> usize {

@@ -53,11 +53,7 @@ impl State {
 
     /// The inline slices starting at `from`, each with the index at which it was committed.
     pub(crate) fn inline_from(&self, from: Option<SliceId>) -> impl Iterator<Item = (SliceId, u64)> + '_ {
-        let from = match &from {
-            Some(from) => self.inline.iter_from(from),
-            None => self.inline.iter(),
-        };
-        from.map(|(slice, record)| (*slice, record.index))
+        self.inline.iter_starting(from.as_ref()).map(|(slice, record)| (*slice, record.index))
     }
 
     /// A file that refers to an inline slice.

@@ -45,6 +45,11 @@ impl<R: StateRecord> StateTable<R> {
         self.tree.iter_from(key)
     }
 
+    /// Like [`Self::iter_from`]. `None` starts at the first record.
+    pub(crate) fn iter_starting(&self, key: Option<&R::Key>) -> Walk<'_, R::Key, R> {
+        key.map_or_else(|| self.iter(), |key| self.iter_from(key))
+    }
+
     pub(crate) fn insert(&mut self, key: R::Key, record: R) -> Option<R> {
         self.sum = self.sum.wrapping_add(hash(&key, &record));
         let before = self.tree.insert(key.clone(), record);
