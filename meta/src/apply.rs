@@ -20,9 +20,9 @@ mod tests;
 
 use crate::command::{Applied, Command, CommandKind, Effect, Reply};
 use crate::sessions;
-use crate::state::{AllocatedReplica, State};
+use crate::state::{AllocatedReplica, Inode, State};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId};
-use mooseng_core::namespace::{Caller, Op, Outcome};
+use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Refusal};
 use mooseng_core::time::WallTime;
 
 /// Time, region, session and credentials of the operation being applied.
@@ -149,6 +149,11 @@ fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
         Op::SetAccessTimes { times } => attr::set_access_times(state, times),
         Op::SetFlags { inode, flags } => flags::set(state, ctx, *inode, *flags),
     }
+}
+
+/// Changes an inode and returns its new attributes.
+fn update(state: &mut State, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Outcome {
+    state.inodes.change(&inode, change).map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
 }
 
 /// Updates a directory's times and version after its entries changed, and adds `links` to its link count.

@@ -1,7 +1,7 @@
 //! setattr, and access times that clients report.
 
-use super::ApplyContext;
 use super::data;
+use super::{ApplyContext, update};
 use crate::permission;
 use crate::state::State;
 use mooseng_core::extent::SIZE_MAX;
@@ -34,7 +34,7 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
     if let Some(size) = change.size {
         data::truncate(state, inode, size);
     }
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.mode = mode;
         record.uid = change.uid.unwrap_or(record.uid);
         record.gid = change.gid.unwrap_or(record.gid);
@@ -45,8 +45,7 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         record.atime = time(change.atime, record.atime);
         record.mtime = time(change.mtime, record.mtime);
         plant!("setattr-keeps-version", record.changed(ctx.time), record.ctime = ctx.time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+    })
 }
 
 /// Stores reported access times. This recalls no leases, so ctime and version must not change: caches compare

@@ -11,7 +11,7 @@ pub(super) use copy::copy_range;
 pub(super) use format_1::execute as execute_format_1;
 pub(super) use inline::store_inline;
 
-use super::ApplyContext;
+use super::{ApplyContext, update};
 use crate::permission;
 use crate::state::{Inode, SliceState, State};
 use mooseng_core::class::StorageClass;
@@ -61,13 +61,10 @@ pub(super) fn punch(
         return Err(Refusal::Invalid);
     }
     let cleared = clear(state, inode, offset, to);
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.set_covered(record.covered().saturating_sub(cleared));
-        record.mtime = ctx.time;
-        record.mode = permission::written_mode(ctx.caller, record.mode);
-        record.changed(ctx.time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+        mark_written(record, ctx);
+    })
 }
 
 /// Extends a file to `size`. Unlike setattr it never truncates: another client may have written past `size`.
@@ -79,13 +76,10 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
     if attr.size >= size {
         return Ok(Answer::Attr(attr));
     }
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.set_size(size);
-        record.mtime = ctx.time;
-        record.mode = permission::written_mode(ctx.caller, record.mode);
-        record.changed(ctx.time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+        mark_written(record, ctx);
+    })
 }
 
 /// Must `op` wait until some of its file's cuts are deleted? Cuts per file are limited because an operation
@@ -129,11 +123,17 @@ pub(super) fn set_class(
         return Err(Refusal::Invalid);
     }
     permission::must_own(ctx.caller, record)?;
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.set_class(class);
         record.changed(ctx.time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+    })
+}
+
+/// Updates the times, version and set-id bits of a file whose data changed.
+fn mark_written(record: &mut Inode, ctx: &ApplyContext<'_>) {
+    record.mtime = ctx.time;
+    record.mode = permission::written_mode(ctx.caller, record.mode);
+    record.changed(ctx.time);
 }
 
 /// Removes the extents in a range and returns how many bytes they covered. Those over the command's deletion

@@ -1,11 +1,11 @@
 //! Inode flags: setting them, and the changes of file data that they forbid. `permission` applies them to names and
 //! attributes.
 
-use super::ApplyContext;
+use super::{ApplyContext, update};
 use crate::permission;
 use crate::state::State;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, FileKind, InodeFlags, Op, Outcome, Refusal};
+use mooseng_core::namespace::{FileKind, InodeFlags, Op, Outcome, Refusal};
 
 /// Replaces an inode's flags. The owner may only set the flags that it already has. As on ext4, an inode that stays
 /// immutable keeps its other flags.
@@ -21,11 +21,10 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, fla
         return Err(Refusal::NotPermitted);
     }
     state.uses_flags |= flags != InodeFlags::NONE;
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.flags = flags;
         record.changed(ctx.time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+    })
 }
 
 /// Refuses an operation on a file's data if its flags forbid it. Compaction changes no contents, so it continues.

@@ -46,20 +46,20 @@ pub(super) fn rename(
         (EntryLookup::Free(_) | EntryLookup::Full, _) => None,
     };
     check_ancestry(state, &source, target_parent, target.as_ref(), mode)?;
-    match (target, lookup) {
-        (Some(target), _) if target.id == source.id => {}
-        (Some(target), _) if mode == RenameMode::Exchange => {
-            check_permission(state, ctx, &source, target_parent, Some(&target), mode)?;
+    if target.as_ref().is_some_and(|target| target.id == source.id) {
+        return Ok(Answer::Done);
+    }
+    check_permission(state, ctx, &source, target_parent, target.as_ref(), mode)?;
+    match target {
+        Some(target) if mode == RenameMode::Exchange => {
             check_links(state, &source, &target)?;
             exchange(state, ctx, &source, &target);
         }
-        (Some(target), _) => {
-            check_permission(state, ctx, &source, target_parent, Some(&target), mode)?;
+        Some(target) => {
             check_replaced(state, &source, &target)?;
             replace(state, ctx, &source, &target);
         }
-        (None, lookup) => {
-            check_permission(state, ctx, &source, target_parent, None, mode)?;
+        None => {
             if source.inode.is_directory() {
                 check_limit(state, source_parent, target_parent)?;
             }

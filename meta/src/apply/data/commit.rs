@@ -1,6 +1,6 @@
 //! Commit and compact: both add new slices to a file.
 
-use super::super::ApplyContext;
+use super::super::{ApplyContext, update};
 use super::{check_file, clear, rules};
 use crate::permission;
 use crate::state::State;
@@ -33,7 +33,7 @@ pub(in super::super) fn commit(
     }
     let (cleared, added) = overlay(state, inode, slices, extents);
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));
         record.mtime = mtime;
@@ -44,8 +44,7 @@ pub(in super::super) fn commit(
         // ctime is the write's time, like mtime. If the writer's clock is behind, ctime must still change.
         let time = if mtime >= record.ctime { mtime } else { ctx.time };
         record.changed(time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+    })
 }
 
 /// Points extents at the new slices that their bytes were copied to. Skips ranges that were overwritten,

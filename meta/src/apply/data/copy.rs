@@ -1,13 +1,12 @@
 //! Copy by reference, between files or within one. No data moves: both ranges refer to the same slices.
 
-use super::super::ApplyContext;
-use super::{check_file, clear};
-use crate::permission;
+use super::super::{ApplyContext, update};
+use super::{check_file, clear, mark_written};
 use crate::state::{Live, State};
 use mooseng_core::class::SLICE_BYTES_MAX;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Answer, FileExtent, Outcome, Refusal};
+use mooseng_core::namespace::{FileExtent, Outcome, Refusal};
 use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;
 
@@ -47,14 +46,11 @@ pub(in super::super) fn copy_range(
     if added < length {
         probe!("a hole is copied");
     }
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));
-        record.mtime = ctx.time;
-        record.mode = permission::written_mode(ctx.caller, record.mode);
-        record.changed(ctx.time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+        mark_written(record, ctx);
+    })
 }
 
 /// May a new extent of this file refer to the slice? Inline slices are restricted: a worker stores one under

@@ -7,7 +7,7 @@
 //!
 //! Delete this file once no data directories of those builds remain.
 
-use super::super::ApplyContext;
+use super::super::{ApplyContext, update};
 use super::commit::overlay;
 use super::{check_file, clear, rules};
 use crate::permission;
@@ -15,7 +15,7 @@ use crate::state::State;
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, FileExtent, NewSlice, Op, Outcome, Refusal};
+use mooseng_core::namespace::{FileExtent, NewSlice, Op, Outcome, Refusal};
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
 
@@ -49,14 +49,13 @@ fn commit(
     }
     let (cleared, added) = overlay(state, inode, slices, extents);
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));
         record.mtime = mtime;
         record.mode = permission::written_mode(ctx.caller, record.mode);
         record.changed(ctx.time);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+    })
 }
 
 fn compact(
@@ -84,12 +83,11 @@ fn compact(
     }
     let cleared = clear(state, inode, from, to);
     let (over, added) = overlay(state, inode, slices, extents);
-    let changed = state.inodes.change(&inode, |record| {
+    update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared + over));
         // Increments the version but keeps ctime.
         record.changed(record.ctime);
-    });
-    changed.map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+    })
 }
 
 /// Max extents per chunk. Format 1 stored it in the config field that now limits a commit.
