@@ -56,6 +56,13 @@ impl Shard {
         assert_eq!((check(&self.state), self.state.orphans_from(None).next()), (Ok(()), None));
     }
 
+    /// Applies a new request as root, without checking the invariants.
+    fn run_unchecked(&mut self, time: i64, op: Op) {
+        self.sequence += 1;
+        let (session, sequence, slot, caller) = (self.session, self.sequence, op.slot(), Caller::ROOT);
+        self.apply(time, CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller });
+    }
+
     /// Executes a new request as root.
     fn run(&mut self, time: i64, op: Op) -> Outcome {
         self.run_as(&Caller::ROOT, time, op)

@@ -58,8 +58,7 @@ fn a_report_has_a_limit() {
 
 /// A file is read, setattr then sets its access time back, and only then is the read reported.
 fn atime_after_a_late_report() -> i64 {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let late = read(&shard.stat(file), 50);
     shard.set_atime(file, -7);
     assert_eq!(shard.report(vec![late]), Ok(Answer::Done));
@@ -75,8 +74,7 @@ fn a_late_report_does_not_overwrite_setattr() {
 
 #[test]
 fn a_late_report_still_applies_after_a_write() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let late = read(&shard.stat(file), 50);
     assert!(shard.truncate(file, 9).is_ok());
     assert_eq!(shard.report(vec![late]), Ok(Answer::Done));

@@ -35,6 +35,13 @@ pub(super) fn attr(outcome: Outcome) -> Attr {
 }
 
 impl Shard {
+    /// A shard with the default limits and the empty file `f`.
+    pub(super) fn with_file() -> (Self, InodeId) {
+        let mut shard = Self::new(StateConfig::default());
+        let file = shard.file("f");
+        (shard, file)
+    }
+
     pub(super) fn file(&mut self, name: &str) -> InodeId {
         attr(self.run(1, Op::Create { parent: ROOT, name: named(name), mode: 0o644, uid: 1, gid: 1 })).inode
     }
@@ -94,8 +101,7 @@ pub(super) fn stored(slice: SliceId, length: u32) -> NewSlice {
 
 #[test]
 fn later_writes_replace_earlier_data() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let first = shard.write(file, 0, 100);
     let second = shard.write(file, 40, 20);
     assert_eq!(shard.layout(file), "0..40=x1+0 40..60=x2+0 60..100=x1+60");
@@ -117,8 +123,7 @@ fn later_writes_replace_earlier_data() {
 
 #[test]
 fn a_commit_sets_mtime_and_ctime_to_the_write_time() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 100);
     let written = shard.map(file, 0, 100).0;
     assert_eq!((written.mtime, written.ctime), (WallTime(77), WallTime(77)));
@@ -135,8 +140,7 @@ fn a_commit_sets_mtime_and_ctime_to_the_write_time() {
 
 #[test]
 fn a_truncated_range_reads_as_zeros_when_the_file_grows() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let slice = shard.write(file, 0, 4_000);
     assert_eq!(attr(shard.truncate(file, 1_000)).blocks, 2);
     assert_eq!(attr(shard.truncate(file, 9_000)).size, 9_000);
@@ -147,8 +151,7 @@ fn a_truncated_range_reads_as_zeros_when_the_file_grows() {
 
 #[test]
 fn punching_a_hole_keeps_the_size_and_surrounding_data() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 100);
     let punched = shard.run(5, Op::Punch { inode: file, offset: 20, length: 30 });
     assert_eq!((attr(punched.clone()).size, attr(punched).mtime), (100, WallTime(5)));
@@ -163,8 +166,7 @@ fn punching_a_hole_keeps_the_size_and_surrounding_data() {
 /// Another client may have written past the new end since this one read the size.
 #[test]
 fn lengthen_never_truncates() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 100);
     let written = shard.map(file, 0, 100).0;
     for size in [0, 50, 100] {
@@ -209,8 +211,7 @@ fn deleting_a_file_frees_its_extents_and_slices() {
 
 #[test]
 fn a_session_commits_only_its_own_pending_slices() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let [one, two, three] = std::array::from_fn(|_| shard.grant(file, 1));
     let extent = |slice| FileExtent { offset: 0, length: 9, slice, slice_offset: 0 };
     shard.commit(file, vec![stored(one, 9)], vec![extent(one)]).unwrap();
@@ -252,8 +253,7 @@ fn pending_slices_are_limited_per_session() {
 
 #[test]
 fn an_invalid_commit_is_refused() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let slice = shard.grant(file, 2);
     let other = slice.plus(1).unwrap();
     let foreign = SliceId::new(0, Slot::new(4_000).unwrap(), 1).unwrap();
@@ -290,8 +290,7 @@ fn an_invalid_commit_is_refused() {
 
 #[test]
 fn later_extents_of_a_commit_replace_earlier_ones() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let first = shard.grant(file, 2);
     let second = first.plus(1).unwrap();
     let extent = |offset, length, slice, slice_offset| FileExtent { offset, length, slice, slice_offset };
@@ -325,8 +324,7 @@ fn extents_are_limited_per_commit_but_not_per_file() {
 
 #[test]
 fn an_append_goes_to_the_current_end_of_the_file() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 10);
     let append = |shard: &mut Shard, at: u64, length: u32| {
         let slice = shard.grant(file, 1);
@@ -346,8 +344,7 @@ fn an_append_goes_to_the_current_end_of_the_file() {
 
 #[test]
 fn a_commit_can_require_a_version_and_clear_set_id_bits() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 10);
     let change = AttrChange { mode: Some(0o6775), ..AttrChange::default() };
     let known = attr(shard.run(2, Op::SetAttr { inode: file, change }));
@@ -375,8 +372,7 @@ fn a_commit_can_require_a_version_and_clear_set_id_bits() {
 
 #[test]
 fn a_long_map_is_paginated() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let many = EXTENTS_MAX as u64 + 3;
     for number in 0..many {
         shard.write(file, number * 20, 10);
@@ -405,8 +401,7 @@ fn only_new_inodes_inherit_a_storage_class() {
 
 #[test]
 fn move_part_is_a_compare_and_swap() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let slice = shard.write(file, 0, 10);
     let server = |server: u64| Some(ServerId(server));
     let moved = |index, source, target| CommandKind::MovePart { slice, index, source, target };
@@ -556,8 +551,7 @@ fn two_replicas_grant_the_same_slice_ids() {
         )
         .reply
     };
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 5);
     let mut other = shard.state.clone();
     assert_eq!(grant(&mut shard.state, file), grant(&mut other, file));

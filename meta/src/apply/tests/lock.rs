@@ -138,11 +138,7 @@ fn locks_are_limited_per_file() {
     // Bypass `Shard::run`: checking the whole state after each lock is too slow.
     let inode = file.inode;
     for byte in 0..FILE_LOCKS_MAX as u64 {
-        let op = Op::Lock { inode, lock: lock(one, 3 * byte, 3 * byte + 1, true) };
-        file.shard.sequence += 1;
-        let (session, sequence) = (file.shard.session, file.shard.sequence);
-        let (slot, caller, low_water) = (op.slot(), Caller::ROOT, sequence);
-        file.shard.apply(2, CommandKind::Mutate { session, sequence, low_water, slot, op, caller });
+        file.shard.run_unchecked(2, Op::Lock { inode, lock: lock(one, 3 * byte, 3 * byte + 1, true) });
     }
     assert_eq!(file.count(), FILE_LOCKS_MAX);
     let end = 3 * FILE_LOCKS_MAX as u64;

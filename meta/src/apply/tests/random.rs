@@ -1,7 +1,7 @@
 //! Random operations, checked against the naive model at every step.
 
 use super::model::{Model, Node};
-use super::script::{names, walk};
+use super::script::{names, resolve, walk};
 use super::{Shard, command};
 use crate::apply::apply;
 use crate::command::CommandKind;
@@ -32,15 +32,10 @@ fn path(rng: &mut ChaCha8Rng, model: &Model) -> String {
     format!("{directory}/{}", rng.pick(&["a", "b", "c", "d", "a name too long to lie in its entry"]))
 }
 
-fn resolve(shard: &Shard, path: &str) -> (InodeId, Name) {
-    let (directory, name) = path.rsplit_once('/').unwrap();
-    (walk(shard, directory).unwrap().inode, Name::new(name.as_bytes().to_vec()).unwrap())
-}
-
 /// Runs one operation on the shard and the model, checks that they agree, and returns any refusal.
 fn step(rng: &mut ChaCha8Rng, shard: &mut Shard, model: &mut Model, time: i64) -> Option<Refusal> {
     let (one, other) = (path(rng, model), path(rng, model));
-    let (parent, name) = resolve(shard, &one);
+    let (parent, name) = resolve(shard, &one).unwrap();
     let (op, expected) = match rng.below(12) {
         0..3 => (Op::Create { parent, name, mode: 0o640, uid: 1, gid: 2 }, model.create(&one, false)),
         3..6 => (Op::Mkdir { parent, name, mode: 0o750, uid: 1, gid: 2 }, model.create(&one, true)),
@@ -51,7 +46,7 @@ fn step(rng: &mut ChaCha8Rng, shard: &mut Shard, model: &mut Model, time: i64) -
             (Op::Link { inode: attr.inode, parent, name }, model.link(&other, &one))
         }
         _ => {
-            let (target_parent, target_name) = resolve(shard, &other);
+            let (target_parent, target_name) = resolve(shard, &other).unwrap();
             let mode = *rng.pick(&[RenameMode::Replace, RenameMode::Keep, RenameMode::Exchange]);
             let (source_parent, source_name) = (parent, name);
             let expected = model.rename(&one, &other, mode);

@@ -91,7 +91,7 @@ fn step(shard: &mut Shard, time: i64, line: &str) {
             let directory = shard.opened.unwrap();
             query(&shard.state, &caller, &Query::Parent { directory }).map(drop)
         }
-        ["stat", path, ref expected @ ..] => check_stat(shard, line, path, expected),
+        ["stat", path, ref expected @ ..] => walk(shard, path).map(|attr| compare(line, &attr, expected)),
         ["list", path, ref expected @ ..] => {
             assert_eq!(names(shard, path), expected, "line {time}: {line}");
             Ok(())
@@ -125,13 +125,10 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
             let (parent, name) = resolve(path)?;
             Op::Mkdir { parent, name, mode: 0o755, uid, gid }
         }
-        ["create", path] => {
+        ["create", path, mode @ ..] => {
             let (parent, name) = resolve(path)?;
-            Op::Create { parent, name, mode: 0o644, uid, gid }
-        }
-        ["create", path, mode] => {
-            let (parent, name) = resolve(path)?;
-            Op::Create { parent, name, mode: u16::from_str_radix(mode, 8).unwrap(), uid, gid }
+            let mode = mode.first().map_or(0o644, |mode| u16::from_str_radix(mode, 8).unwrap());
+            Op::Create { parent, name, mode, uid, gid }
         }
         ["create-for", path, owner] => {
             let (parent, name) = resolve(path)?;
@@ -208,7 +205,7 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
 }
 
 /// Returns a path's parent directory and last component.
-fn resolve(shard: &Shard, path: &str) -> Result<(InodeId, Name), Refusal> {
+pub(super) fn resolve(shard: &Shard, path: &str) -> Result<(InodeId, Name), Refusal> {
     let (directory, name) = path.rsplit_once('/').unwrap();
     Ok((walk(shard, directory)?.inode, Name::new(name.as_bytes().to_vec())?))
 }
@@ -226,11 +223,6 @@ pub(super) fn walk(shard: &Shard, path: &str) -> Result<Attr, Refusal> {
         let name = Name::new(name.as_bytes().to_vec())?;
         attr_of(query(&shard.state, &Caller::ROOT, &Query::Lookup { parent: at.inode, name }))
     })
-}
-
-fn check_stat(shard: &Shard, line: &str, path: &str, expected: &[&str]) -> Result<(), Refusal> {
-    compare(line, &walk(shard, path)?, expected);
-    Ok(())
 }
 
 fn compare(line: &str, attr: &Attr, expected: &[&str]) {

@@ -1,14 +1,14 @@
 //! Tests of sessions and exactly-once execution.
 
 use super::Shard;
+use super::data::named;
 use crate::command::{CommandKind, Effect, Reply};
 use crate::state::{StateConfig, check};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId};
-use mooseng_core::namespace::{Answer, Caller, Name, Op, Refusal};
+use mooseng_core::namespace::{Answer, Caller, Op, Refusal};
 
 fn create(name: &str) -> Op {
-    let name = Name::new(name.as_bytes().to_vec()).unwrap();
-    Op::Create { parent: InodeId::ROOT, name, mode: 0, uid: 0, gid: 0 }
+    Op::Create { parent: InodeId::ROOT, name: named(name), mode: 0, uid: 0, gid: 0 }
 }
 
 fn shard() -> Shard {
@@ -28,7 +28,7 @@ fn a_retry_gets_the_cached_reply() {
     let refused = shard.apply(6, request(session, 2, 1, create("a"))).reply;
     assert_eq!(refused, Reply::Outcome { outcome: Err(Refusal::Exists), index: 3 });
     // The retry gets the cached refusal even after the name becomes free.
-    let unlink = Op::Unlink { parent: InodeId::ROOT, name: Name::new(&b"a"[..]).unwrap() };
+    let unlink = Op::Unlink { parent: InodeId::ROOT, name: named("a") };
     let done = shard.apply(7, request(session, 3, 1, unlink.clone())).reply;
     assert_eq!(shard.apply(8, request(session, 2, 1, create("a"))).reply, refused);
     assert_eq!(shard.apply(8, request(session, 1, 1, create("a"))).reply, first);

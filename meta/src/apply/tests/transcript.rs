@@ -1,16 +1,13 @@
 //! A golden transcript of replies and state hashes. Every build must reproduce it exactly: a change here
 //! changes the behaviour of running groups.
 
+use super::data::named;
 use super::{Shard, command};
 use crate::apply::apply;
 use crate::command::{CommandKind, Reply};
 use crate::state::StateConfig;
 use mooseng_core::id::{InodeId, ServerId};
-use mooseng_core::namespace::{Answer, AttrChange, Caller, Name, Op, RenameMode};
-
-fn name(name: &str) -> Name {
-    Name::new(name.as_bytes().to_vec()).unwrap()
-}
+use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, RenameMode};
 
 fn ops() -> Vec<Op> {
     let parent = InodeId::ROOT;
@@ -19,25 +16,25 @@ fn ops() -> Vec<Op> {
     let file = InodeId::new(0, mooseng_core::id::IdKind::File, slot, 3).unwrap();
     let rename = |mode, to: &str| Op::Rename {
         source_parent: parent,
-        source_name: name("f"),
+        source_name: named("f"),
         target_parent: directory,
-        target_name: name(to),
+        target_name: named(to),
         mode,
     };
     let change = AttrChange { size: Some(5), uid: Some(9), ..Default::default() };
     vec![
-        Op::Mkdir { parent, name: name("d"), mode: 0o755, uid: 1, gid: 2 },
-        Op::Create { parent, name: name("f"), mode: 0o644, uid: 1, gid: 2 },
-        Op::Create { parent, name: name("f"), mode: 0o644, uid: 1, gid: 2 },
-        Op::Link { inode: file, parent: directory, name: name("g") },
+        Op::Mkdir { parent, name: named("d"), mode: 0o755, uid: 1, gid: 2 },
+        Op::Create { parent, name: named("f"), mode: 0o644, uid: 1, gid: 2 },
+        Op::Create { parent, name: named("f"), mode: 0o644, uid: 1, gid: 2 },
+        Op::Link { inode: file, parent: directory, name: named("g") },
         Op::SetAttr { inode: file, change },
         rename(RenameMode::Keep, "g"),
         rename(RenameMode::Replace, "h"),
         rename(RenameMode::Exchange, "h"),
-        Op::Rmdir { parent, name: name("d") },
-        Op::Unlink { parent: directory, name: name("g") },
-        Op::Unlink { parent: directory, name: name("h") },
-        Op::Rmdir { parent, name: name("d") },
+        Op::Rmdir { parent, name: named("d") },
+        Op::Unlink { parent: directory, name: named("g") },
+        Op::Unlink { parent: directory, name: named("h") },
+        Op::Rmdir { parent, name: named("d") },
         Op::SetAttr { inode: directory, change: AttrChange::default() },
     ]
 }

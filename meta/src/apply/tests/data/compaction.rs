@@ -1,7 +1,7 @@
 //! Tests that compaction only relocates bytes, even if the file changes while a worker copies.
 
 use super::{Shard, attr, offset, stored};
-use crate::state::{SliceState, StateConfig, check};
+use crate::state::{SliceState, check};
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, Op, Outcome, Refusal};
@@ -33,8 +33,7 @@ impl Shard {
 
 #[test]
 fn bytes_move_and_nothing_else_changes() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let first = shard.write(file, 0, 100);
     shard.write(file, 10, 50);
     let (before, extents, ..) = shard.map(file, 0, SIZE_MAX);
@@ -49,8 +48,7 @@ fn bytes_move_and_nothing_else_changes() {
 
 #[test]
 fn concurrent_changes_survive_compaction() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 100);
     let copied = shard.map(file, 0, SIZE_MAX).1;
     shard.write(file, 20, 10);
@@ -70,8 +68,7 @@ fn concurrent_changes_survive_compaction() {
 /// An extent counts as unchanged only if both its slice and its slice offset match.
 #[test]
 fn an_extent_with_a_different_slice_offset_is_not_replaced() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let slice = shard.grant(file, 1);
     let extent = |offset, slice_offset| FileExtent { offset, length: 10, slice, slice_offset };
     shard.commit(file, vec![stored(slice, 50)], vec![extent(0, 0), extent(10, 20)]).unwrap();
@@ -81,8 +78,7 @@ fn an_extent_with_a_different_slice_offset_is_not_replaced() {
 
 #[test]
 fn neighbours_become_one_extent() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     for number in 0..4 {
         shard.write(file, number * 10, 10);
     }
@@ -97,8 +93,7 @@ fn neighbours_become_one_extent() {
 
 #[test]
 fn an_invalid_compaction_is_refused() {
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     shard.write(file, 0, 100);
     let whole = shard.map(file, 0, SIZE_MAX).1;
     let slice = shard.grant(file, 1);
@@ -187,8 +182,7 @@ fn change(rng: &mut ChaCha8Rng, shard: &mut Shard, file: InodeId, contents: &mut
 /// Alternates file changes with compactions, some of them outdated. Returns whether any byte was corrupted.
 fn corrupts_data(seed: u64) -> bool {
     let mut rng = random::stream(seed, "compaction", 0, 0);
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let mut contents = Contents::default();
     for _ in 0..60 {
         change(&mut rng, &mut shard, file, &mut contents);

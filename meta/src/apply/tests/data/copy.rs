@@ -1,12 +1,11 @@
 //! Tests that a copy by reference has the bytes of its source and outlives it.
 
 use super::{ByteModel, Shard, attr, compare, named, offset, random_commit, stored};
-use crate::command::CommandKind;
 use crate::state::{SliceState, StateConfig, check};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Caller, FileExtent, Op, Refusal};
+use mooseng_core::namespace::{FileExtent, Op, Refusal};
 use mooseng_core::plant;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
@@ -180,10 +179,7 @@ fn random_operations_match_a_per_byte_model() {
 /// Copies a range and returns whether the result and the invariants are correct.
 fn copy_is_correct() -> bool {
     let (mut shard, source, target) = two_files();
-    let op = copy((source, 0), (target, 0), 200);
-    let (session, sequence, slot) = (shard.session, shard.sequence + 1, op.slot());
-    let caller = Caller::ROOT;
-    shard.apply(2, CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller });
+    shard.run_unchecked(2, copy((source, 0), (target, 0), 200));
     let layout = shard.layout(target);
     check(&shard.state).is_ok() && layout == "0..100=x1+0 150..200=x2+0 200..300=x3+200"
 }

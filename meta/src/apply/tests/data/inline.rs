@@ -64,8 +64,7 @@ fn the_map_of_a_file_has_the_bytes_of_inline_slices() {
 #[test]
 fn inline_bytes_are_limited_per_map_reply() {
     static PAGES: [u8; 40 << 10] = [7; 40 << 10];
-    let mut shard = Shard::new(StateConfig::default());
-    let file = shard.file("f");
+    let (mut shard, file) = Shard::with_file();
     let length = PAGES.len() as u64;
     (0..5).for_each(|number| _ = shard.write_inline(file, number * length, &PAGES));
     // Several extents refer to the first slice, but a reply has its bytes only once.
@@ -169,8 +168,7 @@ fn an_invalid_inline_slice_is_refused() {
 #[test]
 fn a_retry_gets_the_first_outcome_with_or_without_inline_bytes() {
     for is_first in [false, true] {
-        let mut shard = Shard::new(StateConfig::default());
-        let file = shard.file("f");
+        let (mut shard, file) = Shard::with_file();
         let slice = shard.grant(file, 1);
         let extents = vec![FileExtent { offset: 0, length: 5, slice, slice_offset: 0 }];
         let (mtime, terms) = (WallTime(1), CommitTerms::default());
@@ -210,9 +208,7 @@ fn lost_inline_bytes_and_leaked_budget_are_detected() {
         let (mut shard, [file, _], slices) = two_files();
         let slice = stored(shard.grant(file, 1), 10);
         let places = [(slices[0], 0), (slices[1], 5)].map(|(inline, offset)| InlinePlace { inline, offset });
-        let (op, sequence) = (Op::StoreInline { slice, places: places.into() }, shard.sequence + 1);
-        let (session, slot, low_water, caller) = (shard.session, op.slot(), sequence, Caller::ROOT);
-        shard.apply(3, CommandKind::Mutate { session, sequence, low_water, slot, op, caller });
+        shard.run_unchecked(3, Op::StoreInline { slice, places: places.into() });
         plant::activate(None);
         check(&shard.state) == Ok(())
     };
