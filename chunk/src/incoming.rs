@@ -14,7 +14,7 @@ pub(crate) enum RunKind {
 }
 
 #[derive(Default, Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct ReceivedRuns {
     /// Length and checksums of each run, by offset.
     runs: BTreeMap<u32, (u32, Vec<u32>)>,
 }
@@ -27,7 +27,7 @@ pub(crate) fn is_valid_run(offset: u32, length: usize, sums: usize) -> bool {
         && sums == length.div_ceil(LEAF_BYTES as usize)
 }
 
-impl Incoming {
+impl ReceivedRuns {
     pub(crate) fn classify(&self, offset: u32, length: u32, sums: &[u32]) -> RunKind {
         match self.runs.get(&offset) {
             Some((known, known_sums)) if *known == length && known_sums == sums => return RunKind::Duplicate,
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_part_is_complete_when_its_runs_cover_it_exactly() {
-        let mut incoming = Incoming::default();
+        let mut incoming = ReceivedRuns::default();
         incoming.add(4_096, 5_000, vec![2, 3]);
         assert_eq!(incoming.complete(9_096), None);
         assert_eq!(incoming.classify(4_096, 5_000, &[2, 3]), RunKind::Duplicate);
@@ -79,7 +79,7 @@ mod tests {
         incoming.add(0, 4_096, vec![1]);
         assert_eq!(incoming.complete(9_096), Some(vec![1, 2, 3]));
         assert_eq!(incoming.complete(9_095), None, "one byte too many");
-        assert_eq!(Incoming::default().complete(0), Some(Vec::new()), "an empty part is complete");
+        assert_eq!(ReceivedRuns::default().complete(0), Some(Vec::new()), "an empty part is complete");
     }
 
     #[test]

@@ -11,4 +11,4 @@ mod rebuild;
 mod rebuilt;
 mod server;
 
-pub use server::{ChunkServerConfig, ServerError, run};
+pub use server::{ChunkServerConfig, ChunkServerError, run};

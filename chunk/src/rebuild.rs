@@ -15,12 +15,12 @@ pub(crate) struct Rebuild {
     sources: Vec<u8>,
     failed: BTreeSet<u8>,
     /// Sources to skip for the current window.
-    excluded: BTreeMap<u8, Fault>,
+    excluded: BTreeMap<u8, SourceFault>,
 }
 
 /// How a source failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fault {
+pub(crate) enum SourceFault {
     /// It cannot be read at all.
     Unreadable,
     /// It is damaged in this window, but may be intact in others.
@@ -51,7 +51,7 @@ impl Rebuild {
 
     /// Starts a new window, in which damaged sources may be tried again.
     pub(crate) fn begin_window(&mut self) {
-        self.excluded.retain(|_, fault| *fault == Fault::Unreadable);
+        self.excluded.retain(|_, fault| *fault == SourceFault::Unreadable);
     }
 
     /// Returns a minimal set of sources to read next, or `None` if too few remain.
@@ -68,7 +68,7 @@ impl Rebuild {
         (left.len() == needed).then_some(left)
     }
 
-    pub(crate) fn fail(&mut self, index: u8, fault: Fault) {
+    pub(crate) fn fail(&mut self, index: u8, fault: SourceFault) {
         self.failed.insert(index);
         self.excluded.insert(index, fault);
     }
@@ -114,9 +114,9 @@ mod tests {
     fn a_source_that_fails_is_replaced_while_there_are_others() {
         let mut rebuild = Rebuild::new(class("ec=2+2"), 10_000, 1, &[0, 2, 2, 3, 9]).unwrap();
         assert_eq!(rebuild.picks(), Some(vec![0, 2]));
-        rebuild.fail(0, Fault::Damaged);
+        rebuild.fail(0, SourceFault::Damaged);
         assert_eq!(rebuild.picks(), Some(vec![2, 3]));
-        rebuild.fail(3, Fault::Unreadable);
+        rebuild.fail(3, SourceFault::Unreadable);
         assert_eq!((rebuild.picks(), rebuild.failed().collect::<Vec<_>>()), (None, vec![0, 3]));
         rebuild.begin_window();
         assert_eq!(rebuild.picks(), Some(vec![2, 0]), "part 0 may be intact in this window");
@@ -128,7 +128,7 @@ mod tests {
         let mut rebuild = Rebuild::new(class("ec=2+2"), 10_000, 1, &[0, 1, 2]).unwrap();
         assert_eq!(rebuild.picks(), Some(vec![1]));
         assert_eq!(Rebuild::reconstruct(class("ec=2+2"), 1, vec![(1, vec![7])], 1), Ok(vec![7]));
-        rebuild.fail(1, Fault::Damaged);
+        rebuild.fail(1, SourceFault::Damaged);
         assert_eq!(rebuild.picks(), Some(vec![0, 2]));
     }
 

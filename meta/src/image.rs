@@ -21,7 +21,7 @@ pub use crate::group::stream::{CHUNK_BYTES, CHUNK_BYTES_MIN};
 pub use restore::{ImageError, Restorer, restore};
 
 use crate::group::machine::ReplicatedState;
-use crate::state::{Extent, ExtentKey, Sink, State, StateRecord, StateTable};
+use crate::state::{ExtentKey, ExtentRecord, Sink, State, StateRecord, StateTable};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
@@ -58,12 +58,12 @@ const TRAILER: u8 = 255;
 const TRAILER_BYTES: usize = 17;
 
 /// Returns a state's image in chunks of the default size.
-pub fn image(state: &State) -> Image {
-    Image::new(state.clone(), CHUNK_BYTES)
+pub fn image(state: &State) -> ImageChunks {
+    ImageChunks::new(state.clone(), CHUNK_BYTES)
 }
 
 /// An iterator that serializes a state chunk by chunk.
-pub struct Image {
+pub struct ImageChunks {
     state: State,
     chunk_bytes: usize,
     ordinal: u32,
@@ -101,7 +101,7 @@ fn table_writers() -> VecDeque<TableWriter> {
     ])
 }
 
-impl Image {
+impl ImageChunks {
     /// Chunks are at most `chunk_bytes` long, except those that hold a single larger record.
     pub fn new(state: State, chunk_bytes: usize) -> Self {
         assert!(chunk_bytes >= CHUNK_BYTES_MIN, "chunk size below the minimum");
@@ -144,7 +144,7 @@ fn extent_writer() -> TableWriter {
     let mut last: Option<ExtentKey> = None;
     Box::new(move |state, out, max| {
         let extents = last.map_or_else(|| state.extents.iter(), |key| state.extents.iter_from(&key));
-        put_after::<Extent>(extents, &mut last, out, max)
+        put_after::<ExtentRecord>(extents, &mut last, out, max)
     })
 }
 
@@ -180,7 +180,7 @@ impl ReplicatedState for State {
     }
 
     fn image(self, chunk_bytes: usize) -> impl Iterator<Item = Bytes> {
-        Image::new(self, chunk_bytes)
+        ImageChunks::new(self, chunk_bytes)
     }
 
     fn restore_chunk(restorer: &mut Restorer, chunk: &[u8]) -> Result<(), String> {
@@ -192,7 +192,7 @@ impl ReplicatedState for State {
     }
 }
 
-impl Iterator for Image {
+impl Iterator for ImageChunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {

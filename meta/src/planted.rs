@@ -3,7 +3,9 @@
 #![allow(dead_code, unused_mut, reason = "unused in builds without planted bugs")]
 
 use crate::command::Reply;
-use crate::state::{Entry, EntryKey, Live, Locks, Session, SliceState, State, StateTable, SymlinkTarget};
+use crate::state::{
+    EntryKey, EntryRecord, Live, LockTable, SessionRecord, SliceState, State, StateTable, SymlinkTarget,
+};
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{FileKind, Name, Outcome, Target};
 use mooseng_core::plant;
@@ -19,7 +21,7 @@ pub(crate) fn in_image(mut state: State) -> State {
 
 fn drop_sessions(state: &mut State) {
     (state.sessions, state.answers) = (StateTable::default(), StateTable::default());
-    (state.caching, state.locks) = (StateTable::default(), Locks::default());
+    (state.caching, state.locks) = (StateTable::default(), LockTable::default());
 }
 
 fn drop_links(state: &mut State) {
@@ -40,7 +42,7 @@ pub(crate) fn recreate(
     let mut nonce = [0; 16];
     nonce[..8].copy_from_slice(&session.0.to_le_bytes());
     state.nonces.insert(nonce, session);
-    state.sessions.insert(session, Session { nonce, low_water: 1 });
+    state.sessions.insert(session, SessionRecord { nonce, low_water: 1 });
     Reply::Outcome { outcome: execute(state), index }
 }
 
@@ -51,7 +53,7 @@ pub(crate) fn truncated(target: &Target) -> SymlinkTarget {
 
 pub(crate) fn add_dangling_entry(state: &mut State, region: u8, key: EntryKey, name: &Name) {
     let dangling = InodeId::new(region, IdKind::File, key.directory.slot(), 1).unwrap_or(key.directory);
-    state.entries.insert(key, Entry::new(name, dangling, FileKind::Regular));
+    state.entries.insert(key, EntryRecord::new(name, dangling, FileKind::Regular));
 }
 
 pub(crate) fn is_pending_or_garbage(state: &State, slice: SliceId) -> bool {

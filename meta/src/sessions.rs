@@ -11,7 +11,7 @@
 //! This module has no clock: session expiry is a separate command.
 
 use crate::command::{Effect, Reply};
-use crate::state::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, Session, State};
+use crate::state::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, SessionRecord, State};
 use mooseng_core::id::{SessionId, SliceId};
 use mooseng_core::namespace::Outcome;
 use mooseng_core::{plant, probe};
@@ -35,7 +35,7 @@ pub(crate) fn open(state: &mut State, nonce: Nonce, caches: bool, effects: &mut 
     }
     let session = SessionId(state.scalars.next_session);
     state.scalars.next_session += 1;
-    let before = state.sessions.insert(session, Session { nonce, low_water: 1 });
+    let before = state.sessions.insert(session, SessionRecord { nonce, low_water: 1 });
     assert!(before.is_none(), "{session:?} was allocated twice");
     state.nonces.insert(nonce, session);
     if caches {

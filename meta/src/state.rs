@@ -28,23 +28,23 @@ mod xattr;
 mod tests;
 
 pub use check::check;
-pub use chunk_server::{ChunkServer, LOCATION_BYTES_MAX};
+pub use chunk_server::{ChunkServerRecord, LOCATION_BYTES_MAX};
 pub use config::StateConfig;
 pub(crate) use cut::Cut;
 pub use data::{SliceState, Usage};
-pub(crate) use entry::{Entry, EntryKey, EntryLookup};
-pub(crate) use extent::{Extent, ExtentKey};
+pub(crate) use entry::{EntryKey, EntryLookup, EntryRecord};
+pub(crate) use extent::{ExtentKey, ExtentRecord};
 pub use inline::INLINE_RECORD_BYTES;
 pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
-pub(crate) use lock::{Lock, LockKey, Locks};
+pub(crate) use lock::{LockKey, LockRecord, LockTable};
 pub(crate) use orphan::Orphan;
 pub(crate) use record::{Reader, Sink, StateRecord};
 pub use session::Nonce;
 pub(crate) use session::{
-    AllocatedReplica, AnswerKey, CachedOutcome, CachedReply, CachingSession, Counter, Session,
+    AllocatedReplica, AnswerKey, CachedOutcome, CachedReply, CachingSession, Counter, SessionRecord,
 };
-pub(crate) use slice::{Garbage, Live, Pending, Servers, SliceCounter};
+pub(crate) use slice::{Garbage, Live, PartServers, Pending, SliceCounter};
 pub(crate) use table::StateTable;
 pub(crate) use target::SymlinkTarget;
 pub(crate) use xattr::{Xattr, XattrKey};
@@ -65,10 +65,10 @@ const TABLES: usize = 19;
 pub struct State {
     pub(crate) config: StateConfig,
     pub(crate) inodes: StateTable<Inode>,
-    pub(crate) entries: StateTable<Entry>,
+    pub(crate) entries: StateTable<EntryRecord>,
     /// The next inode counter of every slot that has allocated an id.
     pub(crate) counters: StateTable<Counter>,
-    pub(crate) sessions: StateTable<Session>,
+    pub(crate) sessions: StateTable<SessionRecord>,
     /// The sessions whose clients cache replies under leases.
     pub(crate) caching: StateTable<CachingSession>,
     pub(crate) answers: StateTable<CachedReply>,
@@ -85,14 +85,14 @@ pub struct State {
     pub(crate) inline_extents: Tree<(SliceId, ExtentKey), ()>,
     /// The next counter of every slot that has granted slices.
     pub(crate) slice_counters: StateTable<SliceCounter>,
-    pub(crate) chunk_servers: StateTable<ChunkServer>,
+    pub(crate) chunk_servers: StateTable<ChunkServerRecord>,
     /// Pending slices by session. Derived, like `nonces`.
     pub(crate) pending_of: Tree<(SessionId, SliceId), ()>,
     /// Symlink targets.
     pub(crate) targets: StateTable<SymlinkTarget>,
     pub(crate) orphans: StateTable<Orphan>,
     pub(crate) xattrs: StateTable<Xattr>,
-    pub(crate) locks: Locks,
+    pub(crate) locks: LockTable,
     /// Space used by live slices. Derived, like `nonces`.
     pub(crate) usage: Usage,
     /// Sessions by their nonce: derived, so neither hashed nor in an image.
@@ -154,7 +154,7 @@ impl State {
             targets: StateTable::default(),
             orphans: StateTable::default(),
             xattrs: StateTable::default(),
-            locks: Locks::default(),
+            locks: LockTable::default(),
             usage: Usage::default(),
             nonces: Tree::default(),
             scalars,
@@ -372,7 +372,7 @@ impl State {
         &self,
         directory: InodeId,
         cookie: u64,
-    ) -> impl Iterator<Item = (u64, &Entry)> + '_ {
+    ) -> impl Iterator<Item = (u64, &EntryRecord)> + '_ {
         let from = EntryKey { directory, cookie: cookie.saturating_add(1) };
         self.entries
             .iter_from(&from)

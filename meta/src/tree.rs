@@ -14,7 +14,7 @@ mod walk;
 #[cfg(test)]
 mod tests;
 
-use node::{Inserted, Node};
+use node::{Inserted, TreeNode};
 use std::sync::Arc;
 
 pub use walk::Walk;
@@ -23,7 +23,7 @@ pub use walk::Walk;
 /// per branch.
 #[derive(Clone)]
 pub struct Tree<K, V, const LEAF: usize = 32, const FAN: usize = 32> {
-    root: Option<Arc<Node<K, V>>>,
+    root: Option<Arc<TreeNode<K, V>>>,
     length: usize,
 }
 
@@ -47,11 +47,11 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         let mut node = self.root.as_deref()?;
         loop {
             match node {
-                Node::Leaf(pairs) => {
+                TreeNode::Leaf(pairs) => {
                     let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
                     return Some(&pairs[at].1);
                 }
-                Node::Branch(children) => node = &children[node::child_of(children, key)].1,
+                TreeNode::Branch(children) => node = &children[node::child_of(children, key)].1,
             }
         }
     }
@@ -66,12 +66,12 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         let mut right = None;
         loop {
             match node {
-                Node::Leaf(pairs) => {
+                TreeNode::Leaf(pairs) => {
                     let at = pairs.partition_point(|(other, _)| other < key);
                     let pair = pairs.get(at).or_else(|| right.map(node::first_of))?;
                     return Some((&pair.0, &pair.1));
                 }
-                Node::Branch(children) => {
+                TreeNode::Branch(children) => {
                     let at = node::child_of(children, key);
                     right = children.get(at + 1).map(|(_, child)| &**child).or(right);
                     node = &children[at].1;
@@ -97,11 +97,11 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         let mut node = Arc::make_mut(self.root.as_mut()?);
         loop {
             match node {
-                Node::Leaf(pairs) => {
+                TreeNode::Leaf(pairs) => {
                     let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
                     return Some(&mut pairs[at].1);
                 }
-                Node::Branch(children) => {
+                TreeNode::Branch(children) => {
                     let at = node::child_of(children, key);
                     node = Arc::make_mut(&mut children[at].1);
                 }
@@ -112,7 +112,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
     /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
-            self.root = Some(Arc::new(Node::Leaf(vec![(key, value)])));
+            self.root = Some(Arc::new(TreeNode::Leaf(vec![(key, value)])));
             self.length = 1;
             return None;
         };
@@ -122,7 +122,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
             Inserted::Split(bound, right) => {
                 // The first child's bound is never read, so any key will do.
                 let children = vec![(bound.clone(), root.clone()), (bound, right)];
-                *root = Arc::new(Node::Branch(children));
+                *root = Arc::new(TreeNode::Branch(children));
             }
         }
         self.length += 1;
@@ -140,9 +140,9 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         self.length -= 1;
         while let Some(root) = &self.root {
             match &**root {
-                Node::Leaf(pairs) if pairs.is_empty() => self.root = None,
-                Node::Branch(children) if children.is_empty() => self.root = None,
-                Node::Branch(children) if children.len() == 1 => self.root = Some(children[0].1.clone()),
+                TreeNode::Leaf(pairs) if pairs.is_empty() => self.root = None,
+                TreeNode::Branch(children) if children.is_empty() => self.root = None,
+                TreeNode::Branch(children) if children.len() == 1 => self.root = Some(children[0].1.clone()),
                 _ => break,
             }
         }

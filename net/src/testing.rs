@@ -182,17 +182,17 @@ impl Clock for TestEnv {
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        Sleep { scheduler: self.scheduler.clone(), deadline: deadline.as_nanos(), timer: None }
+        TestSleep { scheduler: self.scheduler.clone(), deadline: deadline.as_nanos(), timer: None }
     }
 }
 
-struct Sleep {
+struct TestSleep {
     scheduler: Arc<Mutex<Scheduler>>,
     deadline: u64,
     timer: Option<u64>,
 }
 
-impl Future for Sleep {
+impl Future for TestSleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -210,7 +210,7 @@ impl Future for Sleep {
     }
 }
 
-impl Drop for Sleep {
+impl Drop for TestSleep {
     fn drop(&mut self) {
         if let Some(timer) = self.timer {
             self.scheduler.lock().unwrap().timers.remove(&(self.deadline, timer));

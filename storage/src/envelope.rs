@@ -23,7 +23,7 @@ pub(crate) const UNREADABLE: u8 = 0xff;
 
 /// A file format, and the version of it that this program reads and writes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Format {
+pub(crate) struct Envelope {
     pub(crate) magic: &'static [u8; 8],
     pub(crate) version: u32,
     /// Name used in error messages.
@@ -34,7 +34,7 @@ pub(crate) struct Format {
 
 /// Why an envelope failed to decode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fault {
+pub(crate) enum EnvelopeError {
     /// The magic does not match.
     Foreign,
     /// Intact, but of an unsupported version.
@@ -43,7 +43,7 @@ pub(crate) enum Fault {
     Broken,
 }
 
-impl Format {
+impl Envelope {
     pub(crate) fn seal(&self, body: &[u8]) -> Vec<u8> {
         let length = body.len() + ENVELOPE_BYTES;
         assert!(length <= self.bytes_max, "a {} header of {length} bytes", self.name);
@@ -59,42 +59,42 @@ impl Format {
     }
 
     /// Decodes the envelope at the start of `bytes`. Returns its body and its total length.
-    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Result<(&'a [u8], usize), Fault> {
+    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Result<(&'a [u8], usize), EnvelopeError> {
         let mut fields = Fields::new(bytes);
-        let magic = fields.take(8).ok_or(Fault::Foreign)?;
+        let magic = fields.take(8).ok_or(EnvelopeError::Foreign)?;
         if magic != self.magic {
             // A zeroed or unreadable magic indicates damage, not a foreign file.
             let lost = magic == [0; 8] || magic == [UNREADABLE; 8];
-            return Err(if lost { Fault::Broken } else { Fault::Foreign });
+            return Err(if lost { EnvelopeError::Broken } else { EnvelopeError::Foreign });
         }
-        let version = fields.u32().ok_or(Fault::Broken)?;
-        let length = fields.u32().ok_or(Fault::Broken)? as usize;
+        let version = fields.u32().ok_or(EnvelopeError::Broken)?;
+        let length = fields.u32().ok_or(EnvelopeError::Broken)? as usize;
         if length < ENVELOPE_BYTES || length > self.bytes_max {
-            return Err(Fault::Broken);
+            return Err(EnvelopeError::Broken);
         }
-        let body = fields.take(length - ENVELOPE_BYTES).ok_or(Fault::Broken)?;
-        let checksum = fields.u32().ok_or(Fault::Broken)?;
+        let body = fields.take(length - ENVELOPE_BYTES).ok_or(EnvelopeError::Broken)?;
+        let checksum = fields.u32().ok_or(EnvelopeError::Broken)?;
         if checksum != crc32c(&bytes[..length - 4]) {
-            return Err(Fault::Broken);
+            return Err(EnvelopeError::Broken);
         }
-        if version == self.version { Ok((body, length)) } else { Err(Fault::Version(version)) }
+        if version == self.version { Ok((body, length)) } else { Err(EnvelopeError::Version(version)) }
     }
 
     /// Converts a fault into an error for the operator.
-    pub(crate) fn explain(&self, fault: Fault, file: &str) -> StorageError {
+    pub(crate) fn explain(&self, fault: EnvelopeError, file: &str) -> StorageError {
         let (why, remedy) = match fault {
-            Fault::Foreign => (
+            EnvelopeError::Foreign => (
                 format!("not a MooseNG {}", self.name),
                 "move it away, or point the server at its own data directory",
             ),
-            Fault::Version(version) => (
+            EnvelopeError::Version(version) => (
                 format!(
                     "this {} has format version {version}, and this program knows {}",
                     self.name, self.version
                 ),
                 "start the version of MooseNG that wrote it",
             ),
-            Fault::Broken => (
+            EnvelopeError::Broken => (
                 format!("the header of this {} is truncated or fails its checksum", self.name),
                 "empty the data directory and let the server join again as a new one",
             ),
@@ -107,7 +107,7 @@ impl Format {
 mod tests {
     use super::*;
 
-    const FORMAT: Format = Format { magic: b"MOOSETST", version: 3, name: "test", bytes_max: 64 };
+    const FORMAT: Envelope = Envelope { magic: b"MOOSETST", version: 3, name: "test", bytes_max: 64 };
 
     #[test]
     fn envelope_round_trips() {
@@ -122,7 +122,7 @@ mod tests {
         for bit in 0..sealed.len() * 8 {
             let mut flipped = sealed.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let expected = if bit < 64 { Fault::Foreign } else { Fault::Broken };
+            let expected = if bit < 64 { EnvelopeError::Foreign } else { EnvelopeError::Broken };
             assert_eq!(FORMAT.open(&flipped), Err(expected), "bit {bit}");
         }
         for len in 0..sealed.len() {
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn version_error_names_both_versions() {
-        let newer = Format { version: 4, ..FORMAT }.seal(b"whatever else it holds");
+        let newer = Envelope { version: 4, ..FORMAT }.seal(b"whatever else it holds");
         let fault = FORMAT.open(&newer).unwrap_err();
         assert_eq!(
             FORMAT.explain(fault, "a/b").to_string(),

@@ -24,15 +24,15 @@
 //! All other bytes are zero. If the file has no role, it is inferred from the directory's contents.
 
 use crate::disk::{create_dir_durably, open_if_exists, remove_if_exists};
-use crate::envelope::{Fault, Format};
+use crate::envelope::{Envelope, EnvelopeError};
 use crate::error::StorageError;
 use crate::field::{Fields, join};
 use bytes::Bytes;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::id::{ClusterId, ServerId};
 
-const IDENTITY: Format = Format { magic: b"MOOSEIDN", version: 1, name: "identity file", bytes_max: 512 };
-const ROLE: Format = Format { magic: b"MOOSEROL", version: 1, name: "server role", bytes_max: 512 };
+const IDENTITY: Envelope = Envelope { magic: b"MOOSEIDN", version: 1, name: "identity file", bytes_max: 512 };
+const ROLE: Envelope = Envelope { magic: b"MOOSEROL", version: 1, name: "server role", bytes_max: 512 };
 /// Offset of the role within each copy.
 const ROLE_AT: usize = IDENTITY.bytes_max;
 const COPY_AT: usize = 4096;
@@ -88,12 +88,12 @@ impl Role {
     }
 
     /// Decodes a role number, which may be unknown to this version.
-    fn decode(bytes: &[u8]) -> Result<u64, Fault> {
+    fn decode(bytes: &[u8]) -> Result<u64, EnvelopeError> {
         let (body, _) = ROLE.open(bytes)?;
         let mut fields = Fields::new(body);
         match (fields.u64(), fields.rest()) {
             (Some(number), []) => Ok(number),
-            _ => Err(Fault::Broken),
+            _ => Err(EnvelopeError::Broken),
         }
     }
 }
@@ -128,14 +128,14 @@ impl Identity {
         let Some(file) = open_if_exists(env, &path).await? else {
             return Err(StorageError::Absent { file: path });
         };
-        let (mut identity, mut stored_role) = (Err(Fault::Broken), Err(Fault::Broken));
+        let (mut identity, mut stored_role) = (Err(EnvelopeError::Broken), Err(EnvelopeError::Broken));
         for (copy, at) in [0, COPY_AT].into_iter().enumerate() {
             let (id_copy, role_copy) = match file.read_at(at as u64, ROLE_AT + ROLE.bytes_max).await {
                 Ok(bytes) => {
                     let (front, back) = bytes.split_at(bytes.len().min(ROLE_AT));
                     (Self::decode(front), Role::decode(back))
                 }
-                Err(DiskError::Io { .. }) => (Err(Fault::Broken), Err(Fault::Broken)),
+                Err(DiskError::Io { .. }) => (Err(EnvelopeError::Broken), Err(EnvelopeError::Broken)),
                 Err(error) => return Err(error.into()),
             };
             if copy == 0 || identity.is_err() && id_copy.is_ok() {
@@ -151,9 +151,9 @@ impl Identity {
         let identity = identity.map_err(|fault| IDENTITY.explain(fault, &path))?;
         let role_matches = match stored_role {
             Ok(number) => number == role.number(),
-            Err(Fault::Version(_)) => false,
+            Err(EnvelopeError::Version(_)) => false,
             // The file predates roles, or both copies are damaged.
-            Err(Fault::Broken | Fault::Foreign) => {
+            Err(EnvelopeError::Broken | EnvelopeError::Foreign) => {
                 let names = env.disk().list(directory).await?;
                 let has = |role: Role| names.iter().any(|name| name == role.folder());
                 has(role) || !has(role.other())
@@ -187,11 +187,11 @@ impl Identity {
         IDENTITY.seal(&body)
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+    fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (body, _) = IDENTITY.open(bytes)?;
         let mut fields = Fields::new(body);
         let (Some(cluster), Some(server), []) = (fields.u64(), fields.u64(), fields.rest()) else {
-            return Err(Fault::Broken);
+            return Err(EnvelopeError::Broken);
         };
         Ok(Self { cluster: ClusterId(cluster), server: ServerId(server) })
     }
@@ -200,11 +200,11 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Faults, Machine, RunEnd, hex};
+    use crate::testing::{Faults, Machine, MachineEnd, hex};
 
     const IDENTITY_ONE: Identity = Identity { cluster: ClusterId(0xc1), server: ServerId(3) };
 
-    fn format(machine: &Machine, faults: Faults) -> RunEnd<Result<(), StorageError>> {
+    fn format(machine: &Machine, faults: Faults) -> MachineEnd<Result<(), StorageError>> {
         machine.run(faults, IDENTITY_ONE.format(machine, "", Role::Metadata))
     }
 
@@ -236,11 +236,11 @@ mod tests {
                 }
                 Err(error) => {
                     assert_eq!(error, StorageError::Absent { file: "identity".to_owned() });
-                    assert_eq!(end, RunEnd::Crashed, "a completed format was lost");
+                    assert_eq!(end, MachineEnd::Crashed, "a completed format was lost");
                     seen[1] += 1;
                     assert_eq!(
                         format(&machine, Faults::default()),
-                        RunEnd::Done(Ok(())),
+                        MachineEnd::Done(Ok(())),
                         "it can be formatted again"
                     );
                 }
@@ -267,7 +267,7 @@ mod tests {
             "identity: the header of this identity file is truncated or fails its checksum; empty the data directory \
              and let the server join again as a new one"
         );
-        let newer = Format { version: 9, ..IDENTITY }.seal(b"something else");
+        let newer = Envelope { version: 9, ..IDENTITY }.seal(b"something else");
         assert!(line(&newer).contains("has format version 9, and this program knows 1"));
         for bit in 0..whole.len() * 8 {
             let mut flipped = whole.clone();
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn either_copy_is_enough() {
         let machine = Machine::new(1);
-        assert_eq!(format(&machine, Faults::default()), RunEnd::Done(Ok(())));
+        assert_eq!(format(&machine, Faults::default()), MachineEnd::Done(Ok(())));
         let whole = machine.dump()["identity"].clone();
         for at in 0..whole.len() {
             machine.alter("identity", |bytes| {
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn a_server_of_another_role_is_refused() {
         let machine = Machine::new(1);
-        assert_eq!(format(&machine, Faults::default()), RunEnd::Done(Ok(())));
+        assert_eq!(format(&machine, Faults::default()), MachineEnd::Done(Ok(())));
         let wanted =
             "identity: the data directory does not belong to a chunk server; point each server at its own";
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));
@@ -315,8 +315,10 @@ mod tests {
     #[test]
     fn formatting_twice_is_refused() {
         let machine = Machine::new(1);
-        assert_eq!(format(&machine, Faults::default()), RunEnd::Done(Ok(())));
-        let RunEnd::Done(Err(error)) = format(&machine, Faults::default()) else { panic!("formatted twice") };
+        assert_eq!(format(&machine, Faults::default()), MachineEnd::Done(Ok(())));
+        let MachineEnd::Done(Err(error)) = format(&machine, Faults::default()) else {
+            panic!("formatted twice")
+        };
         assert_eq!(
             error.to_string(),
             "identity: the data directory is formatted already; start the server on it, or empty it if that server \

@@ -1,7 +1,7 @@
 //! Registers with the metadata leader and sends it heartbeats with the free space. [`crate::presence`]
 //! chooses the message and [`Route`] the recipient.
 
-use super::Server;
+use super::ChunkShared;
 use crate::presence::{Announcement, Presence};
 use mooseng_core::env::{Address, Clock, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
@@ -27,7 +27,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
 struct Announcer<E: Env> {
-    server: Arc<Server<E>>,
+    server: Arc<ChunkShared<E>>,
     presence: Presence,
     route: Route,
     channels: BTreeMap<Address, Channel<E>>,
@@ -39,7 +39,7 @@ struct Announcer<E: Env> {
     failing: Option<(Instant, bool)>,
 }
 
-pub(super) async fn announce<E: Env>(server: Arc<Server<E>>) {
+pub(super) async fn announce<E: Env>(server: Arc<ChunkShared<E>>) {
     if server.config.metadata.is_empty() {
         return;
     }
@@ -154,7 +154,7 @@ impl<E: Env> Announcer<E> {
     }
 
     fn client(&mut self, target: &Address) -> (ClusterClient<E>, Instant) {
-        let Server { env, config, .. } = &*self.server;
+        let ChunkShared { env, config, .. } = &*self.server;
         let control = ChannelConfig { control: true, ..config.channel };
         let channel = self.channels.entry(target.clone());
         let channel = channel.or_insert_with(|| Channel::new(env, target.clone(), control)).clone();

@@ -1,6 +1,6 @@
 //! Checks the identity of the data directory and opens its store.
 
-use super::{ChunkServerConfig, STORE, ServerError};
+use super::{ChunkServerConfig, ChunkServerError, STORE};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::ClusterId;
@@ -8,7 +8,7 @@ use mooseng_net::discovery;
 use mooseng_net::rpc::Channel;
 use mooseng_storage::{Identity, Role, StorageError, Store};
 
-impl From<StorageError> for ServerError {
+impl From<StorageError> for ChunkServerError {
     fn from(error: StorageError) -> Self {
         Self(error.to_string())
     }
@@ -18,14 +18,14 @@ impl From<StorageError> for ServerError {
 pub(super) async fn load_or_create<E: Env>(
     env: &E,
     config: &ChunkServerConfig,
-) -> Result<Identity, ServerError> {
+) -> Result<Identity, ChunkServerError> {
     match Identity::read(env, "", Role::Chunks).await {
-        Ok(identity) if identity.server != config.server => Err(ServerError(format!(
+        Ok(identity) if identity.server != config.server => Err(ChunkServerError(format!(
             "identity: the data directory belongs to {}, not to {}; point each server at its own",
             identity.server, config.server
         ))),
         Ok(identity) if config.cluster.is_some_and(|cluster| cluster != identity.cluster) => {
-            Err(ServerError(format!(
+            Err(ChunkServerError(format!(
                 "identity: the data directory belongs to {}, another cluster; point the server at its own",
                 identity.cluster
             )))
@@ -35,7 +35,7 @@ pub(super) async fn load_or_create<E: Env>(
             let cluster = match config.cluster {
                 Some(cluster) => cluster,
                 None if config.metadata.is_empty() => {
-                    return Err(ServerError(
+                    return Err(ChunkServerError(
                         "metadata: required when the data directory is empty; list the metadata servers"
                             .into(),
                     ));
@@ -63,7 +63,10 @@ async fn ask_cluster<E: Env>(env: &E, config: &ChunkServerConfig) -> ClusterId {
 
 /// Opens the store, creating it if absent. If an earlier store was lost, the inventory shows that its parts
 /// are missing.
-pub(super) async fn open_store<E: Env>(env: &E, config: &ChunkServerConfig) -> Result<Store<E>, ServerError> {
+pub(super) async fn open_store<E: Env>(
+    env: &E,
+    config: &ChunkServerConfig,
+) -> Result<Store<E>, ChunkServerError> {
     match Store::open(env, STORE, config.store.clone()).await {
         Ok((store, _)) => Ok(store),
         Err(StorageError::Absent { .. }) => {

@@ -1,7 +1,7 @@
 //! Background tasks: rate-limited scrubbing, segment compaction, and expiry of idle uploads. None of them
 //! decides that a part is garbage. Every loop pauses between rounds, regardless of the configuration.
 
-use super::{Server, is_fatal};
+use super::{ChunkShared, is_fatal};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::probe;
@@ -30,7 +30,7 @@ fn scrub_pause(pause: Duration, parts: usize) -> Duration {
 
 /// Verifies all parts in a loop. The store quarantines damaged parts and flags them in the inventory. It
 /// releases a quarantined part that verifies again, because the disk error may have been transient.
-pub(super) async fn scrub<E: Env>(server: Arc<Server<E>>) {
+pub(super) async fn scrub<E: Env>(server: Arc<ChunkShared<E>>) {
     loop {
         let (mut after, mut parts) = (None, 0);
         loop {
@@ -61,7 +61,7 @@ pub(super) async fn scrub<E: Env>(server: Arc<Server<E>>) {
 }
 
 /// Reclaims the space of deleted parts.
-pub(super) async fn compact<E: Env>(server: Arc<Server<E>>) {
+pub(super) async fn compact<E: Env>(server: Arc<ChunkShared<E>>) {
     loop {
         match server.store.compact().await {
             Ok(done) if done.segments > 0 => {
@@ -77,7 +77,7 @@ pub(super) async fn compact<E: Env>(server: Arc<Server<E>>) {
     }
 }
 
-pub(super) async fn expire_uploads<E: Env>(server: Arc<Server<E>>) {
+pub(super) async fn expire_uploads<E: Env>(server: Arc<ChunkShared<E>>) {
     let idle_max = server.config.upload_idle_max;
     loop {
         sleep(&server.env, (idle_max / 2).max(PAUSE_MIN)).await;

@@ -28,10 +28,10 @@ const STORE: &str = "store";
 /// A startup failure, as one line for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct ServerError(pub String);
+pub struct ChunkServerError(pub String);
 
 /// State shared by the server's tasks.
-struct Server<E: Env> {
+struct ChunkShared<E: Env> {
     env: E,
     config: ChunkServerConfig,
     identity: Identity,
@@ -46,25 +46,26 @@ struct Server<E: Env> {
     scrubbed_bytes: AtomicU64,
 }
 
-impl<E: Env> Server<E> {
+impl<E: Env> ChunkShared<E> {
     fn rebuilt(&self) -> MutexGuard<'_, RecentRebuilds> {
         self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Serves until the machine stops; returns only if it cannot start.
-pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), ServerError> {
-    config.check().map_err(ServerError)?;
+pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), ChunkServerError> {
+    config.check().map_err(ChunkServerError)?;
     let identity = identity::load_or_create(&env, &config).await?;
     (config.rpc.cluster, config.channel.cluster) = (Some(identity.cluster), Some(identity.cluster));
     let store = identity::open_store(&env, &config).await?;
-    let listener = env.net().listen(&config.address).await.map_err(|error| ServerError(error.to_string()))?;
+    let listener =
+        env.net().listen(&config.address).await.map_err(|error| ChunkServerError(error.to_string()))?;
     let usage = store.usage();
     env.note(Event::Note(format!("{} stores {} parts", config.server, usage.parts)));
     let rpc_config = config.rpc;
     let uploads = Uploads::new(store.clone(), &config);
     let incarnation = env.rng("chunk server life", env.clock().now().as_nanos()).word();
-    let server = Arc::new(Server {
+    let server = Arc::new(ChunkShared {
         env: env.clone(),
         config,
         identity,

@@ -2,9 +2,9 @@
 //! result, and reads it back before replying. Sources are chosen per window, or per leaf if necessary, to
 //! avoid damaged ranges.
 
-use super::Server;
+use super::ChunkShared;
 use super::service::outcome_of;
-use crate::rebuild::{Fault, Rebuild};
+use crate::rebuild::{Rebuild, SourceFault};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
@@ -55,7 +55,10 @@ impl RebuildJob {
         }
     }
 
-    pub(super) async fn execute<E: Env>(mut self, server: &Server<E>) -> Result<RebuildPartReply, Status> {
+    pub(super) async fn execute<E: Env>(
+        mut self,
+        server: &ChunkShared<E>,
+    ) -> Result<RebuildPartReply, Status> {
         let result = self.rebuild_part(server).await;
         let failed = self.rebuild.failed().map(u32::from).collect();
         let mut reply = RebuildPartReply { failed, ..Default::default() };
@@ -72,7 +75,7 @@ impl RebuildJob {
     }
 
     /// Rebuilds and stores the part. Returns `None` if too few sources are readable.
-    async fn rebuild_part<E: Env>(&mut self, server: &Server<E>) -> Result<Option<Sealed>, StoreError> {
+    async fn rebuild_part<E: Env>(&mut self, server: &ChunkShared<E>) -> Result<Option<Sealed>, StoreError> {
         let store: &Store<E> = &server.store;
         let length = self.rebuild.length();
         if let Some(sealed) = store.find_intact(self.part, length).await? {
@@ -120,7 +123,7 @@ impl RebuildJob {
     /// Reconstructs one window, leaf by leaf if too few sources are intact across all of it.
     async fn window<E: Env>(
         &mut self,
-        server: &Server<E>,
+        server: &ChunkShared<E>,
         channels: &BTreeMap<u8, ChunkClient<E>>,
         offset: u32,
         length: u32,
@@ -138,7 +141,7 @@ impl RebuildJob {
     /// Reconstructs one range, replacing sources that fail.
     async fn range<E: Env>(
         &mut self,
-        server: &Server<E>,
+        server: &ChunkShared<E>,
         channels: &BTreeMap<u8, ChunkClient<E>>,
         offset: u32,
         length: u32,
@@ -170,12 +173,12 @@ impl RebuildJob {
     /// Reads a range of a source part and verifies every leaf.
     async fn fetch<E: Env>(
         &self,
-        server: &Server<E>,
+        server: &ChunkShared<E>,
         channels: &BTreeMap<u8, ChunkClient<E>>,
         index: u8,
         offset: u32,
         length: u32,
-    ) -> Result<Vec<u8>, Fault> {
+    ) -> Result<Vec<u8>, SourceFault> {
         let source_length = self.rebuild.source_length(index);
         if offset >= source_length {
             return Ok(Vec::new());
@@ -183,29 +186,29 @@ impl RebuildJob {
         let source = PartId { slice: self.part.slice, index };
         let request = ReadPartRequest { slice: source.slice.raw(), index: u32::from(index), offset, length };
         let deadline = server.env.clock().now() + server.config.source_timeout;
-        let client = channels.get(&index).ok_or(Fault::Unreadable)?;
+        let client = channels.get(&index).ok_or(SourceFault::Unreadable)?;
         let (reply, bytes) = match client.read(&request, deadline).await {
             Ok(reply) => reply,
             Err(CallError::Lost(_)) => {
                 report(server, client.clone(), source);
-                return Err(Fault::Unreadable);
+                return Err(SourceFault::Unreadable);
             }
-            Err(_) => return Err(Fault::Unreadable),
+            Err(_) => return Err(SourceFault::Unreadable),
         };
         if reply.outcome() == PartOutcome::Damaged {
-            return Err(Fault::Damaged);
+            return Err(SourceFault::Damaged);
         }
         let wanted = length.min(source_length - offset) as usize;
         if reply.outcome() != PartOutcome::Done || reply.part_length != source_length || bytes.len() < wanted
         {
-            return Err(Fault::Unreadable);
+            return Err(SourceFault::Unreadable);
         }
         let sums = decode_checksums(&reply.sums);
         let first = u64::from(offset / LEAF_BYTES);
         let bad = first_bad_leaf(source, first, &bytes, &sums);
         if plant!("chunk-rebuild-trusts-sources", bad.is_some(), false) {
             probe!("source of a repair was corrupt");
-            return Err(Fault::Damaged);
+            return Err(SourceFault::Damaged);
         }
         Ok(bytes[..wanted].to_vec())
     }
@@ -213,7 +216,7 @@ impl RebuildJob {
 
 /// Asks a source to verify its part. A server that hits an unreadable sector sends the reply header and then
 /// closes the connection. The call runs in the background because the source may be waiting for this server.
-fn report<E: Env>(server: &Server<E>, source: ChunkClient<E>, part: PartId) {
+fn report<E: Env>(server: &ChunkShared<E>, source: ChunkClient<E>, part: PartId) {
     let request = ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf: 0 };
     let deadline = server.env.clock().now() + server.config.source_timeout;
     server.env.spawn("report a lost source", async move {

@@ -1,8 +1,8 @@
 //! RPC handlers for clients, metadata servers and other chunk servers.
 
-use super::Server;
+use super::ChunkShared;
 use super::repair::RebuildJob;
-use super::uploads::Piece;
+use super::uploads::UploadPiece;
 use crate::incoming::is_valid_run;
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub(super) struct ChunkService<E: Env> {
-    pub(super) server: Arc<Server<E>>,
+    pub(super) server: Arc<ChunkShared<E>>,
 }
 
 impl<E: Env> Clone for ChunkService<E> {
@@ -116,9 +116,9 @@ impl<E: Env> ChunkService<E> {
         &self,
         part: PartId,
         request: &PutPartRequest,
-        piece: Piece,
+        piece: UploadPiece,
     ) -> Result<Option<Sealed>, StoreError> {
-        let Server { env, store, uploads, .. } = &*self.server;
+        let ChunkShared { env, store, uploads, .. } = &*self.server;
         let now = env.clock().now();
         if !request.seal {
             return uploads.put(part, piece, now).await.map(|()| None);
@@ -145,7 +145,8 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         let done = match bad {
             Some(_) => Err(StoreError::Mismatch),
             None => {
-                self.store_piece(part, &request, Piece { offset: request.offset, sums, data: body }).await
+                self.store_piece(part, &request, UploadPiece { offset: request.offset, sums, data: body })
+                    .await
             }
         };
         let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
@@ -268,7 +269,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
     }
 
     async fn status(&self, _: Call, _: ChunkStatusRequest) -> Result<ChunkStatusReply, Status> {
-        let Server { config, identity, store, uploads, scrubs, scrubbed_bytes, .. } = &*self.server;
+        let ChunkShared { config, identity, store, uploads, scrubs, scrubbed_bytes, .. } = &*self.server;
         let space = store.space().await.map_err(status_of)?;
         let usage = store.usage();
         Ok(ChunkStatusReply {

@@ -2,20 +2,20 @@
 //! size limit for small parts, and then spills to a file.
 
 use super::ChunkServerConfig;
-use crate::incoming::{Incoming, RunKind};
+use crate::incoming::{ReceivedRuns, RunKind};
 use bytes::{Bytes, BytesMut};
 use futures::lock::Mutex as AsyncMutex;
 use mooseng_core::env::Env;
 use mooseng_core::id::PartId;
 use mooseng_core::time::Instant;
-use mooseng_storage::store::{Sealed, Upload};
+use mooseng_storage::store::{PartUpload, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A run of bytes and its verified checksums.
-pub(super) struct Piece {
+pub(super) struct UploadPiece {
     pub(super) offset: u32,
     pub(super) sums: Vec<u32>,
     pub(super) data: Bytes,
@@ -38,11 +38,11 @@ struct UploadSlot<E: Env> {
 }
 
 struct UploadState<E: Env> {
-    incoming: Incoming,
+    incoming: ReceivedRuns,
     buffered: BTreeMap<u32, Bytes>,
     /// This upload's share of `bytes`, released on drop.
     buffered_bytes: usize,
-    file: Option<Upload<E>>,
+    file: Option<PartUpload<E>>,
     /// The upload was sealed or has expired.
     closed: bool,
     bytes: Arc<AtomicUsize>,
@@ -91,7 +91,7 @@ impl<E: Env> Uploads<E> {
             return Err(StoreError::Busy("too many uploads in progress"));
         }
         let upload = Arc::new(AsyncMutex::new(UploadState {
-            incoming: Incoming::default(),
+            incoming: ReceivedRuns::default(),
             buffered: BTreeMap::new(),
             buffered_bytes: 0,
             file: None,
@@ -103,17 +103,17 @@ impl<E: Env> Uploads<E> {
     }
 
     /// Adds a run of bytes to the part's upload. Fails with `Conflict` if the run overlaps a different one.
-    pub(super) async fn put(&self, part: PartId, piece: Piece, now: Instant) -> Result<(), StoreError> {
+    pub(super) async fn put(&self, part: PartId, piece: UploadPiece, now: Instant) -> Result<(), StoreError> {
         let slot = self.slot(part, now)?;
         let mut state = slot.lock().await;
         self.add_piece(&mut state, piece).await
     }
 
-    async fn add_piece(&self, state: &mut UploadState<E>, piece: Piece) -> Result<(), StoreError> {
+    async fn add_piece(&self, state: &mut UploadState<E>, piece: UploadPiece) -> Result<(), StoreError> {
         if state.closed {
             return Err(StoreError::Busy("the upload was just sealed or has expired"));
         }
-        let Piece { offset, sums, data } = piece;
+        let UploadPiece { offset, sums, data } = piece;
         let length = data.len() as u32;
         match state.incoming.classify(offset, length, &sums) {
             RunKind::Duplicate => return Ok(()),
@@ -150,7 +150,7 @@ impl<E: Env> Uploads<E> {
     pub(super) async fn seal(
         &self,
         part: PartId,
-        piece: Piece,
+        piece: UploadPiece,
         length: u32,
         now: Instant,
     ) -> Result<Option<Sealed>, StoreError> {

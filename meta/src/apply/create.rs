@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{Entry, EntryLookup, Inode, State, SymlinkTarget};
+use crate::state::{EntryLookup, EntryRecord, Inode, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
@@ -104,7 +104,7 @@ fn create(
     };
     state.reserve_id(id);
     let attr = inode.attr(id);
-    let entry = state.entries.insert(key, Entry::new(name, id, inode.kind));
+    let entry = state.entries.insert(key, EntryRecord::new(name, id, inode.kind));
     let before = state.inodes.insert(id, inode);
     assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
     touch(state, ctx, parent, i32::from(is_directory));

@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{Entry, EntryLookup, State};
+use crate::state::{EntryLookup, EntryRecord, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
 use mooseng_core::{plant, probe};
@@ -42,7 +42,7 @@ pub(super) fn link(
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
-    let before = state.entries.insert(key, Entry::new(name, inode, kind));
+    let before = state.entries.insert(key, EntryRecord::new(name, inode, kind));
     assert!(before.is_none(), "the entry key must be unused");
     state.inodes.change(&inode, |record| {
         record.links += 1;

@@ -1,7 +1,7 @@
 //! Commands from the leader's maintenance tasks: chunk server registration, garbage collection and repair.
 
 use crate::command::Reply;
-use crate::state::{ChunkServer, LOCATION_BYTES_MAX, State};
+use crate::state::{ChunkServerRecord, LOCATION_BYTES_MAX, State};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::{plant, probe};
@@ -17,7 +17,7 @@ pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack:
     if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
         return Reply::Refused(Refusal::NoSpace);
     }
-    state.chunk_servers.insert(server, ChunkServer { address: address.into(), rack: rack.into() });
+    state.chunk_servers.insert(server, ChunkServerRecord { address: address.into(), rack: rack.into() });
     Reply::Done
 }
 

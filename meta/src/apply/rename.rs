@@ -3,7 +3,7 @@
 use super::unlink::drop_link;
 use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{Entry, EntryKey, EntryLookup, Inode, State};
+use crate::state::{EntryKey, EntryLookup, EntryRecord, Inode, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Name, Outcome, Refusal, RenameMode};
 use mooseng_core::{plant, probe};
@@ -154,7 +154,7 @@ fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry)
 
 fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, key: EntryKey, name: &Name) {
     let removed = state.entries.remove(&source.key);
-    let before = state.entries.insert(key, Entry::new(name, source.id, source.inode.kind));
+    let before = state.entries.insert(key, EntryRecord::new(name, source.id, source.inode.kind));
     assert!(removed.is_some() && before.is_none(), "the source must exist and the target key be unused");
     let moved = i32::from(source.inode.is_directory());
     update_moved_inode(state, ctx, source, key.directory);

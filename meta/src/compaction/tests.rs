@@ -252,7 +252,7 @@ fn slices_follow_the_storage_class_of_their_file_when_there_are_enough_servers()
     files.state.inodes.change(&file(1), |record| record.set_class("copies=3".parse().unwrap()));
     assert_eq!(all(&mut Planner::new(SMALL), &files.state, at(1)), []);
     for server in 1..=3 {
-        let record = crate::state::ChunkServer { address: "c:1".into(), rack: "".into() };
+        let record = crate::state::ChunkServerRecord { address: "c:1".into(), rack: "".into() };
         files.state.chunk_servers.insert(ServerId(server), record);
     }
     let expected = [(file(1), vec![extent(slice, 0, 100, 0)])];

@@ -5,9 +5,9 @@ use super::{
     FORMAT, FORMAT_FLAGS, FORMAT_OLDEST, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, is_supported,
 };
 use crate::state::{
-    AllocatedReplica, CachedReply, CachingSession, ChunkServer, Counter, Cut, Entry, Extent, Garbage, Inline,
-    Inode, Live, Lock, Orphan, Pending, Reader, Scalars, Session, SliceCounter, State, StateConfig,
-    StateRecord, StateTable, SymlinkTarget, Xattr,
+    AllocatedReplica, CachedReply, CachingSession, ChunkServerRecord, Counter, Cut, EntryRecord,
+    ExtentRecord, Garbage, Inline, Inode, Live, LockRecord, Orphan, Pending, Reader, Scalars, SessionRecord,
+    SliceCounter, State, StateConfig, StateRecord, StateTable, SymlinkTarget, Xattr,
 };
 use bytes::Bytes;
 
@@ -110,12 +110,12 @@ impl Restorer {
         };
         match table {
             Inode::TABLE => put(&mut state.inodes, reader),
-            Entry::TABLE => put(&mut state.entries, reader),
+            EntryRecord::TABLE => put(&mut state.entries, reader),
             Counter::TABLE => put(&mut state.counters, reader),
             CachedReply::TABLE => put(&mut state.answers, reader),
             AllocatedReplica::TABLE => put(&mut state.replicas, reader),
-            Extent::TABLE => {
-                let (key, extent) = Extent::take(reader)?;
+            ExtentRecord::TABLE => {
+                let (key, extent) = ExtentRecord::take(reader)?;
                 unique(state.extents.insert(key, extent).is_none())
             }
             Cut::TABLE => put(&mut state.cuts, reader),
@@ -123,7 +123,7 @@ impl Restorer {
             Garbage::TABLE => put(&mut state.garbage, reader),
             Inline::TABLE => put(&mut state.inline, reader),
             SliceCounter::TABLE => put(&mut state.slice_counters, reader),
-            ChunkServer::TABLE => put(&mut state.chunk_servers, reader),
+            ChunkServerRecord::TABLE => put(&mut state.chunk_servers, reader),
             Pending::TABLE => {
                 let (slice, pending) = Pending::take(reader)?;
                 state.pending_of.insert((pending.session, slice), ());
@@ -139,12 +139,12 @@ impl Restorer {
             }
             Orphan::TABLE => put(&mut state.orphans, reader),
             Xattr::TABLE => put(&mut state.xattrs, reader),
-            Lock::TABLE => {
-                let (key, lock) = Lock::take(reader)?;
+            LockRecord::TABLE => {
+                let (key, lock) = LockRecord::take(reader)?;
                 unique(state.locks.insert(key, lock))
             }
-            Session::TABLE => {
-                let (id, session) = Session::take(reader)?;
+            SessionRecord::TABLE => {
+                let (id, session) = SessionRecord::take(reader)?;
                 if state.nonces.insert(session.nonce, id).is_some() {
                     return Err("session (duplicate nonce)");
                 }

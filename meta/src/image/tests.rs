@@ -1,6 +1,6 @@
 //! Tests of images: round trips, damage and unsupported formats.
 
-use super::{CHUNK_BYTES_MIN, FORMAT, HEADER_BYTES, Image, PREFIX_BYTES, RECORD_BYTES_MAX, Restorer};
+use super::{CHUNK_BYTES_MIN, FORMAT, HEADER_BYTES, ImageChunks, PREFIX_BYTES, RECORD_BYTES_MAX, Restorer};
 use super::{header, image, restore, unsupported_format};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind};
@@ -126,7 +126,7 @@ fn an_image_round_trips() {
         let state = populated(files);
         assert!(state.extents().count() > 5 && state.garbage().count() > 0 && state.pending().count() == 8);
         for chunk_bytes in [CHUNK_BYTES_MIN, 5_000, 1 << 20] {
-            let chunks: Vec<Bytes> = Image::new(state.clone(), chunk_bytes).collect();
+            let chunks: Vec<Bytes> = ImageChunks::new(state.clone(), chunk_bytes).collect();
             let bytes_max = chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
             let longest = chunks.iter().map(Bytes::len).max();
             assert!(longest.is_some_and(|bytes| bytes <= bytes_max));
@@ -139,7 +139,7 @@ fn an_image_round_trips() {
             assert_eq!(check(&restored), Ok(()));
             assert_eq!(restored.usage(), state.usage());
             assert_eq!(restored.config(), state.config());
-            assert!(Image::new(restored, 5_000).eq(Image::new(state.clone(), 5_000)));
+            assert!(ImageChunks::new(restored, 5_000).eq(ImageChunks::new(state.clone(), 5_000)));
         }
     }
 }
@@ -172,7 +172,7 @@ fn a_restored_state_applies_commands_like_the_original() {
 fn an_image_excludes_later_changes() {
     let mut state = populated(500);
     let hash = state.hash();
-    let mut chunks = Image::new(state.clone(), CHUNK_BYTES_MIN);
+    let mut chunks = ImageChunks::new(state.clone(), CHUNK_BYTES_MIN);
     let mut taken = vec![chunks.next().unwrap()];
     for number in 0..400_u32 {
         let name = Name::new(format!("new {number}").into_bytes()).unwrap();
@@ -205,7 +205,7 @@ fn refusal(chunks: &[Bytes]) -> String {
 
 #[test]
 fn invalid_images_are_refused_with_a_one_line_error() {
-    let chunks: Vec<Bytes> = Image::new(populated(200), 4_096).collect();
+    let chunks: Vec<Bytes> = ImageChunks::new(populated(200), 4_096).collect();
     assert!(chunks.len() > 4);
     assert_eq!(refusal(&[]), "image refused: truncated after 0 chunks: no trailer");
     assert_eq!(refusal(&chunks[..2]), "image refused: truncated after 2 chunks: no trailer");
@@ -229,7 +229,7 @@ fn invalid_images_are_refused_with_a_one_line_error() {
 
 #[test]
 fn any_flipped_bit_is_detected() {
-    let chunks: Vec<Bytes> = Image::new(populated(60), 2_048).collect();
+    let chunks: Vec<Bytes> = ImageChunks::new(populated(60), 2_048).collect();
     let mut rng = random::stream(3, "flips", 0, 0);
     for _ in 0..2_000 {
         let mut damaged = chunks.clone();
@@ -244,7 +244,7 @@ fn any_flipped_bit_is_detected() {
 
 #[test]
 fn malformed_records_with_a_valid_checksum_are_refused() {
-    let chunks: Vec<Bytes> = Image::new(populated(60), 1 << 20).collect();
+    let chunks: Vec<Bytes> = ImageChunks::new(populated(60), 1 << 20).collect();
     let mut rng = random::stream(4, "rubbish", 0, 0);
     for _ in 0..3_000 {
         let mut records = chunks[0][HEADER_BYTES..].to_vec();

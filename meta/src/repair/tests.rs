@@ -29,7 +29,7 @@ impl Cluster {
         registry.lead(1, now);
         for server in 1..=6 {
             let (address, rack) = (format!("c{server}:1").into(), format!("r{}", server % 3).into());
-            state.chunk_servers.insert(ServerId(server), crate::state::ChunkServer { address, rack });
+            state.chunk_servers.insert(ServerId(server), crate::state::ChunkServerRecord { address, rack });
         }
         let mut cluster = Self { state, registry, now, failures: Failures::default() };
         cluster.heartbeats(&[1, 2, 3, 4, 5, 6]);

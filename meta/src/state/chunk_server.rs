@@ -8,7 +8,7 @@ use mooseng_core::id::ServerId;
 pub const LOCATION_BYTES_MAX: usize = 200;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ChunkServer {
+pub struct ChunkServerRecord {
     pub address: Box<str>,
     pub rack: Box<str>,
 }
@@ -21,7 +21,7 @@ fn take_text(reader: &mut Reader<'_>, field: &'static str) -> Result<Box<str>, &
     std::str::from_utf8(bytes).map(Into::into).map_err(|_| field)
 }
 
-impl StateRecord for ChunkServer {
+impl StateRecord for ChunkServerRecord {
     type Key = ServerId;
     const TABLE: u8 = 15;
 

@@ -14,7 +14,7 @@
 use super::extent_table::{ExtentTable, Extents};
 use super::inode::take_id;
 use super::record::{Reader, Sink, StateRecord};
-use super::{Extent, ExtentKey, State};
+use super::{ExtentKey, ExtentRecord, State};
 use crate::tree::Walk;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
@@ -76,7 +76,7 @@ impl<'a> VisibleExtents<'a> {
 }
 
 impl Iterator for VisibleExtents<'_> {
-    type Item = (ExtentKey, Extent);
+    type Item = (ExtentKey, ExtentRecord);
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -111,7 +111,7 @@ impl State {
     }
 
     /// The extents that a cut hides, in order.
-    fn hidden(&self, border: ExtentKey, cut: Cut) -> impl Iterator<Item = (ExtentKey, Extent)> + '_ {
+    fn hidden(&self, border: ExtentKey, cut: Cut) -> impl Iterator<Item = (ExtentKey, ExtentRecord)> + '_ {
         let first = ExtentKey { end: cut.from.saturating_add(1), ..border };
         self.extents.iter_from(&first).take_while(move |(key, _)| *key < border)
     }
@@ -224,7 +224,7 @@ impl State {
         }
     }
 
-    fn delete_hidden_extent(&mut self, key: ExtentKey, extent: Extent) {
+    fn delete_hidden_extent(&mut self, key: ExtentKey, extent: ExtentRecord) {
         self.unindex_inline(extent.slice, key);
         self.adjust_referred(extent.slice, 0, extent.length);
         self.release(extent.slice);

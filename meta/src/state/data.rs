@@ -2,7 +2,7 @@
 //! loses its last extent becomes garbage at once, or is forgotten if it was inline.
 
 use super::cut::VisibleExtents;
-use super::{Extent, ExtentKey, Garbage, Live, Pending, Servers, SliceCounter, State};
+use super::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, State};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId, Slot};
@@ -81,11 +81,11 @@ impl State {
         self.pending.iter().map(|(slice, pending)| (*slice, pending.session))
     }
 
-    pub fn chunk_servers(&self) -> impl Iterator<Item = (ServerId, &super::ChunkServer)> + '_ {
+    pub fn chunk_servers(&self) -> impl Iterator<Item = (ServerId, &super::ChunkServerRecord)> + '_ {
         self.chunk_servers.iter().map(|(server, record)| (*server, record))
     }
 
-    pub fn chunk_server(&self, server: ServerId) -> Option<&super::ChunkServer> {
+    pub fn chunk_server(&self, server: ServerId) -> Option<&super::ChunkServerRecord> {
         self.chunk_servers.get(&server)
     }
 
@@ -184,7 +184,7 @@ impl State {
     pub(crate) fn make_live(&mut self, info: &SliceInfo) {
         let SliceInfo { slice, class, length, ref parts, ref inline } = *info;
         self.take_pending(slice);
-        let servers = Servers::new(parts);
+        let servers = PartServers::new(parts);
         let live = Live { extents: 1, referred: 0, length, class, servers };
         self.usage.stored += u64::from(live.stored());
         self.usage.dead += u64::from(live.dead());
@@ -200,7 +200,7 @@ impl State {
         assert!(extent.is_valid(), "{extent:?} is invalid");
         let key = ExtentKey { inode, end: extent.end() };
         self.split_cut_at(inode, key.end);
-        let before = self.extents.insert(key, Extent::of(extent));
+        let before = self.extents.insert(key, ExtentRecord::of(extent));
         assert!(before.is_none(), "the range must be cleared first");
         self.index_inline(extent.slice, key);
         self.add_ref(extent.slice);
@@ -215,7 +215,7 @@ impl State {
         let (left, right) = (extent.clipped(0, from), extent.clipped(to, u64::MAX));
         let existed = match right {
             // The right remainder has the same end, so it keeps the key.
-            Some(right) => self.extents.insert(key, Extent::of(&right)).is_some(),
+            Some(right) => self.extents.insert(key, ExtentRecord::of(&right)).is_some(),
             None => {
                 self.unindex_inline(extent.slice, key);
                 self.extents.remove(&key).is_some()
@@ -225,7 +225,7 @@ impl State {
         if let Some(left) = left {
             self.split_cut_at(inode, left.end());
             let key = ExtentKey { inode, end: left.end() };
-            self.extents.insert(key, Extent::of(&left));
+            self.extents.insert(key, ExtentRecord::of(&left));
             self.index_inline(extent.slice, key);
         }
         plant!("live-bytes-not-reduced", self.adjust_referred(extent.slice, 0, inside), ());
@@ -290,7 +290,7 @@ impl State {
         }
     }
 
-    fn mark_garbage(&mut self, slice: SliceId, class: StorageClass, servers: Servers) {
+    fn mark_garbage(&mut self, slice: SliceId, class: StorageClass, servers: PartServers) {
         let before = self.garbage.insert(slice, Garbage { class, servers });
         assert!(before.is_none(), "{slice:?} is already garbage");
     }

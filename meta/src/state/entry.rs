@@ -25,12 +25,12 @@ pub(crate) struct EntryKey {
 
 /// A name, and the id and kind of its inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Entry {
+pub(crate) enum EntryRecord {
     Short { kind: FileKind, length: u8, name: [u8; SHORT_BYTES], inode: InodeId },
     Long { kind: FileKind, name: Box<[u8]>, inode: InodeId },
 }
 
-const _: () = assert!(size_of::<(EntryKey, Entry)>() == 48);
+const _: () = assert!(size_of::<(EntryKey, EntryRecord)>() == 48);
 
 /// The key of a name's existing entry, or the key that a new entry would get.
 pub(crate) enum EntryLookup {
@@ -50,7 +50,7 @@ pub(super) fn bucket(name: &[u8], hash_bits: u32) -> RangeInclusive<u64> {
     first + 1..=first | others
 }
 
-impl Entry {
+impl EntryRecord {
     pub(crate) fn new(name: &Name, inode: InodeId, kind: FileKind) -> Self {
         Self::of(name.as_bytes(), inode, kind)
     }
@@ -93,7 +93,7 @@ impl Entry {
     }
 }
 
-impl StateRecord for Entry {
+impl StateRecord for EntryRecord {
     type Key = EntryKey;
     const TABLE: u8 = 2;
 
@@ -128,7 +128,7 @@ mod tests {
         for length in [1, 20, 21, 22, 255] {
             let bytes = vec![b'n'; length];
             let mut entry =
-                Entry::new(&Name::new(bytes.clone()).unwrap(), InodeId::ROOT, FileKind::Directory);
+                EntryRecord::new(&Name::new(bytes.clone()).unwrap(), InodeId::ROOT, FileKind::Directory);
             assert_eq!((entry.name(), entry.inode()), (&bytes[..], InodeId::ROOT));
             let file = InodeId::from_raw(9).unwrap();
             entry.point_to(file, FileKind::Fifo);

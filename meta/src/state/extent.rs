@@ -16,13 +16,13 @@ pub(crate) struct ExtentKey {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Extent {
+pub(crate) struct ExtentRecord {
     pub(crate) slice: SliceId,
     pub(crate) slice_offset: u32,
     pub(crate) length: u32,
 }
 
-impl Extent {
+impl ExtentRecord {
     pub(crate) fn of(extent: &FileExtent) -> Self {
         Self { slice: extent.slice, slice_offset: extent.slice_offset, length: extent.length }
     }
@@ -34,7 +34,7 @@ impl Extent {
     }
 }
 
-impl StateRecord for Extent {
+impl StateRecord for ExtentRecord {
     type Key = ExtentKey;
     const TABLE: u8 = 10;
 

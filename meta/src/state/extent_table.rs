@@ -8,7 +8,7 @@ mod pack;
 mod tests;
 
 use super::table::hash;
-use super::{Extent, ExtentKey};
+use super::{ExtentKey, ExtentRecord};
 use crate::tree::{Tree, Walk};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::plant;
@@ -69,7 +69,7 @@ impl ExtentTable {
     }
 
     /// Inserts an extent. Returns the extent that had its key before.
-    pub(crate) fn insert(&mut self, key: ExtentKey, extent: Extent) -> Option<Extent> {
+    pub(crate) fn insert(&mut self, key: ExtentKey, extent: ExtentRecord) -> Option<ExtentRecord> {
         self.len += 1;
         self.sum = self.sum.wrapping_add(hash(&key, &extent));
         let row = encode(&key, &extent);
@@ -80,7 +80,7 @@ impl ExtentTable {
         self.change(bound, |pack| pack.insert(row))
     }
 
-    pub(crate) fn remove(&mut self, key: &ExtentKey) -> Option<Extent> {
+    pub(crate) fn remove(&mut self, key: &ExtentKey) -> Option<ExtentRecord> {
         self.change(self.bound_of(raw(key))?, |pack| pack.remove(raw(key)))
     }
 
@@ -93,7 +93,7 @@ impl ExtentTable {
     }
 
     /// Changes a pack, then splits it or merges it with the next one. `change` returns the row that it removed.
-    fn change(&mut self, bound: Key, change: impl FnOnce(&mut Pack) -> Option<Row>) -> Option<Extent> {
+    fn change(&mut self, bound: Key, change: impl FnOnce(&mut Pack) -> Option<Row>) -> Option<ExtentRecord> {
         let pack = self.packs.get_mut(&bound).expect("the bound was just found");
         self.pack_bytes -= pack.footprint();
         let removed = change(Arc::make_mut(pack));
@@ -173,7 +173,7 @@ pub(crate) struct Extents<'a> {
 }
 
 impl Iterator for Extents<'_> {
-    type Item = (ExtentKey, Extent);
+    type Item = (ExtentKey, ExtentRecord);
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.index == self.pack?.len() {
@@ -188,12 +188,15 @@ fn raw(key: &ExtentKey) -> Key {
     join(key.inode.raw(), key.end)
 }
 
-fn encode(key: &ExtentKey, extent: &Extent) -> Row {
+fn encode(key: &ExtentKey, extent: &ExtentRecord) -> Row {
     [key.inode.raw(), key.end, extent.slice.raw(), extent.slice_offset.into(), extent.length.into()]
 }
 
-fn decode([inode, end, slice, slice_offset, length]: Row) -> (ExtentKey, Extent) {
+fn decode([inode, end, slice, slice_offset, length]: Row) -> (ExtentKey, ExtentRecord) {
     let ids = InodeId::from_raw(inode).zip(SliceId::from_raw(slice));
     let (inode, slice) = ids.expect("a pack returns the ids that it was given");
-    (ExtentKey { inode, end }, Extent { slice, slice_offset: slice_offset as u32, length: length as u32 })
+    (
+        ExtentKey { inode, end },
+        ExtentRecord { slice, slice_offset: slice_offset as u32, length: length as u32 },
+    )
 }

@@ -6,7 +6,7 @@
 
 use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_slice;
-use super::{Extent, ExtentKey, State};
+use super::{ExtentKey, ExtentRecord, State};
 use bytes::Bytes;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId};
@@ -101,8 +101,10 @@ impl State {
         plant!("inline-dropped-before-it-is-moved", (), self.drop_inline(slice));
         let count = plant!("inline-dropped-before-it-is-moved", extents.len(), 1);
         for key in extents.into_iter().take(count) {
-            let Extent { slice_offset, length, .. } = self.extents.remove(&key).expect("the index lists it");
-            self.extents.insert(key, Extent { slice: target, slice_offset: slice_offset + offset, length });
+            let ExtentRecord { slice_offset, length, .. } =
+                self.extents.remove(&key).expect("the index lists it");
+            self.extents
+                .insert(key, ExtentRecord { slice: target, slice_offset: slice_offset + offset, length });
             self.unindex_inline(slice, key);
             self.add_ref(target);
             self.adjust_referred(target, length, 0);

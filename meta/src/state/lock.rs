@@ -17,7 +17,7 @@ pub(crate) struct LockKey {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Lock {
+pub(crate) struct LockRecord {
     last: u64,
     exclusive: bool,
     pid: u32,
@@ -34,16 +34,16 @@ impl LockKey {
 
 /// All locks of a state, and how many each session holds.
 #[derive(Clone, Default)]
-pub(crate) struct Locks {
-    table: StateTable<Lock>,
+pub(crate) struct LockTable {
+    table: StateTable<LockRecord>,
     /// Lock counts by session and inode. Derived, so neither hashed nor in an image.
     counts: Tree<(SessionId, InodeId), u32>,
     /// Lock counts by session.
     totals: Tree<SessionId, u32>,
 }
 
-impl Locks {
-    pub(crate) fn table(&self) -> &StateTable<Lock> {
+impl LockTable {
+    pub(crate) fn table(&self) -> &StateTable<LockRecord> {
         &self.table
     }
 
@@ -72,7 +72,7 @@ impl Locks {
     }
 
     /// Inserts a lock. Returns false if the key already existed.
-    pub(crate) fn insert(&mut self, key: LockKey, lock: Lock) -> bool {
+    pub(crate) fn insert(&mut self, key: LockKey, lock: LockRecord) -> bool {
         if self.table.insert(key, lock).is_some() {
             return false;
         }
@@ -99,13 +99,13 @@ impl Locks {
     }
 
     /// Replaces an owner's ranges as `change` describes.
-    fn replace(&mut self, inode: InodeId, session: SessionId, owner: LockOwner, change: &LockChange) {
+    fn replace(&mut self, inode: InodeId, session: SessionId, owner: LockOwner, change: &HeldRangeChange) {
         let key = |held: &HeldRange| LockKey { inode, session, owner, first: held.range.first() };
         for held in &change.before {
             self.remove(&key(held));
         }
         for held in &change.after {
-            let lock = Lock { last: held.range.last(), exclusive: held.exclusive, pid: held.pid };
+            let lock = LockRecord { last: held.range.last(), exclusive: held.exclusive, pid: held.pid };
             let is_new = self.insert(key(held), lock);
             assert!(is_new, "ranges of one owner do not overlap");
         }
@@ -153,19 +153,19 @@ impl Locks {
     }
 }
 
-fn file_lock(key: &LockKey, lock: &Lock) -> FileLock {
+fn file_lock(key: &LockKey, lock: &LockRecord) -> FileLock {
     // The range was validated on creation and on restore from an image.
     let range = LockRange::new(key.first, lock.last).unwrap_or(LockRange::ALL);
     FileLock { owner: key.owner, held: HeldRange { range, exclusive: lock.exclusive, pid: lock.pid } }
 }
 
 /// An owner's locks in and next to a range, before and after a change.
-pub(crate) struct LockChange {
+pub(crate) struct HeldRangeChange {
     before: Vec<HeldRange>,
     after: Vec<HeldRange>,
 }
 
-impl LockChange {
+impl HeldRangeChange {
     /// How many locks the change adds.
     pub(crate) fn growth(&self) -> usize {
         self.after.len().saturating_sub(self.before.len())
@@ -202,11 +202,11 @@ impl State {
         session: SessionId,
         owner: LockOwner,
         (range, to): (LockRange, Option<HeldRange>),
-    ) -> LockChange {
+    ) -> HeldRangeChange {
         let held = self.locks.of_owner(inode, session, owner);
         let before: Vec<HeldRange> = held.filter(|held| held.range.touches(range)).collect();
         let after = set_range(&before, range, to);
-        LockChange { before, after }
+        HeldRangeChange { before, after }
     }
 
     pub(crate) fn change_locks(
@@ -214,7 +214,7 @@ impl State {
         inode: InodeId,
         session: SessionId,
         owner: LockOwner,
-        change: &LockChange,
+        change: &HeldRangeChange,
     ) {
         self.locks.replace(inode, session, owner, change);
     }
@@ -238,7 +238,7 @@ impl State {
 const FLOCK: u8 = 1;
 const FCNTL: u8 = 2;
 
-impl StateRecord for Lock {
+impl StateRecord for LockRecord {
     type Key = LockKey;
     const TABLE: u8 = 18;
 
@@ -285,16 +285,16 @@ mod tests {
         let inode = InodeId::new(1, IdKind::File, Slot::new(1317).unwrap(), 2).unwrap();
         let owner = LockOwner { kind: LockKind::Fcntl, number: 7 };
         let key = LockKey { inode, session: SessionId(1), owner, first: 0 };
-        let lock = Lock { last: 9, exclusive: true, pid: 5 };
-        let mut bytes = vec![Lock::TABLE];
+        let lock = LockRecord { last: 9, exclusive: true, pid: 5 };
+        let mut bytes = vec![LockRecord::TABLE];
         lock.put(&key, &mut bytes);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let pinned = "12020000000050520401000000000000000207000000000000000000000000000000\
                       09000000000000000105000000";
         assert_eq!(hex, pinned);
-        assert_eq!(Lock::take(&mut Reader::new(&bytes[1..])), Ok((key, lock)));
+        assert_eq!(LockRecord::take(&mut Reader::new(&bytes[1..])), Ok((key, lock)));
         // A range that ends before it begins.
         bytes[26] = 10;
-        assert_eq!(Lock::take(&mut Reader::new(&bytes[1..])), Err("range of a lock"));
+        assert_eq!(LockRecord::take(&mut Reader::new(&bytes[1..])), Err("range of a lock"));
     }
 }

@@ -11,7 +11,7 @@ use mooseng_core::time::WallTime;
 pub type Nonce = [u8; 16];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Session {
+pub(crate) struct SessionRecord {
     pub(crate) nonce: Nonce,
     /// The client no longer needs replies below this sequence number.
     pub(crate) low_water: u64,
@@ -109,7 +109,7 @@ impl StateRecord for Counter {
     }
 }
 
-impl StateRecord for Session {
+impl StateRecord for SessionRecord {
     type Key = SessionId;
     const TABLE: u8 = 4;
 

@@ -25,9 +25,9 @@ const INLINE: u32 = 1 << 24;
 /// The servers of a slice's parts, in part order. Server 0, which does not exist, marks a part without a
 /// server. Empty for an inline slice.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Servers(Box<[ServerId]>);
+pub(crate) struct PartServers(Box<[ServerId]>);
 
-impl Servers {
+impl PartServers {
     pub(crate) fn new(parts: &[Option<ServerId>]) -> Self {
         Self(parts.iter().map(|server| server.unwrap_or(ServerId(0))).collect())
     }
@@ -70,7 +70,7 @@ pub(crate) struct Live {
     pub(crate) referred: u32,
     pub(crate) length: u32,
     pub(crate) class: StorageClass,
-    pub(crate) servers: Servers,
+    pub(crate) servers: PartServers,
 }
 
 const _: () = assert!(size_of::<(SliceId, Live)>() == 40);
@@ -79,7 +79,7 @@ const _: () = assert!(size_of::<(SliceId, Live)>() == 40);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Garbage {
     pub(crate) class: StorageClass,
-    pub(crate) servers: Servers,
+    pub(crate) servers: PartServers,
 }
 
 /// A slice that was granted to a session and is not committed yet.
@@ -149,7 +149,7 @@ impl StateRecord for Live {
         }
         let raw = reader.u32("storage class")?;
         let class = StorageClass::from_raw(raw & !INLINE).ok_or("storage class")?;
-        let servers = Servers::take(reader, if raw & INLINE == 0 { class.parts() } else { 0 })?;
+        let servers = PartServers::take(reader, if raw & INLINE == 0 { class.parts() } else { 0 })?;
         Ok((slice, Self { extents, referred: 0, length, class, servers }))
     }
 }
@@ -182,7 +182,7 @@ impl StateRecord for Garbage {
     fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
         let slice = take_slice(reader)?;
         let class = take_class(reader)?;
-        Ok((slice, Self { class, servers: Servers::take(reader, class.parts())? }))
+        Ok((slice, Self { class, servers: PartServers::take(reader, class.parts())? }))
     }
 }
 

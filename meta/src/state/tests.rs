@@ -1,6 +1,6 @@
 //! Tests that `check` detects broken invariants, and that the configuration is validated.
 
-use super::{Counter, Entry, EntryKey, Inode, State, StateConfig, check, entry};
+use super::{Counter, EntryKey, EntryRecord, Inode, State, StateConfig, check, entry};
 use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
 use mooseng_core::namespace::{FileKind, LINKS_MAX, Name};
 use mooseng_core::time::WallTime;
@@ -13,7 +13,7 @@ fn add_entry(state: &mut State, directory: InodeId, name: &str, inode: InodeId) 
     let name = Name::new(name.as_bytes().to_vec()).unwrap();
     let cookie = *entry::bucket(name.as_bytes(), state.config.name_hash_bits).start();
     let kind = state.inodes.get(&inode).map_or(FileKind::Regular, |record| record.kind);
-    state.entries.insert(EntryKey { directory, cookie }, Entry::new(&name, inode, kind));
+    state.entries.insert(EntryKey { directory, cookie }, EntryRecord::new(&name, inode, kind));
 }
 
 /// A valid state with `/d/e` and `/f`, built by hand.

@@ -1,7 +1,7 @@
 //! Invariant checks and memory accounting for the tree.
 
 use super::Tree;
-use super::node::Node;
+use super::node::TreeNode;
 
 impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     /// Checks every invariant:
@@ -16,7 +16,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         let Some(root) = &self.root else {
             return if self.length == 0 { Ok(()) } else { Err("no root, but a nonzero length".into()) };
         };
-        if matches!(&**root, Node::Branch(children) if children.len() < 2) {
+        if matches!(&**root, TreeNode::Branch(children) if children.len() < 2) {
             return Err("a root with a single child".into());
         }
         let mut seen = 0;
@@ -36,14 +36,14 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
 
 /// Checks a subtree and returns its height.
 fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
-    node: &Node<K, V>,
+    node: &TreeNode<K, V>,
     low: Option<&K>,
     high: Option<&K>,
     seen: &mut usize,
 ) -> Result<usize, String> {
     let within = |key: &K| low.is_none_or(|low| low <= key) && high.is_none_or(|high| key < high);
     match node {
-        Node::Leaf(pairs) => {
+        TreeNode::Leaf(pairs) => {
             *seen += pairs.len();
             let ascending = pairs.windows(2).all(|two| two[0].0 < two[1].0);
             let size_ok = (1..=LEAF).contains(&pairs.len());
@@ -53,7 +53,7 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
             }
             Ok(0)
         }
-        Node::Branch(children) => {
+        TreeNode::Branch(children) => {
             if !(1..=FAN).contains(&children.len()) {
                 return Err(format!("a branch of {} children", children.len()));
             }
@@ -75,12 +75,12 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
     }
 }
 
-fn footprint<K, V>(node: &Node<K, V>) -> usize {
+fn footprint<K, V>(node: &TreeNode<K, V>) -> usize {
     // An `Arc` keeps two counts beside its value.
-    let own = size_of::<Node<K, V>>() + 2 * size_of::<usize>();
+    let own = size_of::<TreeNode<K, V>>() + 2 * size_of::<usize>();
     match node {
-        Node::Leaf(pairs) => own + pairs.capacity() * size_of::<(K, V)>(),
-        Node::Branch(children) => {
+        TreeNode::Leaf(pairs) => own + pairs.capacity() * size_of::<(K, V)>(),
+        TreeNode::Branch(children) => {
             let pointers = children.capacity() * size_of::<(K, usize)>();
             own + pointers + children.iter().map(|(_, child)| footprint(child)).sum::<usize>()
         }

@@ -8,24 +8,24 @@
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub(super) enum Node<K, V> {
+pub(super) enum TreeNode<K, V> {
     Leaf(Vec<(K, V)>),
     /// Each child with a lower bound of its keys, above every key of the child before it.
-    Branch(Vec<(K, Arc<Node<K, V>>)>),
+    Branch(Vec<(K, Arc<TreeNode<K, V>>)>),
 }
 
 pub(super) enum Inserted<K, V> {
     Replaced(V),
     Added,
     /// The node was split: the lower bound of the new right node, and that node.
-    Split(K, Arc<Node<K, V>>),
+    Split(K, Arc<TreeNode<K, V>>),
 }
 
-impl<K, V> Node<K, V> {
+impl<K, V> TreeNode<K, V> {
     fn len(&self) -> usize {
         match self {
-            Node::Leaf(pairs) => pairs.len(),
-            Node::Branch(children) => children.len(),
+            TreeNode::Leaf(pairs) => pairs.len(),
+            TreeNode::Branch(children) => children.len(),
         }
     }
 }
@@ -36,36 +36,36 @@ pub(super) fn child_of<K: Ord, C>(children: &[(K, C)], key: &K) -> usize {
 }
 
 /// The first pair under a node that is not empty.
-pub(super) fn first_of<K, V>(mut node: &Node<K, V>) -> &(K, V) {
+pub(super) fn first_of<K, V>(mut node: &TreeNode<K, V>) -> &(K, V) {
     loop {
         match node {
-            Node::Leaf(pairs) => return &pairs[0],
-            Node::Branch(children) => node = &children[0].1,
+            TreeNode::Leaf(pairs) => return &pairs[0],
+            TreeNode::Branch(children) => node = &children[0].1,
         }
     }
 }
 
 pub(super) fn insert<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
-    node: &mut Node<K, V>,
+    node: &mut TreeNode<K, V>,
     key: K,
     value: V,
 ) -> Inserted<K, V> {
     match node {
-        Node::Leaf(pairs) => match pairs.binary_search_by(|(other, _)| other.cmp(&key)) {
+        TreeNode::Leaf(pairs) => match pairs.binary_search_by(|(other, _)| other.cmp(&key)) {
             Ok(at) => Inserted::Replaced(std::mem::replace(&mut pairs[at].1, value)),
             Err(at) => match insert_or_split::<_, LEAF>(pairs, at, (key, value)) {
                 None => Inserted::Added,
-                Some(right) => Inserted::Split(right[0].0.clone(), Arc::new(Node::Leaf(right))),
+                Some(right) => Inserted::Split(right[0].0.clone(), Arc::new(TreeNode::Leaf(right))),
             },
         },
-        Node::Branch(children) => {
+        TreeNode::Branch(children) => {
             let at = child_of(children, &key);
             let child = Arc::make_mut(&mut children[at].1);
             match insert::<K, V, LEAF, FAN>(child, key, value) {
                 Inserted::Split(bound, right) => {
                     match insert_or_split::<_, FAN>(children, at + 1, (bound, right)) {
                         None => Inserted::Added,
-                        Some(right) => Inserted::Split(right[0].0.clone(), Arc::new(Node::Branch(right))),
+                        Some(right) => Inserted::Split(right[0].0.clone(), Arc::new(TreeNode::Branch(right))),
                     }
                 }
                 other => other,
@@ -115,11 +115,11 @@ fn insert_tight<T, const MAX: usize>(items: &mut Vec<T>, at: usize, item: T) {
 
 /// Removes a key if present. The node may become empty; the caller handles that.
 pub(super) fn remove<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
-    node: &mut Node<K, V>,
+    node: &mut TreeNode<K, V>,
     key: &K,
 ) -> Option<V> {
     match node {
-        Node::Leaf(pairs) => {
+        TreeNode::Leaf(pairs) => {
             let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
             let (_, value) = pairs.remove(at);
             if pairs.capacity() - pairs.len() > 2 * step(LEAF) {
@@ -127,7 +127,7 @@ pub(super) fn remove<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
             }
             Some(value)
         }
-        Node::Branch(children) => {
+        TreeNode::Branch(children) => {
             let at = child_of(children, key);
             let value = remove::<K, V, LEAF, FAN>(Arc::make_mut(&mut children[at].1), key);
             rebalance::<K, V, LEAF, FAN>(children, at);
@@ -139,7 +139,7 @@ pub(super) fn remove<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
 /// After a removal under `children[at]`, drops that child if it is empty, or merges it with a neighbour if
 /// the two fill at most half a node.
 fn rebalance<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
-    children: &mut Vec<(K, Arc<Node<K, V>>)>,
+    children: &mut Vec<(K, Arc<TreeNode<K, V>>)>,
     at: usize,
 ) {
     let length = children[at].1.len();
@@ -147,7 +147,7 @@ fn rebalance<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
         children.remove(at);
         return;
     }
-    let half = if matches!(&*children[at].1, Node::Leaf(_)) { LEAF / 2 } else { FAN / 2 };
+    let half = if matches!(&*children[at].1, TreeNode::Leaf(_)) { LEAF / 2 } else { FAN / 2 };
     let fits = |other: usize| children.get(other).is_some_and(|(_, node)| node.len() + length <= half);
     let left = if at > 0 && fits(at - 1) {
         at - 1
@@ -160,13 +160,13 @@ fn rebalance<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize>(
     join(Arc::make_mut(&mut children[left].1), bound, Arc::unwrap_or_clone(right));
 }
 
-fn join<K, V>(left: &mut Node<K, V>, bound: K, right: Node<K, V>) {
+fn join<K, V>(left: &mut TreeNode<K, V>, bound: K, right: TreeNode<K, V>) {
     match (left, right) {
-        (Node::Leaf(left), Node::Leaf(right)) => {
+        (TreeNode::Leaf(left), TreeNode::Leaf(right)) => {
             left.reserve_exact(right.len());
             left.extend(right);
         }
-        (Node::Branch(left), Node::Branch(mut right)) => {
+        (TreeNode::Branch(left), TreeNode::Branch(mut right)) => {
             // The first child's bound is arbitrary, so replace it with the bound of its node.
             right[0].0 = bound;
             left.reserve_exact(right.len());

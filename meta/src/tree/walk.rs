@@ -1,6 +1,6 @@
 //! In-order iteration over a tree.
 
-use super::node::{Node, child_of};
+use super::node::{TreeNode, child_of};
 use std::sync::Arc;
 
 /// The pairs of a tree in ascending order, from a chosen key on.
@@ -10,10 +10,10 @@ pub struct Walk<'a, K, V> {
     above: Vec<Children<'a, K, V>>,
 }
 
-type Children<'a, K, V> = std::slice::Iter<'a, (K, Arc<Node<K, V>>)>;
+type Children<'a, K, V> = std::slice::Iter<'a, (K, Arc<TreeNode<K, V>>)>;
 
 impl<'a, K: Ord, V> Walk<'a, K, V> {
-    pub(super) fn new(root: Option<&'a Node<K, V>>, from: Option<&K>) -> Self {
+    pub(super) fn new(root: Option<&'a TreeNode<K, V>>, from: Option<&K>) -> Self {
         let mut walk = Self { leaf: [].iter(), above: Vec::new() };
         if let Some(root) = root {
             walk.descend(root, from);
@@ -21,15 +21,15 @@ impl<'a, K: Ord, V> Walk<'a, K, V> {
         walk
     }
 
-    fn descend(&mut self, mut node: &'a Node<K, V>, from: Option<&K>) {
+    fn descend(&mut self, mut node: &'a TreeNode<K, V>, from: Option<&K>) {
         loop {
             match node {
-                Node::Leaf(pairs) => {
+                TreeNode::Leaf(pairs) => {
                     let at = from.map_or(0, |key| pairs.partition_point(|(other, _)| other < key));
                     self.leaf = pairs[at..].iter();
                     return;
                 }
-                Node::Branch(children) => {
+                TreeNode::Branch(children) => {
                     let at = from.map_or(0, |key| child_of(children, key));
                     self.above.push(children[at + 1..].iter());
                     node = &children[at].1;

@@ -6,7 +6,7 @@ use super::backoff::BackoffConfig;
 use super::breaker::{Breaker, FailureEffect};
 use super::config::ChannelConfig;
 use super::link;
-use super::liveness::Liveness;
+use super::liveness::PeerLiveness;
 use super::method::{BodyOf, ExtentOf, Method};
 use super::payload::Payload;
 use super::status::{CallError, Code, Status};
@@ -39,7 +39,7 @@ impl<E: Env> Channel<E> {
         let state = ChannelState {
             table: CallTable::new(&config),
             breaker: Breaker::new(config.breaker),
-            liveness: Liveness::new(config.liveness),
+            liveness: PeerLiveness::new(config.liveness),
             sending: false,
             link: LinkState::Disconnected,
             failures: 0,
@@ -173,7 +173,7 @@ pub(super) struct ChannelInner<E: Env> {
 pub(super) struct ChannelState<X> {
     pub(super) table: CallTable<X>,
     breaker: Breaker,
-    pub(super) liveness: Liveness,
+    pub(super) liveness: PeerLiveness,
     /// A send is in progress and may be blocked.
     pub(super) sending: bool,
     link: LinkState,
@@ -280,7 +280,7 @@ impl<E: Env> ChannelInner<E> {
         let calls_failed = state.table.fail_all(&format!("{}: {why}", self.address));
         state.link = LinkState::Disconnected;
         state.waker = None;
-        state.liveness = Liveness::new(self.config.liveness);
+        state.liveness = PeerLiveness::new(self.config.liveness);
         state.sending = false;
         if never_connected || calls_failed {
             state.failures = state.failures.saturating_add(1);

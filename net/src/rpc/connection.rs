@@ -21,7 +21,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-pub(super) struct Connection<E, H> {
+pub(super) struct ServerConnection<E, H> {
     pub(super) env: E,
     pub(super) peer: Address,
     pub(super) handler: H,
@@ -42,7 +42,7 @@ type SenderOf<E> = <<<E as Env>::Net as Net>::Conn as Conn>::Sender;
 /// A call's number and its result, unless it was aborted.
 type Completion<E> = (u64, Result<Result<Reply<ExtentOf<E>>, Status>, Aborted>);
 
-impl<E: Env, H: Handler<E>> Connection<E, H> {
+impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
     /// Serves the connection until it closes. Once the sender of `drain` is dropped, refuses new calls and
     /// returns after the last call in flight.
     pub(super) async fn run(self, conn: <E::Net as Net>::Conn, drain: oneshot::Receiver<()>) {

@@ -29,14 +29,14 @@ pub enum LivenessAction {
 }
 
 #[derive(Clone, Debug)]
-pub struct Liveness {
+pub struct PeerLiveness {
     config: LivenessConfig,
     /// Time of the first send since the last received frame.
     unanswered_since: Option<Instant>,
     pinged: bool,
 }
 
-impl Liveness {
+impl PeerLiveness {
     pub fn new(config: LivenessConfig) -> Self {
         assert!(config.ping_after < config.silence_max, "ping_after must be less than silence_max");
         Self { config, unanswered_since: None, pinged: false }
@@ -80,8 +80,8 @@ mod tests {
         Instant::from_nanos(millis * 1_000_000)
     }
 
-    fn liveness() -> Liveness {
-        Liveness::new(LivenessConfig {
+    fn liveness() -> PeerLiveness {
+        PeerLiveness::new(LivenessConfig {
             ping_after: Duration::from_millis(100),
             silence_max: Duration::from_millis(300),
         })

@@ -44,7 +44,7 @@ pub async fn serve<E: Env, H: Handler<E>>(
         }
         let (keep, drain) = oneshot::channel();
         connections.push(keep);
-        let connection = connection::Connection {
+        let connection = connection::ServerConnection {
             env: env.clone(),
             peer,
             handler: handler.clone(),

@@ -20,13 +20,13 @@ pub(crate) struct TestNet {
 #[derive(Default)]
 struct NetState {
     listeners: BTreeMap<Address, mpsc::UnboundedSender<Accepted<TestConn>>>,
-    pipes: Vec<Arc<Pipe>>,
+    pipes: Vec<Arc<TestPipe>>,
     connected: usize,
 }
 
 /// One direction of a connection.
 #[derive(Default)]
-struct Pipe {
+struct TestPipe {
     state: Mutex<PipeState>,
 }
 
@@ -43,7 +43,7 @@ struct PipeState {
     silent: bool,
 }
 
-impl Pipe {
+impl TestPipe {
     fn change(&self, change: impl FnOnce(&mut PipeState)) {
         let wakers = {
             let mut state = self.state.lock().unwrap();
@@ -95,7 +95,7 @@ impl Net for TestNet {
         let mut state = self.state.lock().unwrap();
         let unreachable = || NetError::Unreachable { address: address.clone(), what: "refused".into() };
         let listener = state.listeners.get(address).ok_or_else(unreachable)?;
-        let (there, back) = (Arc::new(Pipe::default()), Arc::new(Pipe::default()));
+        let (there, back) = (Arc::new(TestPipe::default()), Arc::new(TestPipe::default()));
         let conn = TestConn { sends: back.clone(), receives: there.clone() };
         let peer = Address::new("caller");
         listener.unbounded_send(Accepted { conn, peer }).map_err(|_| unreachable())?;
@@ -130,8 +130,8 @@ impl Listener for TestListener {
 }
 
 pub(crate) struct TestConn {
-    sends: Arc<Pipe>,
-    receives: Arc<Pipe>,
+    sends: Arc<TestPipe>,
+    receives: Arc<TestPipe>,
 }
 
 impl Conn for TestConn {
@@ -144,7 +144,7 @@ impl Conn for TestConn {
     }
 }
 
-pub(crate) struct TestSender(Arc<Pipe>);
+pub(crate) struct TestSender(Arc<TestPipe>);
 
 impl Drop for TestSender {
     fn drop(&mut self) {
@@ -181,7 +181,7 @@ impl FrameSender for TestSender {
     }
 }
 
-pub(crate) struct TestReceiver(Arc<Pipe>);
+pub(crate) struct TestReceiver(Arc<TestPipe>);
 
 impl Drop for TestReceiver {
     fn drop(&mut self) {

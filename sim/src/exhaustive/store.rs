@@ -8,7 +8,7 @@ use crate::machine::{Fault, OperationKind, SimEnv, Spot as DiskSpot, Timing};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
 use mooseng_core::id::{PartId, SliceId, Slot};
-use mooseng_storage::store::{DeleteOutcome, Opened};
+use mooseng_storage::store::{DeleteOutcome, OpenedStore};
 use mooseng_storage::{Store, StoreConfig, StoreError};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -141,7 +141,7 @@ async fn run_once(env: SimEnv, expected: SharedStoreExpectations, steps: Vec<Sto
 }
 
 /// Checks that a power cut damages nothing except an unacknowledged batch.
-fn check_opened(expected: &SharedStoreExpectations, opened: &Opened) -> Result<(), String> {
+fn check_opened(expected: &SharedStoreExpectations, opened: &OpenedStore) -> Result<(), String> {
     let torn = |what: &str| what.contains("a torn write") || what.contains("torn or damaged");
     match opened.damage.iter().find(|damage| !torn(&damage.what)) {
         Some(damage) if !lock(expected).bit_rot => {

@@ -58,17 +58,17 @@
 //! describe the issue. Without one they are zero or empty.
 
 use super::{JournalRecord, Position, StreamId, stamp};
-use crate::envelope::{Fault, Format};
+use crate::envelope::{Envelope, EnvelopeError};
 use crate::field::Fields;
 use crate::segment::are_valid_sizes;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::plant;
 
-pub(super) const SEGMENT: Format =
-    Format { magic: b"MOOSEJNL", version: 2, name: "journal segment", bytes_max: 512 };
+pub(super) const SEGMENT: Envelope =
+    Envelope { magic: b"MOOSEJNL", version: 2, name: "journal segment", bytes_max: 512 };
 /// A segment whose batches have no stamps. It is read and filled, but no new one is prepared.
-const SEGMENT_UNSTAMPED: Format = Format { version: 1, ..SEGMENT };
+const SEGMENT_UNSTAMPED: Envelope = Envelope { version: 1, ..SEGMENT };
 
 pub(super) const BATCH_HEADER_BYTES: usize = 48;
 pub(super) const RECORD_HEADER_BYTES: usize = 16;
@@ -111,13 +111,13 @@ impl SegmentHeader {
         format.seal(&body)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let ((body, _), stamped) = match SEGMENT.open(bytes) {
-            Err(Fault::Version(1)) => (SEGMENT_UNSTAMPED.open(bytes)?, false),
+            Err(EnvelopeError::Version(1)) => (SEGMENT_UNSTAMPED.open(bytes)?, false),
             opened => (opened?, true),
         };
-        let header = Self::decode_body(body, stamped).ok_or(Fault::Broken)?;
-        if header.is_valid() { Ok(header) } else { Err(Fault::Broken) }
+        let header = Self::decode_body(body, stamped).ok_or(EnvelopeError::Broken)?;
+        if header.is_valid() { Ok(header) } else { Err(EnvelopeError::Broken) }
     }
 
     fn decode_body(body: &[u8], stamped: bool) -> Option<Self> {
@@ -213,7 +213,7 @@ impl JournalState {
 
 /// A decoded, valid batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Batch {
+pub(super) struct JournalBatch {
     pub(super) position: Position,
     /// Where the next batch may start.
     pub(super) end: Position,
@@ -292,7 +292,7 @@ impl BatchEncoder {
     }
 }
 
-impl Batch {
+impl JournalBatch {
     /// Decodes the batch at `offset` of a segment image. `None` if it is invalid, stale or misplaced.
     pub(super) fn decode(header: &SegmentHeader, image: &Bytes, offset: usize) -> Option<Self> {
         let expected = Position(header.base.0 + offset as u64);

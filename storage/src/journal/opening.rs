@@ -8,7 +8,7 @@ use super::shared::{CloseGuard, JournalShared, LogState, Segment};
 use super::writer::Writer;
 use super::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
 use crate::disk::{FileOf, create_dir_durably, list_if_exists};
-use crate::envelope::Fault;
+use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{
@@ -152,7 +152,7 @@ impl<'a, E: Env> JournalOpening<'a, E> {
             let file = opening.path(sequence);
             let why = "no segment of this journal has a valid header".to_owned();
             return Err(match fault {
-                Fault::Broken => StorageError::Damaged { file, why },
+                EnvelopeError::Broken => StorageError::Damaged { file, why },
                 _ => SEGMENT.explain(fault, &file),
             });
         }
@@ -168,14 +168,14 @@ impl<'a, E: Env> JournalOpening<'a, E> {
     }
 
     /// Reads one segment. Returns the fault if its header is invalid.
-    async fn read_segment(&mut self, sequence: u64) -> Result<Option<Fault>, StorageError> {
+    async fn read_segment(&mut self, sequence: u64) -> Result<Option<EnvelopeError>, StorageError> {
         let path = self.path(sequence);
         let file = self.env.disk().open(&path, OpenMode::Existing).await?;
         let length = file.length().await?;
         let start = read(&file, 0, length.min(u64::from(SECTOR_BYTES_MIN))).await?;
         let header = match SegmentHeader::decode(&start) {
             Ok(header) => header,
-            Err(fault @ Fault::Version(_)) => return Err(SEGMENT.explain(fault, &path)),
+            Err(fault @ EnvelopeError::Version(_)) => return Err(SEGMENT.explain(fault, &path)),
             Err(fault) => {
                 self.found.insert(sequence, None);
                 self.next_base.0 += length;

@@ -24,7 +24,7 @@
 //! skipped bytes stay on disk as evidence and are not analyzed again. The issue stays in the journal's state
 //! record until the groups resolve it.
 
-use super::layout::{Batch, JournalState, SegmentHeader, TailIssue, TailIssueKind};
+use super::layout::{JournalBatch, JournalState, SegmentHeader, TailIssue, TailIssueKind};
 use super::pins::Pins;
 use super::stamp::{self, BLOCK_BYTES, BatchStamp};
 use super::{JournalRecord, Position};
@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 pub(super) struct Scan {
     pub(super) header: SegmentHeader,
     /// All valid batches in order, including those after a gap.
-    pub(super) batches: Vec<Batch>,
+    pub(super) batches: Vec<JournalBatch>,
     /// The last non-zero sector outside any valid batch.
     pub(super) malformed: Option<Position>,
     /// The last such block that has no valid stamp either.
@@ -61,7 +61,7 @@ impl Scan {
         };
         let mut offset = sector;
         while offset < image.len() {
-            match Batch::decode(&scan.header, image, offset) {
+            match JournalBatch::decode(&scan.header, image, offset) {
                 Some(batch) => {
                     offset = (batch.end.0 - scan.header.base.0) as usize;
                     scan.batches.push(batch);
@@ -180,7 +180,7 @@ struct SegmentWalk {
     first: u64,
     found: BTreeMap<u64, Option<SegmentInfo>>,
     /// Unvisited batches, each with the sequence of its segment.
-    batches: BTreeMap<Position, (u64, Batch)>,
+    batches: BTreeMap<Position, (u64, JournalBatch)>,
     /// Maps the start of each abandoned range to the position of its resume batch.
     resumes: BTreeMap<Position, Position>,
     /// As in [`Scan`], for all needed segments.
@@ -273,7 +273,7 @@ impl SegmentWalk {
         })
     }
 
-    fn take(&mut self, sequence: u64, batch: Batch) {
+    fn take(&mut self, sequence: u64, batch: JournalBatch) {
         assert!(batch.end > self.position, "the walk goes forward");
         for record in &batch.records {
             self.pins.add(sequence, record.stream, record.position);

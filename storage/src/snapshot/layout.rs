@@ -26,7 +26,7 @@
 //! The checksum of block `n` covers `n`, its length and its bytes, so a misplaced block fails it. The root is
 //! the Blake3 hash of group, index, term, the length of meta, meta and the whole image.
 
-use crate::envelope::{ENVELOPE_BYTES, Fault, Format};
+use crate::envelope::{ENVELOPE_BYTES, Envelope, EnvelopeError};
 use crate::field::Fields;
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
@@ -40,15 +40,15 @@ pub(super) const FOOTER_BYTES: usize = 40 + ENVELOPE_BYTES;
 pub(super) const META_BYTES_MAX: usize = 64 << 10;
 const HEADER_FIXED_BYTES: usize = 28;
 
-pub(super) const HEADER: Format = Format {
+pub(super) const HEADER: Envelope = Envelope {
     magic: b"MOOSESNP",
     version: 1,
     name: "snapshot",
     bytes_max: HEADER_FIXED_BYTES + META_BYTES_MAX + ENVELOPE_BYTES,
 };
-pub(super) const FOOTER: Format =
-    Format { magic: b"MOOSESNE", version: 1, name: "snapshot", bytes_max: FOOTER_BYTES };
-const MANIFEST: Format = Format {
+pub(super) const FOOTER: Envelope =
+    Envelope { magic: b"MOOSESNE", version: 1, name: "snapshot", bytes_max: FOOTER_BYTES };
+const MANIFEST: Envelope = Envelope {
     magic: b"MOOSESNM",
     version: 1,
     name: "snapshot manifest",
@@ -112,9 +112,9 @@ impl SnapshotHeader {
     }
 
     /// Returns the header and the length of its envelope.
-    pub(super) fn decode(bytes: &[u8]) -> Result<(Self, usize), Fault> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Self, usize), EnvelopeError> {
         let (body, length) = HEADER.open(bytes)?;
-        Ok((Self::decode_body(body).ok_or(Fault::Broken)?, length))
+        Ok((Self::decode_body(body).ok_or(EnvelopeError::Broken)?, length))
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {
@@ -156,9 +156,9 @@ impl Footer {
         FOOTER.seal(&body)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (body, _) = FOOTER.open(bytes)?;
-        Self::decode_body(body).ok_or(Fault::Broken)
+        Self::decode_body(body).ok_or(EnvelopeError::Broken)
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {

@@ -6,7 +6,7 @@ use super::layout::{
 };
 use super::{Manifest, path};
 use crate::disk::{FileOf, open_if_exists};
-use crate::envelope::Fault;
+use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File};
@@ -34,12 +34,12 @@ impl<E: Env> SnapshotReader<E> {
         let (header, header_bytes) =
             match SnapshotHeader::decode(&read(&file, &path, 0, HEADER.bytes_max).await?) {
                 Ok(header) => header,
-                Err(fault @ Fault::Version(_)) => return Err(HEADER.explain(fault, &path)),
-                Err(Fault::Broken) => {
+                Err(fault @ EnvelopeError::Version(_)) => return Err(HEADER.explain(fault, &path)),
+                Err(EnvelopeError::Broken) => {
                     return Err(damaged(&path, "its header is truncated or fails its checksum"));
                 }
                 // The file has a snapshot's name, so a wrong magic means damage.
-                Err(Fault::Foreign) => return Err(damaged(&path, "its magic number is wrong")),
+                Err(EnvelopeError::Foreign) => return Err(damaged(&path, "its magic number is wrong")),
             };
         if header.index != index {
             return Err(damaged(&path, "the index in its header does not match its name"));
@@ -49,7 +49,7 @@ impl<E: Env> SnapshotReader<E> {
         let footer_at = footer_at.ok_or_else(|| damaged(&path, "it is truncated"))?;
         let footer = match Footer::decode(&read(&file, &path, footer_at, FOOTER_BYTES).await?) {
             Ok(footer) => footer,
-            Err(fault @ Fault::Version(_)) => return Err(FOOTER.explain(fault, &path)),
+            Err(fault @ EnvelopeError::Version(_)) => return Err(FOOTER.explain(fault, &path)),
             Err(_) => return Err(damaged(&path, "it is truncated, or its footer fails its checksum")),
         };
         let offsets = Offsets { header_bytes: header_bytes as u64, bytes: footer.bytes };

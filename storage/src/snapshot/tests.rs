@@ -2,9 +2,9 @@
 
 use super::layout::{BLOCK_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, SnapshotHeader};
 use super::{Manifest, SnapshotReader, SnapshotWriter, list, open_directory, remove};
-use crate::envelope::Format;
+use crate::envelope::Envelope;
 use crate::error::StorageError;
-use crate::testing::{Faults, Machine, RunEnd, hex};
+use crate::testing::{Faults, Machine, MachineEnd, hex};
 use bytes::{Bytes, BytesMut};
 use mooseng_core::id::GroupId;
 use mooseng_core::random::{Rng, mix, stream};
@@ -94,7 +94,7 @@ fn a_snapshot_is_complete_or_absent_after_a_crash() {
         for seed in 0..4 {
             let machine = Machine::new(seed);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
-            assert_eq!(machine.run(faults, write(&machine, 150_000, 50_000)), RunEnd::Crashed);
+            assert_eq!(machine.run(faults, write(&machine, 150_000, 50_000)), MachineEnd::Crashed);
             machine.lose_power();
             cleaned += machine.dump().len();
             let listed = machine.finish(async {
@@ -165,10 +165,10 @@ fn foreign_and_truncated_files_are_reported_as_damage() {
 fn another_version_is_refused_not_reported_as_damage() {
     let (machine, _) = written(100);
     let whole = machine.dump()[PATH].clone();
-    let header = Format { version: 2, ..HEADER }.seal(b"");
+    let header = Envelope { version: 2, ..HEADER }.seal(b"");
     let mut footer = whole.clone();
     let at = footer.len() - FOOTER_BYTES;
-    let sealed = Format { version: 2, ..FOOTER }.seal(&whole[at + 16..whole.len() - 4]);
+    let sealed = Envelope { version: 2, ..FOOTER }.seal(&whole[at + 16..whole.len() - 4]);
     footer.splice(at.., sealed);
     for bytes in [header, footer] {
         machine.alter(PATH, |file| file.clone_from(&bytes));

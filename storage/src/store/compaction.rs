@@ -263,7 +263,9 @@ pub(super) async fn read_table<E: Env>(env: &E, path: &str) -> Result<Option<Seg
     let bytes = read(&file, 0, length).await?;
     match SegmentTable::decode(&bytes) {
         Ok(table) => Ok(Some(table)),
-        Err(fault @ crate::envelope::Fault::Version(_)) => Err(super::table::TABLE.explain(fault, path)),
+        Err(fault @ crate::envelope::EnvelopeError::Version(_)) => {
+            Err(super::table::TABLE.explain(fault, path))
+        }
         Err(_) => Ok(None),
     }
 }

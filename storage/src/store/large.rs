@@ -19,7 +19,7 @@ use mooseng_core::plant;
 pub(super) const INCOMING: &str = "incoming-";
 
 /// An upload of a large part. If it is dropped, the allocator task eventually removes its file.
-pub struct Upload<E: Env> {
+pub struct PartUpload<E: Env> {
     store: Store<E>,
     file: FileOf<E>,
     path: String,
@@ -27,7 +27,7 @@ pub struct Upload<E: Env> {
     closed: bool,
 }
 
-impl<E: Env> Drop for Upload<E> {
+impl<E: Env> Drop for PartUpload<E> {
     fn drop(&mut self) {
         if !self.closed {
             let path = std::mem::take(&mut self.path);
@@ -38,7 +38,7 @@ impl<E: Env> Drop for Upload<E> {
 
 impl<E: Env> Store<E> {
     /// Starts uploading a large part.
-    pub async fn upload(&self) -> Result<Upload<E>, StoreError> {
+    pub async fn upload(&self) -> Result<PartUpload<E>, StoreError> {
         let shared = &self.shared;
         self.check_free_space().await?;
         let number = shared.lock().next_tick();
@@ -48,7 +48,7 @@ impl<E: Env> Store<E> {
             Err(DiskError::NoSpace { .. }) => return Err(StoreError::NoSpace),
             Err(error) => return Err(error.into()),
         };
-        Ok(Upload { store: self.clone(), file, path, closed: false })
+        Ok(PartUpload { store: self.clone(), file, path, closed: false })
     }
 
     /// Fails with `NoSpace` if the disk is too full for new parts.
@@ -60,7 +60,7 @@ impl<E: Env> Store<E> {
     }
 }
 
-impl<E: Env> Upload<E> {
+impl<E: Env> PartUpload<E> {
     /// Writes a range of the part, in any order. The caller must have verified its checksums.
     pub async fn write(&self, offset: u32, data: Bytes) -> Result<(), StoreError> {
         match self.file.write_at(u64::from(offset), data).await {

@@ -46,7 +46,7 @@
 //! `oldest..=newest` are the segments that may hold the deleted part. The tombstone is needed while any of
 //! them exists.
 
-use crate::envelope::{Fault, Format};
+use crate::envelope::{Envelope, EnvelopeError};
 use crate::field::Fields;
 use crate::segment::are_valid_sizes;
 use bytes::{Bytes, BytesMut};
@@ -54,8 +54,8 @@ use mooseng_core::checksum::{crc32c, encode_checksums};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 
-pub(super) const SEGMENT: Format =
-    Format { magic: b"MOOSESEG", version: 1, name: "segment of a chunk store", bytes_max: 512 };
+pub(super) const SEGMENT: Envelope =
+    Envelope { magic: b"MOOSESEG", version: 1, name: "segment of a chunk store", bytes_max: 512 };
 
 pub(super) const BATCH_HEADER_BYTES: usize = 40;
 pub(super) const RECORD_BYTES: usize = 64;
@@ -99,9 +99,9 @@ impl StoreSegmentHeader {
         SEGMENT.seal(&body)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (body, _) = SEGMENT.open(bytes)?;
-        Self::decode_body(body).filter(Self::is_valid).ok_or(Fault::Broken)
+        Self::decode_body(body).filter(Self::is_valid).ok_or(EnvelopeError::Broken)
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {

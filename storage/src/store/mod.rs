@@ -31,8 +31,8 @@ mod tests;
 
 pub use compaction::Compacted;
 pub use config::StoreConfig;
-pub use large::Upload;
-pub use opening::Opened;
+pub use large::PartUpload;
+pub use opening::OpenedStore;
 pub use reading::{Health, PartRange};
 pub use scan::Damage;
 
@@ -104,7 +104,7 @@ pub enum DeleteOutcome {
 
 /// Totals for the whole store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Usage {
+pub struct StoreUsage {
     pub parts: u64,
     pub bytes: u64,
     pub damaged: u64,
@@ -134,7 +134,11 @@ impl<E: Env> Store<E> {
     }
 
     /// Opens the store in `directory` and reports its size and any damage.
-    pub async fn open(env: &E, directory: &str, config: StoreConfig) -> Result<(Self, Opened), StorageError> {
+    pub async fn open(
+        env: &E,
+        directory: &str,
+        config: StoreConfig,
+    ) -> Result<(Self, OpenedStore), StorageError> {
         opening::open(env, directory, config).await
     }
 
@@ -219,10 +223,10 @@ impl<E: Env> Store<E> {
         self.shared.lock().index.get(part).is_some_and(|entry| entry.damaged)
     }
 
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> StoreUsage {
         let state = self.shared.lock();
         let index = &state.index;
-        Usage {
+        StoreUsage {
             parts: index.len() as u64,
             bytes: index.bytes,
             damaged: index.quarantine.len(),

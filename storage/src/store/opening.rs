@@ -12,7 +12,7 @@ use super::table::LargeFile;
 use super::writer::StoreWriter;
 use super::{Store, StoreConfig};
 use crate::disk::{FileOf, create_dir_durably, list_if_exists, remove_if_exists};
-use crate::envelope::Fault;
+use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{SECTOR_BYTES_MIN, new_id, read, segment_name, sequence_of};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// The state of a store when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Opened {
+pub struct OpenedStore {
     pub parts: u64,
     pub segments: u64,
     /// Number of segments that were scanned because they had no valid table.
@@ -58,7 +58,7 @@ pub(super) async fn open<E: Env>(
     env: &E,
     directory: &str,
     config: StoreConfig,
-) -> Result<(Store<E>, Opened), StorageError> {
+) -> Result<(Store<E>, OpenedStore), StorageError> {
     config.check()?;
     let mut opening = StoreOpening::new(env, directory, config);
     opening.list().await?;
@@ -90,7 +90,7 @@ struct StoreOpening<'a, E: Env> {
     records: Vec<(u32, Vec<SegmentRecord>)>,
     scanned: BTreeMap<u32, Scanned<FileOf<E>>>,
     unreadable: Vec<u32>,
-    opened: Opened,
+    opened: OpenedStore,
 }
 
 impl<'a, E: Env> StoreOpening<'a, E> {
@@ -105,7 +105,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             records: Vec::new(),
             scanned: BTreeMap::new(),
             unreadable: Vec::new(),
-            opened: Opened::default(),
+            opened: OpenedStore::default(),
         }
     }
 
@@ -197,7 +197,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         let file = self.env.disk().open(&path, OpenMode::Existing).await?;
         let Some((header, image)) = read_segment(&file).await? else {
             let start = read(&file, 0, u64::from(SECTOR_BYTES_MIN)).await?;
-            if let Err(fault @ Fault::Version(_)) = StoreSegmentHeader::decode(&start) {
+            if let Err(fault @ EnvelopeError::Version(_)) = StoreSegmentHeader::decode(&start) {
                 return Err(SEGMENT.explain(fault, &path));
             }
             probe!("store segment unreadable");
@@ -235,7 +235,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
     }
 
     /// Builds the index, picks the active segment and starts the background tasks.
-    async fn finish(mut self, large: &[LargeFile]) -> Result<(Store<E>, Opened), StorageError> {
+    async fn finish(mut self, large: &[LargeFile]) -> Result<(Store<E>, OpenedStore), StorageError> {
         let last = self.sequences.last().copied().unwrap_or(0).max(self.tables.last().copied().unwrap_or(0));
         let Some(store) = self.store else {
             return Err(StorageError::Refused {

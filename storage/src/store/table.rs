@@ -31,16 +31,20 @@
 //! ```
 
 use super::layout::{RECORD_BYTES, SegmentRecord, leaf_count};
-use crate::envelope::{ENVELOPE_BYTES, Fault, Format};
+use crate::envelope::{ENVELOPE_BYTES, Envelope, EnvelopeError};
 use crate::field::Fields;
 use mooseng_core::checksum::encode_checksums;
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 
-pub(super) const TABLE: Format =
-    Format { magic: b"MOOSETAB", version: 1, name: "chunk store segment table", bytes_max: (1 << 30) + 4096 };
-pub(super) const FOOTER: Format =
-    Format { magic: b"MOOSEPRT", version: 1, name: "stored part", bytes_max: 512 };
+pub(super) const TABLE: Envelope = Envelope {
+    magic: b"MOOSETAB",
+    version: 1,
+    name: "chunk store segment table",
+    bytes_max: (1 << 30) + 4096,
+};
+pub(super) const FOOTER: Envelope =
+    Envelope { magic: b"MOOSEPRT", version: 1, name: "stored part", bytes_max: 512 };
 
 const FOOTER_BODY_BYTES: usize = 56;
 const HASH_BYTES: usize = 32;
@@ -70,12 +74,12 @@ impl SegmentTable {
         TABLE.seal(&body)
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let (body, length) = TABLE.open(bytes)?;
         if length != bytes.len() {
-            return Err(Fault::Broken);
+            return Err(EnvelopeError::Broken);
         }
-        Self::decode_body(body).ok_or(Fault::Broken)
+        Self::decode_body(body).ok_or(EnvelopeError::Broken)
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {
@@ -146,7 +150,7 @@ impl LargeFile {
     }
 
     /// Returns the root hash from the footer, if the footer belongs to this part.
-    pub(super) fn decode_footer(&self, footer: &[u8]) -> Result<[u8; 32], Fault> {
+    pub(super) fn decode_footer(&self, footer: &[u8]) -> Result<[u8; 32], EnvelopeError> {
         let (body, _) = FOOTER.open(footer)?;
         let mut fields = Fields::new(body);
         let mut read = || {
@@ -158,7 +162,7 @@ impl LargeFile {
         };
         match read() {
             Some((large, root)) if large == *self => Ok(root),
-            _ => Err(Fault::Broken),
+            _ => Err(EnvelopeError::Broken),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const SECTOR: usize = 512;
 
 #[derive(Clone, Default)]
-struct Image {
+struct FileImage {
     live: Vec<u8>,
     durable: Vec<u8>,
     /// Sectors written since the last sync.
@@ -50,8 +50,8 @@ impl Names {
 
 /// All files and names of a machine.
 #[derive(Clone, Default)]
-pub(crate) struct Images {
-    files: BTreeMap<u64, Image>,
+pub(crate) struct DiskImages {
+    files: BTreeMap<u64, FileImage>,
     directories: BTreeSet<String>,
     live: Names,
     durable: Names,
@@ -67,7 +67,7 @@ fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
-impl Image {
+impl FileImage {
     fn grow(&mut self, len: usize) {
         if len > self.live.len() {
             let from = self.live.len() / SECTOR;
@@ -111,7 +111,7 @@ impl Image {
     }
 }
 
-impl Images {
+impl DiskImages {
     fn change(&mut self, path: &str, change: NameChange) {
         self.live.apply(&change);
         self.pending.push((parent(path).to_owned(), change));
@@ -163,8 +163,10 @@ impl Images {
     /// Creates a file directly in both images.
     pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) {
         let file = self.files.len() as u64;
-        self.files
-            .insert(file, Image { live: bytes.to_vec(), durable: bytes.to_vec(), dirty: BTreeSet::new() });
+        self.files.insert(
+            file,
+            FileImage { live: bytes.to_vec(), durable: bytes.to_vec(), dirty: BTreeSet::new() },
+        );
         self.live.0.insert(path.to_owned(), file);
         self.durable.0.insert(path.to_owned(), file);
     }
@@ -206,7 +208,7 @@ impl Disk for Machine {
             (Err(error), OpenMode::Existing) => return Err(error),
             (Err(_), OpenMode::New) => {
                 let file = images.files.len() as u64;
-                images.files.insert(file, Image::default());
+                images.files.insert(file, FileImage::default());
                 images.change(path, NameChange::Add(path.to_owned(), file));
                 file
             }

@@ -1,6 +1,6 @@
 //! A single-threaded executor. Polls ready tasks in random order and advances time when none is ready.
 
-use super::disk::Images;
+use super::disk::DiskImages;
 use super::{Faults, Machine};
 use futures::future::BoxFuture;
 use mooseng_core::env::DiskError;
@@ -16,13 +16,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// A task that is running. The main task may borrow from the test.
-type Task<'a> = (Pin<Box<dyn Future<Output = ()> + 'a>>, Arc<Flag>);
+type Task<'a> = (Pin<Box<dyn Future<Output = ()> + 'a>>, Arc<WakeFlag>);
 
 /// Polls after which a run is considered stuck.
 const POLLS_MAX: u64 = 2_000_000;
 
 pub(super) struct MachineState {
-    pub(super) images: Images,
+    pub(super) images: DiskImages,
     pub(super) rng: ChaCha8Rng,
     pub(super) faults: Faults,
     pub(super) now: u64,
@@ -38,7 +38,7 @@ pub(super) struct MachineState {
 
 /// How a run ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum RunEnd<T> {
+pub(crate) enum MachineEnd<T> {
     Done(T),
     Crashed,
     Halted(String),
@@ -47,7 +47,7 @@ pub(crate) enum RunEnd<T> {
 impl MachineState {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            images: Images::default(),
+            images: DiskImages::default(),
             rng: random::stream(seed, "test machine", 0, 0),
             faults: Faults::default(),
             now: 0,
@@ -78,19 +78,19 @@ impl MachineState {
 }
 
 pub(super) async fn sleep_until(machine: Machine, deadline: u64) {
-    let mut timer = Timer { machine, deadline, id: 0 };
+    let mut timer = TestTimer { machine, deadline, id: 0 };
     poll_fn(|context| timer.poll(context)).await;
 }
 
 /// A timer that is registered only once, however often it is polled.
-struct Timer {
+struct TestTimer {
     machine: Machine,
     deadline: u64,
     /// 0 until the timer is registered.
     id: u64,
 }
 
-impl Timer {
+impl TestTimer {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.machine.state();
         if state.now >= self.deadline {
@@ -105,21 +105,21 @@ impl Timer {
     }
 }
 
-impl Drop for Timer {
+impl Drop for TestTimer {
     fn drop(&mut self) {
         self.machine.state().timers.remove(&(self.deadline, self.id));
     }
 }
 
-struct Flag(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Flag {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output = T>) -> RunEnd<T> {
+pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output = T>) -> MachineEnd<T> {
     let left = {
         let mut state = machine.state();
         let MachineState { faults: current, operations, syncs, crashed, halted, spawned, timers, .. } =
@@ -130,7 +130,7 @@ pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output
     };
     drop(left);
     let result = Cell::new(None);
-    let ready = || Arc::new(Flag(AtomicBool::new(true)));
+    let ready = || Arc::new(WakeFlag(AtomicBool::new(true)));
     let main = Box::pin(async { result.set(Some(main.await)) });
     let mut tasks: Vec<Option<Task<'_>>> = vec![Some((main, ready()))];
     for _ in 0..POLLS_MAX {
@@ -148,13 +148,13 @@ pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output
             (state.crashed, state.halted.clone())
         };
         if let Some(value) = result.take() {
-            return RunEnd::Done(value);
+            return MachineEnd::Done(value);
         }
         if crashed {
-            return RunEnd::Crashed;
+            return MachineEnd::Crashed;
         }
         if let Some(why) = halted {
-            return RunEnd::Halted(why);
+            return MachineEnd::Halted(why);
         }
     }
     panic!("the run exceeded POLLS_MAX");

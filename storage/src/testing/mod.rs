@@ -6,10 +6,10 @@ mod executor;
 mod hex;
 mod net;
 
-pub(crate) use executor::RunEnd;
+pub(crate) use executor::MachineEnd;
 pub(crate) use hex::hex;
 
-use disk::Images;
+use disk::DiskImages;
 use executor::MachineState;
 use mooseng_core::env::{Clock, DiskError, Env, sleep};
 use mooseng_core::event::Event;
@@ -56,16 +56,16 @@ impl Machine {
     }
 
     /// Runs `main` and what it spawns until it is done, or a fault ends it.
-    pub(crate) fn run<T>(&self, faults: Faults, main: impl Future<Output = T>) -> RunEnd<T> {
+    pub(crate) fn run<T>(&self, faults: Faults, main: impl Future<Output = T>) -> MachineEnd<T> {
         executor::run(self, faults, main)
     }
 
     /// Like `run`, without faults. Panics unless `main` completes.
     pub(crate) fn finish<T>(&self, main: impl Future<Output = T>) -> T {
         match self.run(Faults::default(), main) {
-            RunEnd::Done(value) => value,
-            RunEnd::Crashed => panic!("crashed without an injected fault"),
-            RunEnd::Halted(why) => panic!("the server stopped: {why}"),
+            MachineEnd::Done(value) => value,
+            MachineEnd::Crashed => panic!("crashed without an injected fault"),
+            MachineEnd::Halted(why) => panic!("the server stopped: {why}"),
         }
     }
 
@@ -87,7 +87,7 @@ impl Machine {
     }
 
     /// Lets a test inspect or modify the files directly.
-    pub(crate) fn with_images<T>(&self, access: impl FnOnce(&mut Images) -> T) -> T {
+    pub(crate) fn with_images<T>(&self, access: impl FnOnce(&mut DiskImages) -> T) -> T {
         access(&mut self.state().images)
     }
 

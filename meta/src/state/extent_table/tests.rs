@@ -29,7 +29,8 @@ fn it_behaves_as_a_plain_map_and_clones_stay_unchanged() {
                 }
                 let odd = if rng.below(50) == 0 { rng.word() as u32 } else { 0 };
                 let slice = SliceId::from_raw(1 + rng.below(300) + u64::from(odd)).unwrap();
-                let extent = Extent { slice, slice_offset: rng.below(9) as u32 * 512, length: 4_096 | odd };
+                let extent =
+                    ExtentRecord { slice, slice_offset: rng.below(9) as u32 * 512, length: 4_096 | odd };
                 assert_eq!(table.insert(key, extent), model.insert(key, extent));
             }
             assert_eq!((table.check(), clone.check()), (Ok(()), Ok(())));
@@ -51,7 +52,10 @@ fn a_random_page_takes_few_bytes() {
         for write in 0..300_000 {
             let key = ExtentKey { inode: file(0), end: (1 + rng.below(file_bytes / 4_096)) * 4_096 };
             let slice = SliceId::from_raw(1 + write / 1_024).unwrap();
-            table.insert(key, Extent { slice, slice_offset: write as u32 % 1_024 * 4_096, length: 4_096 });
+            table.insert(
+                key,
+                ExtentRecord { slice, slice_offset: write as u32 % 1_024 * 4_096, length: 4_096 },
+            );
         }
         let bytes = table.footprint() as f64 / table.len() as f64;
         println!("a file of {file_bytes} bytes: {bytes:.1} bytes per extent");

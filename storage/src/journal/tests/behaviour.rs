@@ -3,7 +3,7 @@
 use super::workload::{DIRECTORY, Expected, Round, config, formatted, open, path, record, reopen, run_round};
 use crate::error::StorageError;
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use crate::testing::{Faults, Machine, RunEnd};
+use crate::testing::{Faults, Machine, MachineEnd};
 use bytes::Bytes;
 use futures::future::{join_all, poll_immediate};
 use mooseng_core::env::sleep;
@@ -144,7 +144,7 @@ fn a_failed_sync_stops_the_server_and_nothing_is_acknowledged_after_it() {
             acknowledged += u64::from(journal.append(STREAM, vec![record(STREAM, number)]).await.is_ok());
         }
     });
-    let RunEnd::Halted(why) = end else { panic!("{end:?}") };
+    let MachineEnd::Halted(why) = end else { panic!("{end:?}") };
     assert!(why.starts_with("journal journal: ") && why.contains("the disk failed"), "{why}");
     // The page cache still holds the data that failed to sync. Opening must not assume it is durable.
     let first = reopen(&machine, &config);
@@ -168,7 +168,7 @@ fn appends_after_a_failure_are_errors() {
         results = all;
     });
     // The machine halts immediately, so only results produced before that are checked.
-    assert!(matches!(end, RunEnd::Halted(_)), "{end:?}");
+    assert!(matches!(end, MachineEnd::Halted(_)), "{end:?}");
     for result in results {
         assert!(matches!(result, Ok(_) | Err(StorageError::Stopped { .. })), "{result:?}");
     }
@@ -254,7 +254,7 @@ fn an_ambiguous_tail_is_reported_until_resolved() {
     for seed in 2..5 {
         let end = run_round(&machine, &expected, &config, round(seed, false), Faults::default());
         assert!(
-            matches!(end, RunEnd::Done(Tail::Ambiguous { after: again, .. }) if again == after),
+            matches!(end, MachineEnd::Done(Tail::Ambiguous { after: again, .. }) if again == after),
             "{end:?}"
         );
         machine.lose_power();
@@ -263,7 +263,7 @@ fn an_ambiguous_tail_is_reported_until_resolved() {
     machine.lose_power();
     assert_eq!(
         run_round(&machine, &expected, &config, round(7, true), Faults::default()),
-        RunEnd::Done(Tail::Clean)
+        MachineEnd::Done(Tail::Clean)
     );
 }
 
@@ -305,7 +305,7 @@ fn segment_and_sector_sizes_may_change_between_opens() {
             Round { seed: seed as u64, streams: 2, calls: 20, resolve_tail: false, release: seed % 2 == 1 };
         assert_eq!(
             run_round(&machine, &expected, config, round, Faults::default()),
-            RunEnd::Done(Tail::Clean)
+            MachineEnd::Done(Tail::Clean)
         );
     }
     expected.lock().unwrap().check(&reopen(&machine, &small));

@@ -2,7 +2,7 @@
 
 use super::workload::{Expected, Round, config, formatted, reopen, run_round};
 use crate::journal::Tail;
-use crate::testing::{Faults, RunEnd};
+use crate::testing::{Faults, MachineEnd};
 use mooseng_core::random::{Rng, stream};
 use std::sync::Mutex;
 
@@ -25,7 +25,7 @@ fn a_crash_anywhere_loses_nothing_acknowledged() {
             let expected = Mutex::new(Expected::default());
             let machine = formatted(1, &config);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
-            assert_eq!(run_round(&machine, &expected, &config, round(1), faults), RunEnd::Crashed);
+            assert_eq!(run_round(&machine, &expected, &config, round(1), faults), MachineEnd::Crashed);
             let machine = machine.copy(seed);
             machine.lose_power();
             let recovered = reopen(&machine, &config);
@@ -69,10 +69,10 @@ fn repeated_crashes_lose_nothing_acknowledged() {
                 buggify: *rng.pick(&[0, 100_000]),
             };
             let end = run_round(&machine, &expected, &config, round, faults);
-            if let RunEnd::Done(Tail::Damaged { at, proven, why }) = end {
+            if let MachineEnd::Done(Tail::Damaged { at, proven, why }) = end {
                 panic!("seed {seed}: crash reported as damage: {at} {proven} {why}")
             }
-            halts += u64::from(matches!(end, RunEnd::Halted(_)));
+            halts += u64::from(matches!(end, MachineEnd::Halted(_)));
             if rng.below(4) > 0 {
                 machine.lose_power();
             }

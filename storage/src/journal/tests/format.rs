@@ -1,8 +1,10 @@
 //! Pins the on-disk format, so that all builds of this version can read each other's journals. Also fuzzes
 //! the decoders.
 
-use crate::envelope::Fault;
-use crate::journal::layout::{Batch, BatchEncoder, JournalState, SegmentHeader, TailIssue, TailIssueKind};
+use crate::envelope::EnvelopeError;
+use crate::journal::layout::{
+    BatchEncoder, JournalBatch, JournalState, SegmentHeader, TailIssue, TailIssueKind,
+};
 use crate::journal::{Position, StreamId};
 use crate::testing::hex;
 use bytes::Bytes;
@@ -56,7 +58,7 @@ fn segment_header_encoding() {
 #[test]
 fn batch_encoding() {
     insta::assert_snapshot!(hex(&batch()));
-    let decoded = Batch::decode(&header(), &image_with(&batch()), 512).unwrap();
+    let decoded = JournalBatch::decode(&header(), &image_with(&batch()), 512).unwrap();
     assert_eq!((decoded.position, decoded.end), (Position(0xc200), Position(0xc400)));
     assert_eq!((decoded.proven, decoded.resume), (Position(0xbe00), true));
     assert_eq!(decoded.state.unwrap().issue.unwrap().why, "torn");
@@ -73,7 +75,7 @@ fn stamped_batch_encoding() {
     let batch = encoder.finish(512);
     let stamps: Vec<u8> = batch.chunks(512).flat_map(|block| block[496..].to_vec()).collect();
     insta::assert_snapshot!(hex(&stamps));
-    let decoded = Batch::decode(&header, &image_with(&batch), 512).unwrap();
+    let decoded = JournalBatch::decode(&header, &image_with(&batch), 512).unwrap();
     assert_eq!((decoded.records[0].position, &decoded.records[0].bytes[..]), (position, &[7; 600][..]));
 }
 
@@ -81,7 +83,7 @@ fn stamped_batch_encoding() {
 fn a_batch_decodes_only_at_its_own_position_and_epoch() {
     let image = image_with(&batch());
     let decodes =
-        |header: &SegmentHeader, image: &Bytes, offset| Batch::decode(header, image, offset).is_some();
+        |header: &SegmentHeader, image: &Bytes, offset| JournalBatch::decode(header, image, offset).is_some();
     assert!(decodes(&header(), &image, 512));
     assert!(!decodes(&SegmentHeader { epoch: 1, ..header() }, &image, 512), "another epoch");
     assert!(!decodes(&SegmentHeader { base: Position(0xe000), ..header() }, &image, 512), "another segment");
@@ -97,7 +99,8 @@ fn a_long_reason_is_truncated() {
     let issue = TailIssue { kind: TailIssueKind::Damaged, at: Position(1), proven: Position(2), why };
     let mut encoder = BatchEncoder::new(&header(), header().data_start(), Position(0), 0);
     encoder.state(&JournalState { first: 1, issue: Some(issue) });
-    let state = Batch::decode(&header(), &image_with(&encoder.finish(512)), 512).unwrap().state.unwrap();
+    let state =
+        JournalBatch::decode(&header(), &image_with(&encoder.finish(512)), 512).unwrap().state.unwrap();
     assert_eq!(state.issue.unwrap().why, "ä".repeat(104));
 }
 
@@ -108,11 +111,15 @@ fn damaged_bytes_are_never_decoded() {
     for bit in 0..batch.len() * 8 {
         let mut flipped = batch.to_vec();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(Batch::decode(&header(), &image_with(&flipped.into()), 512), None, "bit {bit}");
+        assert_eq!(JournalBatch::decode(&header(), &image_with(&flipped.into()), 512), None, "bit {bit}");
     }
     for len in 0..8_192 {
         let truncated = image_with(&batch).slice(..len);
-        assert_eq!(Batch::decode(&header(), &truncated, 512).is_some(), len >= 1_024, "truncated to {len}");
+        assert_eq!(
+            JournalBatch::decode(&header(), &truncated, 512).is_some(),
+            len >= 1_024,
+            "truncated to {len}"
+        );
         assert_eq!(SegmentHeader::decode(&truncated).is_ok(), len >= 84, "truncated to {len}");
     }
     let encoded = header().encode();
@@ -120,7 +127,7 @@ fn damaged_bytes_are_never_decoded() {
         let mut flipped = encoded.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         let fault = SegmentHeader::decode(&flipped).unwrap_err();
-        assert!(matches!(fault, Fault::Foreign | Fault::Broken), "bit {bit}: {fault:?}");
+        assert!(matches!(fault, EnvelopeError::Foreign | EnvelopeError::Broken), "bit {bit}: {fault:?}");
     }
 }
 
@@ -139,7 +146,7 @@ fn fields_are_validated_even_if_the_checksum_matches() {
         let covered = padded.clamp(8, forged.len());
         let checksum = mooseng_core::checksum::crc32c(&forged[8..covered]);
         forged[4..8].copy_from_slice(&checksum.to_le_bytes());
-        if let Some(batch) = Batch::decode(&header(), &image_with(&forged.into()), 512) {
+        if let Some(batch) = JournalBatch::decode(&header(), &image_with(&forged.into()), 512) {
             let bytes: usize = batch.records.iter().map(|record| 16 + record.bytes.len()).sum();
             assert!(48 + bytes <= (batch.end.0 - batch.position.0) as usize, "{batch:?}");
         }
@@ -150,7 +157,11 @@ fn fields_are_validated_even_if_the_checksum_matches() {
         body[..4].copy_from_slice(&u32::to_le_bytes(sector_bytes));
         body[40..48].copy_from_slice(&u64::to_le_bytes(segment_bytes));
         let sealed = crate::journal::layout::SEGMENT.seal(&body);
-        assert_eq!(SegmentHeader::decode(&sealed), Err(Fault::Broken), "{sector_bytes} {segment_bytes}");
+        assert_eq!(
+            SegmentHeader::decode(&sealed),
+            Err(EnvelopeError::Broken),
+            "{sector_bytes} {segment_bytes}"
+        );
     }
 }
 
@@ -163,7 +174,7 @@ fn random_bytes_do_not_decode() {
         image[520..528].copy_from_slice(&header().data_start().0.to_le_bytes());
         image[528..536].copy_from_slice(&header().epoch.to_le_bytes());
         image[540..544].fill(0);
-        assert_eq!(Batch::decode(&header(), &image.clone().into(), 512), None);
+        assert_eq!(JournalBatch::decode(&header(), &image.clone().into(), 512), None);
         assert!(SegmentHeader::decode(&image).is_err());
     }
 }

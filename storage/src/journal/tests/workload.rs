@@ -2,7 +2,7 @@
 
 use crate::error::StorageError;
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use crate::testing::{Faults, Machine, RunEnd};
+use crate::testing::{Faults, Machine, MachineEnd};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::env::{DiskError, Env};
@@ -187,7 +187,7 @@ pub(super) fn run_round(
     config: &JournalConfig,
     round: Round,
     faults: Faults,
-) -> RunEnd<Tail> {
+) -> MachineEnd<Tail> {
     machine.run(faults, work(machine, expected, config, &round))
 }
 

@@ -2,7 +2,7 @@
 
 use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put, with_store};
 use crate::store::{DeleteOutcome, Health, Sealed, Store, StoreConfig, StoreError};
-use crate::testing::{Faults, RunEnd};
+use crate::testing::{Faults, MachineEnd};
 use futures::future::join_all;
 use mooseng_core::checksum::{leaves, root};
 use mooseng_core::env::{Body, sleep};
@@ -210,7 +210,7 @@ fn a_failed_sync_stops_the_server() {
                 }
             }
         });
-        let RunEnd::Halted(why) = end else { panic!("{length}: the server did not halt") };
+        let MachineEnd::Halted(why) = end else { panic!("{length}: the server did not halt") };
         assert!(why.contains("so this server stops"), "{why}");
     }
 }

@@ -1,7 +1,7 @@
 //! Cuts the power at every disk operation, and checks that acknowledged operations are durable.
 
 use super::workload::{Expected, config, formatted, run_round};
-use crate::testing::{Faults, RunEnd};
+use crate::testing::{Faults, MachineEnd};
 use mooseng_core::random::{Rng, stream};
 
 const SEEDS: u64 = 100;
@@ -13,7 +13,7 @@ fn a_crash_anywhere_loses_nothing_acknowledged() {
     let baseline = formatted(1, &config);
     assert_eq!(
         run_round(&baseline, &Expected::default(), &config, 1, 20, Faults::default()),
-        RunEnd::Done(())
+        MachineEnd::Done(())
     );
     let (operations, _) = baseline.operations();
     assert!(operations > 100, "the workload does {operations} disk operations");
@@ -22,10 +22,13 @@ fn a_crash_anywhere_loses_nothing_acknowledged() {
             let expected = Expected::default();
             let machine = formatted(1, &config);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
-            assert_eq!(run_round(&machine, &expected, &config, 1, 20, faults), RunEnd::Crashed);
+            assert_eq!(run_round(&machine, &expected, &config, 1, 20, faults), MachineEnd::Crashed);
             let machine = machine.copy(seed);
             machine.lose_power();
-            assert_eq!(run_round(&machine, &expected, &config, 2, 0, Faults::default()), RunEnd::Done(()));
+            assert_eq!(
+                run_round(&machine, &expected, &config, 2, 0, Faults::default()),
+                MachineEnd::Done(())
+            );
         }
     }
 }
@@ -51,14 +54,14 @@ fn repeated_crashes_lose_nothing_acknowledged() {
             };
             let steps = rng.between(1, 30);
             let end = run_round(&machine, &expected, &config, rng.word(), steps, faults);
-            halts += u64::from(matches!(end, RunEnd::Halted(_)));
+            halts += u64::from(matches!(end, MachineEnd::Halted(_)));
             if rng.below(4) > 0 {
                 machine.lose_power();
             }
         }
         assert_eq!(
             run_round(&machine, &expected, &config, 1, 0, Faults::default()),
-            RunEnd::Done(()),
+            MachineEnd::Done(()),
             "seed {seed}"
         );
     }

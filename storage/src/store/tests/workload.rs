@@ -2,7 +2,7 @@
 
 use crate::error::StorageError;
 use crate::store::{DeleteOutcome, Health, Store, StoreConfig, StoreError};
-use crate::testing::{Faults, Machine, RunEnd};
+use crate::testing::{Faults, Machine, MachineEnd};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
 use mooseng_core::env::{DiskError, Env};
@@ -156,6 +156,6 @@ pub(super) fn run_round(
     seed: u64,
     steps: u64,
     faults: Faults,
-) -> RunEnd<()> {
+) -> MachineEnd<()> {
     machine.run(faults, work(machine.clone(), expected.clone(), config.clone(), seed, steps))
 }
