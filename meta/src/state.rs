@@ -37,7 +37,7 @@ pub(crate) use extent::{ExtentKey, ExtentRecord};
 pub use inline::INLINE_RECORD_BYTES;
 pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
-pub(crate) use lock::{LockKey, LockRecord, LockTable};
+pub(crate) use lock::{LockRecord, LockTable};
 pub(crate) use orphan::Orphan;
 pub(crate) use record::{Reader, Sink, StateRecord};
 pub use session::Nonce;

@@ -1,7 +1,7 @@
 //! Tests that damaged parts are detected, quarantined and reported without affecting other parts. Their
 //! intact leaves are still served, and their data stays until they are deleted.
 
-use super::workload::{DIRECTORY, bytes, config, formatted, opened, part, put, with_store};
+use super::workload::{DIRECTORY, bytes, config, formatted, part, put, with_store};
 use crate::error::StorageError;
 use crate::store::{Health, Store, StoreError};
 use crate::testing::Machine;
