@@ -38,8 +38,7 @@ const LIVE_PERMILLE_THOROUGH: u32 = 667;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionConfig {
-    /// A slice is copied when less than this share of it is live, in thousandths; a fuller one only while more than a
-    /// third of all data is dead.
+    /// A slice is copied if its live share, in thousandths, is below this. See also [`LIVE_PERMILLE_THOROUGH`].
     pub live_permille: u32,
     /// A region is defragmented if that saves at least this many extents...
     pub joins_min: usize,
@@ -119,6 +118,7 @@ struct FilePolicy {
     may_defragment: bool,
 }
 
+#[derive(Default)]
 pub struct Planner {
     config: CompactionConfig,
     /// The leader's term.
@@ -157,28 +157,7 @@ pub struct Planner {
 impl Planner {
     pub fn new(config: CompactionConfig) -> Self {
         assert_eq!(config.check(), Ok(()));
-        Self {
-            config,
-            term: 0,
-            next_scan: Instant::ZERO,
-            dead_before: 0,
-            found_work: false,
-            is_thorough: false,
-            inode: InodeId::default(),
-            offset: 0,
-            policy: FilePolicy::default(),
-            region: Vec::new(),
-            fragmented: Vec::new(),
-            fragmented_count: 0,
-            found: BTreeMap::new(),
-            found_count: 0,
-            order: BTreeSet::new(),
-            too_full: None,
-            ready: VecDeque::new(),
-            inline: inline::InlinePlanner::default(),
-            assigned: BTreeMap::new(),
-            last_job: 0,
-        }
+        Self { config, ..Self::default() }
     }
 
     /// Sets the leader's term. A new term resets the planner.
@@ -310,9 +289,8 @@ impl Planner {
             if inode != self.inode {
                 self.end_file(state);
                 (self.inode, self.offset) = (inode, 0);
-                self.policy = state
-                    .attr(inode)
-                    .map_or(FilePolicy::default(), |attr| self.policy_for(state, &attr, wall));
+                let policy = state.attr(inode).map(|attr| self.policy_for(state, &attr, wall));
+                self.policy = policy.unwrap_or_default();
                 if !self.ready.is_empty() {
                     return false;
                 }

@@ -67,7 +67,7 @@ struct Heartbeat {
     incarnation: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Registry {
     config: RegistryConfig,
     term: u64,
@@ -84,8 +84,7 @@ pub struct Registry {
 impl Registry {
     pub fn new(config: RegistryConfig) -> Self {
         assert_eq!(config.check(), Ok(()));
-        let (damaged, beyond_repair) = (BTreeMap::new(), BTreeMap::new());
-        Self { config, term: 0, started: Instant::ZERO, heartbeats: BTreeMap::new(), damaged, beyond_repair }
+        Self { config, ..Self::default() }
     }
 
     pub fn config(&self) -> &RegistryConfig {
@@ -106,11 +105,9 @@ impl Registry {
 
     /// Could another incarnation still be using this server id?
     pub fn is_taken(&self, server: ServerId, incarnation: u64, now: Instant) -> bool {
-        let (last, other) = match self.heartbeats.get(&server) {
-            Some(latest) => (latest.at, latest.incarnation != incarnation),
-            None => (self.started, true),
-        };
-        other && now.since(last) < self.config.silent_after
+        let latest = self.heartbeats.get(&server);
+        latest.is_none_or(|latest| latest.incarnation != incarnation)
+            && self.silence(server, now) < self.config.silent_after
     }
 
     /// False if the last heartbeat with this server id came from another incarnation.
@@ -176,16 +173,16 @@ impl Registry {
         self.beyond_repair.retain(|(part, server), _| !is_stale(*part, *server));
     }
 
-    /// For a server without any heartbeat yet, the timeouts count from the start of this leader's term.
+    /// The time since the server's last heartbeat, or else since the start of this leader's term.
+    fn silence(&self, server: ServerId, now: Instant) -> Duration {
+        now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at))
+    }
+
     pub fn liveness(&self, server: ServerId, now: Instant) -> Liveness {
-        let (last, has_heartbeat) = match self.heartbeats.get(&server) {
-            Some(latest) => (latest.at, true),
-            None => (self.started, false),
-        };
-        let silence = now.since(last);
+        let silence = self.silence(server, now);
         if silence >= self.config.lost_after {
             Liveness::Lost
-        } else if silence >= self.config.silent_after || !has_heartbeat {
+        } else if silence >= self.config.silent_after || !self.heartbeats.contains_key(&server) {
             Liveness::Silent
         } else {
             Liveness::Alive

@@ -30,8 +30,7 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 pub enum Reason {
     /// The slice is missing this part.
     Missing,
-    /// Too few parts are intact, but each leaf may be intact in enough of them. Clients read such slices the
-    /// same way.
+    /// Too few parts are fully intact. The rebuild combines their intact leaves, as a client's read does.
     Damaged,
     /// The slice is healthy, but too many of its parts are in one rack.
     Crowded,
@@ -170,13 +169,17 @@ impl View<'_> {
 
     /// The parts of a slice that are neither on a lost server nor known to be damaged.
     fn healthy(&self, info: &SliceInfo) -> Vec<(u8, ServerId)> {
-        let parts = (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)));
-        let healthy = parts.filter(|(index, server)| {
+        let healthy = assigned_parts(info).filter(|(index, server)| {
             let part = PartId { slice: info.slice, index: *index };
             self.liveness(*server) != Liveness::Lost && !self.registry.is_damaged(part, *server)
         });
         healthy.collect()
     }
+}
+
+/// The index and server of each part that has a server.
+fn assigned_parts(info: &SliceInfo) -> impl Iterator<Item = (u8, ServerId)> {
+    (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)))
 }
 
 fn plan_slice(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) {
@@ -228,9 +231,8 @@ fn plan_slice(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targe
 /// Orders a damaged part to be rebuilt from all reachable parts, on a server without a part of the slice.
 /// Rebuilding in place would delete the damaged part.
 fn salvage(info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) -> Option<Order> {
-    let parts = (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)));
-    let from: Vec<(u8, ServerId)> =
-        parts.filter(|(_, server)| view.liveness(*server) == Liveness::Alive).collect();
+    let from: Vec<_> =
+        assigned_parts(info).filter(|(_, server)| view.liveness(*server) == Liveness::Alive).collect();
     // Without a spare part, every part would have to be intact.
     if from.len() <= usize::from(info.class.data()) {
         return None;

@@ -114,10 +114,8 @@ pub(crate) fn execute_once(
         state.sessions.change(&session, |record| record.low_water = low_water);
         plant!("answers-never-forgotten", drop_replies(state, session, Some(low_water)), ());
     }
-    let key = AnswerKey { session, sequence };
-    if let Some(cached) = state.answers.get(&key) {
+    if let Some(answer) = answered(state, session, sequence) {
         probe!("answer served from the table");
-        let answer = Reply::Outcome { outcome: cached.result.outcome(), index: cached.index };
         plant!("retry-applied-twice", return answer, drop(answer));
     }
     let lowest = state.sessions.get(&session).map_or(0, |record| record.low_water);
@@ -128,7 +126,7 @@ pub(crate) fn execute_once(
     }
     let outcome = execute(state);
     let result = CachedOutcome::of(&outcome);
-    state.answers.insert(key, CachedReply { index, result });
+    state.answers.insert(AnswerKey { session, sequence }, CachedReply { index, result });
     Reply::Outcome { outcome, index }
 }
 

@@ -1,9 +1,9 @@
-//! Back pressure: slows down clients that overwrite data faster than workers compact them. Otherwise a file that is
-//! overwritten at random would take several times its size. Pure.
+//! Back pressure: slows down clients that overwrite data faster than workers compact it. Otherwise a file that
+//! is overwritten at random would take several times its size. Pure.
 //!
 //! ```text
 //!   dead share of all data   0 ............ 1/3 ............. 45 % ............
-//!   commits are answered     at once        later and later   after the longest pause
+//!   pause after a commit     none           growing           the longest
 //! ```
 //!
 //! A commit waits in proportion to the bytes it overwrites, so new files and small synchronous writes hardly

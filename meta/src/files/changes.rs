@@ -14,7 +14,7 @@ use futures::channel::oneshot;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
-use mooseng_core::namespace::{Answer, RequestFate};
+use mooseng_core::namespace::{Answer, Op, RequestFate};
 use mooseng_core::{plant, probe};
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ impl<E: Env> FileStateMachine<E> {
         if leads {
             self.limit_inline_retry(&mut kind, &client);
         }
-        let change = ChangeInfo::new(open).with_command(&kind);
+        let change = ChangeInfo::new(&kind, open);
         self.admit(Proposal { kind, client, change, reply, arrived: self.group.now() });
     }
 
@@ -71,7 +71,7 @@ impl<E: Env> FileStateMachine<E> {
     /// Queues an internal command, whose reply is discarded.
     pub(super) fn propose_own(&mut self, kind: CommandKind) {
         let (reply, _) = oneshot::channel();
-        let (client, change) = (ClientState::default(), ChangeInfo::UNTRACKED);
+        let (client, change) = (ClientState::default(), ChangeInfo::default());
         self.proposals.push(Proposal { kind, client, change, reply, arrived: self.group.now() });
     }
 
@@ -103,7 +103,7 @@ impl<E: Env> FileStateMachine<E> {
             };
             let data = self.stamp(kind);
             if data.len() > self.group.config().group.entry_bytes_max() {
-                self.leasing.cancel_disable(&sessions_disabled);
+                self.leasing.table.cancel_disable(&sessions_disabled);
                 // The commit may fit without its inline data.
                 self.reply((reply, change), Err(if change.inline > 0 { STORE_FIRST } else { TOO_LARGE }));
                 continue;
@@ -114,7 +114,7 @@ impl<E: Env> FileStateMachine<E> {
         if !entries.is_empty()
             && let Err((denied, proposers)) = self.group.propose(entries)
         {
-            self.leasing.cancel_disable(&disabling);
+            self.leasing.table.cancel_disable(&disabling);
             proposers.into_iter().for_each(|proposer| self.reply(proposer, Err(denied.clone())));
         }
     }
@@ -161,41 +161,41 @@ impl<E: Env> FileStateMachine<E> {
         }
         let before = self.group.state.usage();
         let applied = apply(&mut self.group.state, index, &command);
-        let request = took_effect(&command.kind, &applied.reply, index);
-        let pause = self.pause(&command.kind, &applied.reply, index, before);
+        let (request, pause) = match (&command.kind, &applied.reply) {
+            // A retry's reply has the index of the first attempt.
+            (CommandKind::Mutate { session, sequence, op, .. }, Reply::Outcome { outcome, index: first })
+                if *first == index =>
+            {
+                let pause = if outcome.is_ok() { self.pause(op, before) } else { Duration::ZERO };
+                (Some((*session, *sequence)), pause)
+            }
+            _ => (None, Duration::ZERO),
+        };
         self.effects(&applied.effects, index, term);
         self.wake_lock_waiters(&command.kind, &applied.reply, &applied.effects);
-        self.deleted(command.kind);
+        self.continue_deletion(command.kind);
         Ok(AppliedEntry { output: (applied.reply, pause), request, stamp: Some(command.stamp) })
     }
 
-    /// For how long back pressure delays the client of a change that was applied at this index.
-    fn pause(&mut self, kind: &CommandKind, reply: &Reply, at: u64, before: Usage) -> Duration {
-        match (kind, reply) {
-            (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(_), index }) if *index == at => {
-                let (after, servers, now) =
-                    (self.group.state.usage(), self.group.state.chunk_servers.len(), self.group.now());
-                self.back_pressure.pause(op, (before, after), servers, now)
-            }
-            _ => Duration::ZERO,
-        }
+    /// For how long back pressure delays the client of an op that has just been applied.
+    fn pause(&mut self, op: &Op, before: Usage) -> Duration {
+        let state = &self.group.state;
+        self.back_pressure.pause(op, (before, state.usage()), state.chunk_servers.len(), self.group.now())
     }
 
     fn effects(&mut self, effects: &[Effect], index: u64, term: u64) {
+        let here = self.group.replica().leads() == Some(term);
         for effect in effects {
             let now = self.group.now();
             match effect {
                 Effect::SessionOpened(session) => {
                     self.contacts.heard(*session, now);
-                    let here = self.group.replica().leads() == Some(term);
                     self.opens.began(*session, here);
                     if self.group.state.caches(*session) {
                         self.on_caching_enabled(*session, here, index);
                     }
                 }
-                Effect::CachingEnabled(session) => {
-                    self.on_caching_enabled(*session, self.group.replica().leads() == Some(term), index);
-                }
+                Effect::CachingEnabled(session) => self.on_caching_enabled(*session, here, index),
                 Effect::CachingDisabled(session) => self.leasing.table.ended(*session),
                 Effect::SessionEnded(session) => {
                     let (group, replica, session) =
@@ -241,28 +241,15 @@ impl<E: Env> FileStateMachine<E> {
     /// Opens the inode that this entry created, if the client requested that. A retry opens nothing, because
     /// the leader cannot know whether the inode should still be open.
     fn open_created(&mut self, change: ChangeInfo, reply: &Reply, at: u64) -> bool {
-        let (Some(update), Reply::Outcome { outcome: Ok(Answer::Attr(attr)), index }) = (change.open, reply)
-        else {
-            return false;
-        };
-        let fresh = *index == at;
-        plant!("created-file-not-opened", fresh && self.opens.open(update, attr.inode, true).is_ok(), fresh)
+        let (Some(update), Some(inode)) = (change.open, created(reply)) else { return false };
+        let fresh = matches!(reply, Reply::Outcome { index, .. } if *index == at);
+        plant!("created-file-not-opened", fresh && self.opens.open(update, inode, true).is_ok(), fresh)
     }
 }
 
 fn created(reply: &Reply) -> Option<InodeId> {
     match reply {
         Reply::Outcome { outcome: Ok(Answer::Attr(attr)), .. } => Some(attr.inode),
-        _ => None,
-    }
-}
-
-/// Returns the request that took effect at exactly this index, if any.
-fn took_effect(kind: &CommandKind, reply: &Reply, index: u64) -> Option<(SessionId, u64)> {
-    match (kind, reply) {
-        (CommandKind::Mutate { session, sequence, .. }, Reply::Outcome { index: at, .. }) if *at == index => {
-            Some((*session, *sequence))
-        }
         _ => None,
     }
 }

@@ -1,8 +1,8 @@
 //! The last replies of expired sessions. A client that was cut off learns from them which of its changes were
 //! applied, and repeats the others under a new session. Pure.
 //!
-//! Each replica fills this table as it applies the log. The table is not in snapshots: a replica may not know a
-//! session, but an expired session changes nothing any more, so what it knows is final.
+//! Each replica fills this table as it applies the log. Snapshots omit it, so a replica may not know a
+//! session. The replies that it does know are final, because an expired session changes nothing.
 
 use crate::state::{AnswerKey, CachedReply, State};
 use mooseng_core::id::SessionId;

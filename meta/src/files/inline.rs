@@ -9,8 +9,8 @@ use mooseng_core::env::Env;
 use mooseng_core::probe;
 
 impl<E: Env> FileStateMachine<E> {
-    /// Why the leader does not accept the inline bytes of a commit. A retry may exceed the budget, because an earlier
-    /// attempt may be applied. But no commit may be less durable than its storage class requires.
+    /// Decides whether the leader refuses a commit's inline data. A retry may exceed the budget, because an
+    /// earlier attempt may have been applied. But no commit may be less durable than its storage class requires.
     pub(super) fn inline_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {
         let CommandKind::Mutate { op, session, sequence, .. } = kind else { return None };
         let wanted = inline_memory(op);

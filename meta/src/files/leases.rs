@@ -23,6 +23,7 @@ mod tests;
 
 pub use changes::ClientChange;
 
+use super::multimap::MultiMap;
 use super::opens::Opens;
 use changes::Changes;
 use mooseng_core::id::{InodeId, SessionId};
@@ -106,8 +107,7 @@ pub enum PollAction {
 struct Lease {
     /// The epoch of the latest grant.
     epoch: u64,
-    /// The log index since which no other session has changed the inode: each of them would have had to wait until the
-    /// lease was returned.
+    /// The log index at which the lease began. No other session has changed the inode since.
     since: u64,
 }
 
@@ -133,7 +133,7 @@ struct SessionLeases {
     claims_granted: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Leases {
     config: LeasesConfig,
     /// Margin for clock drift: leases last this much longer here than on the client.
@@ -141,7 +141,7 @@ pub struct Leases {
     /// The last epoch issued. It contains the term, so different leaders issue different epochs.
     epoch: u64,
     sessions: BTreeMap<SessionId, SessionLeases>,
-    holders: BTreeMap<InodeId, BTreeSet<SessionId>>,
+    holders: MultiMap<InodeId, SessionId>,
     /// Sessions that may hold leases of an earlier leader until `inherited_until`.
     inherited: BTreeSet<SessionId>,
     inherited_until: Instant,
@@ -159,33 +159,11 @@ pub struct Leases {
     retry_due: bool,
 }
 
-impl Recalls {
-    /// The same reply without any recalls.
-    pub fn empty(self) -> Self {
-        Self { number: 0, inodes: Vec::new(), ..self }
-    }
-}
-
 impl Leases {
     pub fn new(config: LeasesConfig, drift_ppm: u32) -> Self {
         // Worst case, as in `Contacts`: the client's clock is slow and the leader's is fast.
         let grace = config.lease * (2 * drift_ppm) / (1_000_000 - drift_ppm.min(500_000));
-        Self {
-            config,
-            grace,
-            epoch: 0,
-            sessions: BTreeMap::new(),
-            holders: BTreeMap::new(),
-            inherited: BTreeSet::new(),
-            inherited_until: Instant::ZERO,
-            changes: Changes::default(),
-            contended: BTreeMap::new(),
-            cooldowns: VecDeque::new(),
-            reserved: BTreeSet::new(),
-            untracked_until: 0,
-            unnotified: BTreeSet::new(),
-            retry_due: false,
-        }
+        Self { config, grace, ..Self::default() }
     }
 
     pub fn config(&self) -> &LeasesConfig {
@@ -203,12 +181,8 @@ impl Leases {
 
     /// Clears the table when leadership ends.
     pub fn clear(&mut self) {
-        *self = Self {
-            config: self.config,
-            grace: self.grace,
-            inherited_until: self.inherited_until,
-            ..Self::new(self.config, 0)
-        };
+        let Self { config, grace, inherited_until, .. } = *self;
+        *self = Self { config, grace, inherited_until, ..Self::default() };
     }
 
     /// Enables caching for a session. Idempotent: existing leases are kept.
@@ -222,10 +196,8 @@ impl Leases {
         if plant!("enabling-caching-resets-leases", self.sessions.contains_key(&session), false) {
             probe!("a session may hold leases already");
         } else {
-            self.sessions.insert(
-                session,
-                SessionLeases { until: now + self.config.lease, ..SessionLeases::default() },
-            );
+            let until = now + self.config.lease;
+            self.sessions.insert(session, SessionLeases { until, ..SessionLeases::default() });
         }
         if !here {
             self.inherited.insert(session);
@@ -276,18 +248,18 @@ impl Leases {
             (expired && !alive).then_some(*session)
         };
         let idle: Vec<SessionId> = self.sessions.iter().filter_map(idle).take(count_max).collect();
-        for session in &idle {
-            if let Some(entry) = self.sessions.get_mut(session) {
-                entry.disabling = true;
-            }
-        }
+        self.set_disabling(&idle, true);
         idle
     }
 
     /// Undoes [`Self::begin_disable`] after the proposal has failed.
-    pub fn cancel_disable(&mut self, session: SessionId) {
-        if let Some(entry) = self.sessions.get_mut(&session) {
-            entry.disabling = false;
+    pub fn cancel_disable(&mut self, sessions: &[SessionId]) {
+        self.set_disabling(sessions, false);
+    }
+
+    fn set_disabling(&mut self, sessions: &[SessionId], disabling: bool) {
+        for session in sessions {
+            self.sessions.entry(*session).and_modify(|entry| entry.disabling = disabling);
         }
     }
 
@@ -366,7 +338,7 @@ impl Leases {
                 continue;
             }
             entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch;
-            self.holders.entry(inode).or_default().insert(session);
+            self.holders.insert(inode, session);
             granted.inodes.push(inode);
         }
         granted
@@ -379,7 +351,7 @@ impl Leases {
         }
     }
 
-    /// A change has waited too long for leases, and its client will send it again.
+    /// Stops tracking a change that has waited too long for leases, and reserves its inodes for the retry.
     pub fn timed_out(&mut self, number: u64) {
         let touched = self.finish(number);
         self.reserved.extend(touched.into_iter().filter(|inode| self.contended.contains_key(inode)));
@@ -426,7 +398,7 @@ impl Leases {
         // The open files of an unattached session are unknown, so any lease that it has claimed may conflict.
         let unknown =
             |holder: &SessionId| plant!("open-overlooks-claimed-leases", !opens.is_attached(*holder), false);
-        let holders = self.holders.get(&inode).into_iter().flatten().copied();
+        let holders = self.holders.get(&inode);
         let others =
             holders.filter(|holder| *holder != session && (conflicting.contains(holder) || unknown(holder)));
         let mut free = true;
@@ -450,7 +422,7 @@ impl Leases {
 
     /// Recalls the inode from all sessions except `own`. Returns true if no other holder is left.
     fn recall_all(&mut self, inode: InodeId, own: Option<SessionId>, now: Instant) -> bool {
-        let holders: Vec<SessionId> = self.holders.get(&inode).into_iter().flatten().copied().collect();
+        let holders: Vec<SessionId> = self.holders.get(&inode).collect();
         let mut free = true;
         for session in holders {
             // The changing session keeps its lease: the rest of its cache stays valid.
@@ -486,12 +458,8 @@ impl Leases {
         entry.acknowledged = entry.acknowledged.max(number.min(entry.number));
         let left = entry.recalls.split_off(&(entry.acknowledged + 1));
         let returned = std::mem::replace(&mut entry.recalls, left);
-        for inode in returned.into_values() {
-            if let Some(entry) = self.sessions.get_mut(&session) {
-                entry.recalled.remove(&inode);
-            }
-            self.release(session, inode);
-        }
+        returned.values().for_each(|inode| _ = entry.recalled.remove(inode));
+        returned.into_values().for_each(|inode| self.release(session, inode));
     }
 
     /// Releases leases that were returned out of order, because earlier recalls take longer to write back.
@@ -528,18 +496,17 @@ impl Leases {
         for (inode, since) in claims {
             let lease = entry.leases.entry(*inode).or_insert(Lease { epoch, since: *since });
             lease.epoch = epoch;
-            // Trust the claimed index only for an earlier leader's lease. This leader knows that of its own
-            // grants.
+            // Trust the claimed index only for an earlier leader's lease. This leader knows when its own began.
             if waited_for {
                 lease.since = lease.since.min(*since);
             }
-            self.holders.entry(*inode).or_default().insert(session);
+            self.holders.insert(*inode, session);
         }
         true
     }
 
-    /// Has the session held its lease on this since that log index, without a break? A lease that was recalled is held
-    /// until it is returned. No other session has changed the file since then.
+    /// Has the session held its lease on this inode without a break since log index `index`? If so, no other
+    /// session has changed the inode since. A recalled lease counts as held until it is returned.
     pub fn is_held_since(&self, session: SessionId, inode: InodeId, index: u64, now: Instant) -> bool {
         let entry = self.sessions.get(&session).filter(|entry| entry.epoch != 0 && now < entry.until);
         let lease = entry.and_then(|entry| entry.leases.get(&inode));
@@ -589,12 +556,7 @@ impl Leases {
 
     fn remove_holder(&mut self, session: SessionId, inode: InodeId) {
         self.retry_due = true;
-        if let Some(holders) = self.holders.get_mut(&inode) {
-            holders.remove(&session);
-            if holders.is_empty() {
-                self.holders.remove(&inode);
-            }
-        }
+        self.holders.remove(&inode, session);
     }
 
     fn expire_cooldowns(&mut self, now: Instant) {

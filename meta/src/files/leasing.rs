@@ -3,7 +3,7 @@
 
 use super::FileStateMachine;
 use super::inline_budget::inline_memory;
-use super::leases::{ClientChange, Grant, Leases, PollAction};
+use super::leases::{ClientChange, Grant, Leases, PollAction, Recalls};
 use super::map_memory::added_max;
 use super::opens::OpenUpdate;
 use super::reads::with_attach_request;
@@ -28,13 +28,19 @@ pub(super) struct Proposal {
     pub(super) arrived: Instant,
 }
 
+impl Proposal {
+    fn is_client_change(&self) -> bool {
+        matches!(self.kind, CommandKind::Mutate { .. })
+    }
+}
+
 /// The leader's bookkeeping for a change in flight.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct ChangeInfo {
     /// If set, the inode that the change creates is also opened.
     pub(super) open: Option<OpenUpdate>,
     /// The change's number in the lease table; 0 if it is not tracked there.
-    number: u64,
+    pub(super) number: u64,
     /// The session and epoch for the leases granted with the reply.
     session: SessionId,
     epoch: u64,
@@ -47,24 +53,16 @@ pub struct ChangeInfo {
 }
 
 impl ChangeInfo {
-    pub(super) const UNTRACKED: Self = Self::new(None);
-
-    /// A change that the lease table does not track.
-    pub(super) const fn new(open: Option<OpenUpdate>) -> Self {
-        Self { open, number: 0, session: SessionId(0), epoch: 0, extents: 0, inline: 0, request: None }
-    }
-
-    pub(super) fn with_command(self, kind: &CommandKind) -> Self {
-        let CommandKind::Mutate { op, session, sequence, .. } = kind else { return self };
-        Self {
-            extents: added_max(op),
-            inline: inline_memory(op),
-            request: Some((*session, *sequence)),
-            ..self
-        }
+    /// Describes a change that the lease table does not track yet.
+    pub(super) fn new(kind: &CommandKind, open: Option<OpenUpdate>) -> Self {
+        let untracked = Self { open, ..Self::default() };
+        let CommandKind::Mutate { op, session, sequence, .. } = kind else { return untracked };
+        let request = Some((*session, *sequence));
+        Self { extents: added_max(op), inline: inline_memory(op), request, ..untracked }
     }
 }
 
+#[derive(Default)]
 pub(super) struct Leasing {
     pub(super) table: Leases,
     /// Blocked changes, in arrival order.
@@ -89,13 +87,7 @@ struct PendingPoll {
 
 impl Leasing {
     pub(super) fn new(table: Leases) -> Self {
-        Self {
-            table,
-            parked: VecDeque::new(),
-            early: false,
-            waiting: BTreeMap::new(),
-            deferred: BTreeMap::new(),
-        }
+        Self { table, ..Self::default() }
     }
 
     pub(super) fn parked(&self) -> usize {
@@ -104,11 +96,6 @@ impl Leasing {
 
     pub(super) fn polls(&self) -> usize {
         self.waiting.len() + self.deferred.len()
-    }
-
-    /// Called when the command that disables caching for these sessions could not be proposed.
-    pub(super) fn cancel_disable(&mut self, sessions: &[SessionId]) {
-        sessions.iter().for_each(|session| self.table.cancel_disable(*session));
     }
 
     /// Fails all parked changes and polls after a loss of leadership. None of the changes was proposed.
@@ -139,25 +126,18 @@ impl<E: Env> FileStateMachine<E> {
         if !self.group.leads() {
             return self.proposals.push(proposal);
         }
-        if self.leasing.early || (self.is_client_change(&proposal) && !self.group.is_ready_leader()) {
+        if self.leasing.early || (proposal.is_client_change() && !self.group.is_ready_leader()) {
             probe!("change waits until the leader is ready");
             self.leasing.early = true;
             return self.leasing.parked.push_back(proposal);
         }
-        if let Err(proposal) = self.try_propose(proposal) {
-            self.leasing.parked.push_back(*proposal);
-        }
+        self.propose_or_park(proposal);
     }
 
-    fn is_client_change(&self, proposal: &Proposal) -> bool {
-        matches!(proposal.kind, CommandKind::Mutate { .. })
-    }
-
-    /// Queues the proposal for the log, or returns it if it has to wait.
-    fn try_propose(&mut self, mut proposal: Proposal) -> Result<(), Box<Proposal>> {
+    /// Queues the proposal for the log, or parks it if it has to wait.
+    fn propose_or_park(&mut self, mut proposal: Proposal) {
         let CommandKind::Mutate { session, sequence, op, .. } = &proposal.kind else {
-            self.proposals.push(proposal);
-            return Ok(());
+            return self.proposals.push(proposal);
         };
         let (session, sequence) = (*session, *sequence);
         // A parked or delayed duplicate of an applied request changes nothing. So no recall is needed, even
@@ -165,8 +145,7 @@ impl<E: Env> FileStateMachine<E> {
         if let Some(Reply::Outcome { outcome, index }) = answered(&self.group.state, session, sequence) {
             self.leasing.table.finish(proposal.change.number);
             let done = ChangeReply::cached(Reply::Outcome { outcome, index }, index);
-            let _ = proposal.reply.send(Ok(done));
-            return Ok(());
+            return drop(proposal.reply.send(Ok(done)));
         }
         let given_up = is_abandoned(&self.group.state, session, sequence);
         if let Op::Lock { inode, lock } = op
@@ -174,13 +153,12 @@ impl<E: Env> FileStateMachine<E> {
             && self.lock_waits.is_reserved(*inode, session, lock)
         {
             probe!("a lock is reserved for its first waiter");
-            return Err(Box::new(proposal));
+            return self.leasing.parked.push_back(proposal);
         }
         if self.leasing.table.is_idle() || given_up {
             self.leasing.table.finish(proposal.change.number);
-            proposal.change = ChangeInfo::new(proposal.change.open).with_command(&proposal.kind);
-            self.proposals.push(proposal);
-            return Ok(());
+            proposal.change = ChangeInfo::new(&proposal.kind, proposal.change.open);
+            return self.proposals.push(proposal);
         }
         if proposal.change.number == 0 {
             let epoch = proposal.client.epoch;
@@ -188,23 +166,19 @@ impl<E: Env> FileStateMachine<E> {
             proposal.change = ChangeInfo { number, session, epoch, ..proposal.change };
         }
         let now = self.group.now();
-        let request = ClientChange {
-            session,
-            op,
-            given_up: proposal.client.given_up,
-            dropped: &proposal.client.inodes,
-        };
-        if self.leasing.table.may_propose(proposal.change.number, &request, &self.group.state, now) {
-            if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind {
-                let since = terms.delegated_since;
-                if since != 0 && self.leasing.table.is_held_since(session, *inode, since, now) {
-                    terms.version = None;
-                }
-            }
-            self.proposals.push(proposal);
-            return Ok(());
+        let ClientState { given_up, ref inodes, .. } = proposal.client;
+        let request = ClientChange { session, op, given_up, dropped: inodes };
+        if !self.leasing.table.may_propose(proposal.change.number, &request, &self.group.state, now) {
+            return self.leasing.parked.push_back(proposal);
         }
-        Err(Box::new(proposal))
+        // Under an unbroken lease no other session has changed the file, so the commit needs no fence.
+        if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind
+            && terms.delegated_since != 0
+            && self.leasing.table.is_held_since(session, *inode, terms.delegated_since, now)
+        {
+            terms.version = None;
+        }
+        self.proposals.push(proposal);
     }
 
     /// Retries the parked changes if any may be unblocked. Returns true if there is something to propose.
@@ -221,28 +195,19 @@ impl<E: Env> FileStateMachine<E> {
             // The client has stopped waiting and will retry.
             if proposal.reply.is_canceled() {
                 self.leasing.table.finish(proposal.change.number);
-                continue;
-            }
-            if let Err(proposal) = self.try_propose(proposal) {
-                self.leasing.parked.push_back(*proposal);
+            } else {
+                self.propose_or_park(proposal);
             }
         }
         !self.proposals.is_empty()
-    }
-
-    /// Stops tracking a change that will not be applied.
-    pub(super) fn withdraw(&mut self, change: ChangeInfo) {
-        self.leasing.table.finish(change.number);
     }
 
     /// Finishes the change applied at `index`, and grants its session leases on the inodes that it touched or
     /// created.
     pub(super) fn grant_for_change(&mut self, change: ChangeInfo, reply: &Reply, index: u64) -> Grant {
         let touched = self.leasing.table.finish(change.number);
-        let (Reply::Outcome { outcome: Ok(answer), .. }, false) = (reply, change.epoch == 0) else {
-            return Grant::default();
-        };
-        if change.epoch != self.leasing.table.epoch(change.session) {
+        let Reply::Outcome { outcome: Ok(answer), .. } = reply else { return Grant::default() };
+        if change.epoch == 0 || change.epoch != self.leasing.table.epoch(change.session) {
             return Grant::default();
         }
         let replied = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
@@ -325,7 +290,8 @@ impl<E: Env> FileStateMachine<E> {
         }
         if let Some(older) = self.leasing.waiting.remove(&session) {
             probe!("a poll replaces an earlier one");
-            let nothing = self.leasing.table.answer(session, now).empty();
+            let nothing =
+                Recalls { number: 0, inodes: Vec::new(), ..self.leasing.table.answer(session, now) };
             let _ =
                 older.reply.send(Ok(with_attach_request(&self.opens, session, ReadReply::Recalls(nothing))));
         }
@@ -418,16 +384,13 @@ impl<E: Env> FileStateMachine<E> {
     fn time_out_parked(&mut self, now: Instant) {
         let Leasing { table, parked, .. } = &mut self.leasing;
         let hold = table.config().hold();
-        let is_late = |proposal: &Proposal| {
-            matches!(proposal.kind, CommandKind::Mutate { .. }) && now >= proposal.arrived + hold
-        };
+        let is_late = |proposal: &Proposal| proposal.is_client_change() && now >= proposal.arrived + hold;
         if !parked.iter().any(is_late) {
             return;
         }
         probe!("a change times out waiting for leases");
-        let (late, rest) = std::mem::take(parked).into_iter().partition(is_late);
+        let (late, rest): (VecDeque<_>, _) = std::mem::take(parked).into_iter().partition(is_late);
         *parked = rest;
-        let late: VecDeque<Proposal> = late;
         for proposal in late {
             table.timed_out(proposal.change.number);
             let _ = proposal.reply.send(Err(Denied::Overloaded));

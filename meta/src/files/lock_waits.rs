@@ -12,6 +12,7 @@
 //! A waiter yields only to waiters whose turn it is, never to those that still wait. So two requests in one
 //! queue cannot block each other. The reply channel is generic, and time is an argument.
 
+use super::multimap::MultiMap;
 use crate::state::State;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, FileLock, LockKind, LockOwner, Outcome, Refusal};
@@ -66,23 +67,15 @@ pub struct LockWaits<R> {
     /// By ticket, which is arrival order.
     waiters: BTreeMap<u64, LockWaiter<R>>,
     by_number: BTreeMap<(SessionId, u64), u64>,
-    by_file: BTreeMap<InodeId, BTreeSet<u64>>,
-    by_owner: BTreeMap<Owner, BTreeSet<u64>>,
+    by_file: MultiMap<InodeId, u64>,
+    by_owner: MultiMap<Owner, u64>,
 }
 
 impl<R> LockWaits<R> {
     /// `is_canceled` returns whether the caller has stopped waiting for a reply.
     pub fn new(is_canceled: fn(&R) -> bool, calls_max: usize) -> Self {
-        let (waiters, by_number) = (BTreeMap::new(), BTreeMap::new());
-        Self {
-            is_canceled,
-            calls_max,
-            next: 0,
-            waiters,
-            by_number,
-            by_file: BTreeMap::new(),
-            by_owner: BTreeMap::new(),
-        }
+        let (waiters, by_number, by_file, by_owner) = Default::default();
+        Self { is_canceled, calls_max, next: 0, waiters, by_number, by_file, by_owner }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -124,8 +117,8 @@ impl<R> LockWaits<R> {
         self.next += 1;
         self.waiters.insert(ticket, LockWaiter { wait, reply: Some(reply), is_its_turn: false, until });
         self.by_number.insert((wait.session, wait.number), ticket);
-        self.by_file.entry(wait.inode).or_default().insert(ticket);
-        self.by_owner.entry(wait.owner()).or_default().insert(ticket);
+        self.by_file.insert(wait.inode, ticket);
+        self.by_owner.insert(wait.owner(), ticket);
     }
 
     fn forget_number(&mut self, session: SessionId, number: u64) {
@@ -137,14 +130,14 @@ impl<R> LockWaits<R> {
     fn remove(&mut self, ticket: u64) -> Option<R> {
         let LockWaiter { wait, reply, .. } = self.waiters.remove(&ticket)?;
         self.by_number.remove(&(wait.session, wait.number));
-        drop_from(&mut self.by_file, &wait.inode, ticket);
-        drop_from(&mut self.by_owner, &wait.owner(), ticket);
+        self.by_file.remove(&wait.inode, ticket);
+        self.by_owner.remove(&wait.owner(), ticket);
         reply
     }
 
     /// Returns the replies for this file's waiters whose locks are now free.
     pub fn wake(&mut self, inode: InodeId, state: &State, now: Instant) -> Vec<(R, Outcome)> {
-        let tickets: Vec<u64> = self.by_file.get(&inode).into_iter().flatten().copied().collect();
+        let tickets: Vec<u64> = self.by_file.get(&inode).collect();
         let mut answers = Vec::new();
         for ticket in tickets {
             let Some(waiter) = self.waiters.get(&ticket) else { continue };
@@ -176,7 +169,7 @@ impl<R> LockWaits<R> {
 
     /// Is a conflicting lock reserved for another owner?
     pub fn is_reserved(&self, inode: InodeId, session: SessionId, lock: &FileLock) -> bool {
-        let waiters = self.by_file.get(&inode).into_iter().flatten().filter_map(|at| self.waiters.get(at));
+        let waiters = self.by_file.get(&inode).filter_map(|ticket| self.waiters.get(&ticket));
         let mut turns = waiters.filter(|waiter| waiter.is_its_turn).map(|waiter| &waiter.wait);
         turns.any(|turn| turn.owner() != (session, lock.owner) && turn.lock.conflicts(lock))
     }
@@ -191,8 +184,7 @@ impl<R> LockWaits<R> {
         granted: bool,
         now: Instant,
     ) {
-        let of_owner: Vec<u64> =
-            self.by_owner.get(&(session, lock.owner)).into_iter().flatten().copied().collect();
+        let of_owner: Vec<u64> = self.by_owner.get(&(session, lock.owner)).collect();
         for ticket in of_owner {
             let Some(waiter) = self.waiters.get_mut(&ticket) else { continue };
             if !waiter.is_its_turn || waiter.wait.inode != inode || waiter.wait.lock.held != lock.held {
@@ -208,16 +200,12 @@ impl<R> LockWaits<R> {
 
     /// Replies to calls that have timed out, and removes waiters that have not retried.
     pub fn tick(&mut self, state: &State, now: Instant) -> Vec<(R, Outcome)> {
-        let due: Vec<u64> = self
-            .waiters
-            .iter()
-            .filter(|(_, waiter)| waiter.until <= now)
-            .map(|(ticket, _)| *ticket)
-            .collect();
+        let due = self.waiters.iter().filter(|(_, waiter)| waiter.until <= now);
+        let due: Vec<u64> = due.map(|(ticket, _)| *ticket).collect();
         let mut answers = Vec::new();
         for ticket in due {
             let Some(waiter) = self.waiters.get_mut(&ticket) else { continue };
-            // A client that stopped waiting and still wants the lock has asked again by now.
+            // A canceled call gets no grace period: if its client still wanted the lock, it would have retried.
             if let Some(reply) = waiter.reply.take_if(|reply| !(self.is_canceled)(reply)) {
                 waiter.until = now + RETRY_TIMEOUT;
                 answers.push((reply, Err(Refusal::Locked)));
@@ -261,8 +249,7 @@ impl<R> LockWaits<R> {
                     return true;
                 }
                 if seen.insert(holder) {
-                    let tickets = self.by_owner.get(&holder).into_iter().flatten();
-                    let waiters = tickets.filter_map(|ticket| self.waiters.get(ticket));
+                    let waiters = self.by_owner.get(&holder).filter_map(|ticket| self.waiters.get(&ticket));
                     let waiting =
                         waiters.filter(|waiter| !waiter.reply.as_ref().is_some_and(self.is_canceled));
                     open.extend(waiting.map(|waiter| waiter.wait));
@@ -270,15 +257,6 @@ impl<R> LockWaits<R> {
             }
         }
         false
-    }
-}
-
-fn drop_from<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, ticket: u64) {
-    if let Some(tickets) = index.get_mut(key) {
-        tickets.remove(&ticket);
-        if tickets.is_empty() {
-            index.remove(key);
-        }
     }
 }
 

@@ -28,9 +28,10 @@ pub(super) struct Deletion {
 }
 
 impl<E: Env> FileStateMachine<E> {
-    /// Why the leader does not propose a change now. *Overloaded*: extents that it writes over are still being
-    /// deleted, or changes in flight may fill the memory of extents. *No space*: that memory is full, and
-    /// neither deletion nor compaction frees any.
+    /// Decides whether file maps force the leader to refuse a change:
+    /// - *Overloaded*: the extents that it overwrites are still being deleted, or changes in flight may fill
+    ///   the memory for extents.
+    /// - *No space*: that memory is full, and neither deletion nor compaction is freeing any.
     pub(super) fn map_refusal(&mut self, kind: &CommandKind) -> Option<Denied> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
         if waits_for_deletion(&self.group.state, self.config.deleted_max, (*session, *sequence), op) {
@@ -80,7 +81,7 @@ impl<E: Env> FileStateMachine<E> {
     }
 
     /// Deletes the extents that were cut out of files. Unless a write waits for it, one entry is in flight at a
-    /// time, so that other changes get their turn. True if something is to be proposed.
+    /// time, so that other changes get their turn. Returns true if there is something to propose.
     pub(super) fn propose_deletions(&mut self) -> bool {
         let leads = self.group.is_ready_leader();
         let window = if self.deletion.awaited.is_some() { URGENT_DELETIONS_MAX } else { 1 };
@@ -91,9 +92,8 @@ impl<E: Env> FileStateMachine<E> {
         !self.proposals.is_empty()
     }
 
-    /// Updates the deletion progress after a command was applied. Proposes orphans again that it did not get
-    /// to.
-    pub(super) fn deleted(&mut self, kind: CommandKind) {
+    /// Updates the deletion progress after a command was applied. If a `Collect` left orphans, proposes them again.
+    pub(super) fn continue_deletion(&mut self, kind: CommandKind) {
         match kind {
             CommandKind::DeleteCut { .. } => {
                 self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);

@@ -17,6 +17,7 @@ pub mod lock_waits;
 mod locking;
 pub mod map_memory;
 mod maps;
+mod multimap;
 pub mod opens;
 mod reads;
 pub mod request;
@@ -134,7 +135,9 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn reply(&mut self, (sender, change): Self::Proposer, result: Result<(Self::Output, u64), Denied>) {
-        let result = result.inspect_err(|_| self.withdraw(change));
+        if result.is_err() {
+            self.leasing.table.finish(change.number);
+        }
         let _ = sender
             .send(result.and_then(|((reply, pause), index)| self.finish_change(change, reply, index, pause)));
     }

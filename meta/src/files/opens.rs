@@ -12,6 +12,7 @@
 //! An attach is valid only for the leader that requested it. If it reaches a later leader, it may omit inodes
 //! that the session has opened in between.
 
+use super::multimap::MultiMap;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{OPENS_MAX, Refusal};
 use mooseng_core::{plant, probe};
@@ -76,7 +77,7 @@ pub struct Opens {
     /// The term in which this replica leads.
     term: u64,
     sessions: BTreeMap<SessionId, SessionOpens>,
-    holders: BTreeMap<InodeId, BTreeSet<SessionId>>,
+    holders: MultiMap<InodeId, SessionId>,
     /// Orphans whose collection was proposed. They can no longer be opened.
     collecting: BTreeSet<InodeId>,
 }
@@ -99,7 +100,7 @@ impl Opens {
     pub fn ended(&mut self, session: SessionId) {
         let Some(entry) = self.sessions.remove(&session) else { return };
         for inode in entry.open.into_keys() {
-            self.remove_holder(session, inode);
+            self.holders.remove(&inode, session);
         }
     }
 
@@ -123,22 +124,21 @@ impl Opens {
             return Err(Refusal::NoSpace);
         }
         entry.hold(inode, update.number, writes);
-        self.holders.entry(inode).or_default().insert(update.session);
+        self.holders.insert(inode, update.session);
         Ok(())
     }
 
     /// The other sessions whose opens of this file conflict with this session's, because one of the two
     /// writes.
     pub fn conflicting(&self, session: SessionId, inode: InodeId) -> Vec<SessionId> {
-        let (own, holders) = (self.writes(session, inode), self.holders.get(&inode));
-        let others = holders.into_iter().flatten().copied().filter(|other| *other != session);
+        let own = self.writes(session, inode);
+        let others = self.holders.get(&inode).filter(|other| *other != session);
         others.filter(|other| own || self.writes(*other, inode)).collect()
     }
 
     /// Does another session have this file open for writing?
     pub fn has_other_writer(&self, session: SessionId, inode: InodeId) -> bool {
-        let mut holders = self.holders.get(&inode).into_iter().flatten();
-        holders.any(|other| *other != session && self.writes(*other, inode))
+        self.holders.get(&inode).any(|other| other != session && self.writes(other, inode))
     }
 
     fn writes(&self, session: SessionId, inode: InodeId) -> bool {
@@ -146,18 +146,18 @@ impl Opens {
         open.is_some_and(|open| open.writes)
     }
 
-    /// Has every session reported what it has open?
+    /// Has every session reported its open inodes?
     pub fn is_complete(&self) -> bool {
         self.unattached().next().is_none()
     }
 
-    /// The sessions that have not reported yet what they have open.
+    /// The sessions that have not yet reported their open inodes.
     pub fn unattached(&self) -> impl Iterator<Item = SessionId> + '_ {
         self.sessions.iter().filter(|(_, entry)| !entry.attached).map(|(session, _)| *session)
     }
 
-    /// Releases `inodes`, and the inodes last opened under one of the update numbers in `made`. The client
-    /// created those but never received their ids.
+    /// Releases `inodes`. Also releases the inodes last opened under an update number in `made`: the client
+    /// created those, but never received their ids.
     pub fn release(&mut self, update: OpenUpdate, inodes: &[InodeId], made: &[u64]) {
         let Some(entry) = self.accept(update) else { return };
         for inode in inodes {
@@ -177,7 +177,7 @@ impl Opens {
                 gone.push(*inode);
             }
         }
-        gone.into_iter().for_each(|inode| self.remove_holder(update.session, inode));
+        gone.into_iter().for_each(|inode| self.holders.remove(&inode, update.session));
     }
 
     /// Records a session's open inodes. Later opens and releases take precedence. `writes` is the subset that
@@ -215,9 +215,7 @@ impl Opens {
             |inode: &InodeId| released.get(inode).is_some_and(|released| *released > update.number);
         let open: Vec<InodeId> = inodes.iter().copied().filter(|inode| !is_released(inode)).collect();
         open.iter().for_each(|inode| entry.hold(*inode, update.number, writes.contains(inode)));
-        for inode in open {
-            self.holders.entry(inode).or_default().insert(update.session);
-        }
+        open.into_iter().for_each(|inode| self.holders.insert(inode, update.session));
         Ok(())
     }
 
@@ -227,8 +225,7 @@ impl Opens {
         orphans: impl Iterator<Item = InodeId>,
         count_max: usize,
     ) -> Vec<InodeId> {
-        let unknown = !self.is_complete();
-        if plant!("new-leader-collects-at-once", unknown, false) {
+        if plant!("new-leader-collects-at-once", !self.is_complete(), false) {
             probe!("orphans wait for a session to attach");
             return Vec::new();
         }
@@ -264,15 +261,6 @@ impl Opens {
             return None;
         }
         Some(entry)
-    }
-
-    fn remove_holder(&mut self, session: SessionId, inode: InodeId) {
-        if let Some(holders) = self.holders.get_mut(&inode) {
-            holders.remove(&session);
-            if holders.is_empty() {
-                self.holders.remove(&inode);
-            }
-        }
     }
 }
 

@@ -202,25 +202,17 @@ impl<E: Env> FileStateMachine<E> {
     /// Applies an open, release or attach request to the table of open files.
     fn update_opens(&mut self, request: &ReadRequest, answer: Answer, now: Instant) -> Outcome {
         match request {
-            ReadRequest::KeepAlive
-            | ReadRequest::Query { .. }
-            | ReadRequest::Recalls(_)
-            | ReadRequest::LockWait(_) => Ok(answer),
-            ReadRequest::Open { update, inode, writes, .. } => {
-                self.opens.open(*update, *inode, *writes).map(|()| answer)
-            }
-            ReadRequest::Release { update, inodes, made } => {
-                self.opens.release(*update, inodes, made);
-                Ok(answer)
-            }
+            ReadRequest::Open { update, inode, writes, .. } => self.opens.open(*update, *inode, *writes)?,
+            ReadRequest::Release { update, inodes, made } => self.opens.release(*update, inodes, made),
             ReadRequest::Attach { update, inodes, writes, target } => {
                 self.opens.attach(*update, *target, inodes, writes)?;
                 // Another session may have been granted a delegation while these files were already open.
                 for inode in inodes {
                     self.leasing.table.recall_for_open(&self.opens, update.session, *inode, now);
                 }
-                Ok(answer)
             }
+            _ => {}
         }
+        Ok(answer)
     }
 }

@@ -133,15 +133,8 @@ impl Inquiry {
         if answer.health == ReplicaHealth::Serving {
             self.serving.extend(answer.replica);
         }
-        match answer.replica {
-            Some(replica) if replica != asked => {
-                self.answers.insert(asked, (0, LogEnd::default()));
-                self.answers.insert(replica, reported);
-            }
-            _ => {
-                self.answers.insert(asked, reported);
-            }
-        }
+        self.answers.insert(asked, (0, LogEnd::default()));
+        self.answers.insert(answer.replica.unwrap_or(asked), reported);
         if has_log && answer.commit > self.members_index && !answer.members.is_empty() {
             self.members_index = answer.commit;
             self.members = answer.members.clone();

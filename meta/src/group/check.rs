@@ -15,7 +15,6 @@ pub struct ReceiverState {
     pub term: u64,
     pub leader: u64,
     pub last: u64,
-    pub committed: u64,
     /// The last term in which this replica sent vote requests; 0 if none.
     pub campaign_term: u64,
     pub is_member: bool,

@@ -32,7 +32,7 @@ pub use uncertain_tail::UncertainTail;
 use super::disk_space::DiskUsage;
 use super::handle::{Denied, GroupHandle, GroupView, Input};
 use super::hash_vote::HashVote;
-use super::inbox::Inbox;
+use super::inbox::{Inbox, Lane};
 use super::machine::{ReplicatedState, StateMachine};
 use super::members::MEMBERS_MAX;
 use super::recent_hashes::RecentHashes;
@@ -260,10 +260,9 @@ impl<M: StateMachine> RaftGroup<M> {
 
     fn loads(&self, queued: usize) -> [Load; 3] {
         let requests_max = self.config.requests_max;
-        let (requests, messages) = self.inbox.waiting();
         [
-            ("queued requests", requests, requests_max),
-            ("queued messages", messages, self.config.messages_max),
+            ("queued requests", self.inbox.waiting(Lane::Request), requests_max),
+            ("queued messages", self.inbox.waiting(Lane::Message), self.config.messages_max),
             ("changes in flight", self.in_flight(queued), requests_max),
         ]
         .map(|(what, value, limit)| Load { what, value: value as u64, limit: limit as u64 })

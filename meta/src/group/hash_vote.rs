@@ -45,16 +45,17 @@ impl HashVote {
         let has_majority = |hash: &&u128| {
             members.quorum(|voter| self.hashes.get(&voter).filter(|other| other == hash)).is_some()
         };
-        let decisive = plant!(
-            "one-differing-hash-fences",
-            None,
-            self.hashes.values().find(|hash| **hash != self.own.hash)
-        );
-        match decisive.or(self.hashes.values().find(has_majority)) {
+        let majority = self.hashes.values().find(has_majority);
+        match plant!("one-differing-hash-fences", majority, self.differing_hash().or(majority)) {
             None => HashVerdict::Undecided,
             Some(hash) if *hash == self.own.hash => HashVerdict::Confirmed,
             Some(_) => HashVerdict::Outvoted,
         }
+    }
+
+    #[allow(dead_code, reason = "only a planted bug uses it")]
+    fn differing_hash(&self) -> Option<&u128> {
+        self.hashes.values().find(|hash| **hash != self.own.hash)
     }
 }
 

@@ -18,6 +18,8 @@ pub enum Lane {
     Report,
 }
 
+const LANES: usize = 4;
+
 /// The lane was full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Full;
@@ -25,21 +27,24 @@ pub struct Full;
 pub struct Inbox<T> {
     queue: Mutex<Queue<T>>,
     waker: AtomicWaker,
-    requests_max: usize,
-    messages_max: usize,
+    /// Max items in each lane.
+    limits: [usize; LANES],
 }
 
 struct Queue<T> {
     items: VecDeque<(Lane, T)>,
-    requests: usize,
-    keep_alives: usize,
-    messages: usize,
+    /// The number of items in each lane.
+    counts: [usize; LANES],
 }
 
 impl<T> Inbox<T> {
     pub fn new(requests_max: usize, messages_max: usize) -> Self {
-        let queue = Queue { items: VecDeque::new(), requests: 0, keep_alives: 0, messages: 0 };
-        Self { queue: Mutex::new(queue), waker: AtomicWaker::new(), requests_max, messages_max }
+        let queue = Mutex::new(Queue { items: VecDeque::new(), counts: [0; LANES] });
+        Self {
+            queue,
+            waker: AtomicWaker::new(),
+            limits: [requests_max, requests_max, messages_max, usize::MAX],
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue<T>> {
@@ -48,16 +53,10 @@ impl<T> Inbox<T> {
 
     pub fn put(&self, lane: Lane, item: T) -> Result<(), Full> {
         let mut queue = self.lock();
-        let (count, count_max) = match lane {
-            Lane::Request => (&mut queue.requests, self.requests_max),
-            Lane::KeepAlive => (&mut queue.keep_alives, self.requests_max),
-            Lane::Message => (&mut queue.messages, self.messages_max),
-            Lane::Report => (&mut 0, usize::MAX),
-        };
-        if *count >= count_max {
+        if queue.counts[lane as usize] >= self.limits[lane as usize] {
             return Err(Full);
         }
-        *count += 1;
+        queue.counts[lane as usize] += 1;
         let first = queue.items.is_empty();
         queue.items.push_back((lane, item));
         drop(queue);
@@ -67,21 +66,15 @@ impl<T> Inbox<T> {
         Ok(())
     }
 
-    /// The number of queued requests and of queued messages.
-    pub fn waiting(&self) -> (usize, usize) {
-        let queue = self.lock();
-        (queue.requests, queue.messages)
+    /// The number of items in a lane.
+    pub fn waiting(&self, lane: Lane) -> usize {
+        self.lock().counts[lane as usize]
     }
 
     pub fn take(&self) -> Option<T> {
         let mut queue = self.lock();
         let (lane, item) = queue.items.pop_front()?;
-        match lane {
-            Lane::Request => queue.requests -= 1,
-            Lane::KeepAlive => queue.keep_alives -= 1,
-            Lane::Message => queue.messages -= 1,
-            Lane::Report => {}
-        }
+        queue.counts[lane as usize] -= 1;
         Some(item)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Every message carries `sent`, a timestamp from the sender's clock, and `echo`, the last timestamp received
 //! from the peer. A voter that echoes a leader's timestamp has promised, at that time or later, not to vote
-//! for a fixed period ([`super::election::Promise`]). So no other leader can be elected for that period after
+//! for a fixed period ([`super::election::VotePromise`]). So no other leader can be elected for that period after
 //! the earliest timestamp in a majority of echoes. The lease starts at that timestamp, never at the arrival
 //! of the replies. Only clock rates matter, not offsets: the lease is shorter than the promise by more than
 //! the drift bound.

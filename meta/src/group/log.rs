@@ -12,7 +12,7 @@
 
 use super::members::Members;
 use bytes::Bytes;
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,10 +67,6 @@ impl RaftLog {
         self.conf_state = conf_state;
     }
 
-    pub fn conf_state(&self) -> &ConfState {
-        &self.conf_state
-    }
-
     pub fn term_of(&self, index: u64) -> Option<u64> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -115,10 +111,6 @@ impl RaftLog {
 
     pub fn offer(&mut self, offer: Offer) {
         self.offer = Some(offer);
-    }
-
-    pub fn offered(&self) -> Option<&Offer> {
-        self.offer.as_ref()
     }
 
     /// Whether raft-rs has asked for an unavailable snapshot since the last call.
@@ -184,13 +176,10 @@ impl Storage for RaftLog {
             self.wanted.store(true, Ordering::Relaxed);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };
-        let mut snapshot = Snapshot::default();
-        snapshot.set_data(offer.manifest.clone());
-        let metadata = snapshot.mut_metadata();
-        metadata.set_index(offer.index);
-        metadata.set_term(offer.term);
-        metadata.set_conf_state(offer.conf_state.clone());
-        Ok(snapshot)
+        let Offer { index, term, conf_state, manifest } = offer.clone();
+        let metadata =
+            SnapshotMetadata { index, term, conf_state: Some(conf_state).into(), ..Default::default() };
+        Ok(Snapshot { data: manifest, metadata: Some(metadata).into(), ..Snapshot::default() })
     }
 }
 

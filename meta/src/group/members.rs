@@ -129,13 +129,14 @@ impl Members {
     /// Converts to raft-rs's representation.
     pub fn conf_state(&self) -> ConfState {
         let raw = |role| self.with_role(role).map(|replica| replica.0).collect::<Vec<u64>>();
-        let mut conf = ConfState::default();
-        conf.set_voters(raw(VOTER));
-        conf.set_voters_outgoing(raw(OUTGOING));
-        conf.set_learners(raw(LEARNER));
-        conf.set_learners_next(raw(LEARNER_NEXT));
-        conf.set_auto_leave(self.auto_leave);
-        conf
+        ConfState {
+            voters: raw(VOTER),
+            voters_outgoing: raw(OUTGOING),
+            learners: raw(LEARNER),
+            learners_next: raw(LEARNER_NEXT),
+            auto_leave: self.auto_leave,
+            ..ConfState::default()
+        }
     }
 
     /// The membership after raft-rs switches to `conf`; `None` if a replica's address is unknown or there are

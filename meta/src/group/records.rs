@@ -50,6 +50,14 @@ pub struct Checkpoint {
     pub installed: bool,
 }
 
+impl Checkpoint {
+    /// A replica's first record, in term 1. Its log starts after `index`, which is 0 if it has no snapshot.
+    pub fn first(group: GroupId, replica: ReplicaId, (index, term): (u64, u64), members: Members) -> Self {
+        let hard_state = HardState { term: 1, commit: index, ..HardState::default() };
+        Self { group, replica, hard_state, index, term, members, installed: false }
+    }
+}
+
 #[derive(Clone, PartialEq, Debug)]
 pub enum GroupRecord {
     Checkpoint(Checkpoint),

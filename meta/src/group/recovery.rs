@@ -115,13 +115,10 @@ impl Replay {
         if checkpoint.installed {
             self.entries.clear();
         }
-        while let Some(entry) = self.entries.front()
-            && entry.index <= checkpoint.index
-        {
+        while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= checkpoint.index) {
             if entry.index == checkpoint.index && entry.term != checkpoint.term {
                 return Err(format!("entry {} has a different term than its snapshot", entry.index));
             }
-            self.entries.pop_front();
         }
         Ok(())
     }
@@ -158,9 +155,7 @@ impl Replay {
             return inconsistent(why);
         }
         // An append record may overlap the snapshot; drop the entries that the snapshot covers.
-        while self.entries.front().is_some_and(|entry| entry.index <= checkpoint.index) {
-            self.entries.pop_front();
-        }
+        self.entries.retain(|entry| entry.index > checkpoint.index);
         if let Some(first) = self.entries.front()
             && first.index != checkpoint.index + 1
         {

@@ -77,18 +77,24 @@ pub struct Replica {
     notified_commit: u64,
     last_tick: Instant,
     pending: VecDeque<PendingReady>,
+    /// The (term, vote) that is durable.
     durable: (u64, u64),
     campaign_term: u64,
     /// The term and time of the last pre-vote that this replica granted.
     last_pre_vote: Option<(u64, Instant)>,
     /// The `MsgTimeoutNow` to send after stepping down for lack of a quorum.
     timeout_now: Option<Message>,
+    /// The ticket of the last read index round.
     tickets: u64,
+    /// The leader's offer of the snapshot that is being fetched.
     incoming: Option<Message>,
+    /// The members of a fetched snapshot that raft-rs has accepted and not yet returned in a `Ready`.
     announced: Option<Members>,
+    /// The (`Ready` number, index) of an installed snapshot whose checkpoint is not durable yet.
     installing: Option<(u64, u64)>,
     applied: u64,
     spans: VecDeque<EntrySpan>,
+    /// The (snapshot index, journal position) of the newest durable checkpoint.
     checkpoint: (u64, u64),
     notices: Vec<Notice>,
 }
@@ -208,8 +214,8 @@ impl Replica {
             }
             self.admit_known_snapshot(&message)?;
         }
-        if kind == MessageType::MsgAppend {
-            self.rewrite_term(&mut message);
+        if kind == MessageType::MsgAppend && term < self.term() {
+            plant!("append-without-term-check", {}, message.term = self.term());
         }
         // raft-rs returns an error for messages that it ignores, which is harmless.
         let _ = self.node.step(message);
@@ -244,13 +250,6 @@ impl Replica {
         self.last_pre_vote.is_some_and(|(later, at)| later > term && now < at + self.config.tick)
     }
 
-    fn rewrite_term(&self, message: &mut Message) {
-        let own = self.node.raft.term;
-        if message.term < own {
-            plant!("append-without-term-check", {}, message.term = own);
-        }
-    }
-
     fn view(&self, message: &Message) -> ReceiverState {
         let raft = &self.node.raft;
         ReceiverState {
@@ -258,7 +257,6 @@ impl Replica {
             term: raft.term,
             leader: raft.leader_id,
             last: raft.raft_log.last_index(),
-            committed: raft.raft_log.committed,
             campaign_term: self.campaign_term,
             is_member: self.members.get(ReplicaId(message.from)).is_some(),
             entry_bytes_max: self.config.record_bytes_max - records::APPEND_BYTES - records::ENTRY_BYTES,
@@ -306,24 +304,19 @@ impl Replica {
         }
     }
 
+    fn require_leader(&self) -> Result<(), LeaderRefusal> {
+        self.leader_term.map(drop).ok_or(LeaderRefusal::NotLeader)
+    }
+
     /// Proposes entries, all or none. Returns the index of the first.
     pub fn propose(&mut self, entries: Vec<(Bytes, Bytes)>, now: Instant) -> Result<u64, LeaderRefusal> {
-        if self.leader_term.is_none() {
-            return Err(LeaderRefusal::NotLeader);
-        }
+        self.require_leader()?;
         assert!(!entries.is_empty(), "empty proposal");
         let first = self.node.raft.raft_log.last_index() + 1;
-        let raw = |(context, data): (Bytes, Bytes)| {
-            let mut entry = Entry::default();
-            entry.set_context(context);
-            entry.set_data(data);
-            entry
-        };
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.set_from(self.own.0);
-        message.set_entries(entries.into_iter().map(raw).collect::<Vec<_>>().into());
-        let proposed = self.node.step(message);
+        let entries =
+            entries.into_iter().map(|(context, data)| Entry { context, data, ..Entry::default() }).collect();
+        let (msg_type, from) = (MessageType::MsgPropose, self.own.0);
+        let proposed = self.node.step(Message { msg_type, from, entries, ..Message::default() });
         self.after_step(now);
         proposed.map(|()| first).map_err(|_| LeaderRefusal::Busy)
     }
@@ -340,9 +333,7 @@ impl Replica {
         leave: ConfChangeTransition,
         now: Instant,
     ) -> Result<u64, LeaderRefusal> {
-        if self.leader_term.is_none() {
-            return Err(LeaderRefusal::NotLeader);
-        }
+        self.require_leader()?;
         let keeps_leader = !matches!(change, MemberChange::Remove(replica) if *replica == self.own);
         // raft-rs would silently replace the change with an empty entry.
         let blocked_by_joint = self.members.is_joint() && *change != MemberChange::LeaveJoint;
@@ -364,7 +355,7 @@ impl Replica {
     /// The next membership change that the leader should propose on its own, if any.
     pub fn next_change(&self, liveness: impl Fn(ReplicaId) -> PeerLiveness) -> Option<MemberChange> {
         let raft = &self.node.raft;
-        if self.leader_term.is_none() || raft.has_pending_conf() || !raft.apply_to_current_term() {
+        if !self.is_ready_leader() || raft.has_pending_conf() {
             return None;
         }
         let goal = raft.raft_log.last_index().saturating_sub(self.config.promotion_lag_max);
@@ -376,9 +367,7 @@ impl Replica {
 
     /// Starts a leadership transfer. Forfeits the lease for the rest of the term.
     pub fn transfer(&mut self, target: ReplicaId, now: Instant) -> Result<(), LeaderRefusal> {
-        if self.leader_term.is_none() {
-            return Err(LeaderRefusal::NotLeader);
-        }
+        self.require_leader()?;
         if target == self.own || !self.members.votes(target) {
             return Err(LeaderRefusal::Busy);
         }
@@ -390,16 +379,12 @@ impl Replica {
 
     /// Whether reads may be served from the applied state at `now`.
     pub fn holds_lease(&self, now: Instant) -> bool {
-        self.leader_term.is_some()
-            && self.node.raft.apply_to_current_term()
-            && self.lease.holds(self.own, &self.members, now)
+        self.is_ready_leader() && self.lease.holds(self.own, &self.members, now)
     }
 
     /// Starts a read index round to confirm leadership. The returned ticket appears in [`Output::reads`].
     pub fn read(&mut self, now: Instant) -> Result<u64, LeaderRefusal> {
-        if self.leader_term.is_none() {
-            return Err(LeaderRefusal::NotLeader);
-        }
+        self.require_leader()?;
         if !self.node.raft.commit_to_current_term() {
             return Err(LeaderRefusal::Busy);
         }

@@ -60,7 +60,7 @@ impl Failures {
         self.keeps_failing(target) || self.slices.contains_key(&(slice, target))
     }
 
-    /// Sorts orders: those without a failure first, those whose target keeps failing last.
+    /// A sort key for orders: those without a failure first, those whose target keeps failing last.
     pub(super) fn rank(&self, order: &Order) -> (bool, bool) {
         let slice = order.slice.slice;
         let mut of_slice = self.slices.range((slice, ServerId(0))..=(slice, ServerId(u64::MAX)));

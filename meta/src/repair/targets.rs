@@ -18,11 +18,8 @@ pub(super) struct Targets<'a> {
 impl<'a> Targets<'a> {
     pub(super) fn new(servers: Vec<Candidate>, failures: &'a Failures) -> Self {
         assert!(servers.is_sorted_by_key(|candidate| candidate.server), "servers are sorted by id");
-        let racks = servers
-            .iter()
-            .filter(|candidate| candidate.usable)
-            .map(|candidate| candidate.rack.clone())
-            .collect();
+        let usable = servers.iter().filter(|candidate| candidate.usable);
+        let racks = usable.map(|candidate| candidate.rack.clone()).collect();
         Self { servers, racks, failures }
     }
 

@@ -9,7 +9,7 @@ use crate::registry::{Liveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
 use crate::state::{LOCATION_BYTES_MAX, State};
 use mooseng_core::env::{Body, Clock, Env};
-use mooseng_core::id::{GroupId, PartId, ServerId};
+use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGED_MAX};
 use mooseng_net::proto::cluster::{
@@ -21,14 +21,9 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 impl<E: Env> Server<E> {
-    /// The group that holds the chunk server registry. For now there is only one group.
-    pub(super) fn registry_group(&self) -> GroupId {
-        self.config.groups.first().copied().unwrap_or_default()
-    }
-
     /// Returns the group's state if this server leads. Only the leader receives heartbeats.
     async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
-        let handle = self.slots.serving(self.registry_group())?;
+        let handle = self.group()?;
         let (view, state) = handle.copy().await?;
         if !leads(&view) {
             let leader = view.leader.and_then(|(_, address)| address);
@@ -140,9 +135,7 @@ impl<E: Env> Server<E> {
         let (inodes, inodes_free) = (state.inodes_count() as u64, view.space_level.inodes(disk_free));
         Ok(ChunkServersReply { servers, slices, inodes, inodes_free, members: addresses(&view) })
     }
-}
 
-impl<E: Env> Server<E> {
     /// Returns a worker's next compaction job.
     pub(super) async fn next_job(
         &self,

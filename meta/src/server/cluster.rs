@@ -4,7 +4,6 @@ use super::Server;
 use super::slots::ReplicaSlot;
 use crate::command::{CommandKind, Reply};
 use crate::files::{FileServiceHandle, SESSIONS};
-use crate::group::ambiguity::ReplicaHealth;
 use crate::group::disk_space::SpaceLevel;
 use crate::group::handle::{GroupView, Input, MemberRequest};
 use crate::group::inbox::Lane;
@@ -22,21 +21,12 @@ use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use std::sync::Arc;
 
+#[derive(Clone)]
 pub(super) struct ClusterService<E: Env> {
-    server: Arc<Server<E>>,
-}
-
-impl<E: Env> Clone for ClusterService<E> {
-    fn clone(&self) -> Self {
-        Self { server: self.server.clone() }
-    }
+    pub(super) server: Arc<Server<E>>,
 }
 
 impl<E: Env> ClusterService<E> {
-    pub(super) fn new(server: Arc<Server<E>>) -> Self {
-        Self { server }
-    }
-
     async fn status_of(&self, group: GroupId) -> GroupStatus {
         let state =
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
@@ -57,12 +47,6 @@ impl<E: Env> ClusterService<E> {
 
 fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
-    let state = match view.answer.health {
-        ReplicaHealth::Serving => ReplicaState::Serving,
-        ReplicaHealth::Waiting => ReplicaState::Waiting,
-        ReplicaHealth::Damaged => ReplicaState::Damaged,
-        ReplicaHealth::Absent => ReplicaState::Absent,
-    };
     let (leader, leader_address) = match &view.leader {
         Some((leader, address)) => (leader.0, address.as_ref().map(|address| address.as_str().to_owned())),
         None => (0, None),
@@ -70,7 +54,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
     GroupStatus {
         group: group.0,
         replica: view.answer.replica.map_or(0, |replica| replica.0),
-        state: state as i32,
+        state: ReplicaState::from(view.answer.health) as i32,
         leader,
         leader_address: leader_address.unwrap_or_default(),
         term: view.answer.term,

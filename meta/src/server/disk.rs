@@ -30,10 +30,6 @@ pub(super) fn group_directory(group: GroupId) -> String {
     format!("group-{}", group.0)
 }
 
-fn failed(error: impl ToString) -> ServerError {
-    ServerError(error.to_string())
-}
-
 /// Measures the free space periodically.
 pub(super) async fn watch<E: Env>(env: E, measured: Arc<DiskUsage>) {
     loop {
@@ -49,15 +45,19 @@ pub(super) async fn empty<E: Env>(env: &E, directory: &str) -> Result<(), Server
     let names = match env.disk().list(directory).await {
         Ok(names) => names,
         Err(DiskError::NotFound { .. }) => return Ok(()),
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(error.into()),
     };
     for name in names {
-        match env.disk().remove(&format!("{directory}/{name}")).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(failed(error)),
-        }
+        remove_if_present(env, &format!("{directory}/{name}")).await?;
     }
-    env.disk().sync_dir(directory).await.map_err(failed)
+    Ok(env.disk().sync_dir(directory).await?)
+}
+
+async fn remove_if_present<E: Env>(env: &E, path: &str) -> Result<(), DiskError> {
+    match env.disk().remove(path).await {
+        Err(DiskError::NotFound { .. }) => Ok(()),
+        result => result,
+    }
 }
 
 /// Opens the journal. A missing or damaged one is replaced by an empty one, and `None` is returned with it:
@@ -73,11 +73,11 @@ pub(super) async fn open_journal<E: Env>(
             Err(StorageError::Absent { .. } | StorageError::Damaged { .. }) => {
                 probe!("journal replaced");
             }
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(error.into()),
         }
     }
     replace_journal(env, config).await?;
-    let (journal, _) = Journal::open(env, JOURNAL, config.clone()).await.map_err(failed)?;
+    let (journal, _) = Journal::open(env, JOURNAL, config.clone()).await?;
     Ok((journal, None))
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn check_snapshot_formats<E: Env>(env: &E, groups: &[GroupId]) 
         let directory = group_directory(*group);
         for index in snapshot::list(env, &directory).await.unwrap_or_default() {
             match SnapshotReader::open(env, &directory, index).await {
-                Err(error @ StorageError::Refused { .. }) => return Err(failed(error)),
+                Err(error @ StorageError::Refused { .. }) => return Err(error.into()),
                 Err(_) => {}
                 Ok((reader, _)) => {
                     let start = reader.read_at(0, stream::FRAME_BYTES + image::PREFIX_BYTES).await;
@@ -126,16 +126,13 @@ pub(super) async fn check_snapshot_formats<E: Env>(env: &E, groups: &[GroupId]) 
 async fn replace_journal<E: Env>(env: &E, config: &JournalConfig) -> Result<(), ServerError> {
     let disk = env.disk();
     match disk.open(VOID_MARKER, OpenMode::New).await {
-        Ok(file) => file.sync().await.map_err(failed)?,
+        Ok(file) => file.sync().await?,
         Err(DiskError::Exists { .. }) => {}
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(error.into()),
     }
-    disk.sync_dir("").await.map_err(failed)?;
+    disk.sync_dir("").await?;
     empty(env, JOURNAL).await?;
-    Journal::<E>::format(env, JOURNAL, config).await.map_err(failed)?;
-    match disk.remove(VOID_MARKER).await {
-        Ok(()) | Err(DiskError::NotFound { .. }) => {}
-        Err(error) => return Err(failed(error)),
-    }
-    disk.sync_dir("").await.map_err(failed)
+    Journal::<E>::format(env, JOURNAL, config).await?;
+    remove_if_present(env, VOID_MARKER).await?;
+    Ok(disk.sync_dir("").await?)
 }

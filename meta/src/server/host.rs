@@ -30,40 +30,30 @@ pub(super) async fn groups<E: Env>(server: Arc<Server<E>>) -> Result<(), ServerE
     disk::check_snapshot_formats(&server.env, &server.config.groups).await?;
     // The journal may need the space that unfinished snapshots take.
     for group in &server.config.groups {
-        let removed = snapshot::remove_unfinished(&server.env, &disk::group_directory(*group)).await;
-        removed.map_err(|error| ServerError(error.to_string()))?;
+        snapshot::remove_unfinished(&server.env, &disk::group_directory(*group)).await?;
     }
     let (journal, recovered) = disk::open_journal(&server.env, &server.config.journal).await?;
     let (mut records, tail) = match recovered {
         Some(recovered) => (by_stream(recovered.records), recovered.tail),
         None => (BTreeMap::new(), Tail::Clean),
     };
-    let mut uncertain = None;
-    let mut damage = None;
-    match tail {
+    let (is_uncertain, damage) = match tail {
         // Treating a clean tail as uncertain is always safe, and costs only a few inquiries.
-        Tail::Clean if server.env.buggify("sound journal doubted") => {
-            uncertain = Some(UncertainTail::new(&server.config.groups));
-        }
-        Tail::Clean => {}
+        Tail::Clean => (server.env.buggify("sound journal doubted"), None),
         Tail::Ambiguous { why, .. } => {
             server.env.note(Event::Note(format!("the journal's tail is uncertain: {why}")));
-            uncertain = Some(UncertainTail::new(&server.config.groups));
+            (true, None)
         }
-        Tail::Damaged { why, .. } => {
-            plant!("damaged-journal-ignored", damage = Some(why), {});
-            uncertain = damage.is_some().then(|| UncertainTail::new(&server.config.groups));
-        }
-    }
+        Tail::Damaged { why, .. } => plant!("damaged-journal-ignored", (true, Some(why)), (false, None)),
+    };
+    let uncertain = is_uncertain.then(|| UncertainTail::new(&server.config.groups));
     for group in server.config.groups.clone() {
         let records = records.remove(&StreamId(group.0)).unwrap_or_default();
         let recovery = recover(group, records);
         check_listen_address(&server, group, &recovery)?;
         let start = classify(recovery, damage.as_ref());
         let supervisor = supervise(server.clone(), journal.clone(), group, start, uncertain.clone());
-        server.env.spawn("group", async move {
-            supervisor.await;
-        });
+        server.env.spawn("group", supervisor);
     }
     Ok(())
 }
@@ -105,20 +95,16 @@ fn by_stream(records: Vec<mooseng_storage::JournalRecord>) -> BTreeMap<StreamId,
 fn classify(recovery: Recovery, damage: Option<&String>) -> GroupStart {
     let lost =
         |old, members, why: String, fenced| GroupStart::Lost(LostReplica { old, members, why, fenced });
-    match (recovery, damage) {
-        (Recovery::Absent, None) => {
-            lost(None, Default::default(), "there is none in the journal".into(), false)
+    match recovery {
+        Recovery::Absent => {
+            let why = damage.map_or("there is none in the journal", String::as_str);
+            lost(None, Default::default(), why.into(), false)
         }
-        (Recovery::Absent, Some(why)) => lost(None, Default::default(), why.clone(), false),
-        (Recovery::Inconsistent { replica, members, why }, _) => lost(replica, members, why, false),
-        (Recovery::Replica(recovered), damage) => {
-            let RecoveredReplica { replica, members, fenced, .. } = &*recovered;
-            match (fenced, damage) {
-                (Some(why), _) => lost(Some(*replica), members.clone(), why.clone(), true),
-                (None, Some(why)) => lost(Some(*replica), members.clone(), why.clone(), false),
-                (None, None) => GroupStart::Replica(recovered),
-            }
-        }
+        Recovery::Inconsistent { replica, members, why } => lost(replica, members, why, false),
+        Recovery::Replica(old) => match old.fenced.as_ref().or(damage) {
+            Some(why) => lost(Some(old.replica), old.members.clone(), why.clone(), old.fenced.is_some()),
+            None => GroupStart::Replica(old),
+        },
     }
 }
 

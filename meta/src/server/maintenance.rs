@@ -88,7 +88,7 @@ impl ScanCursor {
 /// The state carried from one round to the next.
 #[derive(Default)]
 struct Cursor {
-    grace: GarbageCollector,
+    collector: GarbageCollector,
     scan: ScanCursor,
     repair: Option<SliceId>,
     failures: Failures,
@@ -102,7 +102,7 @@ pub(super) async fn run<E: Env>(server: Arc<Server<E>>) {
     let mut cursor = Cursor::default();
     loop {
         sleep(&server.env, server.config.maintenance.pause).await;
-        let Ok(handle) = server.slots.serving(server.registry_group()) else { continue };
+        let Ok(handle) = server.group() else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
         if !leads(&view) {
             cursor = Cursor::default();
@@ -111,7 +111,7 @@ pub(super) async fn run<E: Env>(server: Arc<Server<E>>) {
         }
         server.with_registry(|registry| registry.lead(view.answer.term, server.env.clock().now()));
         let round = MaintenanceRound { server: &server, handle, state, term: view.answer.term };
-        round.collect(&mut cursor.grace).await;
+        round.collect(&mut cursor.collector).await;
         round.scan_inventory(&mut cursor.scan).await;
         round.repair(&mut cursor).await;
     }
@@ -121,7 +121,7 @@ fn name(part: PartId, incarnation: u64) -> PartName {
     PartName { slice: part.slice.raw(), index: u32::from(part.index), incarnation }
 }
 
-/// One round.
+/// One round of maintenance, on a copy of the state.
 struct MaintenanceRound<'a, E: Env> {
     server: &'a Server<E>,
     handle: FileServiceHandle,
@@ -147,9 +147,9 @@ impl<E: Env> MaintenanceRound<'_, E> {
     /// Deletes garbage slices. A slice is forgotten once all its live servers have deleted their parts. The
     /// inventory scan cleans up the other servers when they return, because any part of a forgotten slice is
     /// garbage.
-    async fn collect(&self, grace: &mut GarbageCollector) {
+    async fn collect(&self, collector: &mut GarbageCollector) {
         let config = &self.server.config.maintenance;
-        let round = grace.round(&self.state, self.now(), config.grace, config.garbage_max);
+        let round = collector.round(&self.state, self.now(), config.grace, config.garbage_max);
         if round.slices.is_empty() {
             return;
         }
@@ -166,7 +166,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         }
     }
 
-    /// Returns the server if it fails.
+    /// Deletes parts on a server. Returns the server if that fails.
     async fn delete(&self, server: ServerId, parts: &[PartId]) -> Option<ServerId> {
         let parts = parts.iter().map(|part| name(*part, 0)).collect();
         (!self.delete_named(server, parts, None).await).then_some(server)

@@ -2,12 +2,12 @@
 
 use super::Server;
 use crate::command::{CommandKind, Reply};
-use crate::files::FileServiceHandle;
 use crate::files::leases::Grant;
 use crate::files::lock_waits::LockWait;
 use crate::files::opens::{AttachTarget, OpenUpdate};
 use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
 use mooseng_core::env::Env;
+use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Op, Query, RequestFate};
 use mooseng_net::convert;
@@ -22,29 +22,18 @@ use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
+#[derive(Clone)]
 pub(super) struct MetadataService<E: Env> {
-    server: Arc<Server<E>>,
-}
-
-impl<E: Env> Clone for MetadataService<E> {
-    fn clone(&self) -> Self {
-        Self { server: self.server.clone() }
-    }
+    pub(super) server: Arc<Server<E>>,
 }
 
 impl<E: Env> MetadataService<E> {
-    pub(super) fn new(server: Arc<Server<E>>) -> Self {
-        Self { server }
-    }
-
-    /// The group that holds all slots. For now there is only one group.
-    fn group(&self) -> Result<FileServiceHandle, Status> {
-        let first = self.server.config.groups.first().copied().unwrap_or_default();
-        self.server.slots.serving(first)
-    }
-
-    fn lifetime(&self) -> Duration {
-        self.server.config.files.session_lifetime
+    /// Sends a read to the group. Returns its reply, and the term for which the session must attach (0 if none).
+    async fn read(&self, session: SessionId, request: ReadRequest) -> Result<(ReadReply, u64), Status> {
+        Ok(match self.server.group()?.read(session, request).await? {
+            ReadReply::Unattached(reply, term) => (*reply, term),
+            reply => (reply, 0),
+        })
     }
 }
 
@@ -64,14 +53,6 @@ fn refused(reply: &Reply) -> Status {
     }
 }
 
-/// Splits a reply into its result and the term for which the session must attach (0 if none).
-fn split_attach(result: ReadReply) -> (ReadReply, u64) {
-    match result {
-        ReadReply::Unattached(result, term) => (*result, term),
-        result => (result, 0),
-    }
-}
-
 fn leased(granted: &Grant) -> (u64, Vec<u64>) {
     (granted.epoch, granted.inodes.iter().map(|inode| inode.raw()).collect())
 }
@@ -84,10 +65,9 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn open_session(&self, _: Call, request: OpenSessionRequest) -> Result<OpenSessionReply, Status> {
         let nonce = convert::nonce("nonce", &request.nonce)?;
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
-        let proposed = self.group()?.propose(kind).await;
-        match proposed? {
+        match self.server.group()?.propose(kind).await? {
             (Reply::Session { session }, index) => {
-                let lifetime_ms = milliseconds(self.lifetime());
+                let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
                 Ok(OpenSessionReply { session: session.0, lifetime_ms, index })
             }
             (reply, _) => Err(refused(&reply)),
@@ -96,7 +76,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
 
     async fn keep_alive(&self, _: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
-        match split_attach(self.group()?.read(session, ReadRequest::KeepAlive).await?) {
+        match self.read(session, ReadRequest::KeepAlive).await? {
             (ReadReply::Alive(lifetime), attach_term) => {
                 let lifetime_ms = milliseconds(lifetime);
                 Ok(KeepAliveReply { lifetime_ms, attach_wanted: attach_term != 0, attach_term })
@@ -111,8 +91,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         request: CloseSessionRequest,
     ) -> Result<CloseSessionReply, Status> {
         let session = convert::session("session", request.session)?;
-        let proposed = self.group()?.propose(CommandKind::CloseSession { session }).await;
-        match proposed? {
+        match self.server.group()?.propose(CommandKind::CloseSession { session }).await? {
             (Reply::Done, _) => Ok(CloseSessionReply {}),
             (reply, _) => Err(refused(&reply)),
         }
@@ -134,7 +113,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let client = ClientState { epoch: request.lease_epoch, given_up, inodes, uncertain };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (request.hold_number != 0).then_some(update);
-        match self.group()?.change(kind, client, open).await? {
+        match self.server.group()?.change(kind, client, open).await? {
             ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
@@ -148,7 +127,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
 
     async fn find_answer(&self, _: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
         let session = convert::session("session", request.session)?;
-        Ok(match self.group()?.find_answer(session, request.sequence).await? {
+        Ok(match self.server.group()?.find_answer(session, request.sequence).await? {
             RequestFate::Applied { outcome, index } => {
                 FindAnswerReply { known: true, outcome: Some((&outcome).into()), index }
             }
@@ -163,7 +142,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
-        match split_attach(self.group()?.read(session, read).await?) {
+        match self.read(session, read).await? {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let attach_wanted = attach_term != 0;
                 let outcome = Some((&outcome).into());
@@ -202,7 +181,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 ReadRequest::Attach { update, inodes, writes, target }
             }
         };
-        match split_attach(self.group()?.read(session, read).await?) {
+        match self.read(session, read).await? {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
@@ -217,7 +196,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let inode = convert::inode("inode", request.inode)?;
         let lock = convert::required("lock", request.lock)?.try_into()?;
         let read = ReadRequest::LockWait(LockWait { session, number: request.number, inode, lock });
-        match split_attach(self.group()?.read(session, read).await?) {
+        match self.read(session, read).await? {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
         }
@@ -236,7 +215,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             returned,
             claims: request.claiming.then_some(claims),
         };
-        match split_attach(self.group()?.read(session, ReadRequest::Recalls(poll)).await?) {
+        match self.read(session, ReadRequest::Recalls(poll)).await? {
             (ReadReply::Recalls(recalls), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));

@@ -26,6 +26,7 @@ pub use format::format;
 pub use maintenance::MaintenanceConfig;
 
 use crate::compaction::{CompactionConfig, Planner};
+use crate::files::FileServiceHandle;
 use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::disk_space::DiskUsage;
 use crate::group::driver::Channels;
@@ -51,6 +52,12 @@ impl From<DiskError> for ServerError {
     }
 }
 
+impl From<StorageError> for ServerError {
+    fn from(error: StorageError) -> Self {
+        Self(error.to_string())
+    }
+}
+
 /// State shared by a server's tasks and services.
 struct Server<E: Env> {
     env: E,
@@ -66,6 +73,11 @@ struct Server<E: Env> {
 }
 
 impl<E: Env> Server<E> {
+    /// The group that holds all slots and the chunk server registry. For now there is only one group.
+    fn group(&self) -> Result<FileServiceHandle, rpc::Status> {
+        self.slots.serving(self.config.groups.first().copied().unwrap_or_default())
+    }
+
     fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
         access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -84,33 +96,26 @@ pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError
     let channels = Channels::new(env.clone(), rpc::ChannelConfig { cluster, ..own_channel });
     let address = &config.address;
     let listener = env.net().listen(address).await.map_err(|error| ServerError(error.to_string()))?;
-    let slots = Slots::new(&config.groups);
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
     let admission = rpc::Admission::new(&rpc_config);
-    let registry = Mutex::new(Registry::new(config.registry));
-    let own = admission.clone();
-    let progress = Mutex::default();
     let inline_bytes_urgent = config.files.inline_bytes_max / 2;
     let extents_urgent = config.files.extent_bytes_max / EXTENT_BYTES / 2;
     let planner = Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
-    let planner = Arc::new(Mutex::new(planner));
-    let disk = Arc::default();
-    let server = Server {
+    let server = Arc::new(Server {
         env: env.clone(),
-        config,
         identity,
         channels,
-        slots,
-        admission: own,
-        registry,
-        progress,
-        planner,
-        disk,
-    };
-    let server = Arc::new(server);
-    let metadata = MetadataHandler::new(metadata::MetadataService::new(server.clone()));
-    let raft = RaftHandler::new(raft::RaftService::new(server.clone()));
-    let cluster = ClusterHandler::new(cluster::ClusterService::new(server.clone()));
+        slots: Slots::new(&config.groups),
+        admission: admission.clone(),
+        registry: Mutex::new(Registry::new(config.registry)),
+        progress: Mutex::default(),
+        planner: Arc::new(Mutex::new(planner)),
+        disk: Arc::default(),
+        config,
+    });
+    let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
+    let raft = RaftHandler::new(raft::RaftService { server: server.clone() });
+    let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
     let services = (raft, (metadata, cluster));
     env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
@@ -156,9 +161,9 @@ async fn identity<E: Env>(
                 None => rejoin::ask_cluster(env, channels, seeds).await,
             };
             let identity = Identity { cluster, server: config.server };
-            identity.format(env, "", Role::Metadata).await.map_err(|error| ServerError(error.to_string()))?;
+            identity.format(env, "", Role::Metadata).await?;
             Ok(identity)
         }
-        Err(error) => Err(ServerError(error.to_string())),
+        Err(error) => Err(error.into()),
     }
 }

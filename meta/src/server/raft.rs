@@ -25,20 +25,9 @@ const PIECE_BYTES_MAX: u32 = 4 << 20;
 /// The delay that buggify may add to a message.
 const BUGGIFY_DELAY: Duration = Duration::from_millis(15);
 
+#[derive(Clone)]
 pub(super) struct RaftService<E: Env> {
-    server: Arc<Server<E>>,
-}
-
-impl<E: Env> Clone for RaftService<E> {
-    fn clone(&self) -> Self {
-        Self { server: self.server.clone() }
-    }
-}
-
-impl<E: Env> RaftService<E> {
-    pub(super) fn new(server: Arc<Server<E>>) -> Self {
-        Self { server }
-    }
+    pub(super) server: Arc<Server<E>>,
 }
 
 impl<E: Env> Raft<E> for RaftService<E> {
@@ -53,12 +42,8 @@ impl<E: Env> Raft<E> for RaftService<E> {
             if self.server.env.buggify("raft message handled late") {
                 sleep(&self.server.env, BUGGIFY_DELAY).await;
             }
-            handle.notify(Input::Step {
-                message,
-                sent: request.sent,
-                echo: request.echo,
-                full: request.full,
-            });
+            let RaftMessage { sent, echo, full, .. } = request;
+            handle.notify(Input::Step { message, sent, echo, full });
         }
     }
 
@@ -71,9 +56,8 @@ impl<E: Env> Raft<E> for RaftService<E> {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }
             Some(ReplicaSlot::Serving(handle)) => {
-                handle
-                    .ask(Lane::Message, |reply| Input::Inquire { asker: ReplicaId(request.replica), reply })
-                    .await?
+                let asker = ReplicaId(request.replica);
+                handle.ask(Lane::Message, |reply| Input::Inquire { asker, reply }).await?
             }
         };
         Ok(inquire::to_reply(&answer))

@@ -21,7 +21,6 @@ use mooseng_net::proto::cluster::{ClusterClient, JoinReplicaRequest};
 use mooseng_net::proto::raft::{InquireRequest, RaftClient};
 use mooseng_net::rpc::{CallError, Code};
 use mooseng_storage::{Journal, StreamId};
-use raft::eraftpb::HardState;
 use std::time::Duration;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,13 +45,13 @@ pub(super) async fn rejoin<E: Env>(
     lost: &LostReplica,
 ) -> Option<Box<RecoveredReplica>> {
     let env = &server.env;
-    announce(env, group, lost);
-    let stream = StreamId(group.0);
-    if !lost.fenced
-        && let Err(error) = journal.append(stream, vec![encode_fenced(&lost.why)]).await
-    {
-        env.halt(error.to_string());
-        return None;
+    plant!("lost-replica-not-reported", announce(env, group, lost), ());
+    let append = async |record| {
+        let appended = journal.append(StreamId(group.0), vec![record]).await;
+        appended.inspect_err(|error| env.halt(error.to_string())).ok()
+    };
+    if !lost.fenced {
+        append(encode_fenced(&lost.why)).await?;
     }
     let seeds = seeds(&server.config, &lost.members);
     if seeds.is_empty() {
@@ -68,14 +67,8 @@ pub(super) async fn rejoin<E: Env>(
         Some(old) => (old, lost.members.without_roles()),
         None => ask_replica(server, group, own_address(&server.config, lost), &seeds).await,
     };
-    let bytes = encode_checkpoint(&blank(group, replica, members));
-    let position = match journal.append(stream, vec![bytes.clone()]).await {
-        Ok(position) => position,
-        Err(error) => {
-            env.halt(error.to_string());
-            return None;
-        }
-    };
+    let bytes = encode_checkpoint(&Checkpoint::first(group, replica, (0, 0), members));
+    let position = append(bytes.clone()).await?;
     probe!("replica rejoined");
     let Recovery::Replica(recovered) = recover(group, [(position.0, bytes)]) else {
         unreachable!("a fresh checkpoint always recovers")
@@ -85,21 +78,11 @@ pub(super) async fn rejoin<E: Env>(
 
 fn announce<E: Env>(env: &E, group: GroupId, lost: &LostReplica) {
     let reason = lost.why.clone();
-    if plant!("lost-replica-not-reported", false, true) {
-        return;
-    }
     match lost.old {
         Some(replica) if !lost.fenced => env.note(Event::Fenced { group, replica, reason }),
         Some(_) => {}
         None => env.note(Event::Note(format!("{group}: no replica here: {reason}"))),
     }
-}
-
-/// The checkpoint of an empty replica, with only its id and the members' addresses.
-fn blank(group: GroupId, replica: ReplicaId, members: Members) -> Checkpoint {
-    let mut hard_state = HardState::default();
-    hard_state.set_term(1);
-    Checkpoint { group, replica, hard_state, index: 0, term: 0, members, installed: false }
 }
 
 fn seeds(config: &ServerConfig, members: &Members) -> Vec<Address> {

@@ -35,9 +35,13 @@ impl<E: Env> Slots<E> {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn snapshots(&self) -> MutexGuard<'_, BTreeMap<GroupId, OpenSnapshot<E>>> {
+        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn set(&self, group: GroupId, slot: ReplicaSlot) {
         // An open snapshot belongs to the previous replica.
-        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.snapshots().remove(&group);
         self.lock().insert(group, slot);
     }
 
@@ -51,31 +55,24 @@ impl<E: Env> Slots<E> {
 
     /// Returns the group's handle if its replica is serving.
     pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
+        let unavailable = |why| Err(Status::new(Code::Unavailable, why));
         match self.get(group) {
             Some(ReplicaSlot::Serving(handle)) => Ok(handle),
-            Some(ReplicaSlot::Starting) => {
-                Err(Status::new(Code::Unavailable, format!("{group} is starting")))
-            }
-            Some(ReplicaSlot::Lost(_)) => {
-                Err(Status::new(Code::Unavailable, format!("the replica of {group} is lost")))
-            }
+            Some(ReplicaSlot::Starting) => unavailable(format!("{group} is starting")),
+            Some(ReplicaSlot::Lost(_)) => unavailable(format!("the replica of {group} is lost")),
             None => Err(Status::new(Code::NotHere, format!("no {group} on this server"))),
         }
     }
 
     pub(super) fn snapshot(&self, group: GroupId, index: u64) -> Option<OpenSnapshot<E>> {
-        let snapshots = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
-        snapshots.get(&group).filter(|open| open.1.index == index).cloned()
+        self.snapshots().get(&group).filter(|open| open.1.index == index).cloned()
     }
 
     pub(super) fn drop_snapshot(&self, group: GroupId, index: u64) {
-        let mut snapshots = self.snapshots.lock().unwrap_or_else(PoisonError::into_inner);
-        if snapshots.get(&group).is_some_and(|open| open.1.index == index) {
-            snapshots.remove(&group);
-        }
+        self.snapshots().retain(|other, open| (*other, open.1.index) != (group, index));
     }
 
     pub(super) fn keep_snapshot(&self, group: GroupId, open: OpenSnapshot<E>) {
-        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).insert(group, open);
+        self.snapshots().insert(group, open);
     }
 }

@@ -4,12 +4,13 @@
 
 use super::Leases;
 use super::touched::{Key, keys, touched};
+use crate::files::multimap::MultiMap;
 use crate::state::State;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A change, its session, and the inodes that the client has invalidated for it.
 #[derive(Clone, Copy, Debug)]
@@ -32,10 +33,10 @@ struct TrackedChange {
 pub(super) struct Changes {
     last: u64,
     in_flight: BTreeMap<u64, TrackedChange>,
-    /// The number of changes that touch each inode.
-    touched: BTreeMap<InodeId, u32>,
+    /// The changes that touch each inode.
+    touched: MultiMap<InodeId, u64>,
     /// The changes to each name. Only the first may proceed.
-    names: BTreeMap<Key, BTreeSet<u64>>,
+    names: MultiMap<Key, u64>,
 }
 
 impl Changes {
@@ -47,7 +48,7 @@ impl Changes {
         self.last += 1;
         let keys = keys(op);
         for key in &keys {
-            self.names.entry(key.clone()).or_default().insert(self.last);
+            self.names.insert(key.clone(), self.last);
         }
         self.in_flight.insert(self.last, TrackedChange { keys, inodes: Vec::new() });
         self.last
@@ -55,45 +56,23 @@ impl Changes {
 
     fn is_first(&self, number: u64) -> bool {
         let Some(change) = self.in_flight.get(&number) else { return true };
-        let first = |key: &Key| self.names.get(key).and_then(BTreeSet::first) == Some(&number);
-        change.keys.iter().all(first)
+        change.keys.iter().all(|key| self.names.get(key).next() == Some(number))
     }
 
     /// Replaces the set of inodes that a change touches.
     fn set_touched(&mut self, number: u64, inodes: Vec<InodeId>) {
-        for inode in &inodes {
-            *self.touched.entry(*inode).or_default() += 1;
-        }
         let Some(change) = self.in_flight.get_mut(&number) else { return };
-        let before = std::mem::replace(&mut change.inodes, inodes);
-        self.remove_touched(&before);
-    }
-
-    fn remove_touched(&mut self, inodes: &[InodeId]) {
-        for inode in inodes {
-            if let Some(count) = self.touched.get_mut(inode) {
-                *count -= 1;
-                if *count == 0 {
-                    self.touched.remove(inode);
-                }
-            }
-        }
+        change.inodes.iter().for_each(|inode| self.touched.remove(inode, number));
+        inodes.iter().for_each(|inode| self.touched.insert(*inode, number));
+        change.inodes = inodes;
     }
 
     /// Removes a change. Returns the inodes that it touched, and whether other changes waited for it.
     fn finish(&mut self, number: u64) -> (Vec<InodeId>, bool) {
         let Some(change) = self.in_flight.remove(&number) else { return (Vec::new(), false) };
-        let mut waited_for = false;
-        for key in &change.keys {
-            if let Some(queue) = self.names.get_mut(key) {
-                queue.remove(&number);
-                waited_for |= !queue.is_empty();
-                if queue.is_empty() {
-                    self.names.remove(key);
-                }
-            }
-        }
-        self.remove_touched(&change.inodes);
+        change.keys.iter().for_each(|key| self.names.remove(key, number));
+        change.inodes.iter().for_each(|inode| self.touched.remove(inode, number));
+        let waited_for = change.keys.iter().any(|key| self.names.contains_key(key));
         (change.inodes, waited_for)
     }
 }

@@ -508,7 +508,7 @@ fn caching_is_disabled_once_after_leases_expire() {
     let epoch = leases.epoch(TWO);
     assert_eq!(poll(&mut leases, TWO, epoch, 0, at(1_001)), PollAction::Defer, "must be enabled again");
     assert_eq!(leases.begin_disable(at(2_000), 9), [ONE, SessionId(3)], "TWO is not proposed twice");
-    leases.cancel_disable(ONE);
+    leases.cancel_disable(&[ONE]);
     assert_eq!(leases.begin_disable(at(2_000), 9), [ONE], "the proposal was refused");
     leases.ended(TWO);
     leases.enable_caching(TWO, true, 0, at(2_001));

@@ -72,20 +72,25 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 }
 
+impl From<ReplicaHealth> for ReplicaState {
+    fn from(health: ReplicaHealth) -> Self {
+        match health {
+            ReplicaHealth::Serving => Self::Serving,
+            ReplicaHealth::Waiting => Self::Waiting,
+            ReplicaHealth::Damaged => Self::Damaged,
+            ReplicaHealth::Absent => Self::Absent,
+        }
+    }
+}
+
 /// Converts an answer to its wire form.
 pub fn to_reply(answer: &InquiryAnswer) -> InquireReply {
     let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
-    let state = match answer.health {
-        ReplicaHealth::Serving => ReplicaState::Serving,
-        ReplicaHealth::Waiting => ReplicaState::Waiting,
-        ReplicaHealth::Damaged => ReplicaState::Damaged,
-        ReplicaHealth::Absent => ReplicaState::Absent,
-    };
     InquireReply {
         term: answer.term,
         last_index: answer.end.index,
         last_term: answer.end.term,
-        state: state as i32,
+        state: ReplicaState::from(answer.health) as i32,
         voters: raw(answer.members.voters()),
         learners: raw(answer.members.learners()),
         commit: answer.commit,

@@ -24,16 +24,11 @@ const LOST_ONE_IN: u64 = 7;
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// One channel per address.
+#[derive(Clone)]
 pub struct Channels<E: Env> {
     env: E,
     config: ChannelConfig,
     channels: Arc<Mutex<BTreeMap<Address, Channel<E>>>>,
-}
-
-impl<E: Env> Clone for Channels<E> {
-    fn clone(&self) -> Self {
-        Self { env: self.env.clone(), config: self.config, channels: self.channels.clone() }
-    }
 }
 
 impl<E: Env> Channels<E> {
@@ -43,12 +38,8 @@ impl<E: Env> Channels<E> {
 
     pub fn to(&self, address: &Address) -> Channel<E> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(address) {
-            return channel.clone();
-        }
-        let channel = Channel::new(&self.env, address.clone(), self.config);
-        channels.insert(address.clone(), channel.clone());
-        channel
+        let connect = || Channel::new(&self.env, address.clone(), self.config);
+        channels.entry(address.clone()).or_insert_with(connect).clone()
     }
 }
 
@@ -64,7 +55,7 @@ pub(super) struct Peers<E: Env> {
     unreachable: BTreeSet<ReplicaId>,
     /// When the last message of each replica arrived.
     heard: BTreeMap<ReplicaId, Instant>,
-    /// Silence counts from here: before, this replica did not lead or was paused.
+    /// When this replica was elected, or resumed after a pause. A peer's silence counts from then.
     pub(super) listening_since: Instant,
     sent: u64,
     /// The local disk is too full for the state to grow. `full_peers` have reported the same.
@@ -90,17 +81,13 @@ impl<E: Env> Peers<E> {
         }
     }
 
-    fn note(&mut self, replica: ReplicaId, address: &Address) {
-        let known = self.addresses.get(&replica).is_some_and(|(known, _)| known == address);
-        if !known && replica != self.own {
-            let client = RaftClient::new(self.channels.to(address));
-            self.addresses.insert(replica, (address.clone(), client));
-        }
-    }
-
     pub(super) fn learn(&mut self, members: &Members) {
         for (replica, member) in members.iter() {
-            self.note(replica, &member.address);
+            let known = self.addresses.get(&replica).is_some_and(|(known, _)| *known == member.address);
+            if !known && replica != self.own {
+                let client = RaftClient::new(self.channels.to(&member.address));
+                self.addresses.insert(replica, (member.address.clone(), client));
+            }
         }
     }
 

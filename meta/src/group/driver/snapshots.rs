@@ -110,6 +110,7 @@ fn offer(manifest: &Manifest, members: &crate::group::Members) -> Offer {
 }
 
 impl<M: StateMachine> RaftGroup<M> {
+    /// Makes the snapshot that the replica started from available to other replicas.
     pub(super) fn offer_recovered(&mut self) {
         if let Some(manifest) = &self.snapshots.newest {
             self.replica.offer(offer(manifest, self.replica.members()));
@@ -141,7 +142,7 @@ impl<M: StateMachine> RaftGroup<M> {
             entries: behind,
             journal_bytes: self.journal.pinned_bytes(self.stream()),
             snapshot_bytes: self.snapshots.newest_bytes(),
-            spacious: self.space.is_spacious(),
+            spacious: self.space.spacious,
         };
         let due = self.replica.snapshot_wanted() || growth.needs_snapshot(&self.config, || self.is_awaited());
         if due || (behind > 8 && self.env.buggify("snapshot taken early")) {
@@ -274,7 +275,9 @@ impl<M: StateMachine> RaftGroup<M> {
 
     pub(super) fn snapshot_fetched(&mut self, index: u64, result: Result<FetchedSnapshot<M::State>, String>) {
         self.snapshots.fetching = None;
-        self.fetch_next();
+        if let Some(next) = self.snapshots.next.take() {
+            self.fetch(next);
+        }
         let fetched = match result {
             Ok(fetched) => fetched,
             Err(why) => {
@@ -292,12 +295,6 @@ impl<M: StateMachine> RaftGroup<M> {
             self.snapshots.arrived = Some(Box::new(fetched));
         } else {
             probe!("fetched snapshot discarded");
-        }
-    }
-
-    fn fetch_next(&mut self) {
-        if let Some(fetch) = self.snapshots.next.take() {
-            self.fetch(fetch);
         }
     }
 

@@ -15,8 +15,8 @@ pub(super) struct GroupSpace {
     gauge: SpaceGauge,
     /// The local disk is too full, or no majority of the voters has free space.
     short: bool,
-    /// The local disk has space for a long journal.
-    spacious: bool,
+    /// The local disk has space for a long journal between snapshots.
+    pub(super) spacious: bool,
 }
 
 impl GroupSpace {
@@ -31,11 +31,6 @@ impl GroupSpace {
     /// Is the local disk full or nearly full?
     pub(super) fn is_full(&self) -> bool {
         self.level() != SpaceLevel::Enough
-    }
-
-    /// Does the local disk have space for a long journal between snapshots?
-    pub(super) fn is_spacious(&self) -> bool {
-        self.spacious
     }
 }
 

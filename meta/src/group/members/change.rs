@@ -23,7 +23,7 @@ pub struct Newcomer {
     pub auto_promote: bool,
 }
 
-/// What the leader knows of another replica, from best to worst.
+/// The liveness of another replica as the leader sees it, from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum PeerLiveness {
     Alive,
@@ -55,11 +55,10 @@ impl MemberChange {
     /// Builds the configuration entry. `leave`: whether a joint configuration is left automatically
     /// ([`ConfChangeTransition::Auto`]) or by a [`MemberChange::LeaveJoint`] (`Explicit`).
     pub fn conf_change(&self, leave: ConfChangeTransition) -> ConfChangeV2 {
-        let single = |kind, replica: ReplicaId| {
-            let mut change = ConfChangeSingle::default();
-            change.set_change_type(kind);
-            change.set_node_id(replica.0);
-            change
+        let single = |change_type, replica: ReplicaId| ConfChangeSingle {
+            change_type,
+            node_id: replica.0,
+            ..Default::default()
         };
         let removal = |replica: &ReplicaId| single(ConfChangeType::RemoveNode, *replica);
         let mut changes = Vec::new();
@@ -68,7 +67,7 @@ impl MemberChange {
             MemberChange::Admit { newcomer, stale_learners } => {
                 changes.push(single(ConfChangeType::AddLearnerNode, newcomer.replica));
                 changes.extend(stale_learners.iter().map(removal));
-                context = encode_newcomers(std::slice::from_ref(newcomer));
+                context = encode_newcomer(newcomer);
             }
             MemberChange::Promote { learner, replaced } => {
                 changes.push(single(ConfChangeType::AddNode, *learner));
@@ -77,22 +76,19 @@ impl MemberChange {
             MemberChange::Remove(replica) => changes.push(removal(replica)),
             MemberChange::LeaveJoint => {}
         }
-        let mut change = ConfChangeV2::default();
-        change.set_transition(leave);
-        change.set_changes(changes.into());
-        change.set_context(context.into());
-        change
+        ConfChangeV2 {
+            transition: leave,
+            changes: changes.into(),
+            context: context.into(),
+            ..Default::default()
+        }
     }
 }
 
-fn encode_newcomers(newcomers: &[Newcomer]) -> Vec<u8> {
-    let mut out = Vec::new();
-    for newcomer in newcomers {
-        out.extend_from_slice(&newcomer.replica.0.to_le_bytes());
-        out.extend_from_slice(&newcomer.server.0.to_le_bytes());
-        out.push(u8::from(newcomer.auto_promote));
-        put_string(&mut out, newcomer.address.as_str().as_bytes());
-    }
+fn encode_newcomer(newcomer: &Newcomer) -> Vec<u8> {
+    let mut out = [newcomer.replica.0.to_le_bytes(), newcomer.server.0.to_le_bytes()].concat();
+    out.push(u8::from(newcomer.auto_promote));
+    put_string(&mut out, newcomer.address.as_str().as_bytes());
     out
 }
 

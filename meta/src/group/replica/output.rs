@@ -59,10 +59,12 @@ pub enum Notice {
         index: u64,
         counted: u64,
     },
+    /// The uncertain tail is resolved at log index `end`. `vouched`: no acknowledged entry can have been lost.
     Cleared {
         end: u64,
         vouched: bool,
     },
+    /// The membership has changed.
     Members,
 }
 

@@ -53,11 +53,8 @@ impl Replica {
         let committed = ready.take_committed_entries();
         self.node.advance_append_async(ready);
         let recorded = !output.records.is_empty();
-        self.hold(
-            PendingReady { ready: number, recorded, last, hard_state, held: messages },
-            &mut output,
-            now,
-        );
+        let pending = PendingReady { ready: number, recorded, last, hard_state, held: messages };
+        self.hold(pending, &mut output, now);
         self.apply(committed, &mut output);
         self.after_step(now);
         output.notices.append(&mut self.notices);
@@ -164,10 +161,7 @@ impl Replica {
 
     /// Applies a committed membership change. All replicas ignore an invalid one.
     fn change_members(&mut self, data: &Bytes, output: &mut Output) {
-        let mut change = ConfChangeV2::default();
-        if change.merge_from_bytes(data).is_err() {
-            return;
-        }
+        let Ok(change) = ConfChangeV2::parse_from_bytes(data) else { return };
         let Ok(newcomers) = members::decode_newcomers(change.get_context().to_vec().into()) else { return };
         let is_known = |replica: u64| {
             let replica = ReplicaId(replica);

@@ -35,9 +35,8 @@ impl Replica {
         if raft.state == StateRole::Leader || raft.term != term {
             return;
         }
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgTimeoutNow);
-        (message.to, message.from, message.term) = (target.0, self.own.0, term);
+        let msg_type = MessageType::MsgTimeoutNow;
+        let message = Message { msg_type, to: target.0, from: self.own.0, term, ..Message::default() };
         plant!("leader-never-resigns", self.timeout_now = Some(message), {});
     }
 }

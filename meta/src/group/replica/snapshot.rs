@@ -4,12 +4,12 @@
 //! record: the checkpoint that replaces the log with the snapshot. A crash before that record leaves an
 //! unreferenced file; after it, recovery finds both.
 
-use super::{Members, Offer, Output, RejectReason, Replica, SnapshotFetch, Stepped};
+use super::{Members, Offer, Output, RejectReason, Replica, ReplicaId, SnapshotFetch, Stepped};
 use crate::group::records::{self, Checkpoint};
 use bytes::Bytes;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
-use raft::eraftpb::{HardState, Message};
+use raft::eraftpb::{ConfState, HardState, Message};
 
 /// While a replica fetches a snapshot, up to `RETAIN_FACTOR * (trailing + RETAIN_EXTRA)` entries are
 /// retained.
@@ -37,12 +37,12 @@ impl Replica {
     pub(super) fn begin_fetch(&mut self, message: Message) -> Result<Stepped, RejectReason> {
         let metadata = message.get_snapshot().get_metadata();
         let index = metadata.index;
-        if self.incoming.as_ref().is_some_and(|other| other.get_snapshot().get_metadata().index == index) {
+        if self.take_incoming(index).is_some() {
             self.incoming = Some(message);
             return Err("snapshot is already being fetched");
         }
         let fetch = SnapshotFetch {
-            source: mooseng_core::id::ReplicaId(message.from),
+            source: ReplicaId(message.from),
             index,
             term: metadata.term,
             manifest: Bytes::copy_from_slice(message.get_snapshot().get_data()),
@@ -62,9 +62,8 @@ impl Replica {
             message.term = raft.term;
             message.from = raft.leader_id;
         }
-        let conf = members.conf_state();
-        let metadata = message.get_snapshot().get_metadata();
-        let same = raft_conf_eq(&conf, metadata.get_conf_state());
+        let same =
+            sorted(message.get_snapshot().get_metadata().get_conf_state()) == sorted(&members.conf_state());
         if !same || !self.needs_snapshot(&message) || self.installing.is_some() {
             return false;
         }
@@ -84,12 +83,7 @@ impl Replica {
     }
 
     fn take_incoming(&mut self, index: u64) -> Option<Message> {
-        let message = self.incoming.take()?;
-        if message.get_snapshot().get_metadata().index == index {
-            return Some(message);
-        }
-        self.incoming = Some(message);
-        None
+        self.incoming.take_if(|message| message.get_snapshot().get_metadata().index == index)
     }
 
     /// Updates the log and membership after raft-rs has switched to a snapshot.
@@ -109,19 +103,13 @@ impl Replica {
         self.applied = index;
         self.installing = Some((ready, index));
         // Entries after the snapshot may be committed already. They follow in records of their own.
-        let mut written = hard_state.clone();
-        written.commit = written.commit.min(index);
-        output.records.push(self.encode_checkpoint(index, term, written));
+        let hard_state = HardState { commit: hard_state.commit.min(index), ..hard_state.clone() };
+        let (group, replica, members) = (self.group, self.own, self.members.clone());
+        let checkpoint = Checkpoint { group, replica, hard_state, index, term, members, installed: true };
+        output.records.push(records::encode_checkpoint(&checkpoint));
         output.installed = Some(index);
         output.notices.push(super::Notice::Members);
         probe!("snapshot installed");
-    }
-
-    fn encode_checkpoint(&self, index: u64, term: u64, hard_state: HardState) -> Bytes {
-        let members = self.members.clone();
-        let (group, replica) = (self.group, self.own);
-        let checkpoint = Checkpoint { group, replica, hard_state, index, term, members, installed: true };
-        records::encode_checkpoint(&checkpoint)
     }
 
     /// The index, term and membership for a snapshot of the applied state. `None` if none can be taken now.
@@ -145,11 +133,8 @@ impl Replica {
         // committed.
         let mut hard_state = self.node.raft.hard_state();
         let written = self.node.raft.raft_log.unstable.offset - 1;
-        plant!(
-            "checkpoint-commits-unwritten-entries",
-            hard_state.commit = hard_state.commit.min(written),
-            ()
-        );
+        hard_state.commit =
+            hard_state.commit.min(plant!("checkpoint-commits-unwritten-entries", written, u64::MAX));
         let (group, replica) = (self.group, self.own);
         let (index, term) = (offer.index, offer.term);
         self.node.mut_store().offer(offer);
@@ -174,10 +159,7 @@ impl Replica {
             self.spans.pop_front();
         }
         let keep = index.saturating_sub(trailing).min(self.held_for_receivers(index, trailing));
-        let store = self.node.mut_store();
-        if keep > store.base() {
-            store.compact(keep);
-        }
+        self.node.mut_store().compact(keep);
     }
 
     /// The compaction limit that retains the entries after a snapshot being fetched. Without them the
@@ -193,7 +175,7 @@ impl Replica {
 
     /// The replicas whose logs end before `index`, as far as the leader knows. They are fetching a snapshot
     /// or catching up after one.
-    pub fn behind(&self, index: u64) -> Vec<mooseng_core::id::ReplicaId> {
+    pub fn behind(&self, index: u64) -> Vec<ReplicaId> {
         if self.leader_term.is_none() {
             return Vec::new();
         }
@@ -214,8 +196,8 @@ impl Replica {
     }
 
     /// The replicas that have not yet acknowledged an offered snapshot.
-    pub fn snapshot_receivers(&self) -> Vec<mooseng_core::id::ReplicaId> {
-        let waits = |replica: &mooseng_core::id::ReplicaId| {
+    pub fn snapshot_receivers(&self) -> Vec<ReplicaId> {
+        let waits = |replica: &ReplicaId| {
             let progress = self.node.raft.prs().get(replica.0);
             progress.is_some_and(|progress| progress.state == raft::ProgressState::Snapshot)
         };
@@ -226,15 +208,10 @@ impl Replica {
     }
 }
 
-fn raft_conf_eq(one: &raft::eraftpb::ConfState, other: &raft::eraftpb::ConfState) -> bool {
-    let sorted = |list: &[u64]| {
-        let mut list = list.to_vec();
-        list.sort_unstable();
-        list
-    };
-    sorted(one.get_voters()) == sorted(other.get_voters())
-        && sorted(one.get_learners()) == sorted(other.get_learners())
-        && sorted(one.get_voters_outgoing()) == sorted(other.get_voters_outgoing())
-        && sorted(one.get_learners_next()) == sorted(other.get_learners_next())
-        && one.auto_leave == other.auto_leave
+/// A configuration in a form that compares equal whatever the order of its lists.
+fn sorted(conf: &ConfState) -> ([Vec<u64>; 4], bool) {
+    let mut lists =
+        [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next].map(Vec::clone);
+    lists.iter_mut().for_each(|list| list.sort_unstable());
+    (lists, conf.auto_leave)
 }

@@ -15,8 +15,8 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 const UNAPPLIED_BYTES_MAX: u64 = 1 << 20;
 
 impl Replica {
-    /// Starts with the voters of the whole log, because the snapshot may predate their promotion. A change that is not
-    /// known to be committed adds voters and removes none.
+    /// Starts an inquiry with the voters that the whole log names, because the snapshot may predate a promotion.
+    /// A change that is not known to be committed adds voters and removes none.
     pub(super) fn begin_inquiry(&self) -> Inquiry {
         let log = &self.node.raft.raft_log;
         let (mut tracker, mut logged) = (self.node.raft.prs().clone(), self.members.clone());
@@ -187,8 +187,6 @@ fn replay_change(tracker: &mut ProgressTracker, members: &Members, entry: &Entry
 
 /// Whether entries after this one may commit without a majority of the previous voters.
 fn may_change_quorum(entry: &Entry) -> bool {
-    let mut change = ConfChangeV2::default();
     entry.get_entry_type() != EntryType::EntryNormal
-        && change.merge_from_bytes(&entry.data).is_ok()
-        && change.enter_joint().is_none()
+        && ConfChangeV2::parse_from_bytes(&entry.data).is_ok_and(|change| change.enter_joint().is_none())
 }
