@@ -10,6 +10,10 @@ pub struct Bug {
     pub oracles: &'static [&'static str],
 }
 
+const fn bug(name: &'static str, oracles: &'static [&'static str]) -> Bug {
+    Bug { name, oracles }
+}
+
 /// Finds a bug or control by name.
 pub fn find(name: &str) -> Option<&'static Bug> {
     let others = BUGS_OF_SCENARIOS.iter().chain(BUGS_OF_PLANS).map(|(_, bug)| bug);
@@ -18,255 +22,198 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 
 /// The planted bugs that the `swarm` scenario must catch.
 pub const BUGS: &[Bug] = &[
-    Bug {
-        name: "damaged-batch-taken-for-torn",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug { name: "unapplied-timestamps-ignored", oracles: &["timestamps"] },
-    Bug {
-        name: "ambiguous-tail-votes-at-once",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug { name: "answer-to-wrong-call", oracles: &["durable", "linearizable", "exactly-once"] },
-    Bug { name: "answers-never-forgotten", oracles: &["exactly-once", "linearizable", "durable", "bounded"] },
-    Bug {
-        name: "append-acked-before-persist",
-        oracles: &["promises", "leaders", "replicas", "durable", "linearizable"],
-    },
-    Bug { name: "append-without-term-check", oracles: &["leaders", "replicas", "durable", "linearizable"] },
-    Bug { name: "apply-reads-ambient-counter", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "call-number-reused", oracles: &["durable", "linearizable", "exactly-once"] },
-    Bug { name: "commit-accepts-garbage-slice", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "collection-stops-halfway", oracles: &["data"] },
-    Bug { name: "cut-range-reappears", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "copied-slice-not-counted", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "copy-ignores-holes", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "chown-keeps-setuid", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "commit-of-old-term", oracles: &["leaders", "replicas", "durable", "linearizable"] },
-    Bug {
-        name: "damaged-journal-ignored",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug { name: "ending-session-kept-alive", oracles: &["sessions"] },
-    Bug { name: "enospc-leaves-half-an-inode", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug {
-        name: "expired-session-recreated",
-        oracles: &["exactly-once", "linearizable", "durable", "bounded"],
-    },
-    Bug { name: "growth-taken-on-a-full-disk", oracles: &["space"] },
-    Bug { name: "unlink-refused-on-a-full-disk", oracles: &["space"] },
-    Bug { name: "follower-answers-retries", oracles: &["leaders", "linearizable"] },
-    Bug {
-        name: "journal-ack-before-sync",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug {
-        name: "journal-cuts-damage-silently",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug {
-        name: "journal-missing-sync-dir",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug {
-        name: "journal-stale-epoch-accepted",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug {
-        name: "journal-sync-error-ignored",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug { name: "keepalive-by-deposed-leader", oracles: &["leaders", "linearizable", "progress"] },
-    Bug { name: "needless-leader-transfer", oracles: &["steady"] },
-    Bug { name: "lease-from-receive-time", oracles: &["leaders", "linearizable", "progress"] },
-    Bug { name: "lease-kept-over-transfer", oracles: &["leaders", "linearizable", "progress"] },
-    Bug { name: "lease-not-fenced-after-pause", oracles: &["leaders", "linearizable", "progress"] },
-    Bug { name: "lease-on-wall-clock", oracles: &["leaders", "linearizable", "progress"] },
-    Bug { name: "lease-granted-while-changing", oracles: &["linearizable"] },
-    Bug { name: "own-lease-not-recalled", oracles: &["linearizable"] },
-    Bug { name: "recall-not-waited-for", oracles: &["linearizable"] },
-    Bug { name: "caching-disabled-with-leases", oracles: &["linearizable"] },
-    Bug { name: "renewal-not-counted", oracles: &["linearizable"] },
-    Bug { name: "replaced-inode-not-recalled", oracles: &["linearizable"] },
-    Bug { name: "link-count-lost-on-rename", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "link-to-directory-allowed", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "lost-call-reported-unsent", oracles: &["durable", "linearizable", "exactly-once"] },
-    Bug { name: "lock-granted-twice", oracles: &["locks"] },
-    Bug { name: "lock-outlives-its-session", oracles: &["locks"] },
-    Bug {
-        name: "moved-directory-keeps-its-parent",
-        oracles: &["tree", "linearizable", "replicas", "durable"],
-    },
-    Bug { name: "map-order-oldest-on-top", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "own-change-drops-nothing", oracles: &["linearizable"] },
-    Bug { name: "recalled-lease-kept", oracles: &["linearizable"] },
-    Bug { name: "pending-slices-never-collected", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "new-leader-collects-at-once", oracles: &["open-files"] },
-    Bug { name: "created-file-not-opened", oracles: &["open-files"] },
-    Bug { name: "lost-creation-held-for-ever", oracles: &["open-files"] },
-    Bug { name: "xattr-replace-creates", oracles: &["linearizable", "durable", "replicas"] },
-    Bug { name: "open-unlinked-file-collected", oracles: &["open-files"] },
-    Bug { name: "orphan-kept-for-ever", oracles: &["open-files"] },
-    Bug { name: "readdir-cookie-by-position", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug {
-        name: "rejoins-under-old-id",
-        oracles: &["promises", "replicas", "durable", "leaders", "linearizable", "progress"],
-    },
-    Bug { name: "rename-replace-leaks-target", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "rename-without-ancestor-check", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug {
-        name: "restarted-voter-votes-at-once",
-        oracles: &["leaders", "replicas", "durable", "linearizable"],
-    },
-    Bug { name: "retry-applied-twice", oracles: &["exactly-once", "linearizable", "durable", "bounded"] },
-    Bug { name: "rmdir-nonempty-allowed", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "session-expired-by-follower-clock", oracles: &["sessions"] },
-    Bug { name: "setattr-keeps-version", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "slice-freed-while-referenced", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "slice-freed-with-a-page-live", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "live-bytes-not-reduced", oracles: &["live-bytes"] },
-    Bug {
-        name: "snapshot-drops-links",
-        oracles: &["replicas", "durable", "exactly-once", "linearizable", "progress"],
-    },
-    Bug {
-        name: "snapshot-installed-before-durable",
-        oracles: &["promises", "replicas", "durable", "exactly-once", "linearizable", "progress"],
-    },
-    Bug {
-        name: "snapshot-without-counters",
-        oracles: &["replicas", "durable", "exactly-once", "linearizable", "progress"],
-    },
-    Bug {
-        name: "snapshot-without-sessions",
-        oracles: &["replicas", "durable", "exactly-once", "linearizable", "progress"],
-    },
-    Bug {
-        name: "snapshot-without-sync-before-rename",
-        oracles: &["promises", "replicas", "durable", "exactly-once", "linearizable", "progress"],
-    },
-    Bug { name: "stale-read-from-deposed-leader", oracles: &["leaders", "linearizable", "progress"] },
-    Bug { name: "truncate-keeps-tail", oracles: &["data", "linearizable", "replicas", "durable"] },
-    Bug { name: "immutable-file-removed", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "sticky-bit-ignored", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug { name: "symlink-target-truncated", oracles: &["tree", "linearizable", "replicas", "durable"] },
-    Bug {
-        name: "vote-answered-before-persist",
-        oracles: &["promises", "leaders", "replicas", "durable", "linearizable"],
-    },
-    Bug {
-        name: "vote-not-persisted",
-        oracles: &["promises", "leaders", "replicas", "durable", "linearizable"],
-    },
+    bug("damaged-batch-taken-for-torn", PERSISTENCE_ORACLES),
+    bug("unapplied-timestamps-ignored", &["timestamps"]),
+    bug("ambiguous-tail-votes-at-once", PERSISTENCE_ORACLES),
+    bug("answer-to-wrong-call", CALLS_ORACLES),
+    bug("answers-never-forgotten", RETRIES_ORACLES),
+    bug("append-acked-before-persist", PROMISES_ORACLES),
+    bug("append-without-term-check", CONSENSUS_ORACLES),
+    bug("apply-reads-ambient-counter", NAMESPACE_ORACLES),
+    bug("call-number-reused", CALLS_ORACLES),
+    bug("commit-accepts-garbage-slice", EXTENTS_ORACLES),
+    bug("collection-stops-halfway", &["data"]),
+    bug("cut-range-reappears", EXTENTS_ORACLES),
+    bug("copied-slice-not-counted", EXTENTS_ORACLES),
+    bug("copy-ignores-holes", EXTENTS_ORACLES),
+    bug("chown-keeps-setuid", NAMESPACE_ORACLES),
+    bug("commit-of-old-term", CONSENSUS_ORACLES),
+    bug("damaged-journal-ignored", PERSISTENCE_ORACLES),
+    bug("ending-session-kept-alive", &["sessions"]),
+    bug("enospc-leaves-half-an-inode", NAMESPACE_ORACLES),
+    bug("expired-session-recreated", RETRIES_ORACLES),
+    bug("growth-taken-on-a-full-disk", &["space"]),
+    bug("unlink-refused-on-a-full-disk", &["space"]),
+    bug("follower-answers-retries", &["leaders", "linearizable"]),
+    bug("journal-ack-before-sync", PERSISTENCE_ORACLES),
+    bug("journal-cuts-damage-silently", PERSISTENCE_ORACLES),
+    bug("journal-missing-sync-dir", PERSISTENCE_ORACLES),
+    bug("journal-stale-epoch-accepted", PERSISTENCE_ORACLES),
+    bug("journal-sync-error-ignored", PERSISTENCE_ORACLES),
+    bug("keepalive-by-deposed-leader", LEADER_LEASE_ORACLES),
+    bug("needless-leader-transfer", &["steady"]),
+    bug("lease-from-receive-time", LEADER_LEASE_ORACLES),
+    bug("lease-kept-over-transfer", LEADER_LEASE_ORACLES),
+    bug("lease-not-fenced-after-pause", LEADER_LEASE_ORACLES),
+    bug("lease-on-wall-clock", LEADER_LEASE_ORACLES),
+    bug("lease-granted-while-changing", &["linearizable"]),
+    bug("own-lease-not-recalled", &["linearizable"]),
+    bug("recall-not-waited-for", &["linearizable"]),
+    bug("caching-disabled-with-leases", &["linearizable"]),
+    bug("renewal-not-counted", &["linearizable"]),
+    bug("replaced-inode-not-recalled", &["linearizable"]),
+    bug("link-count-lost-on-rename", NAMESPACE_ORACLES),
+    bug("link-to-directory-allowed", NAMESPACE_ORACLES),
+    bug("lost-call-reported-unsent", CALLS_ORACLES),
+    bug("lock-granted-twice", &["locks"]),
+    bug("lock-outlives-its-session", &["locks"]),
+    bug("moved-directory-keeps-its-parent", NAMESPACE_ORACLES),
+    bug("map-order-oldest-on-top", EXTENTS_ORACLES),
+    bug("own-change-drops-nothing", &["linearizable"]),
+    bug("recalled-lease-kept", &["linearizable"]),
+    bug("pending-slices-never-collected", EXTENTS_ORACLES),
+    bug("new-leader-collects-at-once", &["open-files"]),
+    bug("created-file-not-opened", &["open-files"]),
+    bug("lost-creation-held-for-ever", &["open-files"]),
+    bug("xattr-replace-creates", &["linearizable", "durable", "replicas"]),
+    bug("open-unlinked-file-collected", &["open-files"]),
+    bug("orphan-kept-for-ever", &["open-files"]),
+    bug("readdir-cookie-by-position", NAMESPACE_ORACLES),
+    bug("rejoins-under-old-id", PERSISTENCE_ORACLES),
+    bug("rename-replace-leaks-target", NAMESPACE_ORACLES),
+    bug("rename-without-ancestor-check", NAMESPACE_ORACLES),
+    bug("restarted-voter-votes-at-once", CONSENSUS_ORACLES),
+    bug("retry-applied-twice", RETRIES_ORACLES),
+    bug("rmdir-nonempty-allowed", NAMESPACE_ORACLES),
+    bug("session-expired-by-follower-clock", &["sessions"]),
+    bug("setattr-keeps-version", NAMESPACE_ORACLES),
+    bug("slice-freed-while-referenced", EXTENTS_ORACLES),
+    bug("slice-freed-with-a-page-live", EXTENTS_ORACLES),
+    bug("live-bytes-not-reduced", &["live-bytes"]),
+    bug("snapshot-drops-links", SNAPSHOT_CONTENTS_ORACLES),
+    bug("snapshot-installed-before-durable", SNAPSHOT_DURABILITY_ORACLES),
+    bug("snapshot-without-counters", SNAPSHOT_CONTENTS_ORACLES),
+    bug("snapshot-without-sessions", SNAPSHOT_CONTENTS_ORACLES),
+    bug("snapshot-without-sync-before-rename", SNAPSHOT_DURABILITY_ORACLES),
+    bug("stale-read-from-deposed-leader", LEADER_LEASE_ORACLES),
+    bug("truncate-keeps-tail", EXTENTS_ORACLES),
+    bug("immutable-file-removed", NAMESPACE_ORACLES),
+    bug("sticky-bit-ignored", NAMESPACE_ORACLES),
+    bug("symlink-target-truncated", NAMESPACE_ORACLES),
+    bug("vote-answered-before-persist", PROMISES_ORACLES),
+    bug("vote-not-persisted", PROMISES_ORACLES),
 ];
 
 /// Bugs that a scenario other than `swarm` must catch, because they need its faults, oracles or data path.
 pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
-    ("beyond", Bug { name: "apply-reads-ambient-counter", oracles: &["invented"] }),
-    ("beyond", Bug { name: "lost-replica-not-reported", oracles: &["reported"] }),
-    ("flaps", Bug { name: "leader-never-resigns", oracles: &["failover"] }),
-    ("failover", Bug { name: "caching-never-disabled", oracles: &["failover"] }),
-    ("cluster", Bug { name: "close-does-not-wait", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "commit-before-parts-durable", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "compaction-covers-newer-write", oracles: &["linearizable", "contents"] }),
-    ("cluster", Bug { name: "truncate-skips-dirty-data", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "damage-heard-only-once", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "deficit-never-repaired", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "fsync-forgets-failed-flush", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "upload-gives-up-on-hard-mount", oracles: &["kept"] }),
-    ("cluster", Bug { name: "length-never-shrinks", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "open-keeps-old-map", oracles: DATA_ORACLES }),
-    (
-        "cluster",
-        Bug { name: "pack-split-loses-extent", oracles: &["data", "linearizable", "contents", "live-bytes"] },
-    ),
-    ("cluster", Bug { name: "packed-runs-share-their-bytes", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "parity-from-stale-part", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "part-elsewhere-by-first-part", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "stray-part-never-deleted", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "pending-parts-deleted", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "read-ahead-outlives-its-map", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "read-keeps-old-length", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "read-skips-checksum", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "sets-committed-out-of-order", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "set-larger-than-a-commit", oracles: &["linearizable"] }),
-    ("cluster", Bug { name: "chunk-ack-before-sync", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "chunk-compaction-frees-before-durable", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "chunk-index-forgets-large-part", oracles: DATA_ORACLES }),
-    ("cluster", Bug { name: "chunk-large-part-named-before-sync", oracles: DATA_ORACLES }),
-    ("races", Bug { name: "append-at-the-known-end", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "open-does-not-wait-for-write-back", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "punch-overtakes-writes", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "reader-does-not-recall", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "refused-change-keeps-its-place", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "copy-misses-unwritten-data", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "delegation-granted-to-rivals", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "read-skips-the-writer", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "shared-write-waits-in-memory", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "read-answered-before-flush", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "size-answered-before-flush", oracles: MOUNT_ORACLES }),
-    ("races", Bug { name: "read-lease-outlives-its-recall", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "attributes-older-than-commit", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "deferred-close-outlives-its-lease", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "epoch-outlives-its-leases", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "create-retried-in-removed-directory", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "late-atime-overwrites-setattr", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "listing-drops-replaced-entry", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "listing-ends-at-removed-page", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "new-leader-ignores-old-leases", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "open-trusts-local-size", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "pages-outlive-their-version", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "fallocate-uses-stale-size", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "resize-overtakes-writes", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "seek-misses-buffered-writes", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "mtime-set-before-flush", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "write-ignores-flags", oracles: &["kept"] }),
-    ("mounts", Bug { name: "unwritten-time-not-shown", oracles: MOUNT_ORACLES }),
-    ("mounts", Bug { name: "cache-outlives-its-leases", oracles: MOUNT_ORACLES }),
+    ("beyond", bug("apply-reads-ambient-counter", &["invented"])),
+    ("beyond", bug("lost-replica-not-reported", &["reported"])),
+    ("flaps", bug("leader-never-resigns", &["failover"])),
+    ("failover", bug("caching-never-disabled", &["failover"])),
+    ("cluster", bug("close-does-not-wait", DATA_ORACLES)),
+    ("cluster", bug("commit-before-parts-durable", DATA_ORACLES)),
+    ("cluster", bug("compaction-covers-newer-write", &["linearizable", "contents"])),
+    ("cluster", bug("truncate-skips-dirty-data", DATA_ORACLES)),
+    ("cluster", bug("damage-heard-only-once", DATA_ORACLES)),
+    ("cluster", bug("deficit-never-repaired", DATA_ORACLES)),
+    ("cluster", bug("fsync-forgets-failed-flush", DATA_ORACLES)),
+    ("cluster", bug("upload-gives-up-on-hard-mount", &["kept"])),
+    ("cluster", bug("length-never-shrinks", DATA_ORACLES)),
+    ("cluster", bug("open-keeps-old-map", DATA_ORACLES)),
+    ("cluster", bug("pack-split-loses-extent", &["data", "linearizable", "contents", "live-bytes"])),
+    ("cluster", bug("packed-runs-share-their-bytes", DATA_ORACLES)),
+    ("cluster", bug("parity-from-stale-part", DATA_ORACLES)),
+    ("cluster", bug("part-elsewhere-by-first-part", DATA_ORACLES)),
+    ("cluster", bug("stray-part-never-deleted", DATA_ORACLES)),
+    ("cluster", bug("pending-parts-deleted", DATA_ORACLES)),
+    ("cluster", bug("read-ahead-outlives-its-map", DATA_ORACLES)),
+    ("cluster", bug("read-keeps-old-length", DATA_ORACLES)),
+    ("cluster", bug("read-skips-checksum", DATA_ORACLES)),
+    ("cluster", bug("sets-committed-out-of-order", DATA_ORACLES)),
+    ("cluster", bug("set-larger-than-a-commit", &["linearizable"])),
+    ("cluster", bug("chunk-ack-before-sync", DATA_ORACLES)),
+    ("cluster", bug("chunk-compaction-frees-before-durable", DATA_ORACLES)),
+    ("cluster", bug("chunk-index-forgets-large-part", DATA_ORACLES)),
+    ("cluster", bug("chunk-large-part-named-before-sync", DATA_ORACLES)),
+    ("races", bug("append-at-the-known-end", MOUNT_ORACLES)),
+    ("races", bug("open-does-not-wait-for-write-back", MOUNT_ORACLES)),
+    ("races", bug("punch-overtakes-writes", MOUNT_ORACLES)),
+    ("races", bug("reader-does-not-recall", MOUNT_ORACLES)),
+    ("races", bug("refused-change-keeps-its-place", MOUNT_ORACLES)),
+    ("mounts", bug("copy-misses-unwritten-data", MOUNT_ORACLES)),
+    ("mounts", bug("delegation-granted-to-rivals", MOUNT_ORACLES)),
+    ("mounts", bug("read-skips-the-writer", MOUNT_ORACLES)),
+    ("mounts", bug("shared-write-waits-in-memory", MOUNT_ORACLES)),
+    ("races", bug("read-answered-before-flush", MOUNT_ORACLES)),
+    ("races", bug("size-answered-before-flush", MOUNT_ORACLES)),
+    ("races", bug("read-lease-outlives-its-recall", MOUNT_ORACLES)),
+    ("mounts", bug("attributes-older-than-commit", MOUNT_ORACLES)),
+    ("mounts", bug("deferred-close-outlives-its-lease", MOUNT_ORACLES)),
+    ("mounts", bug("epoch-outlives-its-leases", MOUNT_ORACLES)),
+    ("mounts", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
+    ("mounts", bug("late-atime-overwrites-setattr", MOUNT_ORACLES)),
+    ("mounts", bug("listing-drops-replaced-entry", MOUNT_ORACLES)),
+    ("mounts", bug("listing-ends-at-removed-page", MOUNT_ORACLES)),
+    ("mounts", bug("new-leader-ignores-old-leases", MOUNT_ORACLES)),
+    ("mounts", bug("open-trusts-local-size", MOUNT_ORACLES)),
+    ("mounts", bug("pages-outlive-their-version", MOUNT_ORACLES)),
+    ("mounts", bug("fallocate-uses-stale-size", MOUNT_ORACLES)),
+    ("mounts", bug("resize-overtakes-writes", MOUNT_ORACLES)),
+    ("mounts", bug("seek-misses-buffered-writes", MOUNT_ORACLES)),
+    ("mounts", bug("mtime-set-before-flush", MOUNT_ORACLES)),
+    ("mounts", bug("write-ignores-flags", &["kept"])),
+    ("mounts", bug("unwritten-time-not-shown", MOUNT_ORACLES)),
+    ("mounts", bug("cache-outlives-its-leases", MOUNT_ORACLES)),
 ];
 
 /// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.
 pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
-    (
-        "caching-enabled-twice.toml",
-        Bug { name: "enabling-caching-resets-leases", oracles: &["linearizable", "progress"] },
-    ),
-    (
-        "compaction-copies-a-damaged-part.toml",
-        Bug { name: "chunk-compaction-checksums-corrupt-data", oracles: DATA_ORACLES },
-    ),
-    ("rebuilds-fail-under-readers.toml", Bug { name: "part-moved-before-rebuild", oracles: DATA_ORACLES }),
-    ("snapshots-fail-on-a-full-disk.toml", Bug { name: "snapshot-tried-again-at-once", oracles: &["spin"] }),
-    (
-        "creation-crosses-an-attachment.toml",
-        Bug { name: "uncertain-create-released-late", oracles: &["open-files"] },
-    ),
-    (
-        "attributes-asked-for-before-a-commit.toml",
-        Bug { name: "attributes-older-than-commit", oracles: MOUNT_ORACLES },
-    ),
-    (
-        "creation-in-a-directory-that-is-gone.toml",
-        Bug { name: "create-retried-in-removed-directory", oracles: MOUNT_ORACLES },
-    ),
-    (
-        "server-that-is-gone-takes-its-time.toml",
-        Bug { name: "attempt-leaves-others-no-time", oracles: &["progress"] },
-    ),
+    ("caching-enabled-twice.toml", bug("enabling-caching-resets-leases", &["linearizable", "progress"])),
+    ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
+    ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
+    ("snapshots-fail-on-a-full-disk.toml", bug("snapshot-tried-again-at-once", &["spin"])),
+    ("creation-crosses-an-attachment.toml", bug("uncertain-create-released-late", &["open-files"])),
+    ("attributes-asked-for-before-a-commit.toml", bug("attributes-older-than-commit", MOUNT_ORACLES)),
+    ("creation-in-a-directory-that-is-gone.toml", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
+    ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];
 
-/// The oracles that check file data and its stored parts.
-const DATA_ORACLES: &[&str] = &["contents", "close-to-open", "fsynced", "parts"];
+// The oracles that may fire, by what a bug breaks.
 
-/// The data oracles, plus the one that checks each mount's replies.
+/// A replica loses part of its journal.
+const PERSISTENCE_ORACLES: &[&str] =
+    &["promises", "replicas", "durable", "leaders", "linearizable", "progress"];
+/// A replica forgets a vote or an acknowledgement.
+const PROMISES_ORACLES: &[&str] = &["promises", "leaders", "replicas", "durable", "linearizable"];
+/// A safety rule of Raft is broken.
+const CONSENSUS_ORACLES: &[&str] = &["leaders", "replicas", "durable", "linearizable"];
+/// A deposed leader goes on serving.
+const LEADER_LEASE_ORACLES: &[&str] = &["leaders", "linearizable", "progress"];
+/// A call gets the wrong reply.
+const CALLS_ORACLES: &[&str] = &["durable", "linearizable", "exactly-once"];
+/// The session table mishandles retries.
+const RETRIES_ORACLES: &[&str] = &["exactly-once", "linearizable", "durable", "bounded"];
+/// Names or attributes are wrong.
+const NAMESPACE_ORACLES: &[&str] = &["tree", "linearizable", "replicas", "durable"];
+/// Extents or slices are wrong.
+const EXTENTS_ORACLES: &[&str] = &["data", "linearizable", "replicas", "durable"];
+/// A snapshot omits state.
+const SNAPSHOT_CONTENTS_ORACLES: &[&str] =
+    &["replicas", "durable", "exactly-once", "linearizable", "progress"];
+/// A snapshot is used before it is durable.
+const SNAPSHOT_DURABILITY_ORACLES: &[&str] =
+    &["promises", "replicas", "durable", "exactly-once", "linearizable", "progress"];
+/// File data or their stored parts are wrong.
+const DATA_ORACLES: &[&str] = &["contents", "close-to-open", "fsynced", "parts"];
+/// Like `DATA_ORACLES`, or a mount's reply is wrong.
 const MOUNT_ORACLES: &[&str] = &["mounts", "contents", "close-to-open", "fsynced", "parts"];
 
 /// Harmless planted changes. Reporting one is a false positive.
 pub const CONTROLS: &[Bug] = &[
-    Bug { name: "control-emptiness-by-listing", oracles: &[] },
-    Bug { name: "control-short-listings", oracles: &[] },
-    Bug { name: "control-short-maps", oracles: &[] },
-    Bug { name: "control-small-chunks", oracles: &[] },
+    bug("control-emptiness-by-listing", &[]),
+    bug("control-short-listings", &[]),
+    bug("control-short-maps", &[]),
+    bug("control-small-chunks", &[]),
 ];
 
 const BOUNDS: &str = "meta/src/apply/tests/bounds.rs";
