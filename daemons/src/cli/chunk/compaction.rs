@@ -2,15 +2,19 @@
 //! server.
 
 use crate::machine::RealEnv;
+use crate::stderr;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::SessionConfig;
 use mooseng_client::data::{Store, StoreConfig};
 use mooseng_client::file::compactor::{CompactorConfig, WorkerSession, run};
 use mooseng_core::env::{Env, sleep};
-use mooseng_storage::{Identity, Role};
+use mooseng_storage::{Identity, Role, StorageError};
 use std::time::Duration;
 
 const IDENTITY_PAUSE: Duration = Duration::from_millis(200);
+/// Earlier failures are not logged: the server may be writing the file, or about to exit with the same error.
+const FAILURES_REPORTED: u32 = 25;
+const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Starts a worker that is busy for at most `busy_percent_max` percent of the time.
 pub(super) fn start(env: &RealEnv, server: &ChunkServerConfig, busy_percent_max: u32) {
@@ -22,11 +26,20 @@ pub(super) fn start(env: &RealEnv, server: &ChunkServerConfig, busy_percent_max:
 
 async fn work(env: RealEnv, server: ChunkServerConfig, busy_permille_max: u32) {
     // A new chunk server first asks for the cluster ID. Without it, the worker would accept any cluster.
+    let (mut failures, mut pause) = (0_u32, IDENTITY_PAUSE);
     let cluster = loop {
         match Identity::read(&env, "", Role::Chunks).await {
             Ok(identity) => break identity.cluster,
-            Err(_) => sleep(&env, IDENTITY_PAUSE).await,
+            Err(StorageError::Absent { .. }) => {}
+            Err(error) => {
+                failures += 1;
+                if failures == FAILURES_REPORTED {
+                    stderr::log(format_args!("compaction waits for a readable identity: {error}"));
+                    pause = FAILURE_PAUSE;
+                }
+            }
         }
+        sleep(&env, pause).await;
     };
     let mut session = SessionConfig { members: server.members, ..SessionConfig::new(server.metadata) };
     session.channel.cluster = Some(cluster);
