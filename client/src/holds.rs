@@ -137,7 +137,7 @@ impl Holds {
             (open.count, open.granted, open.writes, open.is_writer) = (open.count + 1, true, true, true);
         } else {
             probe!("a created file needs a separate open");
-            self.queue_release(&[inode]);
+            self.to_release.insert(inode);
         }
         self.end_create(number);
         open
@@ -212,10 +212,6 @@ impl Holds {
         std::mem::take(&mut self.deferred).into_iter().for_each(|inode| self.forget(inode));
     }
 
-    fn queue_release(&mut self, inodes: &[InodeId]) {
-        self.to_release.extend(inodes);
-    }
-
     pub(crate) fn confirmed(&mut self, released: &Released) {
         for inode in released.inodes.iter().filter(|inode| !self.to_release.contains(inode)) {
             self.closed_writers.remove(inode);
@@ -224,7 +220,7 @@ impl Holds {
 
     /// Queues a release again that the leader did not confirm.
     pub(crate) fn requeue(&mut self, released: &Released) {
-        self.queue_release(&released.inodes);
+        self.to_release.extend(&released.inodes);
         self.uncertain_creates.extend(&released.created);
     }
 

@@ -22,7 +22,7 @@ use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Query};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
-use mooseng_net::convert::{self, Malformed, write_caller};
+use mooseng_net::convert::{self, write_caller};
 use mooseng_net::proto::cluster::{
     ChunkServersReply, ChunkServersRequest, ClusterClient, NextJobReply, NextJobRequest,
 };
@@ -279,7 +279,7 @@ impl<E: Env> Session<E> {
             Some(cache_owner) if caching::is_cacheable(query) => {
                 self.shared.query_cached(cache_owner, caller, query, cache_mode).await
             }
-            _ => Ok(SessionShared::query(&self.shared, caller, query, CacheMode::Nothing).await?.0),
+            _ => Ok(self.shared.query(caller, query, CacheMode::Nothing).await?.0),
         }
     }
 
@@ -303,7 +303,7 @@ impl<E: Env> Session<E> {
             cluster.next_job(&request, deadline).await
         });
         let (NextJobReply { job, bytes, bytes_dead, scanning }, inline) = call.await?.reply;
-        let malformed = |why: Malformed| ClientError::Refused { what: format!("malformed reply: {why}") };
+
         let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
         Ok(NextJob { job, bytes, bytes_dead, scanning })
     }
@@ -398,7 +398,7 @@ impl<E: Env> Change<E> {
         };
         if plant!("uncertain-create-released-late", hold.is_none(), false) {
             // The leader may have recorded the file as open.
-            SessionShared::sync_holds(&shared, None);
+            shared.sync_holds(None);
         }
         Ok((result?.0, hold))
     }
@@ -485,10 +485,13 @@ fn answered(
     outcome: Option<mooseng_net::proto::namespace::Outcome>,
     index: u64,
 ) -> Result<Answered, ClientError> {
-    let malformed = |what: String| ClientError::Refused { what: format!("malformed reply: {what}") };
-    let outcome = outcome.ok_or_else(|| malformed("it has no outcome".to_owned()))?;
-    let outcome = Outcome::try_from(outcome).map_err(|why| malformed(why.to_string()))?;
+    let outcome = outcome.ok_or_else(|| malformed("it has no outcome"))?;
+    let outcome = Outcome::try_from(outcome).map_err(malformed)?;
     Ok(Answered { outcome, index, cached: false })
+}
+
+fn malformed(why: impl std::fmt::Display) -> ClientError {
+    ClientError::Refused { what: format!("malformed reply: {why}") }
 }
 
 /// The retry state of one call, which tries one server after another.
@@ -523,11 +526,9 @@ impl<'a, E: Env> RetryState<'a, E> {
         let now = shared.env.clock().now();
         if now >= self.end {
             let last = std::mem::take(&mut self.last);
-            let uncertain = self.maybe_executed;
-            return Err(if uncertain {
-                ClientError::TimedOut { last }
-            } else {
-                ClientError::NotReached { last }
+            return Err(match self.maybe_executed {
+                true => ClientError::TimedOut { last },
+                false => ClientError::NotReached { last },
             });
         }
         let (server, client) = shared.client()?;
@@ -603,15 +604,14 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
         Err(error) => error,
     };
     let why = error.to_string();
-    if matches!(&error, CallError::Status(status) if status.code == Code::UnknownSession) {
-        return Attempt::Fatal(ClientError::SessionLost);
-    }
-    // A leader never returns this while an earlier attempt may still be applied.
-    if matches!(&error, CallError::Status(status) if status.code == Code::StoreFirst) {
-        return Attempt::Fatal(ClientError::StoreFirst);
-    }
-    if matches!(&error, CallError::Status(status) if status.code == Code::NoSpace) {
-        return Attempt::NoSpace(why);
+    if let CallError::Status(status) = &error {
+        match status.code {
+            Code::UnknownSession => return Attempt::Fatal(ClientError::SessionLost),
+            // A leader never returns this while an earlier attempt may still be applied.
+            Code::StoreFirst => return Attempt::Fatal(ClientError::StoreFirst),
+            Code::NoSpace => return Attempt::NoSpace(why),
+            _ => {}
+        }
     }
     let maybe_executed = error.maybe_executed();
     let Some(miss) = Miss::of(&error) else { return Attempt::Fatal(ClientError::Refused { what: why }) };
@@ -643,26 +643,15 @@ impl<E: Env> SessionShared<E> {
         self.env.clock().now() + self.config.operation_timeout
     }
 
+    /// Tries one server after another until one replies or the deadline passes. The call must be idempotent.
     async fn call<T, F>(
         &self,
-        call: impl FnMut(MetadataClient<E>, Instant) -> F,
-    ) -> Result<TimedReply<T>, ClientError>
-    where
-        F: Future<Output = Result<T, CallError>> + Send,
-    {
-        self.call_until(self.end(), call).await
-    }
-
-    /// Tries one server after another until one replies or the deadline passes. The call must be idempotent.
-    async fn call_until<T, F>(
-        &self,
-        end: Instant,
         mut call: impl FnMut(MetadataClient<E>, Instant) -> F,
     ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
-        let mut retry = RetryState::new(self, end);
+        let mut retry = RetryState::new(self, self.end());
         loop {
             if let Some(result) = retry.attempt(&mut call).await? {
                 return Ok(result);
@@ -750,10 +739,7 @@ async fn keep_alive<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: Durat
             Ok(TimedReply { reply, at, .. }) => {
                 lifetime = Duration::from_millis(reply.lifetime_ms);
                 shared.lock().granted(at, lifetime);
-                SessionShared::sync_holds(
-                    &shared,
-                    reply.attach_wanted.then_some(AttachReason::Requested(reply.attach_term)),
-                );
+                shared.sync_holds(reply.attach_wanted.then_some(AttachReason::Requested(reply.attach_term)));
             }
             Err(ClientError::SessionLost) => return,
             Err(_) => {}

@@ -8,7 +8,7 @@ mod owner;
 mod table;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use leases::{Granted, PollReply, Ticket};
 pub(crate) use owner::CacheOwner;

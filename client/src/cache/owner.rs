@@ -150,11 +150,8 @@ impl CacheOwner {
 
     /// Runs an invalidation. The future resolves once all listeners have applied it.
     fn invalidate_with(&self, drop: impl FnOnce(&mut CacheTable) -> Invalidation) -> BoxFuture<'static, ()> {
-        let invalidate_with = |mut inner: MutexGuard<'_, Inner>| {
-            let listeners = [inner.kernel.clone(), inner.files.clone()];
-            (drop(&mut inner.table), listeners)
-        };
-        let Some((dropped, listeners)) = self.lock().map(invalidate_with) else { return ready(()).boxed() };
+        let Some(mut inner) = self.lock() else { return ready(()).boxed() };
+        let (dropped, listeners) = (drop(&mut inner.table), [inner.kernel.clone(), inner.files.clone()]);
         if dropped == Invalidation::Inodes(Vec::new()) {
             return ready(()).boxed();
         }
@@ -183,17 +180,9 @@ impl CacheOwner {
         let expired = |mut inner: MutexGuard<'_, Inner>| {
             inner.table.take_expiry(now).then(|| inner.kernel.clone()).flatten()
         };
-        match self.lock().and_then(expired) {
-            Some(kernel) => {
-                probe!("leases expire while a client is disconnected");
-                plant!(
-                    "pages-outlive-their-lease",
-                    kernel.invalidate(Invalidation::Everything),
-                    ready(()).boxed()
-                )
-            }
-            None => ready(()).boxed(),
-        }
+        let Some(kernel) = self.lock().and_then(expired) else { return ready(()).boxed() };
+        probe!("leases expire while a client is disconnected");
+        plant!("pages-outlive-their-lease", kernel.invalidate(Invalidation::Everything), ready(()).boxed())
     }
 
     /// When the leases expire.
@@ -287,11 +276,9 @@ impl CacheOwner {
         epoch: u64,
         reply: &PollReply,
     ) -> BoxFuture<'static, ()> {
-        let on_poll = |mut inner: MutexGuard<'_, Inner>| {
-            let dropped = inner.table.on_poll(sent_at, now, epoch, reply);
-            (dropped, inner.kernel.clone(), inner.files.clone())
-        };
-        let Some((dropped, kernel, files)) = self.lock().map(on_poll) else { return ready(()).boxed() };
+        let Some(mut inner) = self.lock() else { return ready(()).boxed() };
+        let dropped = inner.table.on_poll(sent_at, now, epoch, reply);
+        let (kernel, files) = (inner.kernel.clone(), inner.files.clone());
         if dropped == Invalidation::Inodes(Vec::new()) {
             return ready(()).boxed();
         }

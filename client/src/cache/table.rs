@@ -73,7 +73,7 @@ struct Slot {
     used: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CacheTable {
     config: CacheConfig,
     /// Time of the last query or poll reply.
@@ -115,31 +115,7 @@ pub struct CacheTable {
 
 impl CacheTable {
     pub fn new(config: CacheConfig) -> Self {
-        let (slots, oldest) = (BTreeMap::new(), BTreeMap::new());
-        let leases = Leases::default();
-        let delegated = BTreeMap::new();
-        Self {
-            config,
-            now: Instant::ZERO,
-            leases,
-            slots,
-            delegated,
-            read_leases: BTreeSet::new(),
-            deferred_closes: BTreeMap::new(),
-            due_closes: Vec::new(),
-            recalled: BTreeMap::new(),
-            received: 0,
-            returned: BTreeSet::new(),
-            claims: None,
-            expired: false,
-            unattached_term: 0,
-            lease_generation: 0,
-            given_up: 0,
-            oldest,
-            stamp: 0,
-            bytes: 0,
-            evicted: 0,
-        }
+        Self { config, ..Self::default() }
     }
 
     // Cache lookups.
@@ -339,31 +315,32 @@ impl CacheTable {
         self.leases.end_request(ticket);
         let Answered { outcome, index, .. } = answered;
         let queried = query.inode();
-        let is_leased = leased.contains(&queried);
+
         self.delegate(queried, *index, granted, &leased);
         match (query, outcome) {
-            (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) if is_leased => {
+            _ if !leased.contains(&queried) => {}
+            (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) => {
                 self.edit(queried, *index, |cached| cached.directory().insert(name, Some(attr.inode)));
             }
-            (Query::Lookup { name, .. }, Err(Refusal::NotFound)) if is_leased => {
+            (Query::Lookup { name, .. }, Err(Refusal::NotFound)) => {
                 self.edit(queried, *index, |cached| cached.directory().insert(name, None));
             }
-            (Query::ReadDir { cookie, .. }, Ok(Answer::Entries { entries, end })) if is_leased => {
+            (Query::ReadDir { cookie, .. }, Ok(Answer::Entries { entries, end })) => {
                 self.edit(queried, *index, |cached| cached.directory().insert_page(*cookie, entries, *end));
             }
-            (Query::Parent { .. }, Ok(Answer::Parent(parent))) if is_leased => {
+            (Query::Parent { .. }, Ok(Answer::Parent(parent))) => {
                 self.edit(queried, *index, |cached| cached.parent = Some(*parent));
             }
-            (Query::ReadLink { .. }, Ok(Answer::Target(target))) if is_leased => {
+            (Query::ReadLink { .. }, Ok(Answer::Target(target))) => {
                 self.edit(queried, *index, |cached| cached.insert_target(target));
             }
-            (Query::GetXattr { name, .. }, Ok(Answer::Value(value))) if is_leased => {
+            (Query::GetXattr { name, .. }, Ok(Answer::Value(value))) => {
                 self.edit(queried, *index, |cached| cached.insert_xattr(caller, name, Some(value.clone())));
             }
-            (Query::GetXattr { name, .. }, Err(Refusal::NoAttribute)) if is_leased => {
+            (Query::GetXattr { name, .. }, Err(Refusal::NoAttribute)) => {
                 self.edit(queried, *index, |cached| cached.insert_xattr(caller, name, None));
             }
-            (Query::ListXattr { .. }, Ok(Answer::XattrNames(names))) if is_leased => {
+            (Query::ListXattr { .. }, Ok(Answer::XattrNames(names))) => {
                 self.edit(queried, *index, |cached| cached.insert_xattr_names(caller, names));
             }
             _ => {}
@@ -476,11 +453,8 @@ impl CacheTable {
             |inode: &InodeId| self.slots.contains_key(inode) && self.leases.is_race_free(ticket, *inode, 1);
         leased.extend(touched.iter().copied().filter(held));
         self.leases.end(ticket, &touched);
-        let Answered { outcome: Ok(answer), index, .. } = answered else { return };
-        let child = match answer {
-            Answer::Attr(attr) => Some(attr.inode),
-            _ => None,
-        };
+        let Answered { outcome: Ok(_), index, .. } = answered else { return };
+        let child = reply_inode(&answered.outcome);
         if let Some((parent, name, child)) = entry_after(op, child)
             && leased.contains(&parent)
         {

@@ -25,7 +25,7 @@ fn directory(counter: u64) -> InodeId {
     InodeId::new(0, IdKind::Directory, Slot::default(), counter).unwrap()
 }
 
-fn file(counter: u64) -> InodeId {
+pub(crate) fn file(counter: u64) -> InodeId {
     InodeId::new(0, IdKind::File, Slot::default(), counter).unwrap()
 }
 
@@ -33,7 +33,7 @@ fn name(name: &'static str) -> Name {
     Name::new(name).unwrap()
 }
 
-fn attr(inode: InodeId) -> Attr {
+pub(crate) fn attr(inode: InodeId) -> Attr {
     let time = WallTime(5);
     let kind = if inode.kind() == IdKind::Directory { FileKind::Directory } else { FileKind::Regular };
     Attr {
@@ -96,15 +96,32 @@ fn insert(table: &mut CacheTable, query: &Query, outcome: Outcome, leased: &[Ino
     table.insert(ticket, &Caller::ROOT, query, &answered(outcome, 10), &granted(leased));
 }
 
-fn cached(table: &mut CacheTable, caller: &Caller, query: &Query) -> Option<Outcome> {
+fn cached_for(table: &mut CacheTable, caller: &Caller, query: &Query) -> Option<Outcome> {
     table.answer(caller, query, at(1_000)).map(|answered| answered.outcome)
+}
+
+fn cached(table: &mut CacheTable, query: &Query) -> Option<Outcome> {
+    cached_for(table, &Caller::ROOT, query)
+}
+
+fn cached_attr(table: &mut CacheTable, inode: InodeId) -> Option<Outcome> {
+    cached(table, &Query::GetAttr { inode })
+}
+
+fn found(inode: InodeId) -> Outcome {
+    Ok(Answer::Attr(attr(inode)))
+}
+
+/// Delivers recall number 4.
+fn recall(table: &mut CacheTable, ms: u64, inodes: &[InodeId]) -> Invalidation {
+    table.on_poll(at(ms), at(ms), EPOCH, &recalls(4, inodes))
 }
 
 /// Caches a directory with one file and one negative entry.
 fn with_a_file() -> (CacheTable, InodeId, InodeId) {
     let (mut table, parent, child) = (fresh(), directory(5), file(6));
-    insert(&mut table, &Query::GetAttr { inode: parent }, Ok(Answer::Attr(attr(parent))), &[parent]);
-    insert(&mut table, &lookup(parent, "a"), Ok(Answer::Attr(attr(child))), &[parent, child]);
+    insert(&mut table, &Query::GetAttr { inode: parent }, found(parent), &[parent]);
+    insert(&mut table, &lookup(parent, "a"), found(child), &[parent, child]);
     insert(&mut table, &lookup(parent, "none"), Err(Refusal::NotFound), &[parent]);
     (table, parent, child)
 }
@@ -113,9 +130,9 @@ fn with_a_file() -> (CacheTable, InodeId, InodeId) {
 fn replies_are_cached_until_the_leases_expire() {
     let (mut table, parent, child) = with_a_file();
     let answer = table.answer(&Caller::ROOT, &lookup(parent, "a"), at(1)).unwrap();
-    assert_eq!(answer, Answered { outcome: Ok(Answer::Attr(attr(child))), index: 10, cached: true });
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "none")), Some(Err(Refusal::NotFound)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "other")), None);
+    assert_eq!(answer, Answered { outcome: found(child), index: 10, cached: true });
+    assert_eq!(cached(&mut table, &lookup(parent, "none")), Some(Err(Refusal::NotFound)));
+    assert_eq!(cached(&mut table, &lookup(parent, "other")), None);
     // Each clock may drift by 1%.
     assert!(table.answer(&Caller::ROOT, &Query::GetAttr { inode: child }, at(4_899)).is_some());
     assert!(table.answer(&Caller::ROOT, &Query::GetAttr { inode: child }, at(4_900)).is_none());
@@ -142,7 +159,7 @@ fn old_attributes_are_fetched_again() {
         assert!(!hits(&query, later), "{query:?}");
     }
     assert!(hits(&Query::Access { inode: child, access: Access::READ }, later), "permissions are leased");
-    insert(&mut table, &Query::GetAttr { inode: child }, Ok(Answer::Attr(attr(child))), &[child]);
+    insert(&mut table, &Query::GetAttr { inode: child }, found(child), &[child]);
     assert!(table.answer(&Caller::ROOT, &Query::GetAttr { inode: child }, later).is_some());
 }
 
@@ -153,7 +170,7 @@ fn local_reads_update_the_cached_access_time() {
     assert!(table.attr_ttl(&read, at(1_000)) > Duration::ZERO, "the service does not know yet");
     let (seen_version, seen_atime) = (attr(child).version, attr(child).atime);
     table.update_atimes(&[AccessTime { inode: child, atime: read.atime, seen_version, seen_atime }]);
-    let shown = cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: child });
+    let shown = cached_attr(&mut table, child);
     assert_eq!(shown, Some(Ok(Answer::Attr(read))));
 }
 
@@ -161,29 +178,26 @@ fn local_reads_update_the_cached_access_time() {
 fn a_reply_without_a_lease_is_not_cached() {
     let (parent, child) = (directory(5), file(6));
     let mut table = fresh();
-    insert(&mut table, &lookup(parent, "a"), Ok(Answer::Attr(attr(child))), &[child]);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "a")), None);
-    assert!(cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: child }).is_some());
+    insert(&mut table, &lookup(parent, "a"), found(child), &[child]);
+    assert_eq!(cached(&mut table, &lookup(parent, "a")), None);
+    assert!(cached_attr(&mut table, child).is_some());
     let ticket = table.begin_query();
     let foreign = Granted { epoch: EPOCH + 1, ..granted(&[parent]) };
-    let reply = answered(Ok(Answer::Attr(attr(parent))), 10);
+    let reply = answered(found(parent), 10);
     table.insert(ticket, &Caller::ROOT, &Query::GetAttr { inode: parent }, &reply, &foreign);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: parent }), None, "another epoch");
+    assert_eq!(cached_attr(&mut table, parent), None, "another epoch");
     let mut without = CacheTable::new(CacheConfig::default());
-    insert(&mut without, &Query::GetAttr { inode: child }, Ok(Answer::Attr(attr(child))), &[child]);
-    assert_eq!(cached(&mut without, &Caller::ROOT, &Query::GetAttr { inode: child }), None, "no epoch");
+    insert(&mut without, &Query::GetAttr { inode: child }, found(child), &[child]);
+    assert_eq!(cached_for(&mut without, &Caller::ROOT, &Query::GetAttr { inode: child }), None, "no epoch");
 }
 
 #[test]
 fn a_recall_drops_the_inode_before_it_is_acknowledged() {
     let (mut table, parent, child) = with_a_file();
-    assert_eq!(
-        table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[parent])),
-        Invalidation::Inodes(vec![parent])
-    );
+    assert_eq!(recall(&mut table, 10, &[parent]), Invalidation::Inodes(vec![parent]));
     assert_eq!(poll_state(&table), (EPOCH, 3), "not acknowledged yet");
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "a")), None);
-    assert!(cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: child }).is_some());
+    assert_eq!(cached(&mut table, &lookup(parent, "a")), None);
+    assert!(cached_attr(&mut table, child).is_some());
     table.acknowledge(EPOCH, 4);
     table.acknowledge(EPOCH - 1, 9);
     assert_eq!(poll_state(&table), (EPOCH, 4));
@@ -193,14 +207,14 @@ fn a_recall_drops_the_inode_before_it_is_acknowledged() {
 fn a_reply_that_raced_with_a_recall_is_not_cached() {
     let (mut table, parent, child) = with_a_file();
     let before = table.begin_query();
-    table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[parent]));
+    recall(&mut table, 10, &[parent]);
     let after = table.begin_query();
-    let found = answered(Ok(Answer::Attr(attr(child))), 12);
+    let known = answered(found(child), 12);
     let both = granted(&[parent, child]);
-    table.insert(before, &Caller::ROOT, &lookup(parent, "a"), &found, &both);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "a")), None);
-    table.insert(after, &Caller::ROOT, &lookup(parent, "a"), &found, &both);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "a")), Some(found.outcome));
+    table.insert(before, &Caller::ROOT, &lookup(parent, "a"), &known, &both);
+    assert_eq!(cached(&mut table, &lookup(parent, "a")), None);
+    table.insert(after, &Caller::ROOT, &lookup(parent, "a"), &known, &both);
+    assert_eq!(cached(&mut table, &lookup(parent, "a")), Some(known.outcome));
 }
 
 #[test]
@@ -210,17 +224,17 @@ fn a_new_epoch_or_a_reset_clears_the_cache() {
     let renewed = PollReply { epoch: EPOCH + 1, ..recalls(1, &[]) };
     assert_eq!(table.on_poll(at(10), at(10), EPOCH, &renewed), Invalidation::AllBut(BTreeSet::new()));
     assert_eq!(poll_state(&table), (EPOCH + 1, 1));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: child }), None);
-    let reply = answered(Ok(Answer::Attr(attr(child))), 12);
+    assert_eq!(cached_attr(&mut table, child), None);
+    let reply = answered(found(child), 12);
     let leased = Granted { epoch: EPOCH + 1, ..granted(&[child]) };
     let query = Query::GetAttr { inode: child };
     table.insert(ticket, &Caller::ROOT, &query, &reply, &leased);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &query), None, "sent before the new epoch");
+    assert_eq!(cached(&mut table, &query), None, "sent before the new epoch");
     let ticket = table.begin_query();
     table.insert(ticket, &Caller::ROOT, &query, &reply, &leased);
-    assert!(cached(&mut table, &Caller::ROOT, &query).is_some());
+    assert!(cached(&mut table, &query).is_some());
     assert_eq!(table.reset(), Invalidation::Everything);
-    assert_eq!((poll_state(&table).0, cached(&mut table, &Caller::ROOT, &query)), (0, None));
+    assert_eq!((poll_state(&table).0, cached(&mut table, &query)), (0, None));
     // The reply to a poll from before the reset is ignored.
     table.on_poll(at(20), at(20), EPOCH + 1, &renewed);
     assert_eq!(poll_state(&table).0, 0);
@@ -236,7 +250,7 @@ fn delegate(table: &mut CacheTable, inode: InodeId) {
 
 fn delegate_at(table: &mut CacheTable, inode: InodeId, index: u64) {
     let ticket = table.begin_query();
-    let reply = answered(Ok(Answer::Attr(attr(inode))), index);
+    let reply = answered(found(inode), index);
     let delegated = Granted { delegation: Some(true), ..granted(&[inode]) };
     let open = Query::Access { inode, access: Access::READ };
     table.insert(ticket, &Caller::ROOT, &open, &reply, &delegated);
@@ -266,7 +280,7 @@ fn claimed(claims_granted: bool, answered_at: u64) -> (bool, bool) {
 fn a_recalled_delegation_is_claimed_until_its_data_are_stored() {
     let (mut table, _, child) = with_a_file();
     delegate(&mut table, child);
-    table.on_poll(at(20), at(20), EPOCH, &recalls(4, &[child]));
+    recall(&mut table, 20, &[child]);
     assert_eq!(table.delegated_at(child, at(30)), None);
     for leader in 1..3 {
         let renewed = PollReply { epoch: EPOCH + leader, ..recalls(0, &[]) };
@@ -289,7 +303,7 @@ fn a_delegation_keeps_the_index_of_the_first_open() {
         delegate_at(&mut table, child, index);
         assert_eq!(table.delegated_at(child, at(10)), Some(delegated_at));
     }
-    table.on_poll(at(20), at(20), EPOCH, &recalls(4, &[child]));
+    recall(&mut table, 20, &[child]);
     table.returned(EPOCH, child);
     delegate_at(&mut table, child, 40);
     assert_eq!(table.delegated_at(child, at(30)), Some(40), "another client may have changed it in between");
@@ -300,7 +314,7 @@ fn a_delegation_keeps_the_index_of_the_first_open() {
 fn claimed_after_a_recall(now: u64) -> Option<u64> {
     let (mut table, _, child) = with_a_file();
     delegate(&mut table, child);
-    table.on_poll(at(20), at(20), EPOCH, &recalls(4, &[child]));
+    recall(&mut table, 20, &[child]);
     table.on_poll(at(now - 10), at(now - 10), EPOCH, &recalls(4, &[child]));
     let renewed = PollReply { epoch: EPOCH + 1, ..recalls(0, &[]) };
     table.on_poll(at(now), at(now), EPOCH, &renewed);
@@ -329,13 +343,13 @@ fn refused_claims_prove_nothing_to_the_next_leader() {
 fn leases_are_returned_individually_or_by_timeout() {
     let (mut table, parent, child) = with_a_file();
     delegate(&mut table, child);
-    table.on_poll(at(20), at(20), EPOCH, &recalls(4, &[parent, child]));
+    recall(&mut table, 20, &[parent, child]);
     let returned = |table: &CacheTable, now| (table.poll(at(now)).received, table.poll(at(now)).returned);
     assert_eq!(returned(&table, 30), (4, vec![]));
     table.returned(EPOCH, parent);
     assert_eq!(returned(&table, 30), (4, vec![parent]));
     // The leader has received the return and repeats the remaining recall.
-    table.on_poll(at(40), at(40), EPOCH, &recalls(4, &[child]));
+    recall(&mut table, 40, &[child]);
     assert_eq!(returned(&table, 10_019), (4, vec![]));
     assert_eq!(
         returned(&table, 10_020),
@@ -360,29 +374,32 @@ fn delegations_are_claimed_from_another_leader() {
     let late = || claimed(true, 4_900);
     assert_eq!(late(), (false, false), "another client may hold the lease by now");
     mooseng_core::plant::activate(Some("claims-outlive-their-leases"));
-    let found = late();
+    let known = late();
     mooseng_core::plant::activate(None);
-    assert_eq!(found, (true, true), "planted bug not detected");
+    assert_eq!(known, (true, true), "planted bug not detected");
 }
 
 #[test]
 fn cache_hits_check_the_callers_permissions() {
     let (mut table, parent, child) = with_a_file();
     let (owner, other_user) = (user(OWNER), user(7));
-    assert!(cached(&mut table, &owner, &lookup(parent, "a")).unwrap().is_ok());
-    assert_eq!(cached(&mut table, &other_user, &lookup(parent, "a")), Some(Err(Refusal::AccessDenied)));
-    assert_eq!(cached(&mut table, &other_user, &lookup(parent, "none")), Some(Err(Refusal::AccessDenied)));
+    assert!(cached_for(&mut table, &owner, &lookup(parent, "a")).unwrap().is_ok());
+    assert_eq!(cached_for(&mut table, &other_user, &lookup(parent, "a")), Some(Err(Refusal::AccessDenied)));
+    assert_eq!(
+        cached_for(&mut table, &other_user, &lookup(parent, "none")),
+        Some(Err(Refusal::AccessDenied))
+    );
     let read = Query::Access { inode: child, access: Access::READ };
-    assert_eq!(cached(&mut table, &other_user, &read), Some(Err(Refusal::AccessDenied)));
-    assert_eq!(cached(&mut table, &owner, &read), Some(Ok(Answer::Attr(attr(child)))));
+    assert_eq!(cached_for(&mut table, &other_user, &read), Some(Err(Refusal::AccessDenied)));
+    assert_eq!(cached_for(&mut table, &owner, &read), Some(found(child)));
     let page = Query::ReadDir { directory: parent, cookie: 0, limit: 10 };
     insert(&mut table, &page, Ok(Answer::Entries { entries: vec![], end: true }), &[parent]);
-    assert_eq!(cached(&mut table, &other_user, &page), Some(Err(Refusal::AccessDenied)));
+    assert_eq!(cached_for(&mut table, &other_user, &page), Some(Err(Refusal::AccessDenied)));
     // The directory's permissions are not cached, so only root gets a hit.
     let unknown = directory(50);
-    insert(&mut table, &lookup(unknown, "a"), Ok(Answer::Attr(attr(child))), &[unknown]);
-    assert_eq!(cached(&mut table, &owner, &lookup(unknown, "a")), None);
-    assert!(cached(&mut table, &Caller::ROOT, &lookup(unknown, "a")).is_some());
+    insert(&mut table, &lookup(unknown, "a"), found(child), &[unknown]);
+    assert_eq!(cached_for(&mut table, &owner, &lookup(unknown, "a")), None);
+    assert!(cached(&mut table, &lookup(unknown, "a")).is_some());
 }
 
 fn entries(cookies: std::ops::Range<u64>) -> Vec<DirEntry> {
@@ -402,36 +419,39 @@ fn listings_are_cached_by_page_and_serve_negative_lookups_when_complete() {
     let listed = |range, end| Ok(Answer::Entries { entries: entries(range), end });
     insert(&mut table, &page(0, 3), listed(1..4, false), &[parent]);
     insert(&mut table, &page(6, 3), listed(7..9, true), &[parent]);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &page(0, 9)), Some(listed(1..4, false)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &page(1, 1)), Some(listed(2..3, false)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &page(3, 9)), None, "a gap");
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "no")), None);
+    assert_eq!(cached(&mut table, &page(0, 9)), Some(listed(1..4, false)));
+    assert_eq!(cached(&mut table, &page(1, 1)), Some(listed(2..3, false)));
+    assert_eq!(cached(&mut table, &page(3, 9)), None, "a gap");
+    assert_eq!(cached(&mut table, &lookup(parent, "no")), None);
     insert(&mut table, &page(3, 3), listed(4..7, false), &[parent]);
     insert(&mut table, &page(6, 3), listed(7..9, true), &[parent]);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &page(2, 99)), Some(listed(3..9, true)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &page(8, 99)), Some(listed(0..0, true)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "no")), Some(Err(Refusal::NotFound)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "4")), None, "its attributes are not known");
+    assert_eq!(cached(&mut table, &page(2, 99)), Some(listed(3..9, true)));
+    assert_eq!(cached(&mut table, &page(8, 99)), Some(listed(0..0, true)));
+    assert_eq!(cached(&mut table, &lookup(parent, "no")), Some(Err(Refusal::NotFound)));
+    assert_eq!(cached(&mut table, &lookup(parent, "4")), None, "its attributes are not known");
     let child = Query::GetAttr { inode: file(4) };
-    insert(&mut table, &child, Ok(Answer::Attr(attr(file(4)))), &[file(4)]);
-    assert!(cached(&mut table, &Caller::ROOT, &lookup(parent, "4")).is_some());
+    insert(&mut table, &child, found(file(4)), &[file(4)]);
+    assert!(cached(&mut table, &lookup(parent, "4")).is_some());
 }
 
 #[test]
 fn a_local_change_invalidates_only_affected_entries() {
     let (mut table, parent, child) = with_a_file();
-    insert(&mut table, &lookup(parent, "b"), Ok(Answer::Attr(attr(file(9)))), &[parent, file(9)]);
+    insert(&mut table, &lookup(parent, "b"), found(file(9)), &[parent, file(9)]);
     let op = Op::Unlink { parent, name: name("a") };
     let changing = table.begin(&op);
     assert_eq!((changing.epoch, &changing.touched[..]), (EPOCH, &[child, parent][..]));
     for query in [lookup(parent, "a"), Query::GetAttr { inode: parent }, Query::GetAttr { inode: child }] {
-        assert_eq!(cached(&mut table, &Caller::ROOT, &query), None, "{query:?} may change");
+        assert_eq!(cached(&mut table, &query), None, "{query:?} may change");
     }
     let owner = user(OWNER);
-    assert!(cached(&mut table, &owner, &lookup(parent, "b")).is_some(), "it stays, and so do permissions");
+    assert!(
+        cached_for(&mut table, &owner, &lookup(parent, "b")).is_some(),
+        "it stays, and so do permissions"
+    );
     table.finish_change(changing, &op, &answered(Ok(Answer::Done), 20), &granted(&[]));
-    assert_eq!(cached(&mut table, &owner, &lookup(parent, "a")), Some(Err(Refusal::NotFound)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: parent }), None);
+    assert_eq!(cached_for(&mut table, &owner, &lookup(parent, "a")), Some(Err(Refusal::NotFound)));
+    assert_eq!(cached_attr(&mut table, parent), None);
     let known = table.answer(&owner, &lookup(parent, "b"), at(1)).unwrap();
     assert_eq!(known.index, 20, "still valid at the index of the change");
 }
@@ -443,11 +463,11 @@ fn piggybacked_attr(recalled: bool) -> Option<Outcome> {
     let op = Op::Unlink { parent, name: name("a") };
     let changing = table.begin(&op);
     if recalled {
-        table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[parent]));
+        recall(&mut table, 10, &[parent]);
     }
     let now = Granted { attrs: vec![Attr { version: 7, ..attr(parent) }], ..granted(&[parent]) };
     table.finish_change(changing, &op, &answered(Ok(Answer::Done), 20), &now);
-    cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: parent })
+    cached_attr(&mut table, parent)
 }
 
 #[test]
@@ -463,15 +483,14 @@ fn attributes_piggybacked_on_a_listing_are_cached_if_leased() {
     let [still, recalled, unleased] = [21, 22, 23].map(file);
     let page = Query::ReadDir { directory: parent, cookie: 0, limit: 10 };
     let ticket = table.begin_query();
-    table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[recalled]));
+    recall(&mut table, 10, &[recalled]);
     let all = Granted {
         attrs: [still, recalled, unleased].map(attr).to_vec(),
         ..granted(&[parent, still, recalled])
     };
     let entries = Ok(Answer::Entries { entries: vec![], end: true });
     table.insert(ticket, &Caller::ROOT, &page, &answered(entries, 10), &all);
-    let known = [still, recalled, unleased]
-        .map(|inode| cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode }).is_some());
+    let known = [still, recalled, unleased].map(|inode| cached_attr(&mut table, inode).is_some());
     assert_eq!(known, [true, false, false]);
 }
 
@@ -486,16 +505,12 @@ fn a_reply_that_raced_with_a_local_change_is_not_cached() {
     let meanwhile = table.begin_query();
     let old = answered(Ok(Answer::Attr(old)), 12);
     table.insert(before, &Caller::ROOT, &query, &old, &granted(&[child]));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &query), None, "the reply arrived during the change");
+    assert_eq!(cached(&mut table, &query), None, "the reply arrived during the change");
     table.finish_change(changing, &op, &answered(Ok(Answer::Attr(new)), 13), &granted(&[]));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &query), Some(Ok(Answer::Attr(new))), "the lease stayed");
+    assert_eq!(cached(&mut table, &query), Some(Ok(Answer::Attr(new))), "the lease stayed");
     table.insert(meanwhile, &Caller::ROOT, &query, &old, &granted(&[child]));
-    assert_eq!(
-        cached(&mut table, &Caller::ROOT, &query),
-        Some(Ok(Answer::Attr(new))),
-        "sent during the change"
-    );
-    assert!(cached(&mut table, &Caller::ROOT, &lookup(parent, "none")).is_some());
+    assert_eq!(cached(&mut table, &query), Some(Ok(Answer::Attr(new))), "sent during the change");
+    assert!(cached(&mut table, &lookup(parent, "none")).is_some());
 }
 
 #[test]
@@ -503,13 +518,13 @@ fn an_inode_recalled_during_a_change_is_not_cached() {
     let (mut table, parent, child) = with_a_file();
     let op = Op::Create { parent, name: name("new"), mode: 0o600, uid: 0, gid: 0 };
     let changing = table.begin(&op);
-    table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[parent]));
+    recall(&mut table, 10, &[parent]);
     let created = file(20);
-    let outcome = Ok(Answer::Attr(attr(created)));
+    let outcome = found(created);
     table.finish_change(changing, &op, &answered(outcome.clone(), 20), &granted(&[parent, created]));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "new")), None);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: created }), Some(outcome));
-    assert!(cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: child }).is_some());
+    assert_eq!(cached(&mut table, &lookup(parent, "new")), None);
+    assert_eq!(cached_attr(&mut table, created), Some(outcome));
+    assert!(cached_attr(&mut table, child).is_some());
 }
 
 #[test]
@@ -518,11 +533,11 @@ fn replies_to_concurrent_changes_are_not_cached() {
     let make = Op::Create { parent, name: name("new"), mode: 0o600, uid: 0, gid: 0 };
     let remove = Op::Unlink { parent, name: name("new") };
     let (making, removing) = (table.begin(&make), table.begin(&remove));
-    let created = answered(Ok(Answer::Attr(attr(file(20)))), 20);
+    let created = answered(found(file(20)), 20);
     table.finish_change(removing, &remove, &answered(Ok(Answer::Done), 21), &granted(&[]));
     table.finish_change(making, &make, &created, &granted(&[parent]));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(parent, "new")), None);
-    assert!(cached(&mut table, &Caller::ROOT, &lookup(parent, "none")).is_some(), "other names stay cached");
+    assert_eq!(cached(&mut table, &lookup(parent, "new")), None);
+    assert!(cached(&mut table, &lookup(parent, "none")).is_some(), "other names stay cached");
 }
 
 #[test]
@@ -531,57 +546,43 @@ fn a_new_inode_is_fully_cached() {
     let created = directory(30);
     let op = Op::Mkdir { parent, name: name("d"), mode: 0o700, uid: 0, gid: 0 };
     let changing = table.begin(&op);
-    table.finish_change(changing, &op, &answered(Ok(Answer::Attr(attr(created))), 20), &granted(&[created]));
-    assert_eq!(
-        cached(&mut table, &Caller::ROOT, &lookup(parent, "d")),
-        Some(Ok(Answer::Attr(attr(created))))
-    );
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(created, "x")), Some(Err(Refusal::NotFound)));
+    table.finish_change(changing, &op, &answered(found(created), 20), &granted(&[created]));
+    assert_eq!(cached(&mut table, &lookup(parent, "d")), Some(found(created)));
+    assert_eq!(cached(&mut table, &lookup(created, "x")), Some(Err(Refusal::NotFound)));
     let page = Query::ReadDir { directory: created, cookie: 0, limit: 5 };
-    assert_eq!(
-        cached(&mut table, &Caller::ROOT, &page),
-        Some(Ok(Answer::Entries { entries: vec![], end: true }))
-    );
+    assert_eq!(cached(&mut table, &page), Some(Ok(Answer::Entries { entries: vec![], end: true })));
     let parent_of = Query::Parent { directory: created };
-    assert_eq!(cached(&mut table, &Caller::ROOT, &parent_of), Some(Ok(Answer::Parent(parent))));
+    assert_eq!(cached(&mut table, &parent_of), Some(Ok(Answer::Parent(parent))));
     let names = Query::ListXattr { inode: created };
-    assert_eq!(cached(&mut table, &user(9), &names), Some(Ok(Answer::XattrNames(vec![]))));
+    assert_eq!(cached_for(&mut table, &user(9), &names), Some(Ok(Answer::XattrNames(vec![]))));
     // Negative lookups still hit while entries are created in it.
     let op =
         Op::Symlink { parent: created, name: name("l"), target: Target::new("a").unwrap(), uid: 0, gid: 0 };
     let changing = table.begin(&op);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(created, "l")), None);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &lookup(created, "x")), Some(Err(Refusal::NotFound)));
-    table.finish_change(
-        changing,
-        &op,
-        &answered(Ok(Answer::Attr(attr(file(31)))), 21),
-        &granted(&[file(31)]),
-    );
-    assert_eq!(cached(&mut table, &Caller::ROOT, &page), None, "the listing has changed");
+    assert_eq!(cached(&mut table, &lookup(created, "l")), None);
+    assert_eq!(cached(&mut table, &lookup(created, "x")), Some(Err(Refusal::NotFound)));
+    table.finish_change(changing, &op, &answered(found(file(31)), 21), &granted(&[file(31)]));
+    assert_eq!(cached(&mut table, &page), None, "the listing has changed");
     let read_link = Query::ReadLink { inode: file(31) };
-    assert_eq!(
-        cached(&mut table, &Caller::ROOT, &read_link),
-        Some(Ok(Answer::Target(Target::new("a").unwrap())))
-    );
+    assert_eq!(cached(&mut table, &read_link), Some(Ok(Answer::Target(Target::new("a").unwrap()))));
 }
 
 #[test]
 fn a_parent_is_cached_until_the_directory_may_have_moved() {
     let (mut table, parent, _) = with_a_file();
-    let [found, queried] = [40, 41].map(directory);
+    let [known, queried] = [40, 41].map(directory);
     let parent_of = |table: &mut CacheTable, caller: &Caller, directory| {
-        cached(table, caller, &Query::Parent { directory })
+        cached_for(table, caller, &Query::Parent { directory })
     };
-    insert(&mut table, &lookup(parent, "found"), Ok(Answer::Attr(attr(found))), &[parent, found]);
-    assert_eq!(parent_of(&mut table, &Caller::ROOT, found), Some(Ok(Answer::Parent(parent))));
-    assert_eq!(parent_of(&mut table, &user(7), found), Some(Err(Refusal::AccessDenied)));
-    insert(&mut table, &lookup(parent, "asked"), Ok(Answer::Attr(attr(queried))), &[parent]);
+    insert(&mut table, &lookup(parent, "found"), found(known), &[parent, known]);
+    assert_eq!(parent_of(&mut table, &Caller::ROOT, known), Some(Ok(Answer::Parent(parent))));
+    assert_eq!(parent_of(&mut table, &user(7), known), Some(Err(Refusal::AccessDenied)));
+    insert(&mut table, &lookup(parent, "asked"), found(queried), &[parent]);
     assert_eq!(parent_of(&mut table, &Caller::ROOT, queried), None, "it came without a lease");
     insert(&mut table, &Query::Parent { directory: queried }, Ok(Answer::Parent(parent)), &[queried]);
     assert_eq!(parent_of(&mut table, &Caller::ROOT, queried), Some(Ok(Answer::Parent(parent))));
-    table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[found]));
-    assert_eq!(parent_of(&mut table, &Caller::ROOT, found), None, "another client may move it");
+    recall(&mut table, 10, &[known]);
+    assert_eq!(parent_of(&mut table, &Caller::ROOT, known), None, "another client may move it");
     table.begin(&Op::Rename {
         source_parent: parent,
         source_name: name("asked"),
@@ -595,7 +596,7 @@ fn a_parent_is_cached_until_the_directory_may_have_moved() {
 #[test]
 fn a_rename_invalidates_both_names() {
     let (mut table, parent, child) = with_a_file();
-    insert(&mut table, &lookup(parent, "b"), Ok(Answer::Attr(attr(file(9)))), &[parent, file(9)]);
+    insert(&mut table, &lookup(parent, "b"), found(file(9)), &[parent, file(9)]);
     let op = Op::Rename {
         source_parent: parent,
         source_name: name("a"),
@@ -607,9 +608,9 @@ fn a_rename_invalidates_both_names() {
     assert_eq!(changing.touched, [child, file(9), parent]);
     table.finish_change(changing, &op, &answered(Ok(Answer::Done), 20), &granted(&[]));
     for query in [lookup(parent, "a"), lookup(parent, "b"), Query::GetAttr { inode: child }] {
-        assert_eq!(cached(&mut table, &Caller::ROOT, &query), None, "{query:?}");
+        assert_eq!(cached(&mut table, &query), None, "{query:?}");
     }
-    assert!(cached(&mut table, &Caller::ROOT, &lookup(parent, "none")).is_some());
+    assert!(cached(&mut table, &lookup(parent, "none")).is_some());
 }
 
 #[test]
@@ -623,7 +624,7 @@ fn an_abandoned_change_ends_the_epoch() {
     assert_eq!(table.abandon_change(changing), Invalidation::Inodes(vec![]), "it changes nothing");
     let changing = table.begin(&op);
     assert_eq!(table.abandon_change(changing), Invalidation::Everything);
-    assert_eq!((poll_state(&table).0, cached(&mut table, &Caller::ROOT, &lookup(parent, "none"))), (0, None));
+    assert_eq!((poll_state(&table).0, cached(&mut table, &lookup(parent, "none"))), (0, None));
 }
 
 #[test]
@@ -633,26 +634,26 @@ fn xattr_values_and_name_lists_are_cached() {
     let get = |text| Query::GetXattr { inode: child, name: xattr(text) };
     insert(&mut table, &get("user.a"), Ok(Answer::Value("one".into())), &[child]);
     insert(&mut table, &get("user.b"), Err(Refusal::NoAttribute), &[child]);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &get("user.a")), Some(Ok(Answer::Value("one".into()))));
-    assert_eq!(cached(&mut table, &user(7), &get("user.a")), Some(Err(Refusal::AccessDenied)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &get("user.b")), Some(Err(Refusal::NoAttribute)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &get("user.c")), None);
+    assert_eq!(cached(&mut table, &get("user.a")), Some(Ok(Answer::Value("one".into()))));
+    assert_eq!(cached_for(&mut table, &user(7), &get("user.a")), Some(Err(Refusal::AccessDenied)));
+    assert_eq!(cached(&mut table, &get("user.b")), Some(Err(Refusal::NoAttribute)));
+    assert_eq!(cached(&mut table, &get("user.c")), None);
     let names = vec![xattr("trusted.t"), xattr("user.a")];
     let list = Query::ListXattr { inode: child };
     insert(&mut table, &list, Ok(Answer::XattrNames(names.clone())), &[child]);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &get("user.c")), Some(Err(Refusal::NoAttribute)));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &list), Some(Ok(Answer::XattrNames(names))));
+    assert_eq!(cached(&mut table, &get("user.c")), Some(Err(Refusal::NoAttribute)));
+    assert_eq!(cached(&mut table, &list), Some(Ok(Answer::XattrNames(names))));
     let shown = vec![xattr("user.a")];
-    assert_eq!(cached(&mut table, &user(OWNER), &list), Some(Ok(Answer::XattrNames(shown))));
+    assert_eq!(cached_for(&mut table, &user(OWNER), &list), Some(Ok(Answer::XattrNames(shown))));
     // A negative reply to a non-root caller proves nothing about a trusted attribute.
     let ticket = table.begin_query();
     let none = answered(Err(Refusal::NoAttribute), 10);
     table.insert(ticket, &user(OWNER), &get("trusted.t"), &none, &granted(&[child]));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &get("trusted.t")), None, "the attribute exists");
+    assert_eq!(cached(&mut table, &get("trusted.t")), None, "the attribute exists");
     let op = Op::SetXattr { inode: child, name: xattr("user.a"), value: "two".into(), mode: XattrMode::Set };
     let changing = table.begin(&op);
     table.finish_change(changing, &op, &answered(Ok(Answer::Done), 20), &granted(&[]));
-    assert_eq!(cached(&mut table, &Caller::ROOT, &get("user.a")), None);
+    assert_eq!(cached(&mut table, &get("user.a")), None);
 }
 
 #[test]
@@ -662,13 +663,12 @@ fn a_full_cache_evicts_the_oldest_unused_inode() {
     table.on_poll(at(0), at(0), 0, &recalls(0, &[]));
     let query = |counter| Query::GetAttr { inode: file(counter) };
     let put = |table: &mut CacheTable, counter| {
-        insert(table, &query(counter), Ok(Answer::Attr(attr(file(counter)))), &[file(counter)]);
+        insert(table, &query(counter), found(file(counter)), &[file(counter)]);
     };
     (1..4).for_each(|counter| put(&mut table, counter));
-    assert!(cached(&mut table, &Caller::ROOT, &query(1)).is_some());
+    assert!(cached(&mut table, &query(1)).is_some());
     put(&mut table, 4);
-    let kept: Vec<bool> =
-        (1..5).map(|counter| cached(&mut table, &Caller::ROOT, &query(counter)).is_some()).collect();
+    let kept: Vec<bool> = (1..5).map(|counter| cached(&mut table, &query(counter)).is_some()).collect();
     assert_eq!((kept, table.has_too_many_leases()), (vec![true, false, true, true], false));
     put(&mut table, 5);
     put(&mut table, 6);
@@ -677,7 +677,7 @@ fn a_full_cache_evicts_the_oldest_unused_inode() {
     let large = directory(9);
     let page = Query::ReadDir { directory: large, cookie: 0, limit: 1_000 };
     insert(&mut table, &page, Ok(Answer::Entries { entries: entries(1..500), end: true }), &[large]);
-    assert_eq!(cached(&mut table, &Caller::ROOT, &page), None);
+    assert_eq!(cached(&mut table, &page), None);
 }
 
 /// Returns true if the behaviour is correct.
@@ -692,26 +692,26 @@ const PLANTED: &[(&str, Check)] = &[
         let (mut table, parent, _) = with_a_file();
         let page = Query::ReadDir { directory: parent, cookie: 0, limit: 10 };
         insert(&mut table, &page, Ok(Answer::Entries { entries: vec![], end: true }), &[parent]);
-        cached(&mut table, &user(7), &page) == Some(Err(Refusal::AccessDenied))
+        cached_for(&mut table, &user(7), &page) == Some(Err(Refusal::AccessDenied))
     }),
     ("reply-racing-recall-cached", || {
         let (mut table, _, child) = with_a_file();
         let (ticket, query) = (table.begin_query(), Query::GetAttr { inode: child });
-        table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[child]));
-        let old = answered(Ok(Answer::Attr(attr(child))), 10);
+        recall(&mut table, 10, &[child]);
+        let old = answered(found(child), 10);
         table.insert(ticket, &Caller::ROOT, &query, &old, &granted(&[child]));
-        cached(&mut table, &Caller::ROOT, &query).is_none()
+        cached(&mut table, &query).is_none()
     }),
     ("own-change-drops-nothing", || {
         let (mut table, parent, _) = with_a_file();
         table.begin(&Op::Unlink { parent, name: name("a") });
-        cached(&mut table, &Caller::ROOT, &lookup(parent, "a")).is_none()
+        cached(&mut table, &lookup(parent, "a")).is_none()
     }),
     ("unleased-attributes-cached", || piggybacked_attr(true).is_none()),
     ("recalled-lease-kept", || {
         let (mut table, _, child) = with_a_file();
-        table.on_poll(at(10), at(10), EPOCH, &recalls(4, &[child]));
-        cached(&mut table, &Caller::ROOT, &Query::GetAttr { inode: child }).is_none()
+        recall(&mut table, 10, &[child]);
+        cached_attr(&mut table, child).is_none()
     }),
 ];
 
@@ -734,7 +734,7 @@ fn a_delegation_ends_with_its_lease() {
     let open = |table: &mut CacheTable, leased: &[InodeId], delegated| {
         let ticket = table.begin_query();
         let granted = Granted { delegation: Some(delegated), ..granted(leased) };
-        table.insert(ticket, &Caller::ROOT, &query, &answered(Ok(Answer::Attr(attr(file))), 10), &granted);
+        table.insert(ticket, &Caller::ROOT, &query, &answered(found(file), 10), &granted);
     };
     open(&mut table, &[], true);
     assert_eq!(table.delegated_at(file, now), None, "no lease came with it");

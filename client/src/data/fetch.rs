@@ -102,11 +102,8 @@ impl Fetch {
         servers: &[Option<ServerId>],
         order: Vec<u8>,
     ) -> Self {
-        assert_eq!(
-            (servers.len(), order.len()),
-            (parts_of(&layout), parts_of(&layout)),
-            "one entry per part"
-        );
+        let parts = usize::from(layout.class().parts());
+        assert_eq!((servers.len(), order.len()), (parts, parts), "one entry per part");
         let state = |server: &Option<ServerId>| {
             if server.is_some() { PartState::Untried } else { PartState::Unplaced }
         };
@@ -261,7 +258,7 @@ impl Fetch {
         probe!("a read decodes a part from other parts");
         let class = self.layout.class();
         let longest = ((end * LEAF_BYTES).min(self.layout.part_bytes_max()) - first * LEAF_BYTES) as usize;
-        let mut parts = vec![None; parts_of(&self.layout)];
+        let mut parts = vec![None; self.servers.len()];
         for source in sources {
             let available = self.length_of(*source, first, end);
             let bytes =
@@ -347,12 +344,8 @@ impl Fetch {
     fn part_read(&self, index: u8, first: u32, end: u32) -> Option<PartRead> {
         let server = self.servers[usize::from(index)]?;
         let part = PartId { slice: self.slice, index };
-        Some(PartRead {
-            part,
-            server,
-            offset: first * LEAF_BYTES,
-            length: self.length_of(index, first, end) as u32,
-        })
+        let length = self.length_of(index, first, end) as u32;
+        Some(PartRead { part, server, offset: first * LEAF_BYTES, length })
     }
 
     fn describe(&self) -> String {
@@ -371,10 +364,6 @@ impl Fetch {
         };
         self.states.iter().enumerate().filter_map(state).collect::<Vec<_>>().join(", ")
     }
-}
-
-fn parts_of(layout: &Layout) -> usize {
-    usize::from(layout.class().parts())
 }
 
 /// The leaves of a reply that are missing or fail their checksum. If the part's length is wrong, it is a

@@ -121,7 +121,7 @@ impl<E: Env> Store<E> {
 
     /// Were too many chunk servers full for this class when the table was fetched last?
     pub fn is_full(&self, class: StorageClass) -> bool {
-        let full = self.servers.with_table(|table, _, _, _| table.is_full(class.parts_to_commit().into()));
+        let full = self.servers.with_table(|table, _| table.is_full(class.parts_to_commit().into()));
         if full {
             self.servers.request_refresh();
         }
@@ -142,7 +142,7 @@ impl<E: Env> Store<E> {
         let work = bytes.len() / usize::from(class.data()) * usize::from(class.parts());
         let parts = servers.env.compute(work, move || encode::encode(slice, class, &bytes)).await;
         let candidates =
-            || servers.with_table(|table, _, now, _| (table.candidates(parts.len(), now), table.full()));
+            || servers.with_table(|table, now| (table.candidates(parts.len(), now), table.full()));
         let deadline = servers.now() + servers.config.write_max;
         let mut upload = Upload::new(slice, class, candidates());
         let mut sends = FuturesUnordered::new();
@@ -195,9 +195,9 @@ impl<E: Env> Store<E> {
             return Ok(vec![self.read(range.info, range.offset, range.length).await?]);
         }
         let StoreConfig { rack, reads_max, .. } = &self.servers.config;
-        let batches = self.servers.with_table(|table, salt, now, _| {
+        let batches = self.servers.with_table(|table, now| {
             batch::plan(ranges, |info| {
-                let mut parts = table.order(info.slice, &info.parts, rack, salt, now);
+                let mut parts = table.order(info.slice, &info.parts, rack, self.servers.salt, now);
                 let server = |part: &u8| info.parts[usize::from(*part)];
                 parts.retain(|part| server(part).is_some_and(|server| table.is_healthy(server, now)));
                 parts
@@ -223,9 +223,8 @@ impl<E: Env> Store<E> {
         rectangle: Rectangle,
     ) -> Result<Vec<Strip>, DataError> {
         let servers = &*self.servers;
-        let (rack, slice) = (servers.config.rack.clone(), info.slice);
-        let order =
-            servers.with_table(|table, salt, now, _| table.order(slice, &info.parts, &rack, salt, now));
+        let (rack, slice) = (&servers.config.rack, info.slice);
+        let order = servers.with_table(|table, now| table.order(slice, &info.parts, rack, servers.salt, now));
         let mut fetch = Fetch::new(slice, layout, rectangle, &info.parts, order);
         let deadline = servers.now() + servers.config.read_max;
         let mut calls = FuturesUnordered::new();
@@ -283,7 +282,7 @@ impl<E: Env> Store<E> {
         let named: Vec<ServerId> = parts.iter().copied().flatten().collect();
         let config = &self.servers.config;
         let (min, max) = (config.hedge_min, config.hedge_max);
-        self.servers.with_table(|table, _, _, _| table.hedge_delay(&named, min, max))
+        self.servers.with_table(|table, _| table.hedge_delay(&named, min, max))
     }
 }
 

@@ -12,7 +12,7 @@ use futures::channel::mpsc;
 use futures::stream::{self, StreamExt};
 use mooseng_core::checksum::{decode_checksums, encode_checksums};
 use mooseng_core::class::LEAF_BYTES;
-use mooseng_core::env::{Address, Body, Clock, Env};
+use mooseng_core::env::{Body, Clock, Env};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -36,6 +36,8 @@ const TRIES_MAX: u32 = 2;
 pub(super) struct Servers<E: Env> {
     pub(super) env: E,
     pub(super) config: StoreConfig,
+    /// Spreads clients over equal copies.
+    pub(super) salt: u64,
     inner: Mutex<ServersState<E>>,
     /// Requests a refresh of the server table.
     refresh: mpsc::Sender<()>,
@@ -48,8 +50,6 @@ struct ServersState<E: Env> {
     /// When a read of each part first failed with a lost connection.
     lost: BTreeMap<PartId, Instant>,
     rng: ChaCha8Rng,
-    /// Spreads clients over equal copies.
-    salt: u64,
 }
 
 impl<E: Env> Servers<E> {
@@ -57,8 +57,8 @@ impl<E: Env> Servers<E> {
         let mut rng = env.rng("data store", env.clock().now().as_nanos());
         let salt = rng.word();
         let (table, channels, reported, lost) = Default::default();
-        let inner = Mutex::new(ServersState { table, channels, reported, lost, rng, salt });
-        Self { env: env.clone(), config, inner, refresh }
+        let inner = Mutex::new(ServersState { table, channels, reported, lost, rng });
+        Self { env: env.clone(), config, salt, inner, refresh }
     }
 
     pub(super) fn update(&self, servers: Vec<ChunkServer>) {
@@ -74,15 +74,10 @@ impl<E: Env> Servers<E> {
         let _ = self.refresh.clone().try_send(());
     }
 
-    /// Calls `f` with the table, the salt, the current time and the RNG.
-    pub(super) fn with_table<T>(
-        &self,
-        f: impl FnOnce(&ServerTable, u64, Instant, &mut ChaCha8Rng) -> T,
-    ) -> T {
+    /// Calls `f` with the table and the current time.
+    pub(super) fn with_table<T>(&self, f: impl FnOnce(&ServerTable, Instant) -> T) -> T {
         let now = self.now();
-        let mut inner = self.lock();
-        let ServersState { table, rng, salt, .. } = &mut *inner;
-        f(table, *salt, now, rng)
+        f(&self.lock().table, now)
     }
 
     pub(super) fn now(&self) -> Instant {
@@ -115,13 +110,11 @@ impl<E: Env> Servers<E> {
     async fn put_once(&self, server: ServerId, encoded: &Encoded) -> Result<PartOutcome, CallError> {
         let client = self.client(server)?;
         let step = self.config.put_bytes_max;
-        let starts: Vec<usize> = (0..encoded.bytes.len()).step_by(step).collect();
-        let (before, last) = match starts.split_last() {
-            Some((last, before)) => (before, *last),
-            None => (&[][..], 0),
-        };
-        let puts: Vec<_> =
-            before.iter().map(|start| self.put_run(&client, server, encoded, *start, false)).collect();
+        let last = encoded.bytes.len().saturating_sub(1) / step * step;
+        let puts: Vec<_> = (0..last)
+            .step_by(step)
+            .map(|start| self.put_piece(&client, server, encoded, start, false))
+            .collect();
         let mut responses = stream::iter(puts).buffer_unordered(PUTS_MAX);
         while let Some(response) = responses.next().await {
             let outcome = response?.outcome();
@@ -130,10 +123,10 @@ impl<E: Env> Servers<E> {
             }
         }
         let seal = plant!("commit-before-parts-durable", true, false);
-        Ok(self.put_run(&client, server, encoded, last, seal).await?.outcome())
+        Ok(self.put_piece(&client, server, encoded, last, seal).await?.outcome())
     }
 
-    async fn put_run(
+    async fn put_piece(
         &self,
         client: &ChunkClient<E>,
         server: ServerId,
@@ -253,12 +246,8 @@ impl<E: Env> Servers<E> {
             self.request_refresh();
             return Err(CallError::Unreachable(format!("{server} is not a known chunk server")));
         };
-        let channel = channels.entry(server).or_insert_with(|| self.channel(address)).clone();
-        Ok(ChunkClient::new(channel))
-    }
-
-    fn channel(&self, address: Address) -> Channel<E> {
-        Channel::new(&self.env, address, self.config.channel)
+        let connect = || Channel::new(&self.env, address, self.config.channel);
+        Ok(ChunkClient::new(channels.entry(server).or_insert_with(connect).clone()))
     }
 
     fn lock(&self) -> MutexGuard<'_, ServersState<E>> {
@@ -268,7 +257,7 @@ impl<E: Env> Servers<E> {
 
     /// How long to wait before the `round`-th round.
     pub(super) fn backoff(&self, round: u32) -> Duration {
-        self.with_table(|_, _, _, rng| self.config.backoff.wait(round, rng))
+        self.config.backoff.wait(round, &mut self.lock().rng)
     }
 }
 

@@ -82,23 +82,18 @@ impl Upload {
 
     /// Records that the part is durable on `server`.
     pub(super) fn stored(&mut self, index: u8, server: ServerId) {
-        assert_eq!(
-            self.placements[usize::from(index)],
-            PartPlacement::InFlight(server),
-            "part {index} was sent there"
-        );
-        self.placements[usize::from(index)] = PartPlacement::Durable(server);
+        self.end_put(index, server, PartPlacement::Durable(server));
     }
 
     /// Records a failed put, so that the part goes to another server.
     pub(super) fn failed(&mut self, index: u8, server: ServerId, failure: PutFailure) {
-        assert_eq!(
-            self.placements[usize::from(index)],
-            PartPlacement::InFlight(server),
-            "part {index} was sent there"
-        );
-        self.placements[usize::from(index)] = PartPlacement::Unplaced;
+        self.end_put(index, server, PartPlacement::Unplaced);
         self.failed.push((server, failure));
+    }
+
+    fn end_put(&mut self, index: u8, server: ServerId, placement: PartPlacement) {
+        let before = std::mem::replace(&mut self.placements[usize::from(index)], placement);
+        assert_eq!(before, PartPlacement::InFlight(server), "part {index} was sent there");
     }
 
     /// Only valid once [`Upload::sends`] has returned all puts.

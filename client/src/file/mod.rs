@@ -41,7 +41,7 @@ use mooseng_core::plant;
 use shared::{MountContext, SharedFile};
 use state::CommittedSize;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -206,7 +206,7 @@ impl<E: Env> Files<E> {
     /// fetch.
     pub fn open(&self, inode: InodeId, class: StorageClass, size: Size) -> OpenFile<E> {
         let file = {
-            let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut open = self.table();
             match open.find(inode) {
                 Some(file) => {
                     file.update(class, size);
@@ -246,8 +246,7 @@ impl<E: Env> Files<E> {
     }
 
     fn with_flags<T>(&self, inode: InodeId, work: impl FnOnce(&mut (InodeFlags, u64)) -> T) -> Option<T> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.entries.get_mut(&inode).map(|entry| work(&mut entry.flags))
+        self.table().entries.get_mut(&inode).map(|entry| work(&mut entry.flags))
     }
 
     /// The size that this mount sees, if the file is open.
@@ -272,8 +271,10 @@ impl<E: Env> Files<E> {
 
     /// Does this mount know a newer version than `reported`, from its own change or from a later reply?
     pub fn is_stale(&self, inode: InodeId, reported: Size) -> bool {
-        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.entries.get(&inode).is_some_and(|entry| entry.committed.size().version > reported.version)
+        self.table()
+            .entries
+            .get(&inode)
+            .is_some_and(|entry| entry.committed.size().version > reported.version)
     }
 
     /// Waits until everything written to a file before now is committed, has failed, or waits for space.
@@ -320,16 +321,19 @@ impl<E: Env> Files<E> {
     }
 
     fn all(&self) -> Vec<Arc<SharedFile<E>>> {
-        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.entries.values().filter_map(|entry| entry.file.upgrade()).collect()
+        self.table().entries.values().filter_map(|entry| entry.file.upgrade()).collect()
     }
 
     pub fn downgrade(&self) -> WeakFiles<E> {
         WeakFiles { mount: Arc::downgrade(&self.mount), open: Arc::downgrade(&self.open) }
     }
 
+    fn table(&self) -> MutexGuard<'_, FileTable<E>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).find(inode)
+        self.table().find(inode)
     }
 
     /// Starts write-back of all files because a writer needs memory. Fails if all of that memory belongs to

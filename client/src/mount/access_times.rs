@@ -242,36 +242,14 @@ async fn report_in_rounds<E: Env>(times: Weak<AccessTimes<E>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::class::StorageClass;
-    use mooseng_core::id::{IdKind, Slot};
-    use mooseng_core::namespace::FileKind;
+    use crate::cache::tests::{self, file};
 
     const HOUR: i64 = 3_600_000_000_000;
-
-    fn file(counter: u64) -> InodeId {
-        InodeId::new(0, IdKind::File, Slot::default(), counter).unwrap()
-    }
 
     /// A file last changed at `changed` and last read at `atime`.
     fn attr(counter: u64, atime: i64, changed: i64) -> Attr {
         let (atime, changed) = (WallTime(atime), WallTime(changed));
-        Attr {
-            inode: file(counter),
-            kind: FileKind::Regular,
-            mode: 0o644,
-            links: 1,
-            uid: 0,
-            gid: 0,
-            size: 9,
-            atime,
-            mtime: changed,
-            ctime: changed,
-            version: 3,
-            class: StorageClass::default(),
-            blocks: 1,
-            rdev: 0,
-            flags: Default::default(),
-        }
+        Attr { atime, mtime: changed, ctime: changed, ..tests::attr(file(counter)) }
     }
 
     fn read(pending: &mut PendingTimes, committed: &Attr, at: i64) -> bool {

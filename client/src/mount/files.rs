@@ -125,17 +125,14 @@ impl<E: Env> Mount<E> {
         op: &Op,
         writes: bool,
     ) -> Result<Option<(Attr, Hold<E>)>, FsError> {
-        let (answer, hold) = self.sessions.create_open(caller, op).await?;
-        let created = attr(answer)?;
-        let held = match hold {
-            Some(hold) => return Ok(Some((created, hold))),
-            // The creator gets the requested access regardless of the file's permissions.
-            None => {
-                let mode = OpenMode { write: writes, ..OpenMode::default() };
-                self.hold(&Caller::ROOT, created.inode, mode).await
-            }
-        };
-        match held {
+        let (outcome, hold) = self.sessions.mutate(caller, op, true).await?;
+        let created = attr(outcome?)?;
+        if let Some(hold) = hold {
+            return Ok(Some((created, hold)));
+        }
+        // The creator gets the requested access regardless of the file's permissions.
+        let mode = OpenMode { write: writes, ..OpenMode::default() };
+        match self.hold(&Caller::ROOT, created.inode, mode).await {
             Ok(held) => Ok(Some(held)),
             Err(FsError::Refused(Refusal::Stale)) => Ok(None),
             Err(error) => Err(error),
@@ -184,11 +181,7 @@ impl<E: Env> Mount<E> {
                 }
                 Ok(None) => continue,
                 // `Stale` means that the parent directory is gone, so a retry cannot succeed.
-                Err(FsError::Refused(Refusal::Stale))
-                    if plant!("create-retried-in-removed-directory", false, true) =>
-                {
-                    continue;
-                }
+                Err(FsError::Refused(Refusal::Stale)) if planted::retries_in_removed_directory() => continue,
                 Err(FsError::Refused(Refusal::Exists)) if !exclusive => {}
                 Err(error) => return Err(error),
             }
@@ -351,5 +344,11 @@ struct ReadGuard<'a, E: Env> {
 impl<E: Env> Drop for ReadGuard<'_, E> {
     fn drop(&mut self) {
         self.mount.sessions.pages().read_ends(self.inode);
+    }
+}
+
+mod planted {
+    pub(super) fn retries_in_removed_directory() -> bool {
+        mooseng_core::plant!("create-retried-in-removed-directory", false, true)
     }
 }

@@ -146,7 +146,8 @@ impl<E: Env> Sessions<E> {
         Ok(self.mutate(caller, op, false).await?.0?)
     }
 
-    /// Applies a change once, under as many sessions as that takes. `opens`: also open the created file.
+    /// Applies a change once, under as many sessions as that takes. `opens`: also open the created file. If
+    /// no hold is returned, the caller must open it separately.
     pub(super) async fn mutate(
         &self,
         caller: &Caller,
@@ -191,16 +192,6 @@ impl<E: Env> Sessions<E> {
         self.retry(|session| async move { session.chunk_servers().await }).await
     }
 
-    /// Creates and opens a file. If no hold is returned, the caller must open the file separately.
-    pub(super) async fn create_open(
-        &self,
-        caller: &Caller,
-        op: &Op,
-    ) -> Result<(Answer, Option<Hold<E>>), FsError> {
-        let (outcome, hold) = self.mutate(caller, op, true).await?;
-        Ok((outcome?, hold))
-    }
-
     /// Updates the page cache versions after a change.
     fn changed(&self, op: &Op, outcome: &Outcome) {
         match (op, outcome) {
@@ -212,12 +203,12 @@ impl<E: Env> Sessions<E> {
     }
 
     pub(super) async fn query(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
-        outcome(self.retry(|session| async move { session.query_as(caller, query).await }).await)
+        Ok(self.retry(|session| async move { session.query_as(caller, query).await }).await?.outcome?)
     }
 
     /// Fetches a page of a listing, which usually caches the entries' attributes, too.
     pub(super) async fn list(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
-        outcome(self.retry(|session| async move { session.list_as(caller, query).await }).await)
+        Ok(self.retry(|session| async move { session.list_as(caller, query).await }).await?.outcome?)
     }
 
     /// Opens an inode. It exists as long as both the hold and the session do.
@@ -240,8 +231,4 @@ impl<E: Env> Sessions<E> {
     pub(super) async fn release(&self, hold: Hold<E>) {
         self.current.lock().await.session.release(hold);
     }
-}
-
-fn outcome(answered: Result<Answered, ClientError>) -> Result<Answer, FsError> {
-    Ok(answered?.outcome?)
 }

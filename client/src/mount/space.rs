@@ -103,23 +103,20 @@ mod tests {
     use mooseng_core::env::Address;
     use mooseng_core::id::ServerId;
 
+    fn server(number: u64, disk: u64, total: u64, free: u64) -> ChunkServer {
+        let (server, address) = (ServerId(number), Address::new("c:1"));
+        ChunkServer { server, address, rack: "a".into(), total, free, disk, alive: true }
+    }
+
     #[test]
     fn space_is_counted_in_file_bytes() {
-        let server = |number, total, free, alive| ChunkServer {
-            server: ServerId(number),
-            address: Address::new("c:1"),
-            rack: "a".into(),
-            total,
-            free,
-            disk: 0,
-            alive,
-        };
-        let servers = [server(1, 900, 600, true), server(2, 600, 300, true), server(3, 9_000, 9_000, false)];
+        let offline = ChunkServer { alive: false, ..server(3, 0, 9_000, 9_000) };
+        let servers = [server(1, 0, 900, 600), server(2, 0, 600, 300), offline];
         let of = |class: &str| space(&servers, class.parse().unwrap());
         assert_eq!(of("copies=1"), FsSpace { total: 1_500, free: 900 });
         assert_eq!(of("copies=3"), FsSpace { total: 500, free: 300 });
         assert_eq!(of("ec=4+2"), FsSpace { total: 1_000, free: 600 });
-        let vast = [server(1, u64::MAX, u64::MAX, true), server(2, u64::MAX, 0, true)];
+        let vast = [server(1, 0, u64::MAX, u64::MAX), server(2, 0, u64::MAX, 0)];
         assert_eq!(
             space(&vast, StorageClass::copies(1).unwrap()),
             FsSpace { total: u64::MAX, free: u64::MAX }
@@ -129,15 +126,6 @@ mod tests {
 
     #[test]
     fn a_shared_disk_is_counted_once() {
-        let server = |number, disk, total, free| ChunkServer {
-            server: ServerId(number),
-            address: Address::new("c:1"),
-            rack: "a".into(),
-            total,
-            free,
-            disk,
-            alive: true,
-        };
         let servers =
             [server(1, 7, 900, 600), server(2, 7, 900, 590), server(3, 8, 90, 60), server(4, 0, 90, 60)];
         let once = StorageClass::copies(1).unwrap();

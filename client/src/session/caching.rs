@@ -172,13 +172,13 @@ pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>) {
 
 impl<E: Env> SessionShared<E> {
     pub(super) async fn query(
-        shared: &Arc<Self>,
+        self: &Arc<Self>,
         caller: &Caller,
         query: &Query,
         cache_mode: CacheMode,
     ) -> Result<(Answered, Granted), ClientError> {
         let request = wire::QueryRequest {
-            session: shared.id.0,
+            session: self.id.0,
             slot: u32::from(query.slot().get()),
             slot_table_version: 0,
             query: Some(query.into()),
@@ -186,13 +186,13 @@ impl<E: Env> SessionShared<E> {
             lease_wanted: cache_mode != CacheMode::Nothing,
             attrs_wanted: cache_mode == CacheMode::Attributes,
         };
-        let call = shared.call(|client, deadline| {
+        let call = self.call(|client, deadline| {
             let request = request.clone();
             async move { client.query(&request, deadline).await }
         });
         let reply = call.await?.reply;
         if reply.attach_wanted {
-            Self::sync_holds(shared, Some(AttachReason::Requested(reply.attach_term)));
+            self.sync_holds(Some(AttachReason::Requested(reply.attach_term)));
         }
         Ok((answered(reply.outcome, reply.index)?, granted(reply.lease_epoch, reply.leased, reply.attrs)))
     }
@@ -211,7 +211,7 @@ impl<E: Env> SessionShared<E> {
             return Ok(cached);
         }
         let pending = cache_owner.begin_query();
-        let (answered, granted) = Self::query(self, caller, query, cache_mode).await?;
+        let (answered, granted) = self.query(caller, query, cache_mode).await?;
         if self.env.buggify("answer kept late") {
             sleep(&self.env, BUGGIFY_DELAY / 5).await;
         }
@@ -258,10 +258,10 @@ impl<E: Env> SessionShared<E> {
                     sleep(&self.env, BUGGIFY_DELAY).await;
                 }
                 if reply.attach_term != 0 {
-                    Self::sync_holds(self, Some(AttachReason::Requested(reply.attach_term)));
+                    self.sync_holds(Some(AttachReason::Requested(reply.attach_term)));
                 }
                 let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls);
-                Self::report_due_closes(self);
+                self.report_due_closes();
                 let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
                 if recalls.epoch != epoch {
                     // The leader waits at most one lease duration for old leases.

@@ -203,7 +203,7 @@ impl<E: Env> Session<E> {
     /// Releases a hold, and reports all closed files to the leader in the background.
     pub fn release(&self, hold: Hold<E>) {
         drop(hold);
-        SessionShared::sync_holds(&self.shared, None);
+        self.shared.sync_holds(None);
     }
 
     /// The table of open inodes, which later sessions share.
@@ -216,8 +216,8 @@ impl<E: Env> Session<E> {
         let SessionShared { env, config, holds, .. } = &*self.shared;
         let cache = self.cache().cloned();
         let session = Self::open_with(env, config.clone(), holds.clone(), cache).await?;
-        if !holds.lock().unwrap_or_else(std::sync::PoisonError::into_inner).is_empty() {
-            SessionShared::sync_holds(&session.shared, Some(AttachReason::Unsolicited));
+        if !self.shared.holds().is_empty() {
+            session.shared.sync_holds(Some(AttachReason::Unsolicited));
         }
         Ok(session)
     }
@@ -252,33 +252,30 @@ impl<E: Env> SessionShared<E> {
     }
 
     /// Reports the deferred closes whose leases have ended.
-    pub(super) fn report_due_closes(shared: &Arc<Self>) {
-        let due = shared.cache_owner.as_ref().map(CacheOwner::take_due_closes).unwrap_or_default();
+    pub(super) fn report_due_closes(self: &Arc<Self>) {
+        let due = self.cache_owner.as_ref().map(CacheOwner::take_due_closes).unwrap_or_default();
         if plant!("deferred-close-never-reported", !due.is_empty(), false) {
-            due.into_iter().for_each(|inode| shared.holds().end_deferred(inode));
-            Self::sync_holds(shared, None);
+            due.into_iter().for_each(|inode| self.holds().end_deferred(inode));
+            self.sync_holds(None);
         }
     }
 
     /// Starts the task that sends pending releases and, if needed, the list of open files. At most one runs
     /// at a time.
-    pub(super) fn sync_holds(shared: &Arc<Self>, attach_wanted: Option<AttachReason>) {
-        if let (Some(AttachReason::Requested(term)), Some(cache_owner)) = (attach_wanted, &shared.cache_owner)
-        {
+    pub(super) fn sync_holds(self: &Arc<Self>, attach_wanted: Option<AttachReason>) {
+        if let (Some(AttachReason::Requested(term)), Some(cache_owner)) = (attach_wanted, &self.cache_owner) {
             cache_owner.set_unattached_term(term);
         }
         {
-            let inner = &mut *shared.lock();
+            let inner = &mut *self.lock();
             inner.attach_wanted = attach_wanted.or(inner.attach_wanted);
-            if inner.syncing_holds || !(inner.attach_wanted.is_some() || shared.holds().has_pending_release())
-            {
+            if inner.syncing_holds || !(inner.attach_wanted.is_some() || self.holds().has_pending_release()) {
                 return;
             }
             inner.syncing_holds = true;
         }
-        let shared = shared.clone();
-        let env = shared.env.clone();
-        env.spawn("session catches up", async move {
+        let shared = self.clone();
+        self.env.spawn("session catches up", async move {
             if attach_wanted.is_none() {
                 // Batch consecutive closes.
                 sleep(&shared.env, BATCH_DELAY).await;

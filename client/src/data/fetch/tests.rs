@@ -2,6 +2,7 @@
 //! enough parts are intact at every position.
 
 use super::*;
+use crate::data::encode::encode;
 use crate::data::rectangle::{join, split};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::Slot;
@@ -24,20 +25,9 @@ impl StoredSlice {
         let class: StorageClass = class.parse().unwrap();
         let layout = Layout::new(class, length);
         let bytes: Vec<u8> = (0..length).map(|_| rng.word() as u8).collect();
-        let mut parts: Vec<Vec<u8>> = Vec::new();
-        if class.is_copies() {
-            parts = vec![bytes.clone(); usize::from(class.parts())];
-        } else {
-            for index in 0..class.data() {
-                let start = layout.part_start(index) as usize;
-                parts.push(bytes[start..start + layout.part_bytes(index) as usize].to_vec());
-            }
-            let mut parity = vec![vec![0; layout.part_bytes_max() as usize]; usize::from(class.parity())];
-            let data: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
-            codec(class.data(), class.parity()).encode(&data, &mut parity);
-            parts.extend(parity);
-        }
         let slice = SliceId::new(0, Slot::default(), 77).unwrap();
+        let parts =
+            encode(slice, class, &bytes.clone().into()).iter().map(|part| part.bytes.to_vec()).collect();
         let (corrupt, gone, unavailable) = Default::default();
         Self { slice, layout, bytes, parts, corrupt, gone, unavailable }
     }

@@ -25,8 +25,11 @@ fn write(state: &mut FileState, offset: u64, bytes: &[u8], delegated_at: u64) {
 }
 
 fn write_as(state: &mut FileState, offset: u64, bytes: &[u8], delegation: Option<Delegation>) {
-    let piece = Piece { offset, bytes, clear_set_id: false, continues: None, append: false };
-    state.write(piece, delegation);
+    state.write(Piece { bytes, ..piece(offset, None) }, delegation);
+}
+
+fn piece(offset: u64, continues: Option<u64>) -> Piece<'static> {
+    Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }
 }
 
 fn sealed(state: &mut FileState) -> u64 {
@@ -147,8 +150,7 @@ fn no_write_is_committed_without_its_beginning() {
     let mut state = FileState::new(size(0, 1));
     let mut sets = Vec::new();
     for (offset, continues) in [(0, None), (3, Some(0)), (6, Some(1)), (9, None)] {
-        state
-            .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
+        state.write(piece(offset, continues), leased(0));
         sets.push(sealed(&mut state));
     }
     for (set, is_dropped) in sets.into_iter().zip([false, true, true, false]) {
@@ -161,8 +163,7 @@ fn no_write_is_committed_without_its_beginning() {
 #[test]
 fn another_write_between_two_pieces_does_not_save_the_second() {
     let mut state = FileState::new(size(0, 1));
-    let piece =
-        |offset, continues| Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false };
+
     state.write(piece(3, None), leased(0));
     let first = sealed(&mut state);
     state.write(piece(0, None), leased(0));
@@ -194,16 +195,15 @@ fn an_append_is_dropped_after_a_failed_write() {
 /// so is the third, and another write follows.
 fn read_after_first_piece_failed(sealed_too: bool) -> Vec<u8> {
     let mut state = FileState::new(size(0, 1));
-    let mut piece = |offset, continues| {
-        state
-            .write(Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }, leased(0));
+    let mut write = |offset, continues| {
+        state.write(piece(offset, continues), leased(0));
         if sealed_too || offset < 6 { state.seal() } else { None }
     };
-    let first = piece(0, None).unwrap().0;
-    piece(3, Some(0));
-    piece(6, Some(1));
+    let first = write(0, None).unwrap().0;
+    write(3, Some(0));
+    write(6, Some(1));
     if sealed_too {
-        piece(9, None);
+        write(9, None);
     }
     state.finished(first, Err(FileError::TooLarge));
     overlay(&state, 0, 12)
