@@ -1,6 +1,6 @@
 //! Access time updates from mounts to the metadata servers, with the default delay of five seconds.
 
-use crate::cluster::{METADATA_SERVERS, metadata};
+use crate::cluster::metadata_addresses;
 use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use mooseng_client::mount::Reserve;
 use mooseng_client::{Session, SessionConfig};
@@ -11,17 +11,12 @@ use mooseng_sim::machine::SimEnv;
 /// Long enough for a mount to report its reads.
 const REPORTED_MS: u64 = 7_000;
 
-/// The attributes of file `0` as the mount sees them.
-async fn mount_attr(host: &Host) -> Attr {
-    host.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("0").unwrap()).await.unwrap()
-}
-
 /// A session that bypasses the mount and its cache.
 struct Uncached(Session<SimEnv>);
 
 impl Uncached {
     async fn new(host: &Host) -> Self {
-        let config = SessionConfig::new((1..=METADATA_SERVERS).map(metadata).collect());
+        let config = SessionConfig::new(metadata_addresses());
         Self(Session::open(&host.env, config).await.unwrap())
     }
 
@@ -41,9 +36,9 @@ fn a_read_updates_atime_locally_at_once_and_on_the_server_later() {
     let (before, local, stored) = world.run(0, |hosts| async move {
         let host = &hosts[0];
         host.pause(1_000).await;
-        let before = mount_attr(host).await;
+        let before = host.lookup("0").await;
         host.mount.read(host.files[0], 0, 9).await.unwrap();
-        let local = mount_attr(host).await;
+        let local = host.lookup("0").await;
         host.pause(REPORTED_MS).await;
         (before, local, Uncached::new(host).await.getattr(before.inode).await.0)
     });
@@ -59,10 +54,10 @@ fn a_copy_by_reference_updates_the_source_atime() {
         let (host, [source, target]) = (&hosts[0], hosts[0].files);
         host.mount.reserve(&Caller::ROOT, source, 0, 1 << 20, Reserve::Grow).await.unwrap();
         host.pause(1_000).await;
-        let before = mount_attr(host).await;
+        let before = host.lookup("0").await;
         let copied = host.mount.copy_range(&Caller::ROOT, (source, 0), (target, 0), 1 << 20).await;
         assert_eq!(copied, Ok(1 << 20));
-        (before, mount_attr(host).await)
+        (before, host.lookup("0").await)
     });
     assert!(after.atime > before.atime);
 }
@@ -74,7 +69,7 @@ fn unmount_reports_pending_access_times() {
         let host = &hosts[0];
         host.pause(1_000).await;
         host.mount.read(host.files[0], 0, 9).await.unwrap();
-        let local = mount_attr(host).await;
+        let local = host.lookup("0").await;
         host.mount.close().await.unwrap();
         (local, Uncached::new(host).await.getattr(local.inode).await.0)
     });
@@ -90,7 +85,7 @@ fn a_restored_atime_is_not_overwritten() {
         let (before, after) = world.run(0, move |hosts| async move {
             let host = &hosts[0];
             host.pause(1_000).await;
-            let before = mount_attr(host).await;
+            let before = host.lookup("0").await;
             host.mount.read(host.files[0], 0, 9).await.unwrap();
             host.pause(pause_ms).await;
             let change = AttrChange { atime: Some(NewTime::At(before.atime)), ..AttrChange::default() };

@@ -1,5 +1,6 @@
 //! Fake chunk servers and a client node. Parts are stored in memory, survive restarts and can be corrupted.
 
+use crate::cluster::add_idle_node;
 use bytes::Bytes;
 use mooseng_client::ClientError;
 use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
@@ -69,7 +70,7 @@ impl Server {
 
     fn put_piece(&self, request: &PutPartRequest, body: Bytes) -> PartOutcome {
         let part = part(request.slice, request.index);
-        let checksums = decode_checksums(&request.sums);
+        let checksums = checksum::decode_checksums(&request.sums);
         let mut state = self.state();
         assert_eq!(request.server, self.number, "request sent to the wrong server");
         assert_eq!(request.offset % 4_096, 0);
@@ -105,10 +106,6 @@ impl Server {
 
 fn part(slice: u64, index: u32) -> PartId {
     PartId { slice: SliceId::from_raw(slice).expect("a valid slice id"), index: index as u8 }
-}
-
-fn decode_checksums(bytes: &[u8]) -> Vec<u32> {
-    bytes.chunks(4).map(|sum| u32::from_le_bytes(sum.try_into().unwrap())).collect()
 }
 
 impl Chunk<SimEnv> for Server {
@@ -176,11 +173,20 @@ impl Chunk<SimEnv> for Server {
 
 /// A fixed list of chunk servers that replaces the metadata service.
 #[derive(Clone)]
-pub(crate) struct FixedServers(Vec<ChunkServer>);
+pub(crate) struct FixedServers(pub(crate) Vec<ChunkServer>);
 
-impl FixedServers {
-    pub(crate) fn new(servers: Vec<ChunkServer>) -> Self {
-        Self(servers)
+/// A live and half empty chunk server, as the metadata service lists it.
+pub(crate) fn listing(number: u64) -> ChunkServer {
+    let (address, rack) =
+        (Address::new(format!("chunk-{number}:9422")), format!("rack {}", number % 3).into());
+    ChunkServer {
+        server: ServerId(number),
+        address,
+        rack,
+        total: 1 << 40,
+        free: 1 << 39,
+        disk: 0,
+        alive: true,
     }
 }
 
@@ -207,26 +213,16 @@ impl ChunkWorld {
     pub(crate) fn with(seed: u64, count: u64, config: StoreConfig) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         let mut servers = BTreeMap::new();
-        let mut listed = Vec::new();
+        let listed: Vec<_> = (1..=count).map(listing).collect();
         for number in 1..=count {
             let server = Server { number, state: Arc::default() };
-            let address = Address::new(format!("chunk-{number}:9422"));
             let node = sim.add_node(&format!("chunk-{number}"), NodeConfig::default());
-            let (handler, listen) = (server.clone(), address.clone());
+            let (handler, listen) = (server.clone(), listing(number).address);
             sim.boot(node, move |env| run(env, listen.clone(), handler.clone()));
-            listed.push(ChunkServer {
-                server: ServerId(number),
-                address,
-                rack: format!("rack {}", number % 3).into(),
-                total: 1 << 40,
-                free: 1 << 39,
-                disk: 0,
-                alive: true,
-            });
+
             servers.insert(number, server);
         }
-        let client = sim.add_node("client", NodeConfig::default());
-        sim.boot_idle(client);
+        let client = add_idle_node(&mut sim, "client");
         let store = Store::new(&sim.env(client), config, FixedServers(listed.clone()));
         Self { sim, servers, client, store, server_source: FixedServers(listed) }
     }

@@ -1,7 +1,7 @@
 //! Files on a real cluster of three metadata servers, six chunk servers and two clients, with power failures
 //! and bit rot during writes.
 
-use crate::chunk::FixedServers;
+use crate::chunk::{FixedServers, listing};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_chunk::ChunkServerConfig;
@@ -23,7 +23,7 @@ use mooseng_net::proto::chunk::{
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, Spot};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(9);
@@ -32,6 +32,26 @@ const CHUNK_SERVERS: u64 = 6;
 
 pub(crate) fn metadata(number: u64) -> Address {
     Address::new(format!("meta-{number}:9421"))
+}
+
+pub(crate) fn metadata_addresses() -> Vec<Address> {
+    (1..=METADATA_SERVERS).map(metadata).collect()
+}
+
+/// Adds and boots a node that runs only the tasks of the test.
+pub(crate) fn add_idle_node(sim: &mut Sim, name: &str) -> NodeId {
+    let node = sim.add_node(name, NodeConfig::default());
+    sim.boot_idle(node);
+    node
+}
+
+/// Applies `fault` after `ms` milliseconds, from a task on `node`.
+pub(crate) fn fault_after(sim: &mut Sim, node: NodeId, ms: u64, fault: Fault) {
+    let (env, control) = (sim.env(node), sim.control().clone());
+    sim.spawn(node, "fault", async move {
+        sleep(&env, Duration::from_millis(ms)).await;
+        control.apply(&fault).unwrap();
+    });
 }
 
 fn server_config(number: u64) -> ServerConfig {
@@ -70,24 +90,14 @@ pub(crate) fn add_metadata_servers(sim: &mut Sim) {
 /// Adds chunk servers that send heartbeats to `metadata`, which may be empty.
 pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<ChunkServer> {
     let add = |number: u64| {
-        let address = Address::new(format!("chunk-{number}:9422"));
-        let mut config = ChunkServerConfig::new(ServerId(number), address.clone());
+        let mut config = ChunkServerConfig::new(ServerId(number), listing(number).address);
         (config.cluster, config.metadata) = (Some(CLUSTER), metadata.to_vec());
         let node = sim.add_node(&format!("chunk-{number}"), NodeConfig::default());
         sim.boot(node, move |env| {
             let config = config.clone();
             async move { mooseng_chunk::run(env, config).await.expect("the server starts") }
         });
-        let rack = format!("rack {}", number % 3).into();
-        ChunkServer {
-            server: ServerId(number),
-            address,
-            rack,
-            total: 1 << 40,
-            free: 1 << 39,
-            disk: 0,
-            alive: true,
-        }
+        listing(number)
     };
     (1..=CHUNK_SERVERS).map(add).collect()
 }
@@ -100,9 +110,8 @@ struct Mount {
 
 impl Mount {
     async fn new(env: SimEnv, servers: Vec<ChunkServer>) -> Self {
-        let metadata = (1..=METADATA_SERVERS).map(metadata).collect();
-        let session = Session::open(&env, SessionConfig::new(metadata)).await.unwrap();
-        let store = Store::new(&env, StoreConfig::default(), FixedServers::new(servers));
+        let session = Session::open(&env, SessionConfig::new(metadata_addresses())).await.unwrap();
+        let store = Store::new(&env, StoreConfig::default(), FixedServers(servers));
         let config = FileConfig { flush_bytes: 600_000, slice_bytes_max: 600_000, ..FileConfig::default() };
         Self { files: Files::new(&env, config, store, Arc::new(session.clone())), session }
     }
@@ -174,8 +183,7 @@ async fn write(env: SimEnv, mount: Arc<Mount>, number: u64) -> Vec<u8> {
 }
 
 fn client(sim: &mut Sim, name: &str, servers: &[ChunkServer]) -> (NodeId, Arc<Mount>) {
-    let node = sim.add_node(name, NodeConfig::default());
-    sim.boot_idle(node);
+    let node = add_idle_node(sim, name);
     let mount = Mount::new(sim.env(node), servers.to_vec());
     (node, Arc::new(sim.run(node, Duration::from_secs(60), mount).expect("a session opens")))
 }
@@ -194,12 +202,8 @@ fn spawn_faults(sim: &mut Sim, node: NodeId) {
         (1_600, Fault::BitRot { node: "chunk-2".into(), spot: rot, sectors: 2 }),
         (1_900, Fault::Pause { node: "chunk-6".into(), for_ms: Some(300) }),
     ];
-    for (at_ms, fault) in faults {
-        let (env, control) = (sim.env(node), sim.control().clone());
-        sim.spawn(node, "fault", async move {
-            sleep(&env, Duration::from_millis(at_ms)).await;
-            control.apply(&fault).unwrap();
-        });
+    for (ms, fault) in faults {
+        fault_after(sim, node, ms, fault);
     }
 }
 
@@ -220,19 +224,17 @@ fn files_survive_faults_that_their_class_tolerates() {
         let files = join_all((0..6).map(|number| write(env.clone(), mount.clone(), number)));
         let models = sim.run(writer, Duration::from_secs(300), files).expect("the writers finish");
         let (reader, mount) = client(&mut sim, "reader", &servers);
-        let wrong = Arc::new(Mutex::new(Vec::new()));
-        let found = wrong.clone();
         let reading = async move {
             for (model, number) in models.into_iter().zip(0..) {
                 let attr = mount.lookup(name(number)).await;
-                let read = mount.open(attr).read(0, 1 << 30).await;
-                if attr.size != model.len() as u64 || !read.as_ref().is_ok_and(|read| *read == model) {
-                    found.lock().unwrap().push((number, read.map(|read| read.len())));
-                }
+                assert_eq!(attr.size, model.len() as u64, "seed {seed}, file {number}");
+                assert!(
+                    mount.open(attr).read(0, 1 << 30).await.unwrap() == model,
+                    "seed {seed}, file {number}"
+                );
             }
         };
         sim.run(reader, Duration::from_secs(300), reading).expect("the reader finishes");
-        assert_eq!(*wrong.lock().unwrap(), [], "seed {seed}");
     }
 }
 
@@ -253,8 +255,8 @@ async fn stored_parts(env: &SimEnv, server: &ChunkServer) -> (Vec<PartEntry>, By
 fn the_last_good_copy_is_not_deleted_as_a_stray() {
     let mut sim = Sim::new(7, MachineConfig::calm());
     add_metadata_servers(&mut sim);
-    let addresses: Vec<Address> = (1..=METADATA_SERVERS).map(metadata).collect();
-    let servers = add_chunk_servers(&mut sim, &addresses);
+
+    let servers = add_chunk_servers(&mut sim, &metadata_addresses());
     let (node, mount) = client(&mut sim, "client", &servers);
     let (env, reader) = (sim.env(node), mount.clone());
     let story = async move {

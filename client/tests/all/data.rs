@@ -1,7 +1,7 @@
 //! Writing and reading slices while chunk servers fail.
 
 use crate::chunk::{ChunkWorld, FixedServers};
-use crate::cluster::add_chunk_servers;
+use crate::cluster::{add_chunk_servers, add_idle_node, fault_after};
 use bytes::Bytes;
 use mooseng_client::data::{DataError, Store, StoreConfig};
 use mooseng_core::class::StorageClass;
@@ -11,7 +11,7 @@ use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
 use mooseng_core::random::{Rng, stream};
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, Sim, Spot};
+use mooseng_sim::machine::{Fault, MachineConfig, Sim, Spot};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -155,11 +155,10 @@ fn corrupt_data_are_reported_and_never_returned() {
 fn a_part_with_an_unreadable_sector_is_reported() {
     let mut sim = Sim::new(11, MachineConfig::calm());
     let servers = add_chunk_servers(&mut sim, &[]);
-    let client = sim.add_node("client", NodeConfig::default());
-    sim.boot_idle(client);
+    let client = add_idle_node(&mut sim, "client");
     sim.run_for(Duration::from_secs(1));
     let env = sim.env(client);
-    let store = Store::new(&env, StoreConfig::default(), FixedServers::new(servers));
+    let store = Store::new(&env, StoreConfig::default(), FixedServers(servers));
     let (data, writer) = (bytes(600_000), store.clone());
     let write = async move { writer.write_slice(slice(1), "copies=1".parse().unwrap(), data).await };
     let info = sim.run(client, Duration::from_secs(60), write).unwrap().unwrap();
@@ -257,17 +256,9 @@ fn concurrent_io_survives_rolling_restarts() {
         }
     }));
     let task = async move { drop(tasks.await) };
-    let faults =
-        (1..=8u64).map(|server| Fault::Kill { node: format!("chunk-{server}"), restart_ms: Some(150) });
-    for (fault, round) in faults.zip(0u64..) {
-        let at = Duration::from_millis(3 + round * 40);
-        let control = world.sim.control().clone();
-        let env = env.clone();
-        let node = world.client;
-        world.sim.spawn(node, "fault", async move {
-            mooseng_core::env::sleep(&env, at).await;
-            control.apply(&fault).unwrap();
-        });
+    for round in 0..8u64 {
+        let kill = Fault::Kill { node: format!("chunk-{}", round + 1), restart_ms: Some(150) };
+        fault_after(&mut world.sim, world.client, 3 + round * 40, kill);
     }
     world.run(|_| task);
 }

@@ -18,10 +18,10 @@ fn offsets() -> impl Iterator<Item = u64> {
 fn all_reads_reach_the_chunk_servers_before_the_first_reply() {
     for shared in [false, true] {
         let mut cluster = Cluster::new(1, 3, FileConfig { ahead_max: 0, ..FileConfig::default() });
-        cluster.metadata.lock().unwrap().shared = shared;
+        cluster.meta().shared = shared;
         cluster.world.servers.values().for_each(|server| server.state().held_reads = Some(Vec::new()));
-        let env = cluster.world.sim.env(cluster.world.client);
-        cluster.run(&cluster.mount.clone(), |mount| async move {
+        let env = cluster.env();
+        cluster.run(|mount| async move {
             let file = mount.open(1, "copies=2");
             file.write(0, &vec![7; 1 << 20]).await.unwrap();
             file.fsync().await.unwrap();
@@ -38,8 +38,8 @@ fn all_reads_reach_the_chunk_servers_before_the_first_reply() {
 fn synchronous_writes_share_commits() {
     for shared in [false, true] {
         let mut cluster = Cluster::new(2, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() });
-        cluster.metadata.lock().unwrap().shared = shared;
-        cluster.run(&cluster.mount.clone(), |mount| async move {
+        cluster.meta().shared = shared;
+        cluster.run(|mount| async move {
             let (file, metadata) = (&mount.open(1, "copies=2"), &mount.metadata);
             let before = file.version();
             let writes = offsets().map(|offset| async move {

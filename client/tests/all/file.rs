@@ -1,7 +1,8 @@
 //! Open files. Writes are visible on their own mount at once and on others after the commit. Failures are
 //! reported.
 
-use crate::chunk::ChunkWorld;
+use crate::chunk::{ChunkWorld, Server};
+use crate::cluster::{add_idle_node, fault_after};
 use crate::meta::{FakeMeta, MetaState};
 use bytes::Bytes;
 use mooseng_client::data::{Store, StoreConfig};
@@ -10,9 +11,9 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, Slot};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::random::{Rng, stream};
-use mooseng_sim::machine::{Fault, NodeConfig, NodeId, SimEnv};
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use mooseng_sim::machine::{Fault, NodeId, SimEnv};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 pub(crate) type TestFile = OpenFile<SimEnv>;
@@ -32,11 +33,15 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
+    pub(crate) fn meta(&self) -> MutexGuard<'_, MetaState> {
+        self.metadata.lock().unwrap()
+    }
+
     /// Reads the attributes and then opens the file, as a mount does.
     pub(crate) fn open(&self, number: u64, class: &str) -> TestFile {
         let inode = inode(number);
         let size = {
-            let mut metadata = self.metadata.lock().unwrap();
+            let mut metadata = self.meta();
             let file = metadata.files.entry(inode).or_default();
             Size { bytes: file.size, version: file.version }
         };
@@ -67,8 +72,8 @@ impl Cluster {
         let store = StoreConfig { write_max: Duration::from_secs(4), ..StoreConfig::default() };
         let world = ChunkWorld::with(seed, servers, store);
         let metadata = Arc::<Mutex<MetaState>>::default();
-        let meta = FakeMeta::new(world.sim.env(world.client), metadata.clone(), world.servers.clone());
         let env = world.sim.env(world.client);
+        let meta = FakeMeta::new(env.clone(), metadata.clone(), world.servers.clone());
         let files = Files::new(&env, config, world.store.clone(), Arc::new(meta));
         let mount = Mount { node: world.client, files, metadata: metadata.clone() };
         Self { world, metadata, mount }
@@ -76,19 +81,24 @@ impl Cluster {
 
     /// Adds another client to the cluster.
     fn add_client(&mut self, name: &str, config: FileConfig) -> Mount {
-        let node = self.world.sim.add_node(name, NodeConfig::default());
-        self.world.sim.boot_idle(node);
+        let node = add_idle_node(&mut self.world.sim, name);
         let env = self.world.sim.env(node);
         let store = Store::new(&env, StoreConfig::default(), self.world.server_source.clone());
         let meta = FakeMeta::new(env.clone(), self.metadata.clone(), self.world.servers.clone());
-        Mount {
-            node,
-            files: Files::new(&env, config, store, Arc::new(meta)),
-            metadata: self.metadata.clone(),
-        }
+        let files = Files::new(&env, config, store, Arc::new(meta));
+        Mount { node, files, metadata: self.metadata.clone() }
     }
 
-    pub(crate) fn run<T, F>(&mut self, mount: &Mount, task: impl FnOnce(Mount) -> F) -> T
+    /// Runs a task on the first client.
+    pub(crate) fn run<T, F>(&mut self, task: impl FnOnce(Mount) -> F) -> T
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        self.run_on(&self.mount.clone(), task)
+    }
+
+    fn run_on<T, F>(&mut self, mount: &Mount, task: impl FnOnce(Mount) -> F) -> T
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -97,9 +107,17 @@ impl Cluster {
         self.world.sim.run(mount.node, Duration::from_secs(300), task).expect("the task ends")
     }
 
-    fn env(&self) -> SimEnv {
+    pub(crate) fn meta(&self) -> MutexGuard<'_, MetaState> {
+        self.mount.meta()
+    }
+
+    pub(crate) fn env(&self) -> SimEnv {
         self.world.sim.env(self.world.client)
     }
+}
+
+fn set_full(servers: &BTreeMap<u64, Server>, full: bool) {
+    servers.values().for_each(|server| server.state().full = full);
 }
 
 fn random_bytes(rng: &mut impl Rng, length: usize) -> Vec<u8> {
@@ -154,29 +172,22 @@ fn random_operations_match_the_model_across_server_restarts() {
         let mut cluster = Cluster::new(seed, 7, small_config());
         let env = cluster.env();
         for server in 1..=7u64 {
-            let at = Duration::from_millis(40 + server * 60);
-            let control = cluster.world.sim.control().clone();
-            let (env, node) = (env.clone(), cluster.world.client);
-            cluster.world.sim.spawn(node, "fault", async move {
-                sleep(&env, at).await;
-                let node = format!("chunk-{server}");
-                control.apply(&Fault::Kill { node, restart_ms: Some(100) }).unwrap();
-            });
+            let kill = Fault::Kill { node: format!("chunk-{server}"), restart_ms: Some(100) };
+            fault_after(&mut cluster.world.sim, cluster.world.client, 40 + server * 60, kill);
         }
-        let mount = cluster.mount.clone();
-        let models = cluster.run(&mount, |mount| async move {
+        let models = cluster.run(|mount| async move {
             let files = (1..=4).map(|number| random_ops(env.clone(), mount.clone(), number, 60));
             futures::future::join_all(files).await
         });
         let other = cluster.add_client("other", small_config());
         for (model, number) in models.into_iter().zip(1..) {
-            let read = cluster.run(&other, |mount| async move {
+            let read = cluster.run_on(&other, |mount| async move {
                 let file = mount.open(number, "copies=2");
                 file.read(0, usize::MAX >> 1).await.unwrap()
             });
             assert!(read == model, "seed {seed}, file {number}: another mount reads different data");
         }
-        assert_eq!(cluster.metadata.lock().unwrap().missing_parts, []);
+        assert_eq!(cluster.meta().missing_parts, []);
     }
 }
 
@@ -204,7 +215,7 @@ fn other_mounts_see_writes_in_order() {
     });
     let mut sizes = Vec::new();
     for _ in 0..200 {
-        let read = cluster.run(&reader, |mount| async move {
+        let read = cluster.run_on(&reader, |mount| async move {
             let file = mount.open(1, "copies=2");
             file.read(0, 1 << 30).await.unwrap()
         });
@@ -223,12 +234,9 @@ fn other_mounts_see_writes_in_order() {
 fn full_disks_refuse_writes_and_lose_nothing_that_was_accepted() {
     let mut cluster = Cluster::new(12, 3, small_config());
     let env = cluster.env();
-    for server in cluster.world.servers.values() {
-        server.state().full = true;
-    }
-    let mount = cluster.mount.clone();
+    set_full(&cluster.world.servers, true);
     let full = cluster.world.servers.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"early").await.unwrap();
         assert_eq!(file.read(0, 9).await.unwrap(), &b"early"[..]);
@@ -240,22 +248,22 @@ fn full_disks_refuse_writes_and_lose_nothing_that_was_accepted() {
         let reopened = mount.open(1, "copies=2");
         assert!(matches!(reopened.write(0, b"more").await, Err(FileError::NoSpace { .. })));
         assert_eq!(reopened.read(0, 9).await.unwrap(), &b"early"[..], "accepted data are retained");
-        full.values().for_each(|server| server.state().full = false);
+        set_full(&full, false);
         sleep(&env, Duration::from_secs(3)).await;
         file.fsync().await.unwrap();
         reopened.write(5, b" and late").await.unwrap();
         reopened.fsync().await.unwrap();
         assert_eq!(file.read(0, 99).await.unwrap(), &b"early and late"[..]);
     });
-    assert!(!cluster.metadata.lock().unwrap().abandoned.is_empty(), "failed slices are abandoned");
+    assert!(!cluster.meta().abandoned.is_empty(), "failed slices are abandoned");
 }
 
 /// Neither the file's memory limit, nor the mount's, nor the order of changes makes a call wait for space.
 #[test]
 fn calls_do_not_hang_on_full_disks() {
     let mut cluster = Cluster::new(25, 3, small_config());
-    cluster.world.servers.values().for_each(|server| server.state().full = true);
-    cluster.run(&cluster.mount.clone(), |mount| async move {
+    set_full(&cluster.world.servers, true);
+    cluster.run(|mount| async move {
         for number in 1..=4 {
             let written = mount.open(number, "copies=2").write(0, &vec![1; 2 << 20]).await;
             assert!(matches!(written, Err(FileError::NoSpace { .. })), "file {number}");
@@ -267,14 +275,14 @@ fn calls_do_not_hang_on_full_disks() {
 #[test]
 fn a_refused_write_to_a_shared_file_is_never_committed() {
     let mut cluster = Cluster::new(26, 3, small_config());
-    cluster.metadata.lock().unwrap().shared = true;
+    cluster.meta().shared = true;
     let (servers, env) = (cluster.world.servers.clone(), cluster.env());
-    servers.values().for_each(|server| server.state().full = true);
-    cluster.run(&cluster.mount.clone(), |mount| async move {
+    set_full(&servers, true);
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         assert!(matches!(file.write(0, b"refused").await, Err(FileError::NoSpace { .. })));
         assert!(matches!(file.append(b"refused", false).await, Err(FileError::NoSpace { .. })));
-        servers.values().for_each(|server| server.state().full = false);
+        set_full(&servers, false);
         sleep(&env, Duration::from_secs(3)).await;
         file.write(0, b"ok").await.unwrap();
         assert_eq!(file.read(0, 99).await.unwrap(), "ok");
@@ -286,17 +294,17 @@ fn growth_behind_data_that_wait_for_space_is_refused() {
     for appends in [true, false] {
         let mut cluster = Cluster::new(27, 3, small_config());
         let (servers, env) = (cluster.world.servers.clone(), cluster.env());
-        servers.values().for_each(|server| server.state().full = true);
-        cluster.run(&cluster.mount.clone(), |mount| async move {
+        set_full(&servers, true);
+        cluster.run(|mount| async move {
             let file = mount.open(1, "copies=2");
             file.write(0, b"early").await.unwrap();
-            mount.metadata.lock().unwrap().shared = true;
+            mount.meta().shared = true;
             let grown = match appends {
                 true => file.append(b"refused", false).await.map(drop),
                 false => file.lengthen(50).await,
             };
             assert!(matches!(grown, Err(FileError::NoSpace { .. })));
-            servers.values().for_each(|server| server.state().full = false);
+            set_full(&servers, false);
             sleep(&env, Duration::from_secs(5)).await;
             file.fsync().await.unwrap();
             assert_eq!(file.read(0, 99).await.unwrap(), "early");
@@ -309,9 +317,8 @@ fn growth_behind_data_that_wait_for_space_is_refused() {
 fn truncation_unblocks_a_file_that_waits_for_space() {
     let mut cluster = Cluster::new(23, 3, small_config());
     let full = cluster.world.servers.clone();
-    full.values().for_each(|server| server.state().full = true);
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    set_full(&full, true);
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"lost").await.unwrap();
         assert!(matches!(file.fsync().await, Err(FileError::NoSpace { .. })));
@@ -324,14 +331,13 @@ fn truncation_unblocks_a_file_that_waits_for_space() {
 #[test]
 fn a_failed_commit_is_reported_and_abandons_its_slices() {
     let mut cluster = Cluster::new(13, 3, small_config());
-    cluster.metadata.lock().unwrap().commit_error = Some(FileError::Io { what: "refused".to_owned() });
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.meta().commit_error = Some(FileError::Io { what: "refused".to_owned() });
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"lost").await.unwrap();
         assert!(matches!(file.flush().await, Err(FileError::Io { .. })));
     });
-    assert_eq!(cluster.metadata.lock().unwrap().abandoned.len(), 1);
+    assert_eq!(cluster.meta().abandoned.len(), 1);
 }
 
 /// While the servers hang, dirty data stay within the limits per file and per mount. Writers resume
@@ -374,18 +380,17 @@ fn writers_block_at_the_dirty_data_limits() {
 #[test]
 fn a_part_that_moved_is_found() {
     let mut cluster = Cluster::new(15, 4, FileConfig { map_age: Duration::from_secs(100), ..small_config() });
-    let mount = cluster.mount.clone();
     let data: Bytes = random_bytes(&mut stream(2, "", 0, 0), 30_000).into();
     let written = data.clone();
-    let file = cluster.run(&mount, |mount| async move {
+    let file = cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, &written).await.unwrap();
         file.flush().await.unwrap();
         assert_eq!(file.read(100, 100).await.unwrap(), written[100..200]);
         file
     });
-    let slice = cluster.metadata.lock().unwrap().files[&inode(1)].extents[0].slice;
-    let mut info = cluster.metadata.lock().unwrap().slices[&slice].clone();
+    let slice = cluster.meta().files[&inode(1)].extents[0].slice;
+    let mut info = cluster.meta().slices[&slice].clone();
     let unused: Vec<u64> = (1..=4).filter(|server| !info.parts.contains(&Some(ServerId(*server)))).collect();
     for (index, target) in unused.into_iter().enumerate() {
         let part = PartId { slice, index: index as u8 };
@@ -393,14 +398,14 @@ fn a_part_that_moved_is_found() {
         let moved = cluster.world.server(source).state().sealed.remove(&part).unwrap();
         cluster.world.server(ServerId(target)).state().sealed.insert(part, moved);
     }
-    cluster.metadata.lock().unwrap().slices.insert(slice, info);
-    let file = cluster.run(&mount, |_| async move {
+    cluster.meta().slices.insert(slice, info);
+    let file = cluster.run(|_| async move {
         assert_eq!(file.read(0, 1 << 20).await.unwrap(), data);
         file
     });
     // With no copy left, the read fails instead of hanging.
     cluster.world.servers.values().for_each(|server| server.state().sealed.clear());
-    cluster.run(&mount, |_| async move {
+    cluster.run(|_| async move {
         assert!(matches!(file.read(0, 100).await, Err(FileError::Io { .. })));
     });
 }
@@ -410,14 +415,13 @@ fn mounts_have_close_to_open_consistency() {
     let old_maps = FileConfig { map_age: Duration::from_secs(100), ..small_config() };
     let mut cluster = Cluster::new(16, 3, old_maps.clone());
     let other = cluster.add_client("other", old_maps);
-    let mount = cluster.mount.clone();
     for round in 0..4u8 {
-        cluster.run(&mount, |mount| async move {
+        cluster.run(|mount| async move {
             let file = mount.open(1, "copies=2");
             file.write(0, &vec![round; 200_000]).await.unwrap();
             file.flush().await.unwrap();
         });
-        cluster.run(&other, |mount| async move {
+        cluster.run_on(&other, |mount| async move {
             let file = mount.open(1, "copies=2");
             assert_eq!(file.read(50_000, 100_000).await.unwrap(), vec![round; 100_000]);
         });
@@ -429,10 +433,9 @@ fn mounts_have_close_to_open_consistency() {
 fn read_ahead_speeds_up_sequential_reads() {
     let config = FileConfig { ahead_bytes_max: 4 << 20, ..FileConfig::default() };
     let mut cluster = Cluster::new(17, 3, config.clone());
-    let mount = cluster.mount.clone();
     let data: Bytes = random_bytes(&mut stream(3, "", 0, 0), 12 << 20).into();
     let written = data.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, &written).await.unwrap();
         file.flush().await.unwrap();
@@ -446,7 +449,7 @@ fn read_ahead_speeds_up_sequential_reads() {
         let reader = cluster.add_client(name, FileConfig { ahead_max, ..config.clone() });
         let start = cluster.world.sim.now();
         let whole = data.clone();
-        cluster.run(&reader, |mount| async move {
+        cluster.run_on(&reader, |mount| async move {
             let file = mount.open(1, "copies=2");
             for at in (0..whole.len()).step_by(128 << 10) {
                 let read = file.read(at as u64, 128 << 10).await.unwrap();
@@ -465,9 +468,8 @@ fn read_ahead_speeds_up_sequential_reads() {
 fn a_slow_stream_is_read_once() {
     let config = FileConfig { ahead_bytes_max: 4 << 20, ..FileConfig::default() };
     let mut cluster = Cluster::new(21, 3, config);
-    let mount = cluster.mount.clone();
     let env = cluster.env();
-    cluster.run(&mount, |mount| async move {
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=1");
         file.write(0, &vec![7; 6 << 20]).await.unwrap();
         file.flush().await.unwrap();
@@ -484,15 +486,14 @@ fn a_slow_stream_is_read_once() {
 #[test]
 fn slice_ids_are_granted_in_batches() {
     let mut cluster = Cluster::new(18, 3, small_config());
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.run(|mount| async move {
         for number in 1..=100 {
             let file = mount.open(number, "copies=2");
             file.write(0, &[1; 500]).await.unwrap();
             file.flush().await.unwrap();
         }
     });
-    let metadata = cluster.metadata.lock().unwrap();
+    let metadata = cluster.meta();
     assert_eq!((metadata.commits, metadata.grant_requests), (100, 3));
 }
 
@@ -500,8 +501,7 @@ fn slice_ids_are_granted_in_batches() {
 #[test]
 fn a_copy_refers_to_the_slices_of_its_source() {
     let mut cluster = Cluster::new(24, 3, small_config());
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.run(|mount| async move {
         let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
         target.write(0, &[9; 60_000]).await.unwrap();
         target.fsync().await.unwrap();
@@ -515,7 +515,7 @@ fn a_copy_refers_to_the_slices_of_its_source() {
         let short = source.copy_range(10, (&target, 0), 100).await;
         assert_eq!(short, Err(FileError::Refused(Refusal::Unsupported)), "short ranges are refused");
     });
-    let extents = |number| cluster.metadata.lock().unwrap().files[&inode(number)].extents.clone();
+    let extents = |number| cluster.meta().files[&inode(number)].extents.clone();
     let slices = |number| extents(number).iter().map(|extent| extent.slice).collect::<BTreeSet<_>>();
     assert!(slices(2).is_superset(&slices(1)));
 }
@@ -526,10 +526,9 @@ fn scattered_writes_fit_commits_of_any_size() {
         let commit = CommitLimits { extents_max, slices_max: 2 };
         let config = FileConfig { commit, slice_bytes_max: 64 << 10, batches_max: 2, ..small_config() };
         let mut cluster = Cluster::new(19, 4, config);
-        cluster.metadata.lock().unwrap().extents_max = Some(extents_max);
-        let mount = cluster.mount.clone();
+        cluster.meta().extents_max = Some(extents_max);
         let env = cluster.env();
-        let model = cluster.run(&mount, |mount| async move {
+        let model = cluster.run(|mount| async move {
             let file = mount.open(1, "copies=2");
             let mut rng = env.rng("scattered", 0);
             let mut model = vec![0u8; 2_000_000];
@@ -547,7 +546,7 @@ fn scattered_writes_fit_commits_of_any_size() {
             model
         });
         let other = cluster.add_client("other", small_config());
-        cluster.run(&other, |mount| async move {
+        cluster.run_on(&other, |mount| async move {
             assert!(mount.open(1, "copies=2").read(0, 1 << 22).await.unwrap() == model);
         });
     }
@@ -557,11 +556,10 @@ fn scattered_writes_fit_commits_of_any_size() {
 #[test]
 fn a_lost_session_loses_no_data() {
     let mut cluster = Cluster::new(22, 4, small_config());
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         let lose_session = || {
-            let mut metadata = mount.metadata.lock().unwrap();
+            let mut metadata = mount.meta();
             metadata.commit_error = Some(FileError::SessionLost);
             metadata.sessions_lost += 1;
         };
@@ -570,7 +568,7 @@ fn a_lost_session_loses_no_data() {
         file.fsync().await.unwrap();
         file.write(5, b" and more").await.unwrap();
         lose_session();
-        mount.metadata.lock().unwrap().files.get_mut(&inode(1)).unwrap().version += 1;
+        mount.meta().files.get_mut(&inode(1)).unwrap().version += 1;
         assert_eq!(file.fsync().await, Err(FileError::Fenced));
         assert_eq!(mount.open(1, "copies=2").read(0, 99).await.unwrap(), &b"first"[..]);
     });
@@ -579,9 +577,9 @@ fn a_lost_session_loses_no_data() {
 #[test]
 fn a_commit_with_an_unknown_outcome_is_never_applied_twice() {
     let mut cluster = Cluster::new(28, 3, FileConfig::default());
-    cluster.metadata.lock().unwrap().shared = true;
-    cluster.run(&cluster.mount.clone(), |mount| async move {
-        let (file, metadata) = (mount.open(1, "copies=2"), || mount.metadata.lock().unwrap());
+    cluster.meta().shared = true;
+    cluster.run(|mount| async move {
+        let (file, metadata) = (mount.open(1, "copies=2"), || mount.meta());
         metadata().commit_error = Some(FileError::SessionLost);
         assert_eq!(file.append(b"one", false).await, Ok(0), "the file is unchanged, so it is repeated");
         metadata().after_lost_reply = Some(|file| file.size += 9);
@@ -598,9 +596,9 @@ fn a_commit_with_an_unknown_outcome_is_never_applied_twice() {
 #[test]
 fn a_shared_file_is_neither_buffered_nor_cached() {
     let mut cluster = Cluster::new(24, 4, small_config());
-    cluster.metadata.lock().unwrap().shared = true;
-    let (mount, other) = (cluster.mount.clone(), cluster.add_client("other", small_config()));
-    cluster.run(&mount, move |mount| async move {
+    cluster.meta().shared = true;
+    let other = cluster.add_client("other", small_config());
+    cluster.run(move |mount| async move {
         let (here, there) = (mount.open(1, "copies=2"), other.open(1, "copies=2"));
         here.write(0, b"from here").await.unwrap();
         assert_eq!(there.read(0, 99).await.unwrap(), &b"from here"[..]);
@@ -616,9 +614,8 @@ fn a_shared_file_is_neither_buffered_nor_cached() {
 #[test]
 fn unused_slice_ids_are_returned() {
     let mut cluster = Cluster::new(20, 3, small_config());
-    cluster.metadata.lock().unwrap().pending_max = Some(20);
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.meta().pending_max = Some(20);
+    cluster.run(|mount| async move {
         for slot in 1..=6 {
             let inode = InodeId::new(0, IdKind::File, Slot::new(slot).unwrap(), 1).unwrap();
             let file = mount.files.open(inode, "copies=2".parse().unwrap(), Size { bytes: 0, version: 0 });
@@ -626,20 +623,20 @@ fn unused_slice_ids_are_returned() {
             file.flush().await.unwrap();
         }
     });
-    assert!(cluster.metadata.lock().unwrap().abandoned.len() > 20);
+    assert!(cluster.meta().abandoned.len() > 20);
 }
 
 /// A commit uses a slice id from a lost session. The pooled ids may belong to the new session.
 #[test]
 fn slice_ids_do_not_leak_when_the_pool_is_emptied() {
     let mut cluster = Cluster::new(29, 3, FileConfig { grant_batch: 16, ..small_config() });
-    cluster.metadata.lock().unwrap().commit_error = Some(FileError::Refused(Refusal::NotPending));
-    cluster.run(&cluster.mount.clone(), |mount| async move {
+    cluster.meta().commit_error = Some(FileError::Refused(Refusal::NotPending));
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"kept").await.unwrap();
         file.fsync().await.unwrap();
     });
-    assert_eq!(cluster.metadata.lock().unwrap().abandoned.len(), 15);
+    assert_eq!(cluster.meta().abandoned.len(), 15);
 }
 
 /// One thread writes and closes a file while another thread's open is in flight. The size in the reply to
@@ -647,8 +644,7 @@ fn slice_ids_do_not_leak_when_the_pool_is_emptied() {
 #[test]
 fn a_stale_open_reply_does_not_hide_local_writes() {
     let mut cluster = Cluster::new(21, 3, small_config());
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.run(|mount| async move {
         let stale_size = Size { bytes: 0, version: 0 };
         let file = mount.open(1, "copies=2");
         file.write(0, &[1; 500]).await.unwrap();
@@ -658,7 +654,7 @@ fn a_stale_open_reply_does_not_hide_local_writes() {
         assert_eq!(late.read(0, 1_000).await.unwrap(), [1; 500][..]);
         drop(late);
         let newer_size = {
-            let mut metadata = mount.metadata.lock().unwrap();
+            let mut metadata = mount.meta();
             let file = metadata.files.get_mut(&inode(1)).unwrap();
             (file.size, file.version) = (0, file.version + 1);
             Size { bytes: 0, version: file.version }

@@ -3,7 +3,7 @@
 use crate::file::{Cluster, inode};
 use crate::locks::MountWorld;
 use crate::partition::open;
-use mooseng_client::WITHOUT_LIMIT;
+
 use mooseng_client::file::{FileConfig, FileError};
 use mooseng_client::mount::WriteMode;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn cluster(seed: u64) -> Cluster {
 impl Cluster {
     /// Is any of a file's data inline?
     fn is_inline(&self, number: u64) -> bool {
-        let metadata = self.metadata.lock().unwrap();
+        let metadata = self.meta();
         let extents = &metadata.files[&inode(number)].extents;
         assert!(!extents.is_empty(), "file {number} has data");
         extents.iter().any(|extent| metadata.slices[&extent.slice].is_inline())
@@ -26,9 +26,8 @@ impl Cluster {
 #[test]
 fn only_small_synchronous_writes_are_inline() {
     let mut cluster = cluster(31);
-    let mount = cluster.mount.clone();
-    let env = cluster.world.sim.env(cluster.world.client);
-    cluster.run(&mount, |mount| async move {
+    let env = cluster.env();
+    cluster.run(|mount| async move {
         let [small, large, background] = [1, 2, 3].map(|number| mount.open(number, "copies=2"));
         small.write(0, b"small").await.unwrap();
         small.fsync().await.unwrap();
@@ -44,9 +43,8 @@ fn only_small_synchronous_writes_are_inline() {
 #[test]
 fn refused_inline_data_go_to_chunk_servers() {
     let mut cluster = cluster(32);
-    cluster.metadata.lock().unwrap().commit_error = Some(FileError::StoreFirst);
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.meta().commit_error = Some(FileError::StoreFirst);
+    cluster.run(|mount| async move {
         for (number, class) in [(1, "copies=2"), (2, "copies=2"), (3, "copies=3")] {
             let file = mount.open(number, class);
             file.write(0, b"kept").await.unwrap();
@@ -56,33 +54,31 @@ fn refused_inline_data_go_to_chunk_servers() {
     });
     // After a refusal, the client stops inlining files of that class for a while.
     assert_eq!([1, 2, 3].map(|number| cluster.is_inline(number)), [false, false, true]);
-    assert_eq!(cluster.metadata.lock().unwrap().abandoned, [], "the slice ids are reused");
-    assert_eq!(cluster.metadata.lock().unwrap().missing_parts, []);
+    assert_eq!(cluster.meta().abandoned, [], "the slice ids are reused");
+    assert_eq!(cluster.meta().missing_parts, []);
 }
 
 #[test]
 fn an_inline_write_survives_session_loss() {
     let mut cluster = cluster(33);
-    cluster.metadata.lock().unwrap().commit_error = Some(FileError::SessionLost);
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    cluster.meta().commit_error = Some(FileError::SessionLost);
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"kept").await.unwrap();
         file.fsync().await.unwrap();
         assert_eq!(file.read(0, 9).await.unwrap(), &b"kept"[..]);
         // The file already contains the same bytes, so no further commit is needed.
-        mount.metadata.lock().unwrap().commit_error = Some(FileError::SessionLost);
-        let commits = mount.metadata.lock().unwrap().commits;
+        mount.meta().commit_error = Some(FileError::SessionLost);
+        let commits = mount.meta().commits;
         file.write(1, b"ep").await.unwrap();
         file.fsync().await.unwrap();
-        assert_eq!(mount.metadata.lock().unwrap().commits, commits);
+        assert_eq!(mount.meta().commits, commits);
     });
 }
 
 #[test]
 fn a_commit_starts_early_only_while_each_write_is_synced() {
-    let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
+    let mut world = MountWorld::leased(1);
     world.run(0, |hosts| async move {
         let (mount, log) = (&hosts[0].mount, open(&hosts[0], "log").await);
         for offset in 0..16 {

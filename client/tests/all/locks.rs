@@ -1,13 +1,16 @@
 //! File locks between mounts of one cluster: three metadata servers, a few mounts, files without data.
 
-use crate::cluster::{METADATA_SERVERS, add_metadata_servers, metadata};
-use mooseng_client::SessionConfig;
+use crate::cluster::{METADATA_SERVERS, add_idle_node, add_metadata_servers, metadata_addresses};
+use crate::partition::open;
 use mooseng_client::mount::{FsError, HandleId, Mount, MountConfig, OpenMode, WriteMode};
+use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Refusal};
+use mooseng_core::namespace::{
+    Attr, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Refusal,
+};
 use mooseng_core::plant;
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeId, Sim, SimEnv};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +28,7 @@ pub(crate) struct Host {
 
 impl Host {
     async fn new(env: SimEnv, operation_timeout: Duration) -> Self {
-        let session = SessionConfig::new((1..=METADATA_SERVERS).map(metadata).collect());
+        let session = SessionConfig::new(metadata_addresses());
         let config = MountConfig::new(SessionConfig { operation_timeout, ..session });
         let mount = Mount::open(&env, config).await.unwrap();
         let open = |name: &'static str| {
@@ -38,8 +41,16 @@ impl Host {
 
     /// Takes an exclusive lock on the whole file.
     pub(crate) async fn lock(&self, file: usize, owner: LockOwner, waits: bool) -> Result<bool, FsError> {
-        let held = HeldRange { range: LockRange::ALL, exclusive: true, pid: 1 };
-        self.mount.lock(self.files[file], FileLock { owner, held }, waits).await
+        self.mount.lock(self.files[file], whole_file_lock(owner), waits).await
+    }
+
+    /// Looks up a name in the root directory.
+    pub(crate) async fn lookup(&self, name: &'static str) -> Attr {
+        self.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new(name).unwrap()).await.unwrap()
+    }
+
+    pub(crate) async fn write(&self, file: HandleId, offset: u64, bytes: &[u8]) -> Result<u64, FsError> {
+        self.mount.write(file, offset, bytes, WriteMode::default()).await
     }
 
     pub(crate) async fn unlock(&self, file: usize, owner: LockOwner) {
@@ -75,13 +86,29 @@ impl MountWorld {
         add_metadata_servers(&mut sim);
         let (mut nodes, mut hosts) = (Vec::new(), Vec::new());
         for number in 0..mounts {
-            let node = sim.add_node(&format!("mount-{number}"), NodeConfig::default());
-            sim.boot_idle(node);
+            let node = add_idle_node(&mut sim, &format!("mount-{number}"));
             let host = Host::new(sim.env(node), operation_timeout);
             hosts.push(Arc::new(sim.run(node, LONG, host).expect("mounting finishes")));
             nodes.push(node);
         }
         Self { sim, nodes, hosts }
+    }
+
+    /// Hard mounts that have waited until the leader grants leases on the root directory again.
+    pub(crate) fn leased(mounts: usize) -> Self {
+        let mut world = Self::with_timeout(1, mounts, WITHOUT_LIMIT);
+        world.sim.run_for(Duration::from_secs(2));
+        world
+    }
+
+    /// Opens a file on host `at`, and creates it if it is missing.
+    pub(crate) fn open(&mut self, at: usize, name: &'static str) -> HandleId {
+        self.run(at, |hosts| async move { open(&hosts[at], name).await })
+    }
+
+    /// Locks file `0` on host `at`.
+    pub(crate) fn lock(&mut self, at: usize, owner: LockOwner, waits: bool) -> Result<bool, FsError> {
+        self.run(at, |hosts| async move { hosts[at].lock(0, owner, waits).await })
     }
 
     /// Runs `work` to completion on host `at`. It receives all hosts.
@@ -105,7 +132,7 @@ impl MountWorld {
 #[test]
 fn a_lock_excludes_other_mounts_across_failovers() {
     let mut world = MountWorld::new(1, 2);
-    assert!(world.run(0, |hosts| async move { hosts[0].lock(0, flock(7), false).await }).is_ok());
+    assert!(world.lock(0, flock(7), false).is_ok());
     for server in 1..=METADATA_SERVERS {
         let node = format!("meta-{server}");
         world.sim.apply(&Fault::Crash { node, restart_ms: Some(200) }).unwrap();
@@ -116,7 +143,7 @@ fn a_lock_excludes_other_mounts_across_failovers() {
         });
         assert_eq!(result, LOCKED, "after meta-{server} was lost");
     }
-    assert!(world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(7), false).await }).is_ok());
+    assert!(world.lock(1, fcntl(7), false).is_ok());
     world.spawn(0, |host| async move {
         host.pause(700).await;
         host.unlock(0, flock(7)).await;
@@ -133,10 +160,10 @@ fn a_lock_excludes_other_mounts_across_failovers() {
 #[test]
 fn locks_of_a_dead_mount_end_with_its_session() {
     let mut world = MountWorld::new(2, 2);
-    assert!(world.run(0, |hosts| async move { hosts[0].lock(0, fcntl(7), false).await }).is_ok());
+    assert!(world.lock(0, fcntl(7), false).is_ok());
     world.sim.apply(&Fault::Kill { node: "mount-0".into(), restart_ms: None }).unwrap();
-    assert_eq!(world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(7), false).await }), LOCKED);
-    assert!(world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(7), true).await }).is_ok());
+    assert_eq!(world.lock(1, fcntl(7), false), LOCKED);
+    assert!(world.lock(1, fcntl(7), true).is_ok());
 }
 
 #[test]
@@ -148,7 +175,7 @@ fn an_isolated_mount_reports_its_lost_lock() {
     });
     assert!(locked.is_ok());
     world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: Some(90_000) }).unwrap();
-    assert!(world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(7), true).await }).is_ok());
+    assert!(world.lock(1, fcntl(7), true).is_ok());
     let after = world.run(0, |hosts| async move {
         hosts[0].pause(90_000).await;
         let (mount, file) = (&hosts[0].mount, hosts[0].files[0]);
@@ -195,7 +222,7 @@ fn a_close_releases_the_locks_of_the_process() -> bool {
         let Host { mount, .. } = &*hosts[0];
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
         hosts[0].lock(0, flock(8), false).await.unwrap();
-        let file = mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("0").unwrap()).await.unwrap();
+        let file = hosts[0].lookup("0").await;
         let reader = OpenMode { read: true, ..OpenMode::default() };
         let other = mount.open_file(&Caller::ROOT, file.inode, reader).await.unwrap().handle;
         mount.close_descriptor(other, 9).await.unwrap();
@@ -211,7 +238,7 @@ fn a_close_releases_the_locks_of_the_process() -> bool {
     });
     assert_eq!(result.1, LOCKED, "a flock lasts until its handle is released");
     world.run(0, |hosts| async move { hosts[0].mount.release(hosts[0].files[0]).await.unwrap() });
-    result.0 && world.run(1, |hosts| async move { hosts[1].lock(0, flock(7), false).await }).is_ok()
+    result.0 && world.lock(1, flock(7), false).is_ok()
 }
 
 /// A process locks, closes, opens and locks again. Only then the kernel releases the first handle.
@@ -219,14 +246,14 @@ fn a_late_release_leaves_newer_locks() -> bool {
     let mut world = MountWorld::new(9, 2);
     world.run(0, |hosts| async move {
         let mount = &hosts[0].mount;
-        let file = mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("0").unwrap()).await.unwrap();
+        let file = hosts[0].lookup("0").await;
         let first = mount.open_file(&Caller::ROOT, file.inode, READ_AND_WRITE).await.unwrap().handle;
         mount.lock(first, whole_file_lock(fcntl(7)), false).await.unwrap();
         mount.close_descriptor(first, 7).await.unwrap();
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
         mount.release(first).await.unwrap();
     });
-    world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(8), false).await }) == LOCKED
+    world.lock(1, fcntl(8), false) == LOCKED
 }
 
 fn whole_file_lock(owner: LockOwner) -> FileLock {
@@ -271,7 +298,7 @@ fn a_killed_process_leaves_no_locks() {
 #[test]
 fn a_deadlock_between_mounts_is_detected() {
     let mut world = MountWorld::new(6, 2);
-    assert!(world.run(0, |hosts| async move { hosts[0].lock(0, fcntl(1), false).await }).is_ok());
+    assert!(world.lock(0, fcntl(1), false).is_ok());
     assert!(world.run(1, |hosts| async move { hosts[1].lock(1, fcntl(1), false).await }).is_ok());
     world.spawn(0, |host| async move {
         host.lock(1, fcntl(1), true).await.unwrap();
@@ -301,5 +328,5 @@ fn concurrent_flock_upgrades_do_not_deadlock() {
         host.lock(0, flock(1), true).await.unwrap();
         host.unlock(0, flock(1)).await;
     });
-    assert!(world.run(1, |hosts| async move { hosts[1].lock(0, flock(1), true).await }).is_ok());
+    assert!(world.lock(1, flock(1), true).is_ok());
 }

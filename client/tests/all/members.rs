@@ -1,22 +1,22 @@
 //! Mounts and chunk servers that outlive the metadata servers of their configuration.
 
-use crate::cluster::{add_chunk_servers, add_metadata_servers, metadata};
+use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_servers, metadata};
 use mooseng_client::mount::{Mount, MountConfig};
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, Sim};
+use mooseng_sim::machine::{Fault, MachineConfig, Sim};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// All know one server, which dies for good. Then the mount loses its session, and the chunk servers restart.
+/// The mount and the chunk servers are configured with one metadata server, which dies for good. Then the mount
+/// loses its session, and the chunk servers restart.
 pub(crate) fn the_configured_server_may_disappear() -> bool {
     let minute = Duration::from_secs(60);
     let mut sim = Sim::new(1, MachineConfig::calm());
     add_metadata_servers(&mut sim);
     let chunk_servers = add_chunk_servers(&mut sim, &[metadata(1)]);
-    let node = sim.add_node("mount", NodeConfig::default());
-    sim.boot_idle(node);
+    let node = add_idle_node(&mut sim, "mount");
     let session = SessionConfig { operation_timeout: WITHOUT_LIMIT, ..SessionConfig::new(vec![metadata(1)]) };
     let env = sim.env(node);
     let open = async move { Mount::open(&env, MountConfig::new(session)).await.unwrap() };

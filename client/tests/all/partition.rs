@@ -1,6 +1,6 @@
 //! A hard mount that is partitioned for longer than its session timeout.
 
-use crate::cluster::{METADATA_SERVERS, add_chunk_servers, metadata};
+use crate::cluster::{add_chunk_servers, metadata_addresses};
 use crate::locks::{Host, MountWorld, READ_AND_WRITE, fcntl};
 use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
@@ -66,16 +66,16 @@ pub(crate) fn a_write_under_a_lost_lock_is_refused() -> bool {
     let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
     world.run(0, |hosts| async move {
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
-        hosts[0].mount.write(hosts[0].files[0], 0, b"one", WriteMode::default()).await.unwrap();
+        hosts[0].write(hosts[0].files[0], 0, b"one").await.unwrap();
     });
     let write = |host: Arc<Host>| async move {
         host.pause(1).await;
-        host.mount.write(host.files[0], 0, b"old", WriteMode::default()).await
+        host.write(host.files[0], 0, b"old").await
     };
     let late = across_partition(&mut world, Duration::ZERO, write, |world| {
         world.run(1, |hosts| async move {
             hosts[1].lock(0, fcntl(7), true).await.unwrap();
-            hosts[1].mount.write(hosts[1].files[0], 0, b"new", WriteMode::default()).await.unwrap();
+            hosts[1].write(hosts[1].files[0], 0, b"new").await.unwrap();
             hosts[1].mount.fsync(hosts[1].files[0]).await.unwrap();
         });
     });
@@ -83,23 +83,25 @@ pub(crate) fn a_write_under_a_lost_lock_is_refused() -> bool {
     late.is_err() && read.unwrap() == "new"
 }
 
+/// Mount 1 takes over the file `table` and overwrites it.
+fn overwrite_table(world: &mut MountWorld) {
+    world.run(1, |hosts| async move {
+        let table = open(&hosts[1], "table").await;
+        hosts[1].write(table, 0, b"new").await.unwrap();
+        hosts[1].mount.release(table).await.unwrap();
+    });
+}
+
 pub(crate) fn late_data_do_not_overwrite_newer_data() -> bool {
-    let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
-    let table = world.run(0, |hosts| async move { open(&hosts[0], "table").await });
+    let mut world = MountWorld::leased(2);
+    let table = world.open(0, "table");
     let checkpoint = move |host: Arc<Host>| async move {
         host.pause(1).await;
         assert!(host.mount.is_delegated(table));
-        host.mount.write(table, 0, b"old", WriteMode::default()).await.unwrap();
+        host.write(table, 0, b"old").await.unwrap();
         host.mount.release(table).await
     };
-    let closed = across_partition(&mut world, Duration::ZERO, checkpoint, |world| {
-        world.run(1, |hosts| async move {
-            let table = open(&hosts[1], "table").await;
-            hosts[1].mount.write(table, 0, b"new", WriteMode::default()).await.unwrap();
-            hosts[1].mount.release(table).await.unwrap();
-        });
-    });
+    let closed = across_partition(&mut world, Duration::ZERO, checkpoint, overwrite_table);
     let read =
         world.run(1, |hosts| async move { hosts[1].mount.read(open(&hosts[1], "table").await, 0, 9).await });
     closed.is_err() && read.unwrap() == "new"
@@ -107,21 +109,14 @@ pub(crate) fn late_data_do_not_overwrite_newer_data() -> bool {
 
 #[test]
 fn the_first_fsync_reports_a_loss_from_before_its_open() {
-    let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
-    let table = world.run(0, |hosts| async move { open(&hosts[0], "table").await });
+    let mut world = MountWorld::leased(2);
+    let table = world.open(0, "table");
     let backend = move |host: Arc<Host>| async move {
         host.pause(1).await;
-        host.mount.write(table, 0, b"old", WriteMode::default()).await.unwrap();
+        host.write(table, 0, b"old").await.unwrap();
         host.mount.flush(table).await
     };
-    let flushed = across_partition(&mut world, Duration::ZERO, backend, |world| {
-        world.run(1, |hosts| async move {
-            let table = open(&hosts[1], "table").await;
-            hosts[1].mount.write(table, 0, b"new", WriteMode::default()).await.unwrap();
-            hosts[1].mount.release(table).await.unwrap();
-        });
-    });
+    let flushed = across_partition(&mut world, Duration::ZERO, backend, overwrite_table);
     assert!(flushed.is_err());
     world.run(0, |hosts| async move {
         let checkpointer = open(&hosts[0], "table").await;
@@ -134,10 +129,10 @@ fn the_first_fsync_reports_a_loss_from_before_its_open() {
 fn the_last_flush_reports_data_that_it_drops() {
     let mut world = MountWorld::with_timeout(1, 1, Duration::from_secs(5));
     world.sim.run_for(Duration::from_secs(2));
-    let file = world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+    let file = world.open(0, "log");
     let unmount = move |host: Arc<Host>| async move {
         host.pause(1).await;
-        host.mount.write(file, 0, b"late", WriteMode::default()).await.unwrap();
+        host.write(file, 0, b"late").await.unwrap();
         host.mount.flush_all(Duration::from_secs(60)).await
     };
     assert_eq!(across_partition(&mut world, Duration::ZERO, unmount, |_| {}).len(), 1);
@@ -145,12 +140,9 @@ fn the_last_flush_reports_data_that_it_drops() {
 
 #[test]
 fn the_size_of_buffered_data_is_cached_until_a_write_or_the_end_of_the_lease() {
-    let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
-    let (file, inode) = world.run(0, |hosts| async move {
-        let (file, name) = (open(&hosts[0], "log").await, Name::new("log").unwrap());
-        (file, hosts[0].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().inode)
-    });
+    let mut world = MountWorld::leased(1);
+    let (file, inode) = world
+        .run(0, |hosts| async move { (open(&hosts[0], "log").await, hosts[0].lookup("log").await.inode) });
     world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: None }).unwrap();
     world.run(0, |hosts| async move {
         let mount = &hosts[0].mount;
@@ -167,34 +159,32 @@ fn the_size_of_buffered_data_is_cached_until_a_write_or_the_end_of_the_lease() {
 
 /// After 5 s other mounts read without a recall. They would miss a write that returns from the buffer.
 pub(crate) fn writes_wait_when_the_lease_has_expired() -> bool {
-    let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
-    let file = world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+    let mut world = MountWorld::leased(1);
+    let file = world.open(0, "log");
     world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: None }).unwrap();
     world.run(0, |hosts| async move {
         assert!(hosts[0].mount.is_delegated(file));
         hosts[0].pause(5_000).await;
-        let write = hosts[0].mount.write(file, 0, b"late", WriteMode::default());
+        let write = hosts[0].write(file, 0, b"late");
         timeout(&hosts[0].env, Duration::from_secs(1), write).await.is_err()
     })
 }
 
 /// A database holds its lock file, and has dirty pages of another file. Returns whether they are committed.
 fn dirty_data_survive(is_taken_over: bool) -> bool {
-    let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
+    let mut world = MountWorld::leased(2);
     let table = world.run(0, |hosts| async move {
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
         open(&hosts[0], "table").await
     });
     let checkpoint = move |host: Arc<Host>| async move {
         host.pause(1).await;
-        host.mount.write(table, 0, b"old", WriteMode::default()).await.unwrap();
+        host.write(table, 0, b"old").await.unwrap();
         host.mount.release(table).await
     };
     let closed = across_partition(&mut world, Duration::ZERO, checkpoint, |world| {
         if is_taken_over {
-            world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(7), true).await.unwrap() });
+            world.lock(1, fcntl(7), true).unwrap();
         }
     });
     let read = world.run(0, |hosts| async move {
@@ -213,29 +203,21 @@ pub(crate) fn only_a_takeover_fences_other_files() -> bool {
 
 /// Like [`dirty_data_survive`], for a file that was closed while its data waited for space.
 fn data_of_a_closed_file_survive(is_taken_over: bool) -> bool {
-    let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
+    let mut world = MountWorld::leased(2);
     world.run(0, |hosts| async move {
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
         let table = open(&hosts[0], "table").await;
-        hosts[0].mount.write(table, 0, &[7; 100_000], WriteMode::default()).await.unwrap();
+        hosts[0].write(table, 0, &[7; 100_000]).await.unwrap();
         hosts[0].mount.release(table).await.expect_err("there is no chunk server");
     });
-    across_partition(
-        &mut world,
-        Duration::ZERO,
-        |_| async {},
-        |world| {
-            add_chunk_servers(&mut world.sim, &(1..=METADATA_SERVERS).map(metadata).collect::<Vec<_>>());
-            if is_taken_over {
-                world.run(1, |hosts| async move { hosts[1].lock(0, fcntl(7), true).await.unwrap() });
-            }
-        },
-    );
-    world.run(1, |hosts| async move {
-        let (parent, name) = in_root("table");
-        hosts[1].mount.lookup(&Caller::ROOT, parent, name).await.unwrap().size > 0
-    })
+    let add_space = |world: &mut MountWorld| {
+        add_chunk_servers(&mut world.sim, &metadata_addresses());
+        if is_taken_over {
+            world.lock(1, fcntl(7), true).unwrap();
+        }
+    };
+    across_partition(&mut world, Duration::ZERO, |_| async {}, add_space);
+    world.run(1, |hosts| async move { hosts[1].lookup("table").await.size > 0 })
 }
 
 pub(crate) fn only_a_takeover_fences_closed_files() -> bool {
@@ -339,9 +321,9 @@ pub(crate) async fn open(host: &Host, name: &'static str) -> HandleId {
 fn a_rename_flushes_a_file_whose_name_is_not_cached() {
     let mut world = MountWorld::new(1, 2);
     world.sim.run_for(Duration::from_secs(2));
-    let file = world.run(0, |hosts| async move { open(&hosts[0], "temp").await });
+    let file = world.open(0, "temp");
     // This recalls the lease on the directory.
-    world.run(1, |hosts| async move { open(&hosts[1], "other").await });
+    world.open(1, "other");
     world.run(0, |hosts| async move {
         let mount = &hosts[0].mount;
         assert!(mount.is_delegated(file));
@@ -356,9 +338,8 @@ fn a_rename_flushes_a_file_whose_name_is_not_cached() {
 
 #[test]
 fn a_rename_during_an_outage_keeps_the_dirty_data_of_its_mount() {
-    let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
-    world.sim.run_for(Duration::from_secs(2));
-    let file = world.run(0, |hosts| async move { open(&hosts[0], "temp").await });
+    let mut world = MountWorld::leased(1);
+    let file = world.open(0, "temp");
     let save = move |host: Arc<Host>| async move {
         host.pause(1).await;
         let mount = &host.mount;

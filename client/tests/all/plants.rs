@@ -4,18 +4,8 @@ use crate::chunk::ChunkWorld;
 use crate::data::{bytes, part, part_servers, read, write};
 use crate::file::{Cluster, inode};
 use crate::locks::{self, READ_AND_WRITE};
-use crate::members::the_configured_server_may_disappear;
-use crate::partition::{
-    a_waiting_change_blocks_no_others, a_write_under_a_lost_lock_is_refused, changes_are_applied_once,
-    late_data_do_not_overwrite_newer_data, only_a_takeover_fences_closed_files,
-    only_a_takeover_fences_other_files, the_kernel_drops_its_pages_within_a_lease,
-    the_kernel_forgets_the_size_of_dropped_data, writes_wait_when_the_lease_has_expired,
-};
-use crate::server_ids::a_live_server_keeps_its_id;
-use crate::sharing::{
-    a_local_open_checks_permissions, a_recall_writes_mapped_pages_back,
-    a_removed_file_is_deleted_despite_a_deferred_close,
-};
+
+use crate::{members, partition, server_ids, sharing};
 use mooseng_client::file::{FileConfig, FileError};
 use mooseng_client::mount::WriteMode;
 use mooseng_core::id::InodeId;
@@ -27,7 +17,7 @@ use std::collections::BTreeSet;
 type Check = fn() -> bool;
 
 const PLANTED: &[(&str, Check)] = &[
-    ("chunk-server-number-taken-over", a_live_server_keeps_its_id),
+    ("chunk-server-number-taken-over", server_ids::a_live_server_keeps_its_id),
     ("commit-before-parts-durable", committed_parts_are_stored),
     ("copy-misses-unwritten-data", a_copy_includes_dirty_data),
     ("fsync-forgets-failed-flush", fsync_reports_a_failed_commit),
@@ -38,53 +28,51 @@ const PLANTED: &[(&str, Check)] = &[
         a_commit_is_retried(FileError::TimedOut { what: "silence".to_owned() })
     }),
     ("session-loss-drops-dirty-data", || a_commit_is_retried(FileError::SessionLost)),
-    ("pages-outlive-their-lease", the_kernel_drops_its_pages_within_a_lease),
-    ("refused-change-keeps-its-place", a_waiting_change_blocks_no_others),
+    ("pages-outlive-their-lease", partition::the_kernel_drops_its_pages_within_a_lease),
+    ("refused-change-keeps-its-place", partition::a_waiting_change_blocks_no_others),
     ("append-at-the-known-end", an_append_goes_to_the_current_end),
     ("open-does-not-wait-for-write-back", an_open_sees_dirty_data_of_another_mount),
-    ("applied-commit-repeated", changes_are_applied_once),
-    ("write-outlives-its-lock", a_write_under_a_lost_lock_is_refused),
-    ("fence-not-checked", late_data_do_not_overwrite_newer_data),
-    ("fence-not-logged", late_data_do_not_overwrite_newer_data),
-    ("write-lease-outlives-its-time", writes_wait_when_the_lease_has_expired),
-    ("mapped-pages-not-written-back", a_recall_writes_mapped_pages_back),
-    ("closed-file-not-fenced", only_a_takeover_fences_closed_files),
-    ("dropped-data-stay-counted", the_kernel_forgets_the_size_of_dropped_data),
-    ("member-list-not-learned", the_configured_server_may_disappear),
-    ("reopen-skips-permissions", a_local_open_checks_permissions),
-    ("deferred-close-never-reported", a_removed_file_is_deleted_despite_a_deferred_close),
-    ("takeover-not-fenced", only_a_takeover_fences_other_files),
+    ("applied-commit-repeated", partition::changes_are_applied_once),
+    ("write-outlives-its-lock", partition::a_write_under_a_lost_lock_is_refused),
+    ("fence-not-checked", partition::late_data_do_not_overwrite_newer_data),
+    ("fence-not-logged", partition::late_data_do_not_overwrite_newer_data),
+    ("write-lease-outlives-its-time", partition::writes_wait_when_the_lease_has_expired),
+    ("mapped-pages-not-written-back", sharing::a_recall_writes_mapped_pages_back),
+    ("closed-file-not-fenced", partition::only_a_takeover_fences_closed_files),
+    ("dropped-data-stay-counted", partition::the_kernel_forgets_the_size_of_dropped_data),
+    ("member-list-not-learned", members::the_configured_server_may_disappear),
+    ("reopen-skips-permissions", sharing::a_local_open_checks_permissions),
+    ("deferred-close-never-reported", sharing::a_removed_file_is_deleted_despite_a_deferred_close),
+    ("takeover-not-fenced", partition::only_a_takeover_fences_other_files),
 ];
 
-/// Disables inline commits.
-fn no_inline() -> FileConfig {
-    FileConfig { inline_bytes_max: 0, ..FileConfig::default() }
+/// A cluster whose client makes no inline commits.
+fn cluster() -> Cluster {
+    Cluster::new(1, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() })
 }
 
 fn committed_parts_are_stored() -> bool {
-    let mut cluster = Cluster::new(1, 3, no_inline());
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    let mut cluster = cluster();
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"kept").await.is_ok() && file.flush().await.is_ok()
-    }) && cluster.metadata.lock().unwrap().missing_parts.is_empty()
+    }) && cluster.meta().missing_parts.is_empty()
 }
 
 fn a_copy_includes_dirty_data() -> bool {
-    let mut cluster = Cluster::new(1, 3, no_inline());
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    let mut cluster = cluster();
+    cluster.run(|mount| async move {
         let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
         source.write(0, b"new").await.is_ok() && source.copy_range(0, (&target, 0), 3).await == Ok(3)
     })
 }
 
 fn an_append_goes_to_the_current_end() -> bool {
-    let mut cluster = Cluster::new(1, 3, no_inline());
-    cluster.metadata.lock().unwrap().shared = true;
-    cluster.run(&cluster.mount.clone(), |mount| async move {
+    let mut cluster = cluster();
+    cluster.meta().shared = true;
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
-        mount.metadata.lock().unwrap().files.get_mut(&inode(1)).unwrap().size = 9;
+        mount.meta().files.get_mut(&inode(1)).unwrap().size = 9;
         file.append(b"last", false).await == Ok(9)
     })
 }
@@ -105,20 +93,18 @@ fn an_open_sees_dirty_data_of_another_mount() -> bool {
 }
 
 fn fsync_reports_a_failed_commit() -> bool {
-    let mut cluster = Cluster::new(1, 3, no_inline());
-    cluster.metadata.lock().unwrap().commit_error = Some(FileError::Io { what: "refused".to_owned() });
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    let mut cluster = cluster();
+    cluster.meta().commit_error = Some(FileError::Io { what: "refused".to_owned() });
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"lost").await.is_ok() && file.fsync().await.is_err()
     })
 }
 
 fn a_commit_is_retried(error: FileError) -> bool {
-    let mut cluster = Cluster::new(1, 3, no_inline());
-    cluster.metadata.lock().unwrap().commit_error = Some(error);
-    let mount = cluster.mount.clone();
-    cluster.run(&mount, |mount| async move {
+    let mut cluster = cluster();
+    cluster.meta().commit_error = Some(error);
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         file.write(0, b"kept").await.is_ok() && file.fsync().await.is_ok()
     })

@@ -5,8 +5,8 @@ use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use futures::future::join;
 use mooseng_client::mount::Reserve;
 use mooseng_core::env::{Clock, Env};
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Name};
+
+use mooseng_core::namespace::Caller;
 use std::time::Duration;
 
 async fn reserve(host: &Host, length: u64, mode: Reserve) {
@@ -23,8 +23,7 @@ fn a_file_keeps_the_length_that_another_mount_has_reserved() {
         let lengths = if round % 3 == 0 { [longer - 500, longer] } else { [longer, longer - 500] };
         let size = world.run(0, move |hosts| async move {
             join(reserve(&hosts[0], lengths[0], mode), reserve(&hosts[1], lengths[1], mode)).await;
-            let name = Name::new("0").unwrap();
-            hosts[0].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().size
+            hosts[0].lookup("0").await.size
         });
         assert_eq!(size, longer, "round {round}, {mode:?} {lengths:?}");
     }
@@ -39,8 +38,7 @@ fn two_mounts_that_change_a_file_do_not_wait_for_each_other() {
         // The second mount's open recalled the leases. The leader grants no new one for a second.
         hosts[0].pause(1_500).await;
         for host in &hosts {
-            let name = Name::new("0").unwrap();
-            host.mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap();
+            host.lookup("0").await;
         }
         let start = hosts[0].env.clock().now();
         join(reserve(&hosts[0], 1_000, Reserve::Grow), reserve(&hosts[1], 2_000, Reserve::Grow)).await;
@@ -57,8 +55,7 @@ fn a_range_is_copied_up_to_the_end_of_its_source() {
         reserve(&hosts[0], 5 << 20, Reserve::Grow).await;
         let [source, target] = hosts[0].files;
         let copied = hosts[0].mount.copy_range(&Caller::ROOT, (source, 1 << 20), (target, 7), 1 << 30).await;
-        let name = Name::new("1").unwrap();
-        (copied, hosts[1].mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().size)
+        (copied, hosts[1].lookup("1").await.size)
     });
     assert_eq!((copied, size), (Ok(4 << 20), (4 << 20) + 7));
 }
@@ -71,8 +68,7 @@ fn a_copy_invalidates_the_page_cache_of_its_target() {
     let keeps_cache = world.run(0, |hosts| async move {
         reserve(&hosts[0], 5 << 20, Reserve::Grow).await;
         let (mount, [source, target]) = (&hosts[0].mount, hosts[0].files);
-        let name = Name::new("1").unwrap();
-        let inode = mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap().inode;
+        let inode = hosts[0].lookup("1").await.inode;
         let open =
             || async move { mount.open_file(&Caller::ROOT, inode, READ_AND_WRITE).await.unwrap().keep_cache };
         let copy = async { mount.copy_range(&Caller::ROOT, (source, 0), (target, 0), 1 << 30).await };

@@ -17,7 +17,7 @@ fn contents() -> Vec<u8> {
 fn fragmented() -> Cluster {
     let config = FileConfig { inline_bytes_max: 0, ahead_max: 0, ..FileConfig::default() };
     let mut cluster = Cluster::new(1, 3, config);
-    cluster.run(&cluster.mount.clone(), |mount| async move {
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         for (page, bytes) in (0..).zip(contents().chunks(4_096)) {
             file.write(page * 4_096, bytes).await.unwrap();
@@ -28,7 +28,7 @@ fn fragmented() -> Cluster {
 }
 
 fn reads_correctly(cluster: &mut Cluster) -> bool {
-    cluster.run(&cluster.mount.clone(), |mount| async move {
+    cluster.run(|mount| async move {
         mount.open(1, "copies=2").read(100, 1 << 20).await.unwrap() == contents()[100..]
     })
 }
@@ -62,8 +62,8 @@ fn a_batch_delivers_no_damaged_page() {
 #[test]
 fn idle_readers_release_their_read_ahead_memory() {
     let mut cluster = Cluster::new(2, 3, FileConfig { ahead_max: 4 << 20, ..FileConfig::default() });
-    let env = cluster.world.sim.env(cluster.world.client);
-    let _idle = cluster.run(&cluster.mount.clone(), |mount| async move {
+    let env = cluster.env();
+    let _idle = cluster.run(|mount| async move {
         let handles: Vec<_> = (0..40).map(|_| mount.open(1, "copies=1")).collect();
         handles[0].write(0, &contents()).await.unwrap();
         handles[0].fsync().await.unwrap();
@@ -74,7 +74,7 @@ fn idle_readers_release_their_read_ahead_memory() {
         handles
     });
     let before = calls(&cluster);
-    cluster.run(&cluster.mount.clone(), |mount| async move {
+    cluster.run(|mount| async move {
         let file = mount.open(1, "copies=1");
         for page in 0..PAGES as u64 {
             file.read(page * 4_096, 4_096).await.unwrap();
@@ -89,7 +89,7 @@ fn idle_readers_release_their_read_ahead_memory() {
 fn a_long_map_shows_one_version_of_a_busy_file() {
     for overwrites in [true, false] {
         let mut cluster = fragmented();
-        let (metadata, env) = (cluster.metadata.clone(), cluster.world.sim.env(cluster.world.client));
+        let (metadata, env) = (cluster.metadata.clone(), cluster.env());
         cluster.world.sim.spawn(cluster.world.client, "writer", async move {
             for page in (1..PAGES - 1).cycle() {
                 metadata.lock().unwrap().files.entry(inode(1)).and_modify(|file| {
@@ -101,11 +101,10 @@ fn a_long_map_shows_one_version_of_a_busy_file() {
             }
         });
         cluster.world.sim.run_for(Duration::from_millis(1));
-        let read = cluster.run(&cluster.mount.clone(), |mount| async move {
-            mount.open(1, "copies=2").read(0, 1 << 20).await.unwrap()
-        });
+        let read =
+            cluster.run(|mount| async move { mount.open(1, "copies=2").read(0, 1 << 20).await.unwrap() });
         assert!(read[..4_096] == read[(PAGES - 1) * 4_096..], "a commit is partially visible");
-        let queries = cluster.metadata.lock().unwrap().map_queries;
+        let queries = cluster.meta().map_queries;
         assert!(queries <= 48, "{queries} queries");
     }
 }

@@ -1,6 +1,6 @@
 //! Chunk servers with the same server id, and servers that contact the wrong cluster.
 
-use crate::cluster::{CLUSTER, METADATA_SERVERS, add_metadata_servers, metadata};
+use crate::cluster::{CLUSTER, add_idle_node, add_metadata_servers, metadata_addresses};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
@@ -16,7 +16,7 @@ fn add_chunk_server(sim: &mut Sim, name: &str, cluster: ClusterId) {
     let address = Address::new(format!("{name}:9422"));
     let mut config = ChunkServerConfig::new(ServerId(101), address);
     config.cluster = Some(cluster);
-    config.metadata = (1..=METADATA_SERVERS).map(metadata).collect();
+    config.metadata = metadata_addresses();
     let node = sim.add_node(name, NodeConfig::default());
     sim.install(node, move |env| {
         let config = config.clone();
@@ -32,17 +32,15 @@ struct Observer {
 
 impl Observer {
     fn new(sim: &mut Sim) -> Self {
-        let node = sim.add_node("looker", NodeConfig::default());
-        sim.boot_idle(node);
-        let (env, servers) = (sim.env(node), (1..=METADATA_SERVERS).map(metadata).collect());
+        let node = add_idle_node(sim, "looker");
+        let (env, servers) = (sim.env(node), metadata_addresses());
         let opened = async move { Session::open(&env, SessionConfig::new(servers)).await.unwrap() };
         Self { node, session: sim.run(node, Duration::from_secs(60), opened).expect("a session opens") }
     }
 
     /// Waits for failure detection, then returns the address of server 101 if it is alive.
     fn live_address(&self, sim: &mut Sim) -> Option<String> {
-        let until = sim.now() + DETECTION_WAIT;
-        sim.run_until(until);
+        sim.run_for(DETECTION_WAIT);
         let session = self.session.clone();
         let query = async move { session.chunk_servers().await.unwrap() };
         let reply = sim.run(self.node, DETECTION_WAIT, query).expect("the leader replies");
@@ -85,8 +83,7 @@ fn a_server_id_is_taken_over_only_if_its_owner_is_down() {
     // A paused server does not notice that another server has taken over its id.
     sim.apply(&Fault::Pause { node: "first".into(), for_ms: Some(20_000) }).unwrap();
     assert_eq!(observer.live_address(&mut sim).as_deref(), Some("second:9422"));
-    let until = sim.now() + Duration::from_secs(20);
-    sim.run_until(until);
+    sim.run_for(Duration::from_secs(20));
     assert_eq!(observer.live_address(&mut sim).as_deref(), Some("second:9422"));
 }
 

@@ -5,7 +5,7 @@ use crate::partition::open;
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::mount::{HandleId, OpenMode, WriteMode};
+use mooseng_client::mount::{HandleId, OpenMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
@@ -17,7 +17,7 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 
 async fn open_log_to_read(host: &Host) -> HandleId {
-    let log = host.mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
+    let log = host.lookup("log").await;
     let mode = OpenMode { read: true, ..OpenMode::default() };
     host.mount.open_file(&Caller::ROOT, log.inode, mode).await.unwrap().handle
 }
@@ -27,7 +27,7 @@ async fn read_number(host: &Host, file: HandleId, offset: u64) -> u64 {
 }
 
 async fn write_number(host: &Host, file: HandleId, offset: u64, number: u64) {
-    host.mount.write(file, offset, &number.to_le_bytes(), WriteMode::default()).await.unwrap();
+    host.write(file, offset, &number.to_le_bytes()).await.unwrap();
 }
 
 /// Crashes each metadata server in turn. Returns the smallest increase of `count` after a crash.
@@ -45,7 +45,7 @@ fn progress_across_failovers(world: &mut MountWorld, count: &AtomicU64) -> u64 {
 fn an_idle_reader_does_not_slow_the_writer() {
     let mut world = MountWorld::new(1, 2);
     world.sim.run_for(SECOND);
-    let writer = world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+    let writer = world.open(0, "log");
     let reader = world.run(1, |hosts| async move { open_log_to_read(&hosts[1]).await });
     for round in 1..4 {
         let spent = world.run(0, |hosts| async move {
@@ -65,7 +65,7 @@ fn an_idle_reader_does_not_slow_the_writer() {
 fn busy_readers_see_each_write_and_do_not_starve_the_writer() {
     for seed in 0..4 {
         let mut world = MountWorld::with_timeout(seed, 4, WITHOUT_LIMIT);
-        let writer = world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+        let writer = world.open(0, "log");
         let (written, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         for mount in 1..4 {
             let (written, seen) = (written.clone(), seen.clone());
@@ -153,12 +153,11 @@ pub(crate) fn a_recall_writes_mapped_pages_back() -> bool {
 /// The reply to the reader arrives after this mount has become a writer, too.
 #[test]
 fn concurrent_opens_both_learn_of_another_writer() {
-    let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
-    world.sim.run_for(2 * SECOND);
-    world.run(0, |hosts| async move { open(&hosts[0], "log").await });
+    let mut world = MountWorld::leased(2);
+    world.open(0, "log");
     world.run(1, |hosts| async move {
         let (mount, root) = (&hosts[1].mount, Caller::ROOT);
-        let log = mount.lookup(&root, InodeId::ROOT, Name::new("log").unwrap()).await.unwrap();
+        let log = hosts[1].lookup("log").await;
         let open =
             |write| mount.open_file(&root, log.inode, OpenMode { read: true, write, ..OpenMode::default() });
         let (writer, reader) = futures::future::try_join(open(true), open(false)).await.unwrap();
