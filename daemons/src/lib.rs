@@ -12,3 +12,6 @@ pub mod http;
 pub mod machine;
 pub mod settings;
 mod stderr;
+#[cfg(test)]
+#[path = "../tests/support/mod.rs"]
+mod testing;

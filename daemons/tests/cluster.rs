@@ -2,11 +2,14 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run real processes")]
 
+#[path = "support/binary.rs"]
+mod binary;
 mod grpc;
 mod hosts;
 mod mount;
 mod support;
 
+use binary::{failure, mooseng, stdout};
 use bytes::Bytes;
 use mooseng::machine::RealEnv;
 use mooseng_client::{Session, SessionConfig};
@@ -19,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
-use support::TempDir;
+use support::{KillOnDrop, TempDir, WAIT_MAX, wait_for, wait_until};
 
 const SERVERS: u32 = 3;
 /// Max tests in this binary that start a cluster.
@@ -44,9 +47,10 @@ fn grpc_port(port: u32) -> u32 {
 }
 
 struct Cluster {
-    directory: Option<TempDir>,
+    /// Even without a clean shutdown, the servers exit with this parent.
+    up: KillOnDrop,
+    directory: TempDir,
     port: u32,
-    up: Child,
 }
 
 impl Cluster {
@@ -61,23 +65,9 @@ impl Cluster {
         Self::start_with(directory, port, &options, "ready: ")
     }
 
-    /// Returns when the cluster is mounted.
-    fn start_mounted(point: &Path) -> Self {
-        Self::start_with_chunks(point, CHUNKS, &[])
-    }
-
-    /// Like `start_mounted`, with `chunks` chunk servers.
-    fn start_with_chunks(point: &Path, chunks: u32, options: &[&str]) -> Self {
-        let point = point.to_str().expect("a UTF-8 path");
-        let chunks = chunks.to_string();
-        let options = [&["--mount", point, "--chunks", &chunks], options].concat();
-        Self::start_with(TempDir::fresh(), free_port(), &options, "mounted at ")
-    }
-
     /// Returns when `mooseng up` prints a line that starts with `ready`.
     fn start_with(directory: TempDir, port: u32, options: &[&str], ready: &str) -> Self {
-        let mut up = Command::new(env!("CARGO_BIN_EXE_mooseng"))
-            .args(["up", "--port", &port.to_string()])
+        let mut up = mooseng(&["up", "--port", &port.to_string()])
             .args(["--chunk-port", &chunk_port(port).to_string(), "--data"])
             .arg(directory.path())
             .args(options)
@@ -87,11 +77,11 @@ impl Cluster {
         let lines = BufReader::new(up.stdout.take().expect("piped")).lines();
         let mut lines = lines.map_while(Result::ok);
         assert!(lines.any(|line| line.starts_with(ready)), "the cluster never printed {ready:?}");
-        Self { directory: Some(directory), port, up }
+        Self { up: KillOnDrop(up), directory, port }
     }
 
     fn directory(&self) -> &Path {
-        self.directory.as_ref().expect("the cluster is running").path()
+        self.directory.path()
     }
 
     fn servers(&self) -> Vec<Address> {
@@ -104,21 +94,24 @@ impl Cluster {
     }
 
     fn status(&self) -> Value {
-        serde_json::from_str(&self.run_ok(&["status", "--json"])).expect("JSON")
+        self.json(&["status"])
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
-        let servers = self.addresses();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-        command.args(arguments).args(["--servers", &servers]).output().expect("the binary starts")
+        // `status` waits out its timeout for each paused server. Other commands need only the leader.
+        let timeout = if arguments[0] == "status" { "10s" } else { "5m" };
+        binary::run(&[arguments, &["--servers", &self.addresses(), "--timeout", timeout]].concat())
     }
 
     /// Runs a CLI command that must succeed, and returns its stdout.
+    #[track_caller]
     fn run_ok(&self, arguments: &[&str]) -> String {
-        let Output { status, stdout, stderr } = self.run(arguments);
-        let problem = String::from_utf8_lossy(&stderr);
-        assert!(status.success(), "{arguments:?}: {status}: {problem}");
-        String::from_utf8(stdout).expect("UTF-8")
+        stdout(self.run(arguments))
+    }
+
+    /// Like `run_ok`, with `--json`.
+    fn json(&self, arguments: &[&str]) -> Value {
+        serde_json::from_str(&self.run_ok(&[arguments, &["--json"]].concat())).expect("JSON")
     }
 
     /// The group status of each responding server, by server ID.
@@ -138,6 +131,11 @@ impl Cluster {
         process_with("meta", &self.directory().join(format!("meta-{server}")))
     }
 
+    /// The processes of all running metadata servers.
+    fn processes(&self) -> Vec<Pid> {
+        (1..=u64::from(SERVERS)).filter_map(|server| self.process(server)).collect()
+    }
+
     fn chunk_process(&self, server: u64) -> Option<Pid> {
         process_with("chunk", &self.directory().join(format!("chunk-{server}")))
     }
@@ -145,21 +143,11 @@ impl Cluster {
     /// Stops the cluster with SIGTERM, checks that no metadata server survives, and returns the data
     /// directory.
     fn stop(mut self) -> TempDir {
-        kill_process(Pid::from_child(&self.up), Signal::TERM).expect("a live process");
-        let status = self.up.wait().expect("wait");
+        kill_process(Pid::from_child(&self.up.0), Signal::TERM).expect("a live process");
+        let status = self.up.0.wait().expect("wait");
         assert!(status.success(), "{status}");
-        for server in 1..=u64::from(SERVERS) {
-            assert_eq!(self.process(server), None, "server {server} outlives its cluster");
-        }
-        self.directory.take().expect("the cluster is stopped once")
-    }
-}
-
-/// Even without a clean shutdown, the servers exit with their parent.
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let _ = self.up.kill();
-        let _ = self.up.wait();
+        assert_eq!(self.processes(), [], "servers outlive their cluster");
+        self.directory
     }
 }
 
@@ -199,12 +187,7 @@ fn a_cluster_serves_commands_and_survives_server_failures() {
 
 /// Malformed input on any port closes that connection and has no other effect.
 fn malformed_input_closes_the_connection(cluster: &Cluster) {
-    let processes = || {
-        let metadata = (1..=u64::from(SERVERS)).map(|server| cluster.process(server));
-        metadata
-            .chain((101..101 + u64::from(CHUNKS)).map(|server| cluster.chunk_process(server)))
-            .collect::<Vec<_>>()
-    };
+    let processes = || (cluster.processes(), [101, 102].map(|server| cluster.chunk_process(server)));
     let before = processes();
     let noise: Vec<u8> = (0..70_000_u64).map(|byte| mooseng_core::random::mix(byte) as u8).collect();
     let malformed = [
@@ -223,7 +206,7 @@ fn malformed_input_closes_the_connection(cluster: &Cluster) {
             // The server may close the connection before all bytes are sent.
             let _ = stream.write_all(bytes);
             stream.shutdown(std::net::Shutdown::Write).ok();
-            stream.set_read_timeout(Some(Duration::from_secs(30))).expect("set timeout");
+            stream.set_read_timeout(Some(WAIT_MAX)).expect("set timeout");
             let mut reply = Vec::new();
             if let Err(error) = stream.read_to_end(&mut reply) {
                 assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{port} stays open: {bytes:?}");
@@ -237,17 +220,16 @@ fn malformed_input_closes_the_connection(cluster: &Cluster) {
 /// A conflicting `mooseng up`, or a mount of the wrong cluster or server, fails with a one-line error.
 fn conflicting_clusters_are_rejected(cluster: &Cluster) {
     let refused = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-        let Output { status, stderr, .. } = command.args(arguments).output().expect("the binary starts");
-        assert!(!status.success(), "{arguments:?}");
-        String::from_utf8(stderr).expect("UTF-8")
+        let (code, line) = failure(binary::run(arguments));
+        assert_ne!(code, Some(0), "{arguments:?}");
+        line
     };
     let data = cluster.directory().to_str().expect("UTF-8");
     let again = refused(&["up", "--mount", "none", "--data", data]);
     let expected = "another `mooseng up` is using it; stop it, or specify another directory";
     assert_eq!(again, format!("mooseng: data: {data}: {expected}\n"));
     let other = TempDir::fresh();
-    let path = other.path().to_str().expect("UTF-8");
+    let path = other.as_str();
     let port = cluster.port.to_string();
     let beside = refused(&["up", "--mount", "none", "--data", path, "--port", &port]);
     let expected = "for metadata server 1, is in use; free it, or choose another --port";
@@ -275,25 +257,21 @@ fn conflicting_clusters_are_rejected(cluster: &Cluster) {
 
 /// Chunk servers learn the cluster ID from the metadata servers and register with the leader.
 fn chunk_servers_register(cluster: &Cluster) {
-    let end = Instant::now() + Duration::from_secs(30);
-    loop {
-        let status = cluster.status();
+    let all_registered = |status: &Value| {
         let chunks = status["chunk_servers"].as_array().expect("a list");
         let own = |chunk: &Value| {
             let cluster = &status["servers"][0]["cluster"];
             (&chunk["cluster"], &chunk["parts"], &chunk["liveness"]) == (cluster, &json!(0), &json!("alive"))
                 && chunk["disk_free_bytes"].as_u64().is_some_and(|free| free > 0)
         };
-        if chunks.len() == CHUNKS as usize && chunks.iter().all(own) && status["slices"].is_object() {
-            let racks: BTreeSet<_> = chunks.iter().map(|chunk| chunk["rack"].to_string()).collect();
-            assert_eq!(racks.len(), CHUNKS as usize, "each in a rack of its own: {status}");
-            let lines = cluster.run_ok(&["status"]);
-            assert!(lines.contains("chunk server 102 in rack b alive; "), "{lines}");
-            return assert!(lines.contains("slices: 0 live, 0 under-replicated"), "{lines}");
-        }
-        assert!(Instant::now() < end, "{status:#}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        chunks.len() == CHUNKS as usize && chunks.iter().all(own) && status["slices"].is_object()
+    };
+    let chunks =
+        &wait_for("all chunk servers register", || cluster.status(), all_registered)["chunk_servers"];
+    assert_ne!(chunks[0]["rack"], chunks[1]["rack"], "each in a rack of its own");
+    let lines = ["chunk server 102 in rack b alive; ", "slices: 0 live, 0 under-replicated"];
+    let has_lines = |text: &String| lines.iter().all(|line| text.contains(line));
+    wait_for("`status` shows them", || cluster.run_ok(&["status"]), has_lines);
 }
 
 /// The server may have acknowledged entries that it has since lost, so it rejoins with a new replica ID.
@@ -305,29 +283,19 @@ fn a_server_that_lost_its_disk_rejoins_as_a_new_replica() {
     let directory = cluster.stop();
     std::fs::remove_dir_all(directory.path().join("meta-2")).expect("wipe the disk");
     let cluster = Cluster::start_in(directory, port);
-    let end = Instant::now() + Duration::from_secs(30);
-    loop {
-        let groups = cluster.groups();
-        let replica = groups.get(&2).and_then(|group| group["replica"].as_u64());
-        if let Some(replica @ 1_000..) = replica
-            && groups.values().all(|group| group["voters"] == json!([1, 3, replica]))
-            && groups.values().all(|group| group["applied"] == groups[&1]["applied"])
-        {
-            break;
-        }
-        assert!(Instant::now() < end, "server 2 never rejoined: {groups:#?}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    let have_converged = |groups: &BTreeMap<u64, Value>| {
+        groups.len() == 3 && groups.values().all(|group| group["applied"] == groups[&1]["applied"])
+    };
+    let has_rejoined = |groups: &BTreeMap<u64, Value>| {
+        let Some(replica @ 1_000..) = groups.get(&2).and_then(|group| group["replica"].as_u64()) else {
+            return false;
+        };
+        groups.values().all(|group| group["voters"] == json!([1, 3, replica])) && have_converged(groups)
+    };
+    wait_for("server 2 rejoins", || cluster.groups(), has_rejoined);
     assert_eq!(cluster.run_ok(&["ns", "ls", "/"]), "before\n");
     // Some replicas may still be applying the session of `ls`. Compare hashes only at equal applied indexes.
-    let groups = loop {
-        let groups = cluster.groups();
-        if groups.len() == 3 && groups.values().all(|group| group["applied"] == groups[&1]["applied"]) {
-            break groups;
-        }
-        assert!(Instant::now() < end, "applied indexes never converged: {groups:#?}");
-        std::thread::sleep(Duration::from_millis(50));
-    };
+    let groups = wait_for("the applied indexes converge", || cluster.groups(), have_converged);
     let hashes: BTreeSet<_> = groups.values().map(|group| group["state_hash"].to_string()).collect();
     assert_eq!(hashes.len(), 1, "state hashes differ: {groups:#?}");
     cluster.stop();
@@ -376,26 +344,21 @@ fn a_full_disk_refuses_growth_and_nothing_else() {
         cluster.run_ok(&["ns", "mkdir", name]);
     }
     let wait_for_space = |expected: &str| {
-        let end = Instant::now() + Duration::from_secs(60);
-        while !cluster.groups().values().all(|group| group["disk_space"] == expected) {
-            assert!(Instant::now() < end, "disk_space is not {expected}: {:#?}", cluster.groups());
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let all_agree =
+            |groups: &BTreeMap<u64, Value>| groups.values().all(|group| group["disk_space"] == expected);
+        wait_for(&format!("disk_space is {expected}"), || cluster.groups(), all_agree);
     };
     wait_for_space("enough");
     let fill = disk.fill();
     wait_for_space("full");
     // The disk counts as full before free space reaches 0. Free space is measured four times a second.
-    let end = Instant::now() + Duration::from_secs(60);
-    while !cluster.run_ok(&["status"]).contains("disk full, growth refused: 0 B of 320.0 MiB free") {
-        assert!(Instant::now() < end, "{}", cluster.run_ok(&["status"]));
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    // A command that waits for a timeout takes 10 or 60 seconds.
+    let shows_zero = |text: &String| text.contains("disk full, growth refused: 0 B of 320.0 MiB free");
+    wait_for("`status` shows a full disk", || cluster.run_ok(&["status"]), shows_zero);
+    // A command that waits for its timeout takes five minutes.
     let run_without_timeout = |arguments: &[&str]| {
         let began = Instant::now();
         let output = cluster.run(arguments);
-        assert!(began.elapsed() < Duration::from_secs(9), "{arguments:?}: {:?}", began.elapsed());
+        assert!(began.elapsed() < WAIT_MAX, "{arguments:?}: {:?}", began.elapsed());
         output
     };
     for growth in [&["ns", "mkdir", "/new"][..], &["ns", "create", "/kept/file"]] {
@@ -411,11 +374,7 @@ fn a_full_disk_refuses_growth_and_nothing_else() {
     assert!(listed.status.success() && listed.stdout == b"moved\n", "{listed:?}");
     std::fs::remove_file(fill).expect("unlink");
     // The leader learns of the followers' free space after a short delay.
-    let end = Instant::now() + Duration::from_secs(60);
-    while !cluster.run(&["ns", "mkdir", "/new"]).status.success() {
-        assert!(Instant::now() < end, "growth is still refused after space was freed");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("growth resumes", || cluster.run(&["ns", "mkdir", "/new"]).status.success());
     cluster.stop();
 }
 
@@ -426,16 +385,14 @@ fn namespace_commands_work(cluster: &Cluster) {
     cluster.run_ok(&["ns", "ln", "/a/file", "/a/b/other"]);
     cluster.run_ok(&["ns", "mv", "/a/file", "/a/moved"]);
     assert_eq!(cluster.run_ok(&["ns", "ls", "/a"]).lines().collect::<BTreeSet<_>>(), ["b", "moved"].into());
-    let stat: Value =
-        serde_json::from_str(&cluster.run_ok(&["ns", "stat", "/a/b/other", "--json"])).expect("JSON");
+    let stat = cluster.json(&["ns", "stat", "/a/b/other"]);
     assert_eq!((&stat["links"], &stat["mode"]), (&2.into(), &"0640".into()));
     for (arguments, expected) in [
         (["ns", "rmdir", "/a"], "mooseng: /a: the directory is not empty\n"),
         (["ns", "rm", "/a/none"], "mooseng: /a/none: no such entry\n"),
         (["ns", "mkdir", "/a"], "mooseng: /a: already exists\n"),
     ] {
-        let Output { status, stderr, .. } = cluster.run(&arguments);
-        assert_eq!((status.code(), String::from_utf8_lossy(&stderr).as_ref()), (Some(1), expected));
+        assert_eq!(failure(cluster.run(&arguments)), (Some(1), expected.to_owned()));
     }
     closed_stdout_exits_silently(cluster);
 }
@@ -448,26 +405,20 @@ fn closed_stdout_exits_silently(cluster: &Cluster) {
     {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-        let command = command.args(arguments).args(["--servers", &server]).stdout(writer);
-        let Output { status, stderr, .. } =
-            command.stderr(Stdio::piped()).output().expect("the binary starts");
-        assert_eq!(
-            (status.code(), String::from_utf8_lossy(&stderr).as_ref()),
-            (Some(1), ""),
-            "{arguments:?}"
-        );
+        let output =
+            mooseng(arguments).args(["--servers", &server, "--timeout", "5m"]).stdout(writer).output();
+        assert_eq!(failure(output.expect("the binary starts")), (Some(1), String::new()), "{arguments:?}");
     }
 }
 
 /// Creates files while servers, mostly the leader, are killed or paused in turn. Each acknowledged file must
 /// be visible to a second session at once, and must exist at the end.
 fn acknowledged_files_survive_kills(cluster: &Cluster) {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.expect("a runtime");
+    let runtime = support::runtime();
     let _entered = runtime.enter();
     let env = RealEnv::without_disk().expect("an Env");
-    let open = || runtime.block_on(Session::open(&env, SessionConfig::new(cluster.servers())));
+    let config = SessionConfig { operation_timeout: WAIT_MAX, ..SessionConfig::new(cluster.servers()) };
+    let open = || runtime.block_on(Session::open(&env, config.clone()));
     let (session, witness) = (open().expect("a session"), open().expect("a second session"));
     let (stop, stopped) = std::sync::mpsc::channel();
     let writer = runtime.spawn(create_until(session.clone(), witness, stopped));

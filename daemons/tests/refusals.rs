@@ -2,26 +2,26 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run real processes")]
 
+#[path = "support/binary.rs"]
+mod binary;
 mod support;
 
+use binary::{failure, mooseng, run, stdout};
 use mooseng_core::checksum::crc32c;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
-use support::TempDir;
-
-/// A command that runs longer than this counts as accepted.
-const REFUSED_WITHIN: Duration = Duration::from_secs(30);
+use support::{KillOnDrop, TempDir, WAIT_MAX, wait_until};
 
 /// Runs a command that must fail. Returns its exit code and its one error line.
 fn refusal(arguments: &[&str]) -> (Option<i32>, String) {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-    process.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut process = mooseng(arguments);
+    process.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut process = process.spawn().expect("the binary starts");
-    let end = Instant::now() + REFUSED_WITHIN;
+    let end = Instant::now() + WAIT_MAX;
     while process.try_wait().expect("try_wait").is_none() {
         if Instant::now() > end {
             process.kill().expect("kill");
@@ -44,35 +44,46 @@ fn assert_refused(arguments: &[&str], code: i32, expected: &str) {
     assert_eq!((found, line.as_str()), (Some(code), expected), "{arguments:?}");
 }
 
+/// Expects exit code 1 and this message.
+#[track_caller]
+fn assert_fails(arguments: &[&str], expected: &str) {
+    assert_refused(arguments, 1, &format!("mooseng: {expected}"));
+}
+
+/// Each case is a command line that must end with exit code 2, and its message.
+#[track_caller]
+fn assert_usage_errors(cases: &[(&str, &str)]) {
+    for (line, expected) in cases {
+        assert_refused(&line.split(' ').collect::<Vec<_>>(), 2, &format!("mooseng: {expected}"));
+    }
+}
+
 #[test]
 fn missing_or_invalid_settings_are_rejected() {
-    assert_refused(
-        &["meta"],
-        2,
-        "mooseng: data: not set; pass --data, set MOOSENG_META_DATA, or write `data = …` under [meta]",
-    );
-    assert_refused(
-        &["meta", "--data", "x", "--server", "0"],
-        2,
-        "mooseng: server: \"0\" (command line) is not a valid ID; use a server ID of 1 or more",
-    );
-    assert_refused(
-        &["up", "--servers", "2"],
-        2,
-        "mooseng: servers: \"2\" (command line) is not supported; use 1, 3 or 5",
-    );
-    let base = ["meta", "--data", "x", "--server", "1", "--listen", "a:1"];
-    assert_refused(
-        &[&base[..], &["--journal-segment", "1000000"]].concat(),
-        2,
-        "mooseng: journal-segment: \"1000000\" (command line) is not supported; \
-         use a multiple of 4096 from 1MiB to 1GiB",
-    );
-    assert_refused(
-        &[&base[..], &["--session-lifetime", "0s"]].concat(),
-        2,
-        "mooseng: session-lifetime: \"0s\" (command line) is too small; use 1s or more",
-    );
+    let meta = |options: &str| format!("meta --data x --server 1 --listen a:1 {options}");
+    assert_usage_errors(&[
+        ("meta", "data: not set; pass --data, set MOOSENG_META_DATA, or write `data = …` under [meta]"),
+        (
+            "meta --data x --server 0",
+            r#"server: "0" (command line) is not a valid ID; use a server ID of 1 or more"#,
+        ),
+        ("up --servers 2", r#"servers: "2" (command line) is not supported; use 1, 3 or 5"#),
+        (
+            &meta("--journal-segment 1000000"),
+            r#"journal-segment: "1000000" (command line) is not supported; use a multiple of 4096 from 1MiB to 1GiB"#,
+        ),
+        (
+            &meta("--session-lifetime 0s"),
+            r#"session-lifetime: "0s" (command line) is too small; use 1s or more"#,
+        ),
+        (&meta("--lost-after 1s"), r#"lost-after: "1s" (command line) is too small; use 3s or more"#),
+        ("up --lost-after 1s", r#"lost-after: "1s" (command line) is too small; use 3s or more"#),
+        ("status --timeout 0s", r#"timeout: "0s" (command line) is too small; use 1ms or more"#),
+        (
+            "mount --metadata 127.0.0.1:0 /",
+            r#"meta: "127.0.0.1:0" (command line) contains an item that has port 0; use HOST:PORT, like 10.0.0.1:9421"#,
+        ),
+    ]);
 }
 
 /// `mooseng up` fails before it forms a cluster or starts a server.
@@ -125,65 +136,36 @@ fn up_rejects_port_conflicts_and_bad_directories() {
 fn closed_stderr_preserves_the_exit_code() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-    let status = command.args(["up", "--servers", "2"]).stderr(writer).status().expect("the binary starts");
+    let status = mooseng(&["up", "--servers", "2"]).stderr(writer).status().expect("the binary starts");
     assert_eq!(status.code(), Some(2));
 }
 
 #[test]
-fn negative_and_zero_values_are_rejected() {
+fn negative_values_are_rejected() {
     let (code, line) = refusal(&["up", "--lost-after", "-1s"]);
     assert_eq!(code, Some(2));
     assert!(line.starts_with("mooseng: lost-after: \"-1s\" (command line) does not begin with"), "{line}");
     let (code, line) = refusal(&["up", "--chunks", "-1"]);
     assert_eq!(code, Some(2));
     assert!(line.starts_with("mooseng: chunks: \"-1\" (command line) is not a whole number"), "{line}");
-    assert_refused(
-        &["status", "--timeout", "0s"],
-        2,
-        "mooseng: timeout: \"0s\" (command line) is too small; use 1ms or more",
-    );
-    assert_refused(
-        &["mount", "--metadata", "127.0.0.1:0", "/"],
-        2,
-        "mooseng: meta: \"127.0.0.1:0\" (command line) contains an item that has port 0; \
-         use HOST:PORT, like 10.0.0.1:9421",
-    );
 }
 
 /// Chunk servers register themselves, so no option lists them.
 #[test]
 fn invalid_chunk_server_options_are_rejected() {
-    assert_refused(
-        &["mount", "--chunks", "1=127.0.0.1:9431", "/"],
-        2,
-        "mooseng: unexpected argument '--chunks' found; see --help",
-    );
-    assert_refused(
-        &["status", "--chunk-servers", "127.0.0.1:9431"],
-        2,
-        "mooseng: unexpected argument '--chunk-servers' found; see --help",
-    );
-    for command in [&["up"][..], &["meta", "--data", "x", "--server", "1", "--listen", "a:1"]] {
-        assert_refused(
-            &[command, &["--lost-after", "1s"]].concat(),
-            2,
-            "mooseng: lost-after: \"1s\" (command line) is too small; use 3s or more",
-        );
-    }
     let chunk = ["chunk", "--data", "x", "--server", "1", "--listen", "a:1"];
-    assert_refused(
-        &chunk,
-        2,
-        "mooseng: metadata: not set; pass --metadata, set MOOSENG_CHUNK_METADATA, or write `metadata = …` \
-         under [chunk]",
-    );
-    assert_refused(
-        &[&chunk[..], &["--metadata", "127.0.0.1"]].concat(),
-        2,
-        "mooseng: metadata: \"127.0.0.1\" (command line) contains an item that has no port; \
-         use HOST:PORT, like 10.0.0.1:9421",
-    );
+    assert_usage_errors(&[
+        ("mount --chunks 1=127.0.0.1:9431 /", "unexpected argument '--chunks' found; see --help"),
+        ("status --chunk-servers 127.0.0.1:9431", "unexpected argument '--chunk-servers' found; see --help"),
+        (
+            &chunk.join(" "),
+            "metadata: not set; pass --metadata, set MOOSENG_CHUNK_METADATA, or write `metadata = …` under [chunk]",
+        ),
+        (
+            &(chunk.join(" ") + " --metadata 127.0.0.1"),
+            r#"metadata: "127.0.0.1" (command line) contains an item that has no port; use HOST:PORT, like 10.0.0.1:9421"#,
+        ),
+    ]);
     let (code, line) = refusal(&[&chunk[..], &["--metadata", "a:1", "--rack", "a\nb"]].concat());
     assert_eq!(code, Some(2), "{line}");
     assert!(line.ends_with("contains control characters; use a printable name"), "{line}");
@@ -237,7 +219,7 @@ fn invalid_config_files_are_rejected() {
         assert_refused(&["up", "--config", path], 2, &format!("mooseng: {expected}"));
     }
     std::fs::remove_file(&file).expect("unlink");
-    let folder = directory.path().to_str().expect("UTF-8");
+    let folder = directory.as_str();
     assert_refused(
         &["status", "--config", folder],
         2,
@@ -278,7 +260,7 @@ fn a_wrong_fuse_device_is_rejected() {
     let with = |prepare: &str| {
         let script = format!("{prepare} && exec {} mount {}", env!("CARGO_BIN_EXE_mooseng"), point.display());
         let found = Command::new("unshare").args(["-m", "sh", "-ec", &script]).output().ok()?;
-        Some((found.status.code(), String::from_utf8(found.stderr).expect("UTF-8")))
+        Some(failure(found))
     };
     let shown = file.display();
     let Some((Some(1), line)) = with(&format!("mount --bind {shown} /dev/fuse")) else {
@@ -331,34 +313,24 @@ fn mismatched_metadata_directories_are_rejected() {
     let path = data.to_str().expect("UTF-8");
     let meta = ["meta", "--data", path, "--listen", "127.0.0.1:9", "--server"];
     let meta = |server: &'static str| [&meta[..], &[server]].concat();
-    assert_refused(
-        &meta("1"),
-        1,
-        &format!("mooseng: data directory {path}: does not exist; create it, or choose another"),
-    );
+    assert_fails(&meta("1"), &format!("data directory {path}: does not exist; create it, or choose another"));
     std::fs::create_dir(&data).expect("a directory");
-    assert_refused(
+    assert_fails(
         &meta("1"),
-        1,
-        "mooseng: identity: not found; name servers to join, or format the first server of a new cluster",
+        "identity: not found; name servers to join, or format the first server of a new cluster",
     );
     let format = ["format", "--data", path, "--server", "1", "--journal-segment", "1MiB", "--listen"];
     let format = |listen: &'static str| [&format[..], &[listen]].concat();
-    let first = Command::new(env!("CARGO_BIN_EXE_mooseng")).args(format("127.0.0.1:9999")).output();
-    let first = first.expect("the binary starts");
-    assert!(first.status.success(), "{}", String::from_utf8_lossy(&first.stderr));
     assert!(
-        String::from_utf8_lossy(&first.stdout).contains("start them with --join 127.0.0.1:9999 --cluster ")
+        stdout(run(&format("127.0.0.1:9999"))).contains("start them with --join 127.0.0.1:9999 --cluster ")
     );
-    assert_refused(
+    assert_fails(
         &format("127.0.0.1:9999"),
-        1,
-        &format!("mooseng: {path}: identity: the data directory is formatted already"),
+        &format!("{path}: identity: the data directory is formatted already"),
     );
-    assert_refused(
+    assert_fails(
         &meta("2"),
-        1,
-        "mooseng: identity: the data directory belongs to s1, not to s2; point each server at its own",
+        "identity: the data directory belongs to s1, not to s2; point each server at its own",
     );
     let (code, line) = refusal(&[&meta("1")[..], &["--cluster", "77"]].concat());
     assert_eq!(code, Some(1), "{line}");
@@ -375,18 +347,16 @@ fn mismatched_metadata_directories_are_rejected() {
     std::fs::create_dir(&empty).expect("a directory");
     let joins =
         ["meta", "--data", empty.to_str().expect("UTF-8"), "--server", "2", "--join", "127.0.0.1:9999"];
-    assert_refused(
+    assert_fails(
         &[&joins[..], &["--listen", "0.0.0.0:9"]].concat(),
-        1,
-        "mooseng: listen: cannot join a group with the wildcard address 0.0.0.0:9; listen at \
+        "listen: cannot join a group with the wildcard address 0.0.0.0:9; listen at \
          an address of this computer, or set advertise",
     );
     // A chunk server may not use a metadata server's directory, even with the same ID.
     let chunk = ["chunk", "--data", path, "--server", "1", "--listen", "127.0.0.1:9", "--metadata", "a:1"];
-    assert_refused(
+    assert_fails(
         &chunk,
-        1,
-        "mooseng: identity: the data directory does not belong to a chunk server; point each server at its own",
+        "identity: the data directory does not belong to a chunk server; point each server at its own",
     );
     assert!(!data.join("store").exists(), "nothing is created");
 }
@@ -444,23 +414,26 @@ fn format_rejects_invalid_server_settings() {
     assert!(!data.exists(), "nothing is created");
 }
 
-/// A single metadata server, killed on drop.
-struct SingleServer(Child);
-
-impl SingleServer {
-    /// Spawns the server. As the only voter, it soon becomes leader.
-    fn start(path: &str, address: &str) -> Self {
-        let arguments =
-            ["meta", "--data", path, "--server", "1", "--listen", address, "--snapshot-every", "5"];
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-        Self(command.args(arguments).stderr(Stdio::null()).spawn().expect("the binary starts"))
-    }
+/// Creates a cluster of one metadata server.
+fn format_single(path: &str, address: &str) {
+    stdout(run(&[
+        "format",
+        "--data",
+        path,
+        "--server",
+        "1",
+        "--listen",
+        address,
+        "--journal-segment",
+        "1MiB",
+    ]));
 }
 
-impl Drop for SingleServer {
-    fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).expect("a live process");
-    }
+/// Spawns that server. As the only voter, it soon becomes leader.
+fn start_single(path: &str, address: &str) -> KillOnDrop {
+    let mut command =
+        mooseng(&["meta", "--data", path, "--server", "1", "--listen", address, "--snapshot-every", "5"]);
+    KillOnDrop(command.stderr(Stdio::null()).spawn().expect("the binary starts"))
 }
 
 fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -487,28 +460,18 @@ fn snapshot_in(directory: &Path) -> Option<PathBuf> {
 #[test]
 fn a_newer_snapshot_is_rejected_and_left_intact() {
     let directory = TempDir::fresh();
-    let path = directory.path().to_str().expect("UTF-8");
+    let path = directory.as_str();
     let address = support::address().to_string();
-    let format =
-        ["format", "--data", path, "--server", "1", "--listen", &address, "--journal-segment", "1MiB"];
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_mooseng")).args(format).output().expect("the binary starts");
-    assert!(output.status.success());
-    let run = |arguments: &[&str]| {
-        let arguments = [arguments, &["--servers", &address, "--timeout", "20s"]].concat();
-        let Output { status, stdout, stderr } =
-            Command::new(env!("CARGO_BIN_EXE_mooseng")).args(arguments).output().expect("the binary starts");
-        assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
-        String::from_utf8(stdout).expect("UTF-8")
-    };
-    let server = SingleServer::start(path, &address);
-    let end = Instant::now() + Duration::from_secs(30);
+    format_single(path, &address);
+    let run =
+        |arguments: &[&str]| stdout(run(&[arguments, &["--servers", &address, "--timeout", "5m"]].concat()));
+    let server = start_single(path, &address);
     let mut count = 0;
-    while snapshot_in(directory.path()).is_none() {
-        assert!(Instant::now() < end, "no snapshot was taken");
+    wait_until("a snapshot is taken", || {
         run(&["ns", "mkdir", &format!("/d{count}")]);
         count += 1;
-    }
+        snapshot_in(directory.path()).is_some()
+    });
     drop(server);
     let snapshot = snapshot_in(directory.path()).expect("a snapshot");
     let name = format!("group-1/{}", snapshot.file_name().expect("a file name").to_str().expect("UTF-8"));
@@ -522,18 +485,17 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     let before = contents(directory.path());
     let meta = ["meta", "--data", path, "--server", "1", "--listen", &address];
     for _ in 0..2 {
-        assert_refused(
+        assert_fails(
             &meta,
-            1,
             &format!(
-                "mooseng: {name}: this snapshot has format version 9, and this program knows 1; start the version \
+                "{name}: this snapshot has format version 9, and this program knows 1; start the version \
                  of MooseNG that wrote it"
             ),
         );
     }
     assert!(contents(directory.path()) == before, "the data directory was modified");
     std::fs::write(&snapshot, ours).expect("write");
-    let server = SingleServer::start(path, &address);
+    let server = start_single(path, &address);
     assert_eq!(run(&["ns", "ls", "/"]).lines().count(), count, "the namespace is unchanged");
     drop(server);
 }
@@ -541,18 +503,13 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
 #[test]
 fn a_port_in_use_is_reported() {
     let directory = TempDir::fresh();
-    let path = directory.path().to_str().expect("UTF-8");
+    let path = directory.as_str();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("local address").to_string();
-    let format =
-        ["format", "--data", path, "--server", "1", "--listen", &address, "--journal-segment", "1MiB"];
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_mooseng")).args(format).output().expect("the binary starts");
-    assert!(output.status.success());
-    assert_refused(
+    format_single(path, &address);
+    assert_fails(
         &["meta", "--data", path, "--server", "1", "--listen", &address],
-        1,
-        &format!("mooseng: {address}: cannot listen: the port is in use; free it, or choose another"),
+        &format!("{address}: cannot listen: the port is in use; free it, or choose another"),
     );
 }
 
@@ -569,43 +526,37 @@ fn unreachable_servers_are_reported() {
 #[test]
 fn mismatched_chunk_directories_are_rejected() {
     let directory = TempDir::fresh();
-    let path = directory.path().to_str().expect("UTF-8");
+    let path = directory.as_str();
     let address = support::address().to_string();
     let chunk = |server, cluster| {
         let own = ["chunk", "--data", path, "--listen", &address, "--metadata", "127.0.0.1:1"];
         [&own[..], &["--segment", "1MiB", "--server", server, "--cluster", cluster]].concat()
     };
-    let mut first = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-    let mut first = first.args(chunk("101", "5")).stderr(Stdio::piped()).spawn().expect("the binary starts");
+    let mut first = mooseng(&chunk("101", "5")).stderr(Stdio::piped()).spawn().expect("the binary starts");
     let mut lines = BufReader::new(first.stderr.take().expect("piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("s101 stores 0 parts")), "the server did not start");
     first.kill().and_then(|()| first.wait()).expect("a live process");
-    assert_refused(
+    assert_fails(
         &chunk("101", "6"),
-        1,
-        "mooseng: identity: the data directory belongs to cluster-5, another cluster; point the server at its own",
+        "identity: the data directory belongs to cluster-5, another cluster; point the server at its own",
     );
-    assert_refused(
+    assert_fails(
         &chunk("102", "5"),
-        1,
-        "mooseng: identity: the data directory belongs to s101, not to s102; point each server at its own",
+        "identity: the data directory belongs to s101, not to s102; point each server at its own",
     );
     let taken = TcpListener::bind(&address).expect("the port is free");
-    assert_refused(
+    assert_fails(
         &chunk("101", "5"),
-        1,
-        &format!("mooseng: {address}: cannot listen: the port is in use; free it, or choose another"),
+        &format!("{address}: cannot listen: the port is in use; free it, or choose another"),
     );
-    assert_refused(
+    assert_fails(
         &[&chunk("101", "5")[..], &["--http", &address]].concat(),
-        1,
-        &format!("mooseng: http: {address}: cannot listen: the port is in use; free it, or choose another"),
+        &format!("http: {address}: cannot listen: the port is in use; free it, or choose another"),
     );
     drop(taken);
-    assert_refused(
+    assert_fails(
         &["meta", "--data", path, "--server", "101", "--listen", &address],
-        1,
-        "mooseng: identity: the data directory does not belong to a metadata server; point each server at its own",
+        "identity: the data directory does not belong to a metadata server; point each server at its own",
     );
     assert!(!directory.path().join("journal").exists(), "nothing is created");
     // Rewrite both copies of the identity with a newer format version.

@@ -83,13 +83,8 @@ async fn listen<E: Env>(env: E, address: Address) {
     let (stop, stopped) = oneshot::channel();
     let service = TestService::<E> { file, stop: Arc::new(Mutex::new(Some(stop))) };
     let listener = env.net().listen(&address).await.expect("the address is free");
-    let serving = pin!(serve(
-        env.clone(),
-        listener,
-        service,
-        ServerConfig::default(),
-        Admission::new(&ServerConfig::default())
-    ));
+    let config = ServerConfig::default();
+    let serving = pin!(serve(env.clone(), listener, service, config, Admission::new(&config)));
     select(serving, stopped).await;
 }
 
@@ -156,6 +151,14 @@ fn calls_between_simulated_hosts() {
     simulated::run_pair(listen, dial);
 }
 
+/// Waits for `ms` milliseconds, then partitions the two hosts for 1.5 s.
+async fn partition_after(env: &simulated::Host, ms: u64) {
+    sleep(env, Duration::from_millis(ms)).await;
+    turmoil::partition(simulated::LISTENER, simulated::DIALLER);
+    sleep(env, Duration::from_millis(1_500)).await;
+    turmoil::repair(simulated::LISTENER, simulated::DIALLER);
+}
+
 /// A send may be blocked when the peer dies, and data may have arrived after its frame was dequeued. The
 /// channel must still time out.
 #[test]
@@ -163,12 +166,7 @@ fn a_channel_with_a_blocked_send_times_out() {
     simulated::run_pair(listen, |env, address| async move {
         let channel = Channel::new(&env, address, ChannelConfig::default());
         call_with_retry(&env, &channel, &ECHO, Bytes::new(), Bytes::new()).await.expect("a reply");
-        let partition = async {
-            sleep(&env, Duration::from_millis(7)).await;
-            turmoil::partition(simulated::LISTENER, simulated::DIALLER);
-            sleep(&env, Duration::from_millis(1_500)).await;
-            turmoil::repair(simulated::LISTENER, simulated::DIALLER);
-        };
+        let partition = partition_after(&env, 7);
         let callers = (0..300_usize).map(|caller| {
             let (env, channel) = (&env, &channel);
             async move {
@@ -191,10 +189,7 @@ fn calls_survive_a_partition() {
         call_with_retry(&env, &channel, &ECHO, Bytes::new(), Bytes::new()).await.expect("a reply");
         let partition = async {
             for _ in 0..3 {
-                sleep(&env, Duration::from_millis(207)).await;
-                turmoil::partition(simulated::LISTENER, simulated::DIALLER);
-                sleep(&env, Duration::from_millis(1_500)).await;
-                turmoil::repair(simulated::LISTENER, simulated::DIALLER);
+                partition_after(&env, 207).await;
             }
         };
         let callers = (0..10_usize).map(|caller| {

@@ -6,8 +6,8 @@ mod health;
 use super::failure::Failure;
 use super::members_file;
 use super::process::{
-    create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_until_signal,
-    runtime,
+    create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main,
+    run_until_signal,
 };
 use super::settings;
 use crate::http;
@@ -65,8 +65,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     exit_with_parent(matches, Signal::KILL)?;
     create_data_dir(&data)?;
     raise_open_files_limit();
-    let runtime = runtime()?;
-    let result = runtime.block_on(async {
+    run_main(async {
         let env = RealEnv::start(&data)?;
         config.disk = env.file_system();
         if let Some(listener) = listen(&settings, "http").await? {
@@ -88,9 +87,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         ));
         compaction::start(&env, &config, compaction as u32);
         run_until_signal(serve(env, config)).await
-    });
-    runtime.shutdown_background();
-    result
+    })
 }
 
 fn server_config(settings: &Settings) -> Result<ChunkServerConfig, Failure> {

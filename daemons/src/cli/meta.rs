@@ -5,14 +5,14 @@ mod health;
 use super::failure::Failure;
 use super::output::print_line;
 use super::process::{
-    create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_until_signal,
-    runtime,
+    create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main,
+    run_until_signal, runtime,
 };
 use super::settings;
 use crate::grpc;
 use crate::http;
 use crate::machine::RealEnv;
-use crate::settings::{ByteSize, Key, Peer, SWITCH, Section, Settings, SettingsError, key};
+use crate::settings::{ByteSize, Key, SWITCH, Section, Settings, SettingsError, key};
 use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_core::env::{Address, Env};
@@ -104,8 +104,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let mut config = server_config(&settings)?;
     exit_with_parent(matches, Signal::KILL)?;
     raise_open_files_limit();
-    let runtime = runtime()?;
-    let result = runtime.block_on(async {
+    run_main(async {
         let env = RealEnv::start(&data)?;
         // The seed only staggers elections; correctness does not depend on it.
         config.driver.group.seed = env.rng("elections", 0).word();
@@ -124,9 +123,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
             data.display()
         ));
         run_until_signal(server::run(env, config)).await
-    });
-    runtime.shutdown_background();
-    result
+    })
 }
 
 fn server_config(settings: &Settings) -> Result<ServerConfig, Failure> {
@@ -136,9 +133,8 @@ fn server_config(settings: &Settings) -> Result<ServerConfig, Failure> {
         && (is_wildcard(advertise) || reachability(&config.address, advertise) == Reachability::Never)
     {
         let why = format!("does not lead to {}", config.address);
-        return Err(settings
-            .invalid("advertise", &why, "the address at which others reach this server")
-            .into());
+        let remedy = "the address at which others reach this server";
+        return Err(settings.invalid("advertise", &why, remedy).into());
     }
     config.cluster = settings.find("cluster")?;
     config.join = settings.find("join")?;
@@ -202,9 +198,8 @@ fn check_before_format(settings: &Settings) -> Result<ServerConfig, Failure> {
     for (key, is_set) in [("join", config.join.is_some()), ("cluster", config.cluster.is_some())] {
         if is_set {
             let why = "names an existing cluster, but `format` creates a new one";
-            return Err(settings
-                .invalid(key, why, "`mooseng meta --join` on an empty data directory")
-                .into());
+            let remedy = "`mooseng meta --join` on an empty data directory";
+            return Err(settings.invalid(key, why, remedy).into());
         }
     }
     if config.advertise.is_none() && is_wildcard(&config.address) {
@@ -212,6 +207,13 @@ fn check_before_format(settings: &Settings) -> Result<ServerConfig, Failure> {
         return Err(settings.invalid("listen", "is a wildcard address", remedy).into());
     }
     Ok(config)
+}
+
+/// A server ID and its address.
+#[derive(Clone)]
+pub(super) struct Peer {
+    pub(super) server: ServerId,
+    pub(super) address: Address,
 }
 
 /// Parameters for formatting a data directory.

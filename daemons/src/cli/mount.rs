@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::members_file;
 use super::output::announce;
 use super::process::{
-    exit_with_parent, listen, parent_argument, raise_open_files_limit, runtime, stop_signal,
+    exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
 use super::settings;
 use crate::fuse::{KernelOptions, MountPoint, Mounted};
@@ -113,8 +113,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     // SIGTERM instead of SIGKILL, so that the process unmounts first.
     exit_with_parent(matches, Signal::TERM)?;
     raise_open_files_limit();
-    let runtime = runtime()?;
-    let result = runtime.block_on(async {
+    run_main(async {
         let env = RealEnv::without_disk()?;
         let role = Arc::new(MountRole::new(place.clone()));
         if let Some(listener) = listen(&settings, "http").await? {
@@ -155,9 +154,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
             0 => Ok(()),
             files => Err(Failure::Other(format!("files with lost data: {files}; write them again"))),
         }
-    });
-    runtime.shutdown_background();
-    result
+    })
 }
 
 fn mount_config(settings: &Settings) -> Result<MountConfig, Failure> {

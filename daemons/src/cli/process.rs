@@ -31,6 +31,14 @@ pub(super) fn runtime() -> Result<Runtime, Failure> {
         .map_err(|error| Failure::Other(format!("cannot start the runtime: {error}")))
 }
 
+/// Runs the main task of a process. Does not wait for other tasks, which may hang in a system call.
+pub(super) fn run_main(main: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = runtime()?;
+    let result = runtime.block_on(main);
+    runtime.shutdown_background();
+    result
+}
+
 /// Raises the soft limit of open files to the hard limit. The usual 1,024 are too few for the connections of many
 /// clients, and a server stops when it cannot open a directory to sync it.
 pub(super) fn raise_open_files_limit() {

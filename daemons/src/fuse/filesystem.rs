@@ -175,19 +175,13 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.serve_change(
-            request,
-            entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name }),
-            reply,
-        );
+        let op = entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name });
+        self.serve_change(request, op, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.serve_change(
-            request,
-            entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name }),
-            reply,
-        );
+        let op = entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name });
+        self.serve_change(request, op, reply);
     }
 
     fn symlink(
@@ -436,11 +430,8 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        self.get_lock(
-            request,
-            LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid },
-            reply,
-        );
+        let lock = LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid };
+        self.get_lock(request, lock, reply);
     }
 
     fn setlk(

@@ -3,6 +3,7 @@
 use super::MountError;
 use crate::stderr;
 use rustix::fs::makedev;
+use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use std::fs;
 use std::io;
@@ -11,14 +12,10 @@ use std::path::{Path, PathBuf};
 
 const DEVICE: &str = "/dev/fuse";
 const DEVICE_NUMBER: (u32, u32) = (10, 229);
-/// ENXIO and ENODEV: the device has no driver.
-const NO_SUCH_DEVICE_OR_ADDRESS: i32 = 6;
-const NO_SUCH_DEVICE: i32 = 19;
+
 /// The file system subtype shown by `mount` and /proc/mounts.
 pub(super) const SUBTYPE: &str = "mooseng";
 const TYPE: &str = "fuse.mooseng";
-/// ENOTCONN: returned by a mount whose process has died.
-const NOT_CONNECTED: i32 = 107;
 
 /// A directory that can be mounted on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,7 +31,8 @@ impl MountPoint {
         };
         let shown = point.display();
         let mut metadata = stat(point);
-        if metadata.as_ref().err().and_then(io::Error::raw_os_error) == Some(NOT_CONNECTED) {
+        // A mount whose process has died returns ENOTCONN.
+        if metadata.as_ref().err().and_then(Errno::from_io_error) == Some(Errno::NOTCONN) {
             remove_stale_mount(point).map_err(|what| refuse(&what, format!("umount -l {shown}")))?;
             metadata = stat(point);
         }
@@ -48,7 +46,7 @@ impl MountPoint {
         }
         let path = fs::canonicalize(point)
             .map_err(|error| refuse(&error.to_string(), "choose another directory".to_owned()))?;
-        if type_of_mount(&mounts(), &path).as_deref() == Some(TYPE) {
+        if is_mooseng(&path) {
             return Err(refuse("is already a MooseNG mount", format!("umount {shown}")));
         }
         Ok(Self(path))
@@ -73,18 +71,16 @@ impl MountPoint {
 
     /// Whether MooseNG is currently mounted here.
     pub fn is_mounted(&self) -> bool {
-        type_of_mount(&mounts(), &self.0).as_deref() == Some(TYPE)
+        is_mooseng(&self.0)
     }
 }
 
 /// Checks /dev/fuse, to report problems before mounting.
 fn check_device() -> Result<(), MountError> {
-    let failed = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => MountError::NoDevice,
-        _ => match error.raw_os_error() {
-            Some(NO_SUCH_DEVICE | NO_SUCH_DEVICE_OR_ADDRESS) => MountError::NoDevice,
-            _ => MountError::Device { what: error.to_string() },
-        },
+    let failed = |error: io::Error| match Errno::from_io_error(&error) {
+        // The last two mean that the device has no driver.
+        Some(Errno::NOENT | Errno::NXIO | Errno::NODEV) => MountError::NoDevice,
+        _ => MountError::Device { what: error.to_string() },
     };
     let metadata = fs::metadata(DEVICE).map_err(failed)?;
     if !metadata.file_type().is_char_device() || metadata.rdev() != makedev(DEVICE_NUMBER.0, DEVICE_NUMBER.1)
@@ -110,7 +106,7 @@ fn remove_stale_mount(point: &Path) -> Result<(), String> {
         (Some(Ok(parent)), Some(name)) => parent.join(name),
         _ => absolute,
     };
-    if type_of_mount(&mounts(), &path).as_deref() != Some(TYPE) {
+    if !is_mooseng(&path) {
         return Err(format!("{dead} of another file system"));
     }
     unmount(&path, UnmountFlags::DETACH)
@@ -119,8 +115,9 @@ fn remove_stale_mount(point: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn mounts() -> String {
-    fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()
+fn is_mooseng(path: &Path) -> bool {
+    let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    type_of_mount(&mountinfo, path).as_deref() == Some(TYPE)
 }
 
 /// The file system type of the topmost mount at `path`.

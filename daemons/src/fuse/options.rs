@@ -87,12 +87,6 @@ impl fmt::Display for KernelOptions {
     }
 }
 
-impl fmt::Debug for KernelOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
 impl FromText for KernelOptions {
     const FORM: &'static str = "mount(8) options, like ro,noexec";
 

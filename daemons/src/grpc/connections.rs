@@ -1,52 +1,22 @@
 //! Accepts a limited number of concurrent connections. Others wait in the listen backlog.
 
+use futures::stream::{Stream, unfold};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::codegen::BoxFuture;
-use tonic::codegen::tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
 const CONNECTIONS_MAX: usize = 64;
-/// Delay before retrying `accept` when the process is out of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub(super) struct Connections {
-    listener: Arc<TcpListener>,
-    permits: Arc<Semaphore>,
-    next: BoxFuture<GrpcConnection, io::Error>,
-}
-
-impl Connections {
-    pub(super) fn new(listener: TcpListener) -> Self {
-        let (listener, permits) = (Arc::new(listener), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-        Self { next: Box::pin(accept(listener.clone(), permits.clone())), listener, permits }
-    }
-}
-
-async fn accept(listener: Arc<TcpListener>, permits: Arc<Semaphore>) -> io::Result<GrpcConnection> {
-    let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => return Ok(GrpcConnection { stream, _permit: permit }),
-            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
-        }
-    }
-}
-
-impl Stream for Connections {
-    type Item = io::Result<GrpcConnection>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let accepted = ready!(self.next.as_mut().poll(context));
-        self.next = Box::pin(accept(self.listener.clone(), self.permits.clone()));
-        Poll::Ready(Some(accepted))
-    }
+pub(super) fn connections(listener: TcpListener) -> impl Stream<Item = io::Result<GrpcConnection>> {
+    unfold((listener, Arc::new(Semaphore::new(CONNECTIONS_MAX))), |(listener, permits)| async move {
+        let (stream, _permit) = crate::http::accept(&listener, &permits).await;
+        Some((Ok(GrpcConnection { stream, _permit }), (listener, permits)))
+    })
 }
 
 /// A stream that counts against the connection limit until dropped.

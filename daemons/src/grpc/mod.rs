@@ -10,7 +10,7 @@ mod status;
 use crate::http::Role;
 use crate::machine::RealEnv;
 use calls::{CALL_TIMEOUT, GrpcCall, Proxy};
-use connections::Connections;
+use connections::connections;
 use futures::FutureExt;
 use mooseng_net::proto::cluster::cluster_methods;
 use mooseng_net::proto::metadata::metadata_methods;
@@ -57,7 +57,7 @@ pub async fn serve(listener: TcpListener, channel: Channel<RealEnv>, env: RealEn
         .max_concurrent_streams(Some(CALLS_MAX as u32))
         .timeout(CALL_TIMEOUT);
     // Never returns, because the stream of connections never ends.
-    let _ = server.serve_with_incoming(router, Connections::new(listener)).await;
+    let _ = server.serve_with_incoming(router, connections(listener)).await;
 }
 
 /// Periodically publishes the server's readiness as the health of each service.

@@ -8,13 +8,13 @@ pub use metrics::Metrics;
 
 use futures::future::BoxFuture;
 use mooseng_core::env::Address;
-use request::{HEADER_BYTES_MAX, HttpRequest, Page, parse};
+use request::{HEADER_BYTES_MAX, HttpRequest, parse};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 /// Max concurrent connections. Others wait in the listen backlog.
@@ -40,17 +40,27 @@ pub async fn listen(address: &Address) -> io::Result<TcpListener> {
 pub async fn serve(listener: TcpListener, role: Arc<dyn Role>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            continue;
-        };
+        let (stream, permit) = accept(&listener, &permits).await;
         let role = role.clone();
         tokio::spawn(async move {
             // A client that is too slow or disconnects gets no response.
             let _ = timeout(REQUEST_TIMEOUT, respond(stream, &*role)).await;
             drop(permit);
         });
+    }
+}
+
+/// Accepts a connection once a permit is free.
+pub(crate) async fn accept(
+    listener: &TcpListener,
+    permits: &Arc<Semaphore>,
+) -> (TcpStream, OwnedSemaphorePermit) {
+    let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return (stream, permit),
+            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
+        }
     }
 }
 
@@ -65,12 +75,12 @@ async fn respond(mut stream: TcpStream, role: &dyn Role) -> io::Result<()> {
         }
     };
     let (status, text) = match parsed {
-        HttpRequest::Page(Page::Health) => ("200 OK", "ok\n".to_owned()),
-        HttpRequest::Page(Page::Ready) => match role.ready().await {
+        HttpRequest::Health => ("200 OK", "ok\n".to_owned()),
+        HttpRequest::Ready => match role.ready().await {
             Ok(()) => ("200 OK", "ready\n".to_owned()),
             Err(why) => ("503 Service Unavailable", format!("{why}\n")),
         },
-        HttpRequest::Page(Page::Metrics) => ("200 OK", role.metrics().await),
+        HttpRequest::Metrics => ("200 OK", role.metrics().await),
         HttpRequest::Unknown => ("404 Not Found", "not found; try /health, /ready or /metrics\n".to_owned()),
         HttpRequest::NotGet => ("405 Method Not Allowed", "method not allowed; use GET\n".to_owned()),
         HttpRequest::Malformed => ("400 Bad Request", "malformed HTTP request\n".to_owned()),

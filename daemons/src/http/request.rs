@@ -4,15 +4,10 @@
 pub(super) const HEADER_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Page {
+pub(super) enum HttpRequest {
     Health,
     Ready,
     Metrics,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum HttpRequest {
-    Page(Page),
     Unknown,
     NotGet,
     Malformed,
@@ -32,9 +27,9 @@ pub(super) fn parse(bytes: &[u8]) -> Option<HttpRequest> {
         return Some(HttpRequest::NotGet);
     }
     Some(match target.split('?').next() {
-        Some("/health") => HttpRequest::Page(Page::Health),
-        Some("/ready") => HttpRequest::Page(Page::Ready),
-        Some("/metrics") => HttpRequest::Page(Page::Metrics),
+        Some("/health") => HttpRequest::Health,
+        Some("/ready") => HttpRequest::Ready,
+        Some("/metrics") => HttpRequest::Metrics,
         _ => HttpRequest::Unknown,
     })
 }
@@ -49,7 +44,7 @@ mod tests {
         for length in 0..whole.len() {
             assert_eq!(parse(&whole[..length]), None, "{length} bytes");
         }
-        assert_eq!(parse(whole), Some(HttpRequest::Page(Page::Ready)));
+        assert_eq!(parse(whole), Some(HttpRequest::Ready));
     }
 
     #[test]

@@ -158,6 +158,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{WAIT_MAX, wait_until};
     use futures::FutureExt;
     use futures::future::join_all;
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -171,7 +172,7 @@ mod tests {
     fn runs_all_jobs_within_the_thread_limit() {
         let pool = Pool::new(3);
         let (busy, peak) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let until = Instant::now() + Duration::from_secs(60);
+        let until = Instant::now() + WAIT_MAX;
         let work = (0..200).map(|number| {
             let (busy, peak) = (busy.clone(), peak.clone());
             pool.run(move || {
@@ -228,11 +229,7 @@ mod tests {
         let shared = pool.0.0.clone();
         block_on(join_all((0..4).map(|_| pool.run(|| thread::sleep(Duration::from_millis(5))))));
         drop(pool);
-        let until = Instant::now() + Duration::from_secs(20);
-        while Arc::strong_count(&shared) > 1 {
-            assert!(Instant::now() < until, "an idle thread did not exit");
-            thread::sleep(Duration::from_millis(1));
-        }
+        wait_until("all idle threads exit", || Arc::strong_count(&shared) == 1);
         assert_eq!(shared.state().threads, 0);
     }
 }

@@ -1,6 +1,7 @@
 //! Tests specific to `RealEnv`: startup, halting and operating system errors.
 
 use super::*;
+use crate::testing::{TempDir, WAIT_MAX, runtime, wait_until};
 use bytes::Bytes;
 use mooseng_core::env::{
     Address, Body, Conn, Disk, DiskError, File, Frame, FrameReceiver, FrameSender, Listener, Net, NetError,
@@ -10,40 +11,22 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
+
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn fresh() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("mooseng-unit-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
 
 /// Runs `test` with a `RealEnv`, its data directory and a receiver of halt reasons.
 fn run<F: Future<Output = ()>>(test: impl FnOnce(RealEnv, PathBuf, Receiver<String>) -> F) {
     let directory = TempDir::fresh();
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+
     let (halt, halted) = channel();
-    runtime.block_on(async {
-        let env = RealEnv::start_with(&directory.0, move |reason| {
+    runtime().block_on(async {
+        let env = RealEnv::start_with(directory.path(), move |reason| {
             let _ = halt.send(reason.to_owned());
         });
-        let limit = Duration::from_secs(30);
-        let test = test(env.unwrap(), directory.0.clone(), halted);
-        tokio::time::timeout(limit, test).await.expect("the test hangs");
+
+        let test = test(env.unwrap(), directory.path().to_owned(), halted);
+        tokio::time::timeout(WAIT_MAX, test).await.expect("the test hangs");
     });
 }
 
@@ -55,16 +38,16 @@ fn open_error(path: &std::path::Path) -> String {
 fn directories_on_one_file_system_share_its_id() {
     run(|one, path, _| async move {
         let sibling = TempDir::fresh();
-        let other = RealEnv::start(&sibling.0).unwrap();
+        let other = RealEnv::start(sibling.path()).unwrap();
         assert_ne!(one.file_system(), 0);
         assert_eq!(one.file_system(), other.file_system());
         assert_eq!(RealEnv::without_disk().unwrap().file_system(), 0);
-        let elsewhere = PathBuf::from("/dev/shm").join(sibling.0.file_name().unwrap());
+
         let device = |path: &std::path::Path| std::fs::metadata(path).map(|found| found.dev()).ok();
         // Skip if /dev/shm is missing or on the same file system.
-        if device(&path) != device("/dev/shm".as_ref()) && std::fs::create_dir(&elsewhere).is_ok() {
-            let elsewhere = TempDir(elsewhere);
-            assert_ne!(RealEnv::start(&elsewhere.0).unwrap().file_system(), one.file_system());
+        if device(&path) != device("/dev/shm".as_ref()) && device("/dev/shm".as_ref()).is_some() {
+            let elsewhere = TempDir::beneath("/dev/shm".as_ref());
+            assert_ne!(RealEnv::start(elsewhere.path()).unwrap().file_system(), one.file_system());
         }
     });
 }
@@ -87,7 +70,8 @@ fn unusable_data_directory_error_has_a_remedy() {
 fn dropping_the_env_unlocks_its_directory() {
     run(|env, path, _| async move {
         drop(env);
-        assert!(RealDisk::open(&path).is_ok());
+        // A process that another test spawns shares the lock until it calls exec.
+        wait_until("the directory is unlocked", || RealDisk::open(&path).is_ok());
     });
 }
 
@@ -189,7 +173,7 @@ type Halves = (TcpSender<Tcp>, TcpReceiver<Tcp>);
 async fn connection(env: &RealEnv) -> (Halves, TcpStream) {
     let mut listener = env.net().listen(&Address::new("127.0.0.1:0")).await.unwrap();
     let peer = TcpStream::connect(listener.address().as_str()).unwrap();
-    peer.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    peer.set_read_timeout(Some(WAIT_MAX)).unwrap();
     (listener.accept().await.unwrap().conn.split(), peer)
 }
 

@@ -10,7 +10,7 @@
 mod file;
 mod value;
 
-pub use value::{ByteSize, FromText, Peer};
+pub use value::{ByteSize, FromText};
 
 use clap::{Arg, ArgMatches, Command};
 use file::File;
@@ -157,15 +157,10 @@ impl Settings {
 
     /// The value of a key that must be set.
     pub fn get<T: FromText>(&self, key: &'static str) -> Result<T, SettingsError> {
-        match self.find(key)? {
-            Some(value) => Ok(value),
-            None => {
-                let found = self.key(key);
-                let flag = format!("--{key}");
-                let variable = self.section.variable(found.name);
-                Err(SettingsError::Missing { key, section: self.section.name, flag, variable })
-            }
-        }
+        self.find(key)?.ok_or_else(|| {
+            let (flag, variable) = (format!("--{key}"), self.section.variable(key));
+            SettingsError::Missing { key, section: self.section.name, flag, variable }
+        })
     }
 
     /// The value of a key that must be set and at least `min`.
@@ -183,7 +178,8 @@ impl Settings {
 
     /// The value of a key that may be missing.
     pub fn find<T: FromText>(&self, key: &'static str) -> Result<Option<T>, SettingsError> {
-        assert_eq!(self.key(key).name, key);
+        let Section { name, keys } = self.section;
+        assert!(keys.iter().any(|known| known.name == key), "bug: [{name}] has no key {key}");
         let Some((text, _)) = self.values.get(key) else {
             return Ok(None);
         };
@@ -195,11 +191,6 @@ impl Settings {
         let (found, source) = self.values.get(key).cloned().unwrap_or((String::new(), Source::Default));
         let (origin, why, form) = (source.to_string(), why.to_owned(), form.to_owned());
         SettingsError::Value { key, found, origin, why, form }
-    }
-
-    fn key(&self, name: &str) -> &'static Key {
-        let found = self.section.keys.iter().find(|key| key.name == name);
-        found.unwrap_or_else(|| panic!("bug: [{}] has no key {name}", self.section.name))
     }
 }
 

@@ -2,8 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "the tests write real configuration files")]
 
-use super::value::{ByteSize, Peer};
+use super::value::ByteSize;
 use super::*;
+use crate::testing::TempDir;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use std::time::Duration;
@@ -24,40 +25,32 @@ fn flags(arguments: &[&str]) -> ArgMatches {
 }
 
 fn settings(arguments: &[&str], variables: &[(&str, &str)], file: &str) -> Settings {
-    let directory = std::env::temp_dir();
-    let path = directory.join(format!("mooseng-settings-{}-{}", std::process::id(), next_file_id()));
+    let directory = TempDir::fresh();
+    let path = directory.path().join("settings");
     std::fs::write(&path, file).unwrap();
     let path_text = path.display().to_string();
     let arguments = [&["--config", &path_text], arguments].concat();
     let variable =
         |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-    let settings = Settings::resolve(&SECTION, &[&SECTION, &OTHER], &flags(&arguments), variable);
-    std::fs::remove_file(&path).unwrap();
-    settings.unwrap()
-}
-
-fn next_file_id() -> u32 {
-    use std::sync::atomic::{AtomicU32, Ordering};
-    static COUNT: AtomicU32 = AtomicU32::new(0);
-    COUNT.fetch_add(1, Ordering::Relaxed)
+    Settings::resolve(&SECTION, &[&SECTION, &OTHER], &flags(&arguments), variable).unwrap()
 }
 
 #[test]
 fn flags_override_variables_and_variables_override_the_file() {
-    let file = "[meta]\nlisten = \"file:1\"\nsession-life = \"1s\"\npeers = [\"1=a:1\", \"2=b:2\"]\n";
+    let file = "[meta]\nlisten = \"file:1\"\nsession-life = \"1s\"\npeers = [\"a:1\", \"b:2\"]\n";
     let variables = [("MOOSENG_META_LISTEN", "variable:2"), ("MOOSENG_META_SESSION_LIFE", "2s")];
     let all = settings(&["--session-life", "3s"], &variables, file);
     assert_eq!(all.get::<Duration>("session-life"), Ok(Duration::from_secs(3)));
     assert_eq!(all.get::<Address>("listen"), Ok(Address::new("variable:2")));
-    let peers: Vec<Peer> = all.get("peers").unwrap();
-    assert_eq!(peers[1], Peer { server: ServerId(2), address: Address::new("b:2") });
+    let peers: Vec<Address> = all.get("peers").unwrap();
+    assert_eq!(peers[1], Address::new("b:2"));
     for (flag, variables, file) in [
-        (&["--members", "3=c:3"][..], &[][..], ""),
-        (&[], &[("MOOSENG_META_MEMBERS", "3=c:3")], ""),
-        (&[], &[], "[meta]\nmembers = \"3=c:3\"\n"),
+        (&["--members", "c:3"][..], &[][..], ""),
+        (&[], &[("MOOSENG_META_MEMBERS", "c:3")], ""),
+        (&[], &[], "[meta]\nmembers = \"c:3\"\n"),
     ] {
-        let peers: Vec<Peer> = settings(flag, variables, file).get("peers").unwrap();
-        assert_eq!(peers[0].server, ServerId(3), "the alias is accepted");
+        let peers: Vec<Address> = settings(flag, variables, file).get("peers").unwrap();
+        assert_eq!(peers[0], Address::new("c:3"), "the alias is accepted");
     }
     let none = settings(&[], &[], "");
     assert_eq!(none.get::<Duration>("session-life"), Ok(Duration::from_secs(60)), "the default");
@@ -96,7 +89,7 @@ fn a_bad_file_is_refused_in_one_line() {
         ("meta = 1\n", "F: `meta` is a section; write [meta]"),
         ("[meta]\nlisten = 1.5\n", "F: `listen` in [meta] is a float; use a string"),
         ("[meta]\nlisten = [1]\n", "F: `listen` in [meta] is a list with non-string items; use"),
-        ("[meta]\npeers = \"1=a:1\"\nmembers = \"2=a:1\"\n", "F: `peers` in [meta] is set twice, once as `"),
+        ("[meta]\npeers = \"a:1\"\nmembers = \"a:1\"\n", "F: `peers` in [meta] is set twice, once as `"),
         ("[meta]\n\nlisten = = 2\n", "F: line 3: "),
     ] {
         let error = File::parse("F".to_owned(), text, &[&SECTION, &OTHER]).unwrap_err().to_string();
@@ -121,7 +114,5 @@ fn sizes_durations_and_addresses_are_parsed() {
     for bad in ["", "host", ":1", "host:", "host:65536", "host:-1", "host:0"] {
         assert!(Address::from_text(bad).is_err(), "{bad:?}");
     }
-    for bad in ["", "1", "0=a:1", "x=a:1", "1=a"] {
-        assert!(Peer::from_text(bad).is_err(), "{bad:?}");
-    }
+    assert!(ServerId::from_text("0").is_err() && ServerId::from_text("x").is_err());
 }

@@ -50,10 +50,7 @@ impl FromText for ClusterId {
     const FORM: &'static str = "a cluster ID of 1 or more";
 
     fn from_text(text: &str) -> Result<Self, String> {
-        match u64::from_text(text)? {
-            0 => Err("is not a valid ID".to_owned()),
-            number => Ok(ClusterId(number)),
-        }
+        id(text).map(ClusterId)
     }
 }
 
@@ -61,11 +58,12 @@ impl FromText for ServerId {
     const FORM: &'static str = "a server ID of 1 or more";
 
     fn from_text(text: &str) -> Result<Self, String> {
-        match u64::from_text(text)? {
-            0 => Err("is not a valid ID".to_owned()),
-            number => Ok(ServerId(number)),
-        }
+        id(text).map(ServerId)
     }
+}
+
+fn id(text: &str) -> Result<u64, String> {
+    Some(u64::from_text(text)?).filter(|id| *id != 0).ok_or("is not a valid ID".to_owned())
 }
 
 impl FromText for Address {
@@ -140,23 +138,5 @@ impl<T: FromText> FromText for Vec<T> {
     fn from_text(text: &str) -> Result<Self, String> {
         let items = text.split(',').map(|item| T::from_text(item.trim()));
         items.collect::<Result<_, _>>().map_err(|why| format!("contains an item that {why}"))
-    }
-}
-
-/// A server ID and its address.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Peer {
-    pub server: ServerId,
-    pub address: Address,
-}
-
-impl FromText for Peer {
-    const FORM: &'static str = "NUMBER=HOST:PORT for each server, like 1=10.0.0.1:9421,2=10.0.0.2:9421";
-
-    fn from_text(text: &str) -> Result<Self, String> {
-        let Some((server, address)) = text.split_once('=') else {
-            return Err("has no `=`".to_owned());
-        };
-        Ok(Self { server: ServerId::from_text(server.trim())?, address: Address::from_text(address.trim())? })
     }
 }

@@ -1,5 +1,6 @@
 //! Tests the gRPC endpoints with a standard client: reflection, health checks and calls.
 
+use crate::support::WAIT_MAX;
 use crate::{Cluster, SERVERS, grpc_port};
 use mooseng_core::id::InodeId;
 use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, StatusReply, StatusRequest};
@@ -63,7 +64,7 @@ async fn reflection_lists_services(channel: Channel) {
 
 async fn health_is_serving(channel: Channel) {
     let mut client = HealthClient::new(channel);
-    let end = Instant::now() + Duration::from_secs(20);
+    let end = Instant::now() + WAIT_MAX;
     loop {
         let request = HealthCheckRequest { service: "mooseng.v1.Metadata".to_owned() };
         match client.check(request).await {
@@ -100,7 +101,7 @@ async fn calls_work(channels: &[Channel]) {
 /// Opens a session. Every endpoint forwards to the leader, so the same request yields the same session on all
 /// of them. Retries while there is no leader.
 async fn session(channels: &[Channel]) -> u64 {
-    let end = Instant::now() + Duration::from_secs(20);
+    let end = Instant::now() + WAIT_MAX;
     loop {
         let (mut opened, mut refused) = (Vec::new(), Vec::new());
         for channel in channels {

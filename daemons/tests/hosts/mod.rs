@@ -1,19 +1,15 @@
 //! Metadata servers that an operator starts one by one, as docs/operations.md describes.
 
-use super::support::{self, TempDir};
+use crate::binary::{mooseng, run, stdout};
+use crate::support::{self, KillOnDrop, TempDir, wait_for};
 use serde_json::Value;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
-
-fn mooseng(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_mooseng")).args(arguments).output().expect("the binary starts")
-}
+use std::process::{Command, Output, Stdio};
 
 struct Host {
     number: String,
     address: String,
+    server: Option<KillOnDrop>,
     data: TempDir,
-    server: Option<Child>,
 }
 
 impl Host {
@@ -23,8 +19,8 @@ impl Host {
     }
 
     fn command(&self, name: &str, options: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-        command.args([name, "--server", &self.number, "--listen", &self.address, "--lost-after", "3s"]);
+        let mut command =
+            mooseng(&[name, "--server", &self.number, "--listen", &self.address, "--lost-after", "3s"]);
         command.args(["--journal-segment", "1MiB", "--data"]).arg(self.data.path()).args(options);
         command
     }
@@ -35,35 +31,26 @@ impl Host {
 
     fn start(&mut self, options: &[&str]) {
         let server = self.command("meta", options).stderr(Stdio::null()).spawn();
-        self.server = Some(server.expect("the binary starts"));
+        self.server = Some(KillOnDrop(server.expect("the binary starts")));
     }
 
     fn stop(&mut self) {
-        if let Some(mut server) = self.server.take() {
-            server.kill().and_then(|()| server.wait()).expect("a live process");
-        }
+        let KillOnDrop(server) = &mut self.server.take().expect("a started server");
+        assert!(matches!(server.try_wait(), Ok(None)), "the server has exited by itself");
     }
 
     /// Waits until this server is one of three voters.
     fn wait_for_three_voters(&self) {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let status = mooseng(&["status", "--json", "--metadata", &self.address]).stdout;
-            let status: Value = serde_json::from_slice(&status).expect("JSON");
+        let status = || {
+            serde_json::from_slice(&run(&["status", "--json", "--metadata", &self.address]).stdout)
+                .expect("JSON")
+        };
+        wait_for("the server is one of three voters", status, |status: &Value| {
             let group = &status["servers"][0]["groups"][0];
-            let voters = group["voters"].as_array();
-            if voters.is_some_and(|voters| voters.len() == 3 && voters.contains(&group["replica"])) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{status:#}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        self.stop();
+            group["voters"]
+                .as_array()
+                .is_some_and(|voters| voters.len() == 3 && voters.contains(&group["replica"]))
+        });
     }
 }
 
@@ -71,7 +58,7 @@ impl Drop for Host {
 fn three_hosts() -> ([Host; 3], String, String) {
     let mut hosts = [1, 2, 3].map(Host::new);
     let all = hosts.each_ref().map(|host| host.address.as_str()).join(",");
-    let printed = String::from_utf8(hosts[0].format(&[]).stdout).expect("UTF-8");
+    let printed = stdout(hosts[0].format(&[]));
     let cluster = printed.split_whitespace().last().expect("the cluster ID").to_owned();
     for host in &mut hosts {
         host.start(&["--join", &all, "--cluster", &cluster]);
@@ -82,9 +69,7 @@ fn three_hosts() -> ([Host; 3], String, String) {
 
 /// Runs `mooseng ns`, and returns the number of lines that it prints.
 fn ns(servers: &str, command: &str, path: &str) -> usize {
-    let output = mooseng(&["ns", command, path, "--metadata", servers, "--timeout", "60s"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).lines().count()
+    stdout(run(&["ns", command, path, "--metadata", servers, "--timeout", "5m"])).lines().count()
 }
 
 /// When `format` could make server 3 a voter again, servers 2 and 3 elected a leader without the directories.
@@ -100,7 +85,7 @@ fn a_server_with_a_new_disk_cannot_vote_acknowledged_changes_away() {
     assert!(!hosts[2].format(&["--cluster", &cluster]).status.success());
     hosts[1].start(&options);
     hosts[2].start(&options);
-    let early = mooseng(&["ns", "ls", "/", "--metadata", &all, "--timeout", "3s"]);
+    let early = run(&["ns", "ls", "/", "--metadata", &all, "--timeout", "3s"]);
     assert!(!early.status.success(), "a leader was elected without server 1");
     hosts[0].start(&options);
     hosts[2].wait_for_three_voters();

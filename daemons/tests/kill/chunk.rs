@@ -2,7 +2,7 @@
 //! random time. After a restart, every acknowledged part must read back with valid checksums. Finally,
 //! deleted parts must stay deleted.
 
-use crate::support::TempDir;
+use crate::support::{self, KillOnDrop, TempDir, WAIT_MAX};
 use bytes::Bytes;
 use mooseng::machine::RealEnv;
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf, leaves};
@@ -16,7 +16,7 @@ use mooseng_net::proto::chunk::{
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,29 +28,17 @@ const SECONDS_MAX: u64 = 40;
 const KILLS_MIN: u32 = 8;
 const WRITERS: u64 = 8;
 
-/// A server that does not outlive the test.
-struct Server(Child);
-
-impl Server {
-    fn start(data: &Path, address: &Address) -> Self {
-        let child = Command::new(env!("CARGO_BIN_EXE_mooseng"))
-            .args(["chunk", "--server", "1", "--cluster", "7", "--segment", "1MiB", "--small", "64KiB"])
-            // No metadata server listens here. The chunk server serves requests regardless.
-            .args(["--metadata", "127.0.0.1:1"])
-            .args(["--listen", address.as_str(), "--parent", &std::process::id().to_string(), "--data"])
-            .arg(data)
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the binary starts");
-        Self(child)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start_server(data: &Path, address: &Address) -> KillOnDrop {
+    let child = Command::new(env!("CARGO_BIN_EXE_mooseng"))
+        .args(["chunk", "--server", "1", "--cluster", "7", "--segment", "1MiB", "--small", "64KiB"])
+        // No metadata server listens here. The chunk server serves requests regardless.
+        .args(["--metadata", "127.0.0.1:1"])
+        .args(["--listen", address.as_str(), "--parent", &std::process::id().to_string(), "--data"])
+        .arg(data)
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("the binary starts");
+    KillOnDrop(child)
 }
 
 fn part(number: u64) -> PartId {
@@ -82,7 +70,7 @@ impl Caller {
     }
 
     fn deadline(&self) -> Instant {
-        self.env.clock().now() + Duration::from_secs(5)
+        self.env.clock().now() + WAIT_MAX
     }
 
     /// Returns whether the put was acknowledged.
@@ -106,38 +94,26 @@ impl Caller {
         }
     }
 
-    /// Like `read`, but also returns `None` for a damaged part.
-    async fn read_if_intact(&self, number: u64) -> Option<Bytes> {
-        let part = part(number);
+    /// Reads a part, retrying until the server replies. Returns the outcome, and the data if they are intact.
+    async fn try_read(&self, number: u64) -> (PartOutcome, Option<Bytes>) {
+        let (part, deadline) = (part(number), self.deadline());
         let request = ReadPartRequest { slice: part.slice.raw(), index: 0, offset: 0, length: 1 << 20 };
-        for _ in 0..500 {
-            if let Ok((reply, data)) = self.client.read(&request, self.deadline()).await {
+        loop {
+            if let Ok((reply, data)) = self.client.read(&request, deadline).await {
                 let intact = reply.outcome() == PartOutcome::Done
                     && first_bad_leaf(part, 0, &data, &decode_checksums(&reply.sums)).is_none();
-                return intact.then_some(data);
+                return (reply.outcome(), intact.then_some(data));
             }
+            assert!(self.env.clock().now() < deadline, "the server never replied");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("the server never replied");
     }
 
-    /// Reads a part, retrying until the server replies. Returns `None` if the part is absent.
+    /// Reads a part that must be intact or absent.
     async fn read(&self, number: u64) -> Option<Bytes> {
-        let part = part(number);
-        let request = ReadPartRequest { slice: part.slice.raw(), index: 0, offset: 0, length: 1 << 20 };
-        for _ in 0..500 {
-            if let Ok((reply, data)) = self.client.read(&request, self.deadline()).await {
-                if reply.outcome() == PartOutcome::Absent {
-                    return None;
-                }
-                assert_eq!(reply.outcome(), PartOutcome::Done, "{part}");
-                let sums = decode_checksums(&reply.sums);
-                assert_eq!(first_bad_leaf(part, 0, &data, &sums), None, "{part}");
-                return Some(data);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("the server never replied");
+        let (outcome, data) = self.try_read(number).await;
+        assert!(data.is_some() || outcome == PartOutcome::Absent, "part {number} is damaged: {outcome:?}");
+        data
     }
 }
 
@@ -145,7 +121,7 @@ impl Caller {
 async fn put_until_killed(
     address: &Address,
     next: &Arc<AtomicU64>,
-    server: Server,
+    server: KillOnDrop,
     lifetime: Duration,
 ) -> Vec<u64> {
     let acked = Arc::new(Mutex::new(Vec::new()));
@@ -167,8 +143,10 @@ async fn put_until_killed(
             })
         })
         .collect();
-    // Count the lifetime from the first acknowledgement, so that a slow start does not use it up.
-    started.notified().await;
+    // Count the lifetime from the third acknowledgement, so that a slow machine stores enough parts.
+    while acked.lock().expect("not poisoned").len() < 3 {
+        started.notified().await;
+    }
     tokio::time::sleep(lifetime).await;
     drop(server);
     // Let acknowledgements that are still in flight arrive.
@@ -184,8 +162,7 @@ async fn put_until_killed(
 #[test]
 fn parts_that_were_acknowledged_survive_kill_9() {
     let directory = TempDir::fresh();
-    let port = 61_000 + std::process::id() % 4_000;
-    let address = Address::new(format!("127.0.0.1:{port}"));
+    let address = support::address();
     let mut rng = random::stream(u64::from(std::process::id()), "kill chunk", 0, 0);
     let started = std::time::Instant::now();
     let next = Arc::new(AtomicU64::new(1));
@@ -194,10 +171,10 @@ fn parts_that_were_acknowledged_survive_kill_9() {
     crate::runtime().block_on(async {
         while kills < KILLS_MIN || (kills < KILLS && started.elapsed() < Duration::from_secs(SECONDS_MAX)) {
             let lifetime = Duration::from_micros(rng.below(200_000));
-            let server = Server::start(directory.path(), &address);
+            let server = start_server(directory.path(), &address);
             let fresh = put_until_killed(&address, &next, server, lifetime).await;
             kills += 1;
-            let server = Server::start(directory.path(), &address);
+            let server = start_server(directory.path(), &address);
             let caller = Caller::new(&address);
             for number in &fresh {
                 let read = caller.read(*number).await;
@@ -207,7 +184,7 @@ fn parts_that_were_acknowledged_survive_kill_9() {
             drop(server);
         }
         let deleted: Vec<u64> = acked.keys().copied().filter(|number| number % 3 == 0).collect();
-        let server = Server::start(directory.path(), &address);
+        let server = start_server(directory.path(), &address);
         let caller = Caller::new(&address);
         assert!(caller.read(u64::from(u32::MAX)).await.is_none(), "an unknown part is absent");
         for deleted in deleted.chunks(1_000) {
@@ -218,7 +195,7 @@ fn parts_that_were_acknowledged_survive_kill_9() {
             assert!(reply.outcomes().all(|outcome| outcome == PartOutcome::Done));
         }
         drop(server);
-        let _server = Server::start(directory.path(), &address);
+        let _server = start_server(directory.path(), &address);
         for (number, kill) in &acked {
             let read = caller.read(*number).await;
             let correct = if number % 3 == 0 { read.is_none() } else { read == Some(bytes(*number)) };
@@ -235,9 +212,9 @@ fn parts_that_were_acknowledged_survive_kill_9() {
 fn truncating_a_store_file_loses_only_its_parts() {
     const PARTS: u64 = 120;
     let directory = TempDir::fresh();
-    let address = crate::support::address();
+    let address = support::address();
     crate::runtime().block_on(async {
-        let server = Server::start(directory.path(), &address);
+        let server = start_server(directory.path(), &address);
         let caller = Caller::new(&address);
         for number in 1..=PARTS {
             while !caller.put(number).await {}
@@ -257,10 +234,10 @@ fn truncating_a_store_file_loses_only_its_parts() {
             let file = std::fs::OpenOptions::new().write(true).open(&path).expect("open");
             file.set_len(length).expect("truncate");
         }
-        let _server = Server::start(directory.path(), &address);
+        let _server = start_server(directory.path(), &address);
         let mut missing = 0;
         for number in 1..=PARTS {
-            match caller.read_if_intact(number).await {
+            match caller.try_read(number).await.1 {
                 Some(found) => assert!(found == bytes(number), "part {number} has wrong contents"),
                 None => missing += 1,
             }

@@ -22,8 +22,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
-use support::TempDir;
-use tokio::runtime::{Builder, Runtime};
+use support::{TempDir, WAIT_MAX, runtime};
 
 const KILLS: u32 = 250;
 /// Time limit. A slow machine performs fewer kills, but at least `KILLS_MIN`.
@@ -41,10 +40,6 @@ fn config() -> JournalConfig {
         queue_bytes_max: 1 << 20,
         sector_bytes: 4_096,
     }
-}
-
-fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
 }
 
 #[test]
@@ -118,7 +113,7 @@ fn run_and_kill(
         lines
     });
     // Wait for output first, so that a slow start does not use up the lifetime.
-    let progress = start.recv_timeout(Duration::from_secs(60));
+    let progress = start.recv_timeout(WAIT_MAX);
     std::thread::sleep(lifetime);
     child.kill().expect("the child can be killed");
     let status = child.wait().expect("the child can be waited for");

@@ -1,11 +1,11 @@
 //! Access times (`st_atime`) as programs see them, and as they are stored.
 
 use super::{ExtraMount, Mounted};
-use serde_json::Value;
+use crate::support::wait_for;
 use std::fs::{self, File, FileTimes};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 fn accessed(path: &Path) -> SystemTime {
     fs::symlink_metadata(path).and_then(|attr| attr.accessed()).expect("stat")
@@ -48,7 +48,9 @@ pub(super) fn reads_change_access_times(mounted: &Mounted) {
     let once = atime_after_listing(&directory);
     assert_eq!(atime_after_listing(&directory), once, "relatime: the directory is unchanged");
 
-    wait_until_stored(mounted, "/reads/read");
+    // The timestamps are strings that sort chronologically.
+    let stored = || mounted.cluster.json(&["ns", "stat", "/reads/read"]);
+    wait_for("atime is stored", stored, |attr| attr["atime"].as_str() > attr["mtime"].as_str());
     drop(second);
     let third = ExtraMount::start(&mounted.cluster, &["--options", "noatime"]);
     let path = |name: &str| third.point.path().join("reads").join(name);
@@ -60,19 +62,4 @@ pub(super) fn reads_change_access_times(mounted: &Mounted) {
     let once = atime_after_listing(&directory);
     assert!(atime_after_listing(&directory) > once, "strictatime");
     mounted.shell("rm -r reads");
-}
-
-/// Waits until the file's stored atime is later than its mtime.
-fn wait_until_stored(mounted: &Mounted, path: &str) {
-    let end = Instant::now() + Duration::from_secs(30);
-    loop {
-        let output = mounted.cluster.run_ok(&["ns", "stat", path, "--json"]);
-        let attr: Value = serde_json::from_str(&output).expect("JSON");
-        // The timestamps are strings that sort chronologically.
-        if attr["atime"].as_str() > attr["mtime"].as_str() {
-            return;
-        }
-        assert!(Instant::now() < end, "atime was never stored: {attr}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }

@@ -1,7 +1,8 @@
 //! Administration of a mount: `df`, the HTTP endpoint, fstab and unmounting.
 
 use super::{ExtraMount, Mounted, pause, resume};
-use crate::support::{TempDir, address, get};
+use crate::binary::{failure, run};
+use crate::support::{TempDir, address, get, wait_for, wait_until};
 use rustix::fs::statvfs;
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,18 +10,14 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// `df` reports usable bytes, so the capacity depends on the directory's storage class.
 pub(super) fn statfs_reports_capacity(mounted: &Mounted) {
     mounted.shell("mkdir once");
     mounted.cluster.run_ok(&["class", "set", "/once", "copies=1"]);
     let statfs = |name: &str| statvfs(mounted.path(name)).expect("statvfs");
-    let end = Instant::now() + Duration::from_secs(20);
-    while statfs("once").f_bfree == 0 {
-        assert!(Instant::now() < end, "chunk servers never reported their free space");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("chunk servers report their free space", || statfs("once").f_bfree > 0);
     let (all, once) = (statfs("."), statfs("once"));
     // Other processes write to the same disk, so compare only the total capacity.
     assert_eq!(once.f_blocks / 2, all.f_blocks, "the default class has two copies");
@@ -30,18 +27,15 @@ pub(super) fn statfs_reports_capacity(mounted: &Mounted) {
     assert_eq!((all.f_namemax, all.f_frsize), (255, 4_096));
     // `df -i` reports used and free inodes. Files that earlier checks removed may still await deletion.
     mounted.shell("touch once/a once/b && mkdir once/c && df . && df -i .");
-    let end = Instant::now() + Duration::from_secs(20);
-    loop {
+    let counts = || {
         let mut used = BTreeSet::new();
         inodes(mounted.point.path(), &mut used);
-        let (stats, used) = (statfs("."), used.len() as u64);
-        if stats.f_files - stats.f_ffree == used {
-            assert!(used >= 5 && stats.f_ffree > 0, "{used} inodes used; expected 5 or more, and some free");
-            break;
-        }
-        assert!(Instant::now() < end, "{} of {} inodes free, {used} used", stats.f_ffree, stats.f_files);
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        let stats = statfs(".");
+        (stats.f_files, stats.f_ffree, used.len() as u64)
+    };
+    let (_, free, used) =
+        wait_for("statfs counts the inodes", counts, |(all, free, used)| all - free == *used);
+    assert!(used >= 5 && free > 0, "{used} inodes used; expected 5 or more, and some free");
     mounted.shell("rm -r once");
 }
 
@@ -66,7 +60,7 @@ pub(super) fn http_reports_health(mounted: &Mounted) {
     let (_, text) = get(&endpoint, "/metrics");
     assert!(text.contains("mooseng_mount_open_files 1\n"), "{text}");
     drop(file);
-    let servers: Vec<_> = (1..=3).filter_map(|server| mounted.cluster.process(server)).collect();
+    let servers = mounted.cluster.processes();
     pause(&servers);
     let while_paused = get(&endpoint, "/ready");
     resume(&servers);
@@ -77,33 +71,24 @@ pub(super) fn http_reports_health(mounted: &Mounted) {
 
 /// Polls `/ready`, whose call to the metadata service can time out on a busy machine.
 fn wait_until_ready(endpoint: &str) {
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        let (code, text) = get(endpoint, "/ready");
-        if code == "200" && text == "ready\n" {
-            return;
-        }
-        assert!(Instant::now() < end, "the mount is not ready: {code} {text}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for(
+        "the mount is ready",
+        || get(endpoint, "/ready"),
+        |(code, text)| code == "200" && text == "ready\n",
+    );
 }
 
 /// Calls the binary as mount(8) does for an /etc/fstab entry: it detaches, and handles options and `remount`.
 pub(super) fn mount_by_fstab(mounted: &Mounted) {
     let point = TempDir::fresh();
     let servers = mounted.cluster.addresses();
-    let mount = |options: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-        let output = command.arg(&servers).arg(point.path()).args(["-o", options]).output();
-        let output = output.expect("the binary starts");
-        (output.status.code(), String::from_utf8(output.stderr).expect("UTF-8"))
-    };
+    let mount = |options: &str| failure(run(&[&servers, point.as_str(), "-o", options]));
     let absent =
         format!("mooseng: mount point {}: is not a MooseNG mount; mount it first\n", point.path().display());
     assert_eq!(mount("remount,ro"), (Some(1), absent));
     let unknown = "mooseng: option fast: unknown to mount(8) and `mooseng mount`; remove it\n";
     assert_eq!(mount("rw,fast"), (Some(2), unknown.to_owned()));
-    assert_eq!(mount("rw,_netdev,noexec,timeo=20s"), (Some(0), String::new()));
+    assert_eq!(mount("rw,_netdev,noexec,timeo=120s"), (Some(0), String::new()));
     let mounts = fs::read_to_string("/proc/mounts").expect("read");
     let line = format!("{servers} {} fuse.mooseng rw,nosuid,nodev,noexec,", point.path().display());
     assert!(mounts.lines().any(|mount| mount.starts_with(&line)), "{line} is not in\n{mounts}");
@@ -120,11 +105,7 @@ pub(super) fn mount_by_fstab(mounted: &Mounted) {
 pub(super) fn unmount_is_not_undone(mounted: &Mounted) {
     let status = Command::new("umount").arg(mounted.point.path()).status().expect("run umount");
     assert!(status.success(), "{status}");
-    let end = Instant::now() + Duration::from_secs(30);
-    while mounted.process().is_some() {
-        assert!(Instant::now() < end, "the mount process did not exit");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("the mount process exits", || mounted.process().is_none());
     // A restart would happen after half a second.
     std::thread::sleep(Duration::from_millis(1_500));
     assert_eq!(mounted.process(), None, "the mount was restarted");
@@ -133,13 +114,12 @@ pub(super) fn unmount_is_not_undone(mounted: &Mounted) {
 /// The mount is configured with one server, which is gone at its second start.
 pub(super) fn a_mount_finds_the_servers_that_it_has_saved(mounted: &Mounted) {
     let (state, first) = (TempDir::fresh(), mounted.cluster.servers()[0].to_string());
-    let start = || ExtraMount::start_at(&first, &["--state", state.path().to_str().expect("UTF-8")]);
-    let (mount, end) = (start(), Instant::now() + Duration::from_secs(60));
+    let start = || ExtraMount::start_at(&first, &["--state", state.as_str()]);
+    let mount = start();
     let is_saved = |entry: fs::DirEntry| entry.path().extension().is_none();
-    while !fs::read_dir(state.path()).expect("readdir").flatten().any(is_saved) {
-        assert!(Instant::now() < end, "the mount saved no addresses");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until("the mount saves addresses", || {
+        fs::read_dir(state.path()).expect("readdir").flatten().any(is_saved)
+    });
     drop(mount);
     let server = [mounted.cluster.process(1).expect("a live process")];
     pause(&server);

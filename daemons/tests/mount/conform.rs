@@ -278,6 +278,13 @@ struct Times {
     ctime: (i64, u64),
 }
 
+impl Times {
+    /// Have both mtime and ctime advanced?
+    fn modified_since(self, before: Self) -> bool {
+        self.mtime > before.mtime && self.ctime > before.ctime
+    }
+}
+
 fn times(path: &Path) -> Times {
     let stat: Stat = lstat(path).expect("lstat");
     Times {
@@ -359,11 +366,8 @@ fn paths(suite: &mut Suite) {
     for (name, call) in LOOKUP_CALLS.iter().chain(&CREATE_CALLS) {
         let gone = suite.base.join("none/name");
         suite.fails(format!("{name}: a component is missing"), call(&gone, &existing), Errno::NOENT);
-        suite.fails(
-            format!("{name}: a component is a file"),
-            call(&existing.join("name"), &existing),
-            Errno::NOTDIR,
-        );
+        let in_file = existing.join("name");
+        suite.fails(format!("{name}: a component is a file"), call(&in_file, &existing), Errno::NOTDIR);
         suite.fails(format!("{name}: a name of 256 bytes"), call(&long, &existing), Errno::NAMETOOLONG);
         suite.fails(format!("{name}: a path of 4 KiB"), call(&deep, &existing), Errno::NAMETOOLONG);
         suite.fails(format!("{name}: symlink loop"), call(&one.join("name"), &existing), Errno::LOOP);

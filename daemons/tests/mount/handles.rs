@@ -3,6 +3,7 @@
 
 use super::programs::compiled;
 use super::{ExtraMount, Mounted};
+use crate::binary::stdout;
 use crate::support::TempDir;
 use rustix::fs::RawDir;
 use std::fs;
@@ -23,10 +24,7 @@ impl Handles {
     fn run(&self, action: &str, path: &Path, name: &str) -> String {
         let handle = self.0.path().join(name.replace('/', "-")).with_extension("handle");
         let mut command = Command::new(self.0.path().join("handles"));
-        let output = command.arg(action).arg(path).arg(handle).output().expect("spawn");
-        let problem = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{action} {name}: {problem}");
-        String::from_utf8(output.stdout).expect("UTF-8")
+        stdout(command.arg(action).arg(path).arg(handle).output().expect("spawn"))
     }
 
     /// Opens each handle on this mount and returns the helper's description of it.

@@ -4,7 +4,7 @@
 //! more.
 
 use super::{ExtraMount, Mounted};
-use crate::support::TempDir;
+use crate::support::wait_until;
 use crate::{Cluster, process_with};
 use mooseng_core::random::{self, Rng, mix};
 use rustix::process::{Pid, Signal, kill_process};
@@ -20,8 +20,7 @@ const CHUNK_SERVERS: u64 = 5;
 const WRITERS: usize = 2;
 /// The writers, one renamer, and one reader on a second mount.
 const WORKERS: usize = WRITERS + 2;
-/// A longer wait counts as a hang.
-const STALL_MAX: Duration = Duration::from_secs(50);
+
 /// Minimum time between two kills.
 const KILL_INTERVAL: Duration = Duration::from_millis(1_200);
 /// With at least this many rounds, the median leader failover must take less than a second.
@@ -41,15 +40,11 @@ const VICTIMS: [Victim; 5] =
 
 #[test]
 fn nothing_synced_is_lost_when_servers_are_killed() {
-    const CASE: &str = "nothing_synced_is_lost_when_servers_are_killed";
-    if let Some(reason) = super::skip_reason() {
-        return eprintln!("skipped: {CASE}: {reason}");
-    }
+    let case = "nothing_synced_is_lost_when_servers_are_killed";
+    let Some(mounted) = Mounted::start_with(case, CHUNK_SERVERS as u32, &[]) else { return };
     let rounds =
         std::env::var("MOOSENG_KILL_ROUNDS").map_or(VICTIMS.len(), |text| text.parse().expect("a number"));
-    let point = TempDir::fresh();
-    let cluster = Cluster::start_with_chunks(point.path(), CHUNK_SERVERS as u32, &[]);
-    let mounted = Mounted { point, cluster };
+
     let second = ExtraMount::start(&mounted.cluster, &[]);
     wait_until("all chunk servers are alive", || chunks_alive(&mounted.cluster) == CHUNK_SERVERS as usize);
     let progress = Progress::default();
@@ -241,14 +236,6 @@ fn read_files(progress: &Progress, worker: usize, point: &Path) {
     }
 }
 
-fn wait_until(what: &str, reached: impl Fn() -> bool) {
-    let end = Instant::now() + STALL_MAX;
-    while !reached() {
-        assert!(Instant::now() < end, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 fn chunks_alive(cluster: &Cluster) -> usize {
     let status = cluster.status();
     let servers = status["chunk_servers"].as_array().map_or(&[][..], Vec::as_slice);
@@ -271,16 +258,15 @@ fn kill(mounted: &Mounted, progress: &Progress, rng: &mut impl Rng, victim: Vict
     std::thread::sleep(KILL_INTERVAL + Duration::from_millis(rng.below(300)));
     // Let repair finish before the next kill.
     wait_until("the cluster is healthy", || is_healthy(cluster));
-    let leader = || cluster.process(cluster.leader()?);
+
     let chunk = |number: u64| cluster.chunk_process(101 + number);
     let one = rng.below(CHUNK_SERVERS);
     let victims: Vec<Pid> = match victim {
-        Victim::Leader => leader().into_iter().collect(),
+        Victim::Leader => vec![mounted.wait_for_leader()],
         Victim::ChunkServer => chunk(one).into_iter().collect(),
-        Victim::LeaderAndChunkServer => leader().into_iter().chain(chunk(one)).collect(),
+        Victim::LeaderAndChunkServer => chunk(one).into_iter().chain([mounted.wait_for_leader()]).collect(),
         Victim::AllServers => {
-            let metadata = (1..=u64::from(crate::SERVERS)).filter_map(|server| cluster.process(server));
-            metadata.chain((0..CHUNK_SERVERS).filter_map(chunk)).collect()
+            cluster.processes().into_iter().chain((0..CHUNK_SERVERS).filter_map(chunk)).collect()
         }
         Victim::Mount => process_with("mount", mounted.point.path()).into_iter().collect(),
     };

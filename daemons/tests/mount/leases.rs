@@ -1,9 +1,10 @@
 //! Mounts cache under leases and stay coherent with each other.
 
 use super::{ExtraMount, Mounted, errno, pause, resume};
+use crate::support::wait_until;
 use mooseng_core::random::{self, Rng};
 use rustix::fs::{Mode, OFlags};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
@@ -34,7 +35,7 @@ fn a_synchronous_append_waits_for_its_commit() {
     let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::APPEND | OFlags::SYNC | OFlags::CLOEXEC;
     let mut log = fs::File::from(rustix::fs::open(mounted.path("log"), flags, Mode::RWXU).expect("open"));
     log.write_all(b"first").expect("write");
-    let servers: Vec<Pid> = (1..=3).filter_map(|server| mounted.cluster.process(server)).collect();
+    let servers = mounted.cluster.processes();
     pause(&servers);
     // The thread returns the file, because a close would wait in any case.
     let writer = std::thread::spawn(move || log.write_all(b"second").map(|()| log));
@@ -62,7 +63,7 @@ fn cached_metadata_needs_no_server(mounted: &Mounted) {
     };
     // The leader briefly grants no leases on recently changed inodes.
     std::thread::sleep(Duration::from_millis(1_500));
-    let servers: Vec<Pid> = (1..=3).filter_map(|server| mounted.cluster.process(server)).collect();
+    let servers = mounted.cluster.processes();
     assert_eq!(servers.len(), 3);
     // A lease may end before the check on a slow machine, so it gets several tries.
     let is_served_from_cache = || {
@@ -98,9 +99,10 @@ fn open_files_see_remote_writes(mounted: &Mounted, there: &Path) {
         let other = open(&there.join("pages"));
         other.write_all_at(&[round + 1; 4_096], 0).expect("write");
         // Pages that are in flight to the page cache are invalidated once they arrive.
-        std::thread::sleep(Duration::from_millis(20));
-        here.read_exact_at(&mut page, 0).expect("read");
-        assert!(page == [round + 1; 4_096], "round {round}: {} is read", page[0]);
+        wait_until(&format!("round {round} is visible"), || {
+            here.read_exact_at(&mut page, 0).expect("read");
+            page == [round + 1; 4_096]
+        });
     }
     fs::remove_file(mounted.path("pages")).expect("unlink");
 }

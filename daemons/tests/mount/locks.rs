@@ -1,12 +1,13 @@
 //! File locks between programs on two mounts.
 
 use super::{ExtraMount, Mounted, errno};
+use crate::support::{KillOnDrop, wait_until};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const EAGAIN: Option<i32> = Some(11);
@@ -51,10 +52,7 @@ fn conflicting_locks_are_refused(here: &Path, there: &Path, lock: Lock) {
     lock(&one, Unlock).expect("unlock");
     lock(&other, NonBlockingLockExclusive).expect("upgrade");
     drop(other);
-    let end = Instant::now() + TIMEOUT;
-    while lock(&one, NonBlockingLockExclusive).is_err() {
-        assert!(Instant::now() < end, "close did not release the lock");
-    }
+    wait_until("close releases the lock", || lock(&one, NonBlockingLockExclusive).is_ok());
 }
 
 /// The waiter must also see the previous holder's writes.
@@ -86,7 +84,8 @@ fn a_waiter_gets_the_released_lock(here: &Path, there: &Path, lock: Lock) {
 
 fn flock_and_fcntl_are_independent(here: &Path, there: &Path) {
     let (one, other) = (open(here), open(there));
-    flock(&one, FlockOperation::NonBlockingLockExclusive).expect("lock");
+    // The kernel releases the locks of earlier checks in the background.
+    flock(&one, FlockOperation::LockExclusive).expect("lock");
     fcntl_lock(&other, FlockOperation::NonBlockingLockExclusive).expect("no conflict with flock");
 }
 
@@ -99,37 +98,27 @@ fn locks_survive_failover(mounted: &Mounted, here: &Path, there: &Path) {
     flock(&other, FlockOperation::NonBlockingLockExclusive).expect("lock");
 }
 
-/// Spawns flock(1), which takes the lock and runs `then`.
-fn spawn_flock(path: &Path, then: &[&str]) -> Child {
+/// Spawns flock(1), which takes the lock and exits.
+fn spawn_flock(path: &Path) -> KillOnDrop {
     // A shell starts background jobs with SIGINT ignored, and their children inherit that.
-    Command::new("env")
-        .args(["--default-signal=INT", "flock"])
-        .arg(path)
-        .args(then)
-        .spawn()
-        .expect("spawn flock")
-}
-
-fn wait_for_exit(mut child: Child) {
-    let end = Instant::now() + TIMEOUT;
-    while child.try_wait().expect("try_wait").is_none() {
-        assert!(Instant::now() < end, "the child did not exit");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let mut command = Command::new("env");
+    KillOnDrop(
+        command.args(["--default-signal=INT", "flock"]).arg(path).arg("true").spawn().expect("spawn flock"),
+    )
 }
 
 fn programs_are_interrupted_and_killed(here: &Path, there: &Path) {
     let one = open(here);
     flock(&one, FlockOperation::LockExclusive).expect("lock");
     for signal in [Signal::INT, Signal::ALARM, Signal::KILL] {
-        let waiter = spawn_flock(there, &["true"]);
+        let waiter = spawn_flock(there);
         std::thread::sleep(Duration::from_millis(500));
-        kill_process(Pid::from_child(&waiter), signal).expect("kill");
-        wait_for_exit(waiter);
+        kill_process(Pid::from_child(&waiter.0), signal).expect("kill");
+        waiter.wait_for_exit();
     }
     flock(&one, FlockOperation::Unlock).expect("unlock");
     flock(&one, FlockOperation::NonBlockingLockExclusive).expect("killed waiters hold no lock");
-    let next = spawn_flock(there, &["true"]);
+    let next = spawn_flock(there);
     drop(one);
-    wait_for_exit(next);
+    next.wait_for_exit();
 }

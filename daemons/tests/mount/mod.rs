@@ -12,8 +12,9 @@ mod older;
 mod programs;
 mod verify;
 
-use crate::support::TempDir;
-use crate::{Cluster, process_with};
+use crate::binary::mooseng;
+use crate::support::{KillOnDrop, TempDir, wait_for, wait_until};
+use crate::{CHUNKS, Cluster, free_port, process_with};
 use rustix::fs::RawDir;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -30,12 +31,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The reason why mount tests cannot run here, if any.
-fn skip_reason() -> Option<&'static str> {
-    if !rustix::process::geteuid().is_root() {
-        return Some("not root");
+/// Prints the reason if mount tests cannot run here.
+fn can_mount(case: &str) -> bool {
+    let can_mount = rustix::process::geteuid().is_root() && Path::new("/dev/fuse").exists();
+    if !can_mount {
+        eprintln!("skipped: {case}: needs root and /dev/fuse");
     }
-    (!Path::new("/dev/fuse").exists()).then_some("no /dev/fuse")
+    can_mount
 }
 
 /// Sends SIGSTOP and waits until every thread has stopped. On a busy machine, a process can run on briefly
@@ -50,11 +52,7 @@ fn pause(processes: &[Pid]) {
     for process in processes {
         kill_process(*process, Signal::STOP).expect("SIGSTOP");
         let threads = format!("/proc/{}/task", process.as_raw_nonzero());
-        let end = Instant::now() + Duration::from_secs(20);
-        while !fs::read_dir(&threads).expect("readdir").all(is_stopped) {
-            assert!(Instant::now() < end, "the process did not stop");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        wait_until("the process stops", || fs::read_dir(&threads).expect("readdir").all(is_stopped));
     }
 }
 
@@ -71,13 +69,18 @@ struct Mounted {
 impl Mounted {
     /// Prints the reason and returns `None` if mounting is not possible.
     fn start(case: &str) -> Option<Self> {
-        if let Some(reason) = skip_reason() {
-            eprintln!("skipped: {case}: {reason}");
-            return None;
-        }
-        let point = TempDir::fresh();
-        let cluster = Cluster::start_mounted(point.path());
-        Some(Self { point, cluster })
+        Self::start_with(case, CHUNKS, &[])
+    }
+
+    fn start_with(case: &str, chunks: u32, options: &[&str]) -> Option<Self> {
+        can_mount(case).then(|| Self::start_in(TempDir::fresh(), free_port(), chunks, options))
+    }
+
+    fn start_in(data: TempDir, port: u32, chunks: u32, options: &[&str]) -> Self {
+        let (point, chunks) = (TempDir::fresh(), chunks.to_string());
+        let options = [&["--mount", point.as_str(), "--chunks", &chunks], options].concat();
+        let cluster = Cluster::start_with(data, port, &options, "mounted at ");
+        Self { point, cluster }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -90,14 +93,8 @@ impl Mounted {
 
     /// Waits until a metadata leader is known, and returns its process.
     fn wait_for_leader(&self) -> Pid {
-        let end = Instant::now() + Duration::from_secs(60);
-        loop {
-            if let Some(process) = self.cluster.leader().and_then(|leader| self.cluster.process(leader)) {
-                return process;
-            }
-            assert!(Instant::now() < end, "no leader was elected");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let leader = || self.cluster.process(self.cluster.leader()?);
+        wait_for("a leader is elected", leader, Option::is_some).expect("a leader")
     }
 
     /// Runs a shell script in the mount point and returns its stdout.
@@ -131,8 +128,7 @@ impl ExtraMount {
 
     fn start_at(servers: &str, options: &[&str]) -> Self {
         let point = TempDir::fresh();
-        let mut process = Command::new(env!("CARGO_BIN_EXE_mooseng"))
-            .args(["mount", "--meta", servers])
+        let mut process = mooseng(&["mount", "--meta", servers])
             .args(options)
             .arg(point.path())
             .stdout(Stdio::piped())
@@ -437,24 +433,15 @@ fn a_mount_survives_failover_and_restarts_after_a_crash() {
     };
     let stop = AtomicBool::new(false);
     let counts = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..3)
-            .map(|worker| {
-                scope.spawn({
-                    let (mounted, stop) = (&mounted, &stop);
-                    move || work(mounted, worker, stop)
-                })
-            })
-            .collect();
+        let (mounted, stop) = (&mounted, &stop);
+        let workers = [0, 1, 2].map(|worker| scope.spawn(move || work(mounted, worker, stop)));
         for _ in 0..4 {
             std::thread::sleep(Duration::from_millis(800));
-            let leader = mounted.cluster.leader().and_then(|leader| mounted.cluster.process(leader));
-            if let Some(leader) = leader {
-                kill_process(leader, Signal::KILL).expect("kill");
-            }
+            kill_process(mounted.wait_for_leader(), Signal::KILL).expect("kill");
         }
         std::thread::sleep(Duration::from_millis(1_500));
         stop.store(true, Ordering::Relaxed);
-        workers.into_iter().map(|worker| worker.join().expect("no operation fails")).collect::<Vec<_>>()
+        workers.map(|worker| worker.join().expect("no operation fails"))
     });
     eprintln!("{counts:?} rounds while four leaders died");
     for (worker, rounds) in counts.iter().enumerate() {
@@ -462,11 +449,7 @@ fn a_mount_survives_failover_and_restarts_after_a_crash() {
         assert_eq!(left as u64, *rounds, "one directory for each round");
     }
     kill_process(mounted.process().expect("a live process"), Signal::KILL).expect("kill");
-    let end = Instant::now() + Duration::from_secs(20);
-    while !mounted.path("worker-0").is_dir() {
-        assert!(Instant::now() < end, "the mount was not restarted");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("the mount is restarted", || mounted.path("worker-0").is_dir());
     mounted.stop();
 }
 
@@ -494,73 +477,58 @@ fn work(mounted: &Mounted, worker: usize, stop: &AtomicBool) -> u64 {
 /// parts are deleted.
 #[test]
 fn parts_of_a_lost_chunk_server_are_repaired() {
-    let Some(reason) = skip_reason() else { return chunk_servers_are_lost_and_come_back() };
-    eprintln!("skipped: parts_of_a_lost_chunk_server_are_repaired: {reason}");
+    let case = "parts_of_a_lost_chunk_server_are_repaired";
+    let Some(mounted) = Mounted::start_with(case, 6, &["--lost-after", LOST_AFTER]) else { return };
+    chunk_servers_are_lost_and_come_back(&mounted);
+    mounted.stop();
 }
 
 /// A chunk server counts as lost after this long. Repair follows soon after.
 const LOST_AFTER: &str = "3s";
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A chunk server's liveness and part count, and the cluster's slice counters.
 type RepairStatus = (String, Option<u64>, Value);
 
 /// Writes a file in an erasure-coded directory.
 fn write_coded(mounted: &Mounted, bytes: &[u8]) {
-    let end = Instant::now() + Duration::from_secs(30);
-    while mounted.cluster.status()["chunk_servers"].as_array().is_none_or(|servers| servers.len() < 6) {
-        assert!(Instant::now() < end, "not all six chunk servers registered");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("six chunk servers register", || mounted.cluster.status()["chunk_servers"][5].is_object());
     mounted.shell("mkdir coded");
     assert_eq!(mounted.cluster.run_ok(&["class", "set", "/coded", "ec=3+2"]), "ec=3+2\n");
     let wide = mounted.cluster.run(&["class", "set", "/coded", "ec=8+3"]);
     let line = String::from_utf8_lossy(&wide.stderr).into_owned();
     assert!(line.starts_with("mooseng: class: ec=8+3 has 11 parts"), "{line}");
     fs::write(mounted.path("coded/file"), bytes).expect("write");
-    loop {
-        let output = mounted.cluster.run_ok(&["file", "info", "/coded/file", "--json"]);
-        let info: Value = serde_json::from_str(&output).expect("JSON");
-        let slice = &info["slices"][0];
-        assert_eq!(slice["class"].as_str(), Some("ec=3+2"), "{info:#}");
-        // If a server was too slow to store its part, wait for the repair.
-        if slice["parts_alive"].as_u64() == Some(5) {
-            break;
-        }
-        assert!(Instant::now() < end, "{info:#}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    let output = mounted.cluster.run_ok(&["file", "info", "/coded/file"]);
-    assert!(output.contains("ec=3+2; 5 parts alive, 3 needed"), "{output}");
+    let slice = || mounted.cluster.json(&["file", "info", "/coded/file"])["slices"][0].take();
+    assert_eq!(slice()["class"], "ec=3+2");
+    // If a server was too slow to store its part, wait for the repair.
+    wait_for("all parts are alive", slice, |slice| slice["parts_alive"] == 5);
+    let text = || mounted.cluster.run_ok(&["file", "info", "/coded/file"]);
+    wait_for("`file info` shows them", text, |text| text.contains("ec=3+2; 5 parts alive, 3 needed"));
 }
 
-fn chunk_servers_are_lost_and_come_back() {
-    let point = TempDir::fresh();
-    let cluster = Cluster::start_with_chunks(point.path(), 6, &["--lost-after", LOST_AFTER]);
-    let mounted = Mounted { point, cluster };
+fn chunk_servers_are_lost_and_come_back(mounted: &Mounted) {
     let bytes = |file: u64| -> Vec<u8> {
         let word = |at: u64| (at ^ file << 40).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
         (0..20_000 + file * 40_000).flat_map(word).collect()
     };
-    write_coded(&mounted, &bytes(6));
+    write_coded(mounted, &bytes(6));
     for file in 0..6 {
         fs::write(mounted.path(&format!("file-{file}")), bytes(file)).expect("write");
     }
     let parts = |server: u64| -> RepairStatus {
-        let status = mounted.cluster.status();
+        // A new leader knows no slices until it has scanned them.
+        let status =
+            wait_for("a leader reports", || mounted.cluster.status(), |status| status["slices"].is_object());
         let servers = status["chunk_servers"].as_array().expect("a list");
         let found = servers.iter().find(|chunk| chunk["server"] == server).expect("registered");
-        (
-            found["liveness"].as_str().expect("string").to_owned(),
-            found["parts"].as_u64(),
-            status["slices"].clone(),
-        )
+        let liveness = found["liveness"].as_str().expect("string").to_owned();
+        (liveness, found["parts"].as_u64(), status["slices"].clone())
     };
     let victim = (101..107).max_by_key(|server| parts(*server).1).expect("six servers");
     let repaired = || parts(victim).2["repaired"].as_u64().unwrap_or(0);
     // Writes to a slow server may already have caused repairs.
-    let (before, stored) = (repaired(), parts(victim).1.expect("a part count"));
-    assert!(stored > 0, "the victim stores no parts");
+    let before = repaired();
+    let stored = wait_for("the victim reports parts", || parts(victim).1.unwrap_or(0), |stored| *stored > 0);
     // Pause instead of kill, so that the server is not restarted and later returns with all its parts.
     let process = mounted.cluster.chunk_process(victim).expect("a live process");
     pause(&[process]);
@@ -574,15 +542,8 @@ fn chunk_servers_are_lost_and_come_back() {
     };
     check("while a server hangs");
     let until = |what: &str, reached: &dyn Fn(&RepairStatus) -> bool| {
-        let end = Instant::now() + REPAIR_TIMEOUT;
-        loop {
-            let seen = parts(victim);
-            if reached(&seen) {
-                return eprintln!("{what} after {:?}", started.elapsed());
-            }
-            assert!(Instant::now() < end, "{what}: timed out: {seen:?}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        wait_for(what, || parts(victim), reached);
+        eprintln!("{what} after {:?}", started.elapsed());
     };
     until("lost", &|(liveness, ..)| liveness == "lost");
     until("repaired", &|(_, _, slices)| {
@@ -602,7 +563,6 @@ fn chunk_servers_are_lost_and_come_back() {
     let before = repaired();
     until("wiped disk repaired", &|(.., slices)| slices["under_replicated"] == 0 && repaired() > before);
     check("after a disk was lost");
-    mounted.stop();
 }
 
 /// A call that waits for unresponsive servers can be interrupted by a signal. On a soft mount it eventually
@@ -612,7 +572,7 @@ fn a_mount_never_hangs_unkillably() {
     let Some(mounted) = Mounted::start("a_mount_never_hangs_unkillably") else { return };
     let hard = ExtraMount::start(&mounted.cluster, &[]);
     let second = ExtraMount::start(&mounted.cluster, &["--soft", "--timeo", "4s"]);
-    let servers: Vec<Pid> = (1..=3).filter_map(|server| mounted.cluster.process(server)).collect();
+    let servers = mounted.cluster.processes();
     assert_eq!(servers.len(), 3);
     pause(&servers);
     for signal in [Signal::KILL, Signal::INT, Signal::TERM] {
@@ -625,11 +585,7 @@ fn a_mount_never_hangs_unkillably() {
         assert!(ended.is_none(), "ls exited before {signal:?}: {ended:?}");
         kill_process(Pid::from_child(&waiting), signal).expect("kill");
         // On a hard mount, only the signal can end the call.
-        let end = Instant::now() + Duration::from_secs(60);
-        while waiting.try_wait().expect("try_wait").is_none() {
-            assert!(Instant::now() < end, "{signal:?} did not end the call");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        KillOnDrop(waiting).wait_for_exit();
     }
     let started = Instant::now();
     let error = fs::metadata(second.point.path()).expect_err("the servers are paused");
@@ -637,10 +593,7 @@ fn a_mount_never_hangs_unkillably() {
     // The default timeout is 60 s.
     assert!((3..60).contains(&started.elapsed().as_secs()), "it took {:?}", started.elapsed());
     resume(&servers);
-    let end = Instant::now() + Duration::from_secs(20);
-    while fs::metadata(second.point.path()).is_err() {
-        assert!(Instant::now() < end, "the mount never recovered");
-    }
+    wait_until("the mount recovers", || fs::metadata(second.point.path()).is_ok());
     drop((hard, second));
     mounted.stop();
 }

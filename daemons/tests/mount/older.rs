@@ -3,9 +3,10 @@
 //! `daemons/tests/older/make` creates these fixtures. There is one for each format that was released or that
 //! may hold user data.
 
-use super::{Mounted, skip_reason};
+use super::{Mounted, can_mount};
+use crate::binary::stdout;
 use crate::support::TempDir;
-use crate::{CHUNKS, Cluster, chunk_port};
+use crate::{CHUNKS, chunk_port};
 use rustix::fs::getxattr;
 use std::path::Path;
 use std::process::Command;
@@ -15,8 +16,8 @@ const PORT: u32 = 9_521;
 
 #[test]
 fn data_directories_of_older_builds_are_read() {
-    if let Some(reason) = skip_reason() {
-        return eprintln!("skipped: data_directories_of_older_builds_are_read: {reason}");
+    if !can_mount("data_directories_of_older_builds_are_read") {
+        return;
     }
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/older");
     let mut names: Vec<_> = std::fs::read_dir(&fixtures)
@@ -62,18 +63,12 @@ fn check_fixture(fixtures: &Path, name: &str) {
 }
 
 fn start(data: TempDir) -> Mounted {
-    let point = TempDir::fresh();
-    let at = point.path().to_str().expect("a UTF-8 path");
     assert_eq!(chunk_port(PORT), 9_524, "the fixtures' chunk server port");
-    let options = ["--mount", at, "--chunks", &CHUNKS.to_string()];
-    let cluster = Cluster::start_with(data, PORT, &options, "mounted at ");
-    Mounted { point, cluster }
+    Mounted::start_in(data, PORT, CHUNKS, &[])
 }
 
 fn manifest(fixtures: &Path, mounted: &Mounted) -> String {
-    let output = Command::new(fixtures.join("manifest")).arg(mounted.point.path()).output().expect("a shell");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("UTF-8")
+    stdout(Command::new(fixtures.join("manifest")).arg(mounted.point.path()).output().expect("a shell"))
 }
 
 /// Reports only the first differing line, because a manifest has hundreds.

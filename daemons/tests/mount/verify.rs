@@ -5,7 +5,7 @@
 //! `MOOSENG_VERIFY_DIRECTORY` uses existing mounts: one directory, or one per mount (`/one:/other`).
 
 use super::{ExtraMount, Mounted};
-use crate::support::TempDir;
+use crate::support::{KillOnDrop, TempDir};
 use mooseng_core::random::{self, Rng, mix};
 use rustix::fs::{Advice, FallocateFlags, SeekFrom, copy_file_range, fadvise, fallocate, seek};
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Each worker has its own files.
@@ -80,7 +80,7 @@ fn verify(points: [&Path; 2], seed: u64, length: Duration) {
 
 /// A helper process that reads and writes files through mmap.
 struct Mapper {
-    process: Child,
+    _process: KillOnDrop,
     requests: ChildStdin,
     replies: ChildStdout,
 }
@@ -95,7 +95,7 @@ impl Mapper {
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("spawn");
         let requests = process.stdin.take().expect("piped");
         let replies = process.stdout.take().expect("piped");
-        Self { process, requests, replies }
+        Self { _process: KillOnDrop(process), requests, replies }
     }
 
     fn request(&mut self, what: char, offset: u64, length: usize, first: u8, path: &Path) -> Vec<u8> {
@@ -103,13 +103,6 @@ impl Mapper {
         let mut reply = vec![0; if what == 'r' { length } else { 1 }];
         self.replies.read_exact(&mut reply).expect("the helper replies");
         reply
-    }
-}
-
-impl Drop for Mapper {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

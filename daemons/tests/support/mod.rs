@@ -1,4 +1,4 @@
-//! Test helpers: temporary directories, unique addresses and a minimal HTTP client.
+//! Helpers for unit and integration tests: waiting, temporary directories, unique addresses and an HTTP client.
 
 #![allow(
     clippy::disallowed_methods,
@@ -8,12 +8,65 @@
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
 use mooseng_core::env::Address;
+use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Child;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+use tokio::runtime::{Builder, Runtime};
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
+
+/// A longer wait counts as a hang, even on a busy machine.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(120);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Polls `observe` until `reached` accepts its result, and returns that result.
+#[track_caller]
+pub(crate) fn wait_for<T: Debug>(
+    what: &str,
+    mut observe: impl FnMut() -> T,
+    reached: impl Fn(&T) -> bool,
+) -> T {
+    let (end, mut pause) = (Instant::now() + WAIT_MAX, Duration::from_millis(1));
+    loop {
+        let seen = observe();
+        if reached(&seen) {
+            return seen;
+        }
+        assert!(Instant::now() < end, "timed out waiting until {what}: {seen:#?}");
+        std::thread::sleep(pause);
+        pause = POLL_PAUSE_MAX.min(pause * 2);
+    }
+}
+
+#[track_caller]
+pub(crate) fn wait_until(what: &str, reached: impl FnMut() -> bool) {
+    wait_for(what, reached, |reached| *reached);
+}
+
+pub(crate) fn runtime() -> Runtime {
+    Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
+}
+
+/// A child process that does not outlive its test.
+pub(crate) struct KillOnDrop(pub(crate) Child);
+
+impl KillOnDrop {
+    #[track_caller]
+    pub(crate) fn wait_for_exit(mut self) {
+        wait_until("the process exits", || self.0.try_wait().expect("try_wait").is_some());
+    }
+}
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
 
 /// A temporary directory, removed on drop.
 pub(crate) struct TempDir(PathBuf);
@@ -32,6 +85,10 @@ impl TempDir {
 
     pub(crate) fn path(&self) -> &Path {
         &self.0
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        self.0.to_str().expect("a UTF-8 path")
     }
 }
 

@@ -2,22 +2,12 @@
 
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
-use crate::support::{self, TempDir};
+use crate::support::{self, TempDir, WAIT_MAX, runtime};
 use mooseng::machine::RealEnv;
 use mooseng_core::env::Address;
-use std::time::Duration;
-use tokio::runtime::{Builder, Runtime};
-
-/// A case that takes longer counts as hung.
-const CASE_SECONDS_MAX: u64 = 60;
-
-fn runtime() -> Runtime {
-    Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
-}
 
 fn run_with_timeout(case: impl Future<Output = ()>) {
-    let limit = Duration::from_secs(CASE_SECONDS_MAX);
-    runtime().block_on(async { tokio::time::timeout(limit, case).await.expect("the case hangs") });
+    runtime().block_on(async { tokio::time::timeout(WAIT_MAX, case).await.expect("the case hangs") });
 }
 
 fn start(directory: &TempDir) -> RealEnv {

@@ -62,21 +62,21 @@ mod tests {
 
     #[test]
     fn only_an_interrupted_format_is_deleted() {
-        let data = std::env::temp_dir().join(format!("mooseng-formed-{}", std::process::id()));
+        let directory = crate::testing::TempDir::fresh();
+        let data = directory.path();
         let (servers, journal) = ([data.join("meta-1")], data.join("meta-1/journal"));
-        fs::create_dir(&data).unwrap();
+
         for _attempt in 0..2 {
-            assert!(matches!(read(&data), Ok(None)));
-            assert!(begin(&data, &servers, "a:1").is_ok() && !journal.exists());
+            assert!(matches!(read(data), Ok(None)));
+            assert!(begin(data, &servers, "a:1").is_ok() && !journal.exists());
             fs::create_dir_all(&journal).unwrap();
         }
-        assert!(finish(&data).is_ok());
-        assert!(matches!(read(&data), Ok(Some(addresses)) if addresses == "a:1"));
+        assert!(finish(data).is_ok());
+        assert!(matches!(read(data), Ok(Some(addresses)) if addresses == "a:1"));
 
         fs::write(data.join(FORMED), [0xff]).unwrap();
-        assert!(read(&data).is_err(), "a damaged file is not a missing one");
+        assert!(read(data).is_err(), "a damaged file is not a missing one");
         fs::remove_file(data.join(FORMED)).unwrap();
-        assert!(begin(&data, &servers, "a:1").is_err() && journal.exists());
-        fs::remove_dir_all(&data).unwrap();
+        assert!(begin(data, &servers, "a:1").is_err() && journal.exists());
     }
 }

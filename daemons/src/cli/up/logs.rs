@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn rotation_truncates_the_log_and_keeps_its_tail() {
-        let log = std::env::temp_dir().join(format!("mooseng-log-{}", std::process::id()));
+        let directory = crate::testing::TempDir::fresh();
+        let log = directory.path().join("log");
         let mut writer = OpenOptions::new().create(true).append(true).open(&log).unwrap();
         let read = |path: &Path| fs::read_to_string(path).unwrap();
         for (line, now, before) in
@@ -54,7 +55,7 @@ mod tests {
             let rotated = if before.is_empty() { String::new() } else { read(&rotated(&log)) };
             assert_eq!((read(&log).as_str(), rotated.as_str()), (now, before), "{line}");
         }
-        fs::remove_file(rotated(&log)).unwrap();
+
         fs::remove_file(&log).unwrap();
         rotate(&log, 8).unwrap();
     }

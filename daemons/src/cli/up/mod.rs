@@ -10,13 +10,13 @@ mod logs;
 mod supervisor;
 
 use super::failure::Failure;
-use super::meta::{Format, LOST_AFTER, lost_after};
+use super::meta::{Format, LOST_AFTER, Peer, lost_after};
 use super::output::announce;
-use super::process::{runtime, stop_signal};
+use super::process::{run_main, runtime, stop_signal};
 use super::settings;
 use crate::fuse::MountPoint;
 use crate::machine::RealEnv;
-use crate::settings::{Peer, Section, Settings, SettingsError, key};
+use crate::settings::{Section, Settings, SettingsError, key};
 use crate::stderr;
 use claim::Port;
 use clap::{ArgMatches, Command};
@@ -78,8 +78,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     // Use a separate runtime: dropping it releases all locks on the servers' directories.
     cluster.id = runtime()?.block_on(cluster.format_once())?;
     cluster.warn_omitted();
-    let runtime = runtime()?;
-    let result = runtime.block_on(async {
+    run_main(async {
         let supervisor = Supervisor::new(cluster.process_specs()?, SupervisorConfig::default());
         let stop = stop_signal()?;
         let addresses = cluster.voters.iter().map(|peer| peer.address.clone()).collect();
@@ -93,9 +92,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         let result = supervisor.run(stop).await;
         report.abort();
         result.map_err(Failure::Other)
-    });
-    runtime.shutdown_background();
-    result
+    })
 }
 
 /// Prints a line when the cluster is ready, and another when it is mounted.
@@ -161,7 +158,8 @@ impl Cluster {
         let grpc_port: Option<u64> = settings.find("grpc-port")?;
         let grpc_port =
             grpc_port.map(|port| check_ports(settings, "grpc-port", port, servers)).transpose()?;
-        let lost_after = Self::read_lost_after(settings)?;
+        lost_after(settings)?;
+        let lost_after = settings.get(LOST_AFTER.name)?;
         let ports = Self::read_ports(settings, servers, chunks.len() as u64)?;
         let data: PathBuf = settings.get("data")?;
         let point: Option<PathBuf> = settings.find("mount")?;
@@ -225,11 +223,6 @@ impl Cluster {
             address: Address::new(format!("127.0.0.1:{}", port + number)),
         };
         Ok((0..count).map(chunk).collect())
-    }
-
-    fn read_lost_after(settings: &Settings) -> Result<String, Failure> {
-        lost_after(settings)?;
-        Ok(settings.get("lost-after")?)
     }
 
     fn directory(&self, server: ServerId) -> PathBuf {

@@ -241,6 +241,7 @@ impl Disk for RealDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{TempDir, runtime};
     use mooseng_core::env::File as _;
 
     #[test]
@@ -263,12 +264,10 @@ mod tests {
     /// Some file systems reuse a deleted file's inode number, others allocate the next one.
     #[test]
     fn a_new_file_does_not_inherit_a_failed_sync() {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-        let directory = std::env::temp_dir().join(format!("mooseng-inodes-{}", std::process::id()));
-        let inode = |name: &str| fs::metadata(directory.join(name)).unwrap().ino();
-        fs::create_dir(&directory).unwrap();
-        runtime.block_on(async {
-            let disk = RealDisk::open(&directory).unwrap();
+        let directory = TempDir::fresh();
+        let inode = |name: &str| fs::metadata(directory.path().join(name)).unwrap().ino();
+        runtime().block_on(async {
+            let disk = RealDisk::open(directory.path()).unwrap();
             let root = disk.root.clone().unwrap();
             drop(disk.open("old", OpenMode::New).await.unwrap());
             let first = inode("old");
@@ -283,6 +282,5 @@ mod tests {
             let again = disk.open("new", OpenMode::Existing).await.unwrap();
             assert!(again.sync().await.is_err(), "reopening does not clear the failure");
         });
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -90,10 +90,7 @@ pub(super) fn opening(suite: &mut Suite) {
     let created = USER.run(|| open(&path, OFlags::CREATE | OFlags::RDWR, bits(0o642)));
     suite.works("create", created);
     suite.same("its mode and owner", (mode_of(&path), owners(&path)), (0o640, (USER.uid, USER.gid)));
-    suite.check(
-        "the directory's times",
-        times(&parent).mtime > before.mtime && times(&parent).ctime > before.ctime,
-    );
+    suite.check("the directory's times", times(&parent).modified_since(before));
     let before = times(&parent);
     wait_for_tick();
     suite.works("O_CREAT again", open(&path, OFlags::CREATE | OFlags::RDWR, bits(0o777)));
@@ -109,7 +106,7 @@ pub(super) fn opening(suite: &mut Suite) {
     wait_for_tick();
     suite.works("O_TRUNC", open(&file, OFlags::WRONLY | OFlags::TRUNC, Mode::empty()));
     suite.same("O_TRUNC", stat(&file).map(|stat| stat.st_size), Ok(0));
-    suite.check("its times", times(&file).mtime > before.mtime && times(&file).ctime > before.ctime);
+    suite.check("its times", times(&file).modified_since(before));
     for (mode, flags) in [
         (0o077, OFlags::RDONLY),
         (0o377, OFlags::RDONLY),
@@ -157,7 +154,7 @@ pub(super) fn truncating(suite: &mut Suite) {
         suite.works(format!("to {size}"), truncate(&file, size));
         suite.same(format!("to {size}"), stat(&file).map(|stat| stat.st_size as u64), Ok(size));
         let after = times(&file);
-        suite.check(format!("to {size}: times"), after.mtime > before.mtime && after.ctime > before.ctime);
+        suite.check(format!("to {size}: times"), after.modified_since(before));
     }
     suite.same("the extension reads as zeros", std::fs::read(&file).ok(), Some(vec![0; 5]));
     suite.fails("a directory", truncate(&suite.base.clone(), 0), Errno::ISDIR);

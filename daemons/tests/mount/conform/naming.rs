@@ -44,7 +44,7 @@ pub(super) fn creating_directories(suite: &mut Suite) {
     suite.same("owner", owners(&path), (USER.uid, OTHER.gid));
     suite.same("set-gid is inherited", mode_of(&path), 0o2_755);
     let (created, after) = (times(&path), times(&parent));
-    suite.check("the parent's times", after.mtime > before.mtime && after.ctime > before.ctime);
+    suite.check("the parent's times", after.modified_since(before));
     suite.check("its times", created.mtime == created.ctime && created.mtime > before.mtime);
     suite.works("the root of a tree", mkdir(parent.join("a"), bits(0o755)));
     suite.works("below it", mkdir(parent.join("a/b"), bits(0o755)));
@@ -160,10 +160,7 @@ pub(super) fn removing_directories(suite: &mut Suite) {
     mkdir(&path, bits(0o755)).expect("a directory");
     wait_for_tick();
     suite.works("an empty one", rmdir(&path));
-    suite.check(
-        "the parent's times",
-        times(&parent).mtime > before.mtime && times(&parent).ctime > before.ctime,
-    );
+    suite.check("the parent's times", times(&parent).modified_since(before));
     suite.same("the parent's links", links(&parent), 2);
     suite.fails("lstat after rmdir", lstat(&path), Errno::NOENT);
     for (kind, path) in suite.all_kinds() {
@@ -216,10 +213,7 @@ pub(super) fn creating_symlinks(suite: &mut Suite) {
     let path = parent.join("link");
     suite.works("as non-root", USER.run(|| symlink(&file, &path)));
     suite.same("owner", owners(&path), (USER.uid, USER.gid));
-    suite.check(
-        "the directory's times",
-        times(&parent).mtime > before.mtime && times(&parent).ctime > before.ctime,
-    );
+    suite.check("the directory's times", times(&parent).modified_since(before));
     suite.same("resolves", stat(&path).map(|stat| stat.st_ino), stat(&file).map(|stat| stat.st_ino));
     suite.works("unlink leaves the target", unlink(&path).and_then(|()| stat(&file).map(drop)));
 }
@@ -239,10 +233,7 @@ pub(super) fn unlinking(suite: &mut Suite) {
         suite.fails(format!("{kind}: its name"), lstat(&path), Errno::NOENT);
         suite.check(format!("{kind}: the other name's ctime"), times(&other).ctime > before.ctime);
         let after = times(&parent);
-        suite.check(
-            "the directory's times",
-            after.mtime > parent_before.mtime && after.ctime > parent_before.ctime,
-        );
+        suite.check("the directory's times", after.modified_since(parent_before));
     }
     for (directory_owner, file_owner, allowed) in
         [(OTHER, OTHER, false), (USER, OTHER, true), (OTHER, USER, true)]

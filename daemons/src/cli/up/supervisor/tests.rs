@@ -1,6 +1,7 @@
 //! Supervisor tests with processes that sleep, exit or ignore SIGTERM.
 
 use super::*;
+use crate::testing::{TempDir, WAIT_MAX, runtime, wait_until};
 
 fn shell(name: &str, script: &str) -> ProcessSpec {
     ProcessSpec {
@@ -16,23 +17,18 @@ fn shell(name: &str, script: &str) -> ProcessSpec {
 const FAST: SupervisorConfig = SupervisorConfig {
     pause: Duration::from_millis(10),
     exits_max: 3,
-    stable_after: Duration::from_secs(60),
+    stable_after: Duration::MAX,
     stop_timeout: Duration::from_millis(200),
     rotate_every: Duration::from_millis(20),
     log_bytes_max: 1_000,
 };
 
-fn run(children: Vec<ProcessSpec>, stop_after: Duration) -> (Result<(), String>, Duration) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let start = Instant::now();
-        let result = Supervisor::new(children, FAST).run(tokio::time::sleep(stop_after)).await;
-        (result, start.elapsed())
-    })
+/// Supervises until the supervisor gives up and has stopped all processes. Returns its error.
+fn run_until_failure(children: Vec<ProcessSpec>) -> String {
+    let supervisor =
+        async { timeout(WAIT_MAX, Supervisor::new(children, FAST).run(std::future::pending())).await };
+    runtime().block_on(supervisor).expect("the supervisor gives up").unwrap_err()
 }
-
-/// A longer wait counts as a hang.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Supervises until `reached` holds, and then for `extra`. Returns the duration of the shutdown.
 fn run_until(
@@ -41,8 +37,7 @@ fn run_until(
     extra: Duration,
     reached: impl Fn() -> bool,
 ) -> Duration {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    runtime().block_on(async {
         let end = Instant::now() + WAIT_MAX;
         let mut stopped = None;
         let stop = async {
@@ -67,56 +62,55 @@ fn read(path: &std::path::Path) -> String {
 
 #[test]
 fn a_crash_loop_stops_all_processes() {
-    let (result, took) = run(vec![shell("one", "sleep 60"), shell("two", "exit 3")], Duration::from_secs(30));
-    let why = result.unwrap_err();
-    assert_eq!(why, "two exited 3 times in a row (exit status: 3); see /dev/null");
-    assert!(took < Duration::from_secs(10), "the other one was stopped: {took:?}");
+    let directory = TempDir::fresh();
+    let pid = directory.path().join("pid");
+    let steady = shell("one", &format!("echo $$ > {}; exec sleep 600", pid.display()));
+    let crashing = shell("two", &format!("until test -s {}; do sleep 0.01; done; exit 3", pid.display()));
+    assert_eq!(
+        run_until_failure(vec![steady, crashing]),
+        "two exited 3 times in a row (exit status: 3); see /dev/null"
+    );
+    wait_until("the other process is gone", || !PathBuf::from("/proc").join(read(&pid).trim()).exists());
 }
 
 #[test]
 fn an_optional_process_is_not_restarted_after_a_clean_exit() {
-    let name = format!("mooseng-supervisor-starts-{}", std::process::id());
-    let starts = std::env::temp_dir().join(name);
-    let _ = std::fs::remove_file(&starts);
+    let directory = TempDir::fresh();
+    let starts = directory.path().join("starts");
     let script = format!("echo >> {}", starts.display());
     let leaver = ProcessSpec { optional: true, ..shell("leaver", &script) };
     // The extra time lets a wrong restart happen.
     run_until(vec![leaver], FAST, Duration::from_millis(300), || !read(&starts).is_empty());
-    let count = std::fs::read_to_string(&starts).unwrap().len();
-    std::fs::remove_file(&starts).unwrap();
-    assert_eq!(count, 1);
+    assert_eq!(read(&starts).len(), 1);
 }
 
 #[test]
 fn a_failing_optional_process_is_abandoned() {
-    let name = format!("mooseng-supervisor-falls-{}", std::process::id());
-    let starts = std::env::temp_dir().join(name);
-    let _ = std::fs::remove_file(&starts);
+    let directory = TempDir::fresh();
+    let starts = directory.path().join("starts");
     let script = format!("echo >> {}; exit 1", starts.display());
     let failing = ProcessSpec { optional: true, ..shell("failing", &script) };
     let children = vec![failing, shell("steady", "sleep 60")];
     // The extra time lets a wrong restart happen.
     run_until(children, FAST, Duration::from_millis(700), || read(&starts).len() >= 3);
-    let count = std::fs::read_to_string(&starts).unwrap().len();
-    std::fs::remove_file(&starts).unwrap();
-    assert_eq!(count, 3, "a failing process is started `exits_max` times");
+    assert_eq!(read(&starts).len(), 3, "a failing process is started `exits_max` times");
 }
 
 #[test]
 fn a_process_that_ignores_sigterm_is_killed() {
-    let ready = std::env::temp_dir().join(format!("mooseng-supervisor-trap-{}", std::process::id()));
-    let _ = std::fs::remove_file(&ready);
-    let script = format!("trap '' TERM; echo > {}; while :; do sleep 0.05; done", ready.display());
-    let took = run_until(vec![shell("stubborn", &script)], FAST, Duration::ZERO, || read(&ready) == "\n");
-    std::fs::remove_file(&ready).unwrap();
+    let directory = TempDir::fresh();
+    let ready = directory.path().join("ready");
+    let script = format!("trap '' TERM; echo $$ > {}; while :; do sleep 0.05; done", ready.display());
+    let took =
+        run_until(vec![shell("stubborn", &script)], FAST, Duration::ZERO, || read(&ready).ends_with('\n'));
     assert!(took >= FAST.stop_timeout, "SIGTERM comes first: {took:?}");
-    assert!(took < Duration::from_secs(10), "SIGKILL follows: {took:?}");
+    wait_until("SIGKILL follows", || !PathBuf::from("/proc").join(read(&ready).trim()).exists());
 }
 
 #[test]
 fn log_size_is_bounded() {
-    let log = std::env::temp_dir().join(format!("mooseng-supervisor-log-{}", std::process::id()));
-    let _ = std::fs::remove_file(&log);
+    let directory = TempDir::fresh();
+    let log = directory.path().join("log");
     // Each round exceeds the limit by one byte and waits for the rotation.
     let script = format!(
         "for round in 1 2 3; do printf %01001d 0 >&2; while test -s {}; do sleep 0.01; done; done
@@ -127,26 +121,22 @@ fn log_size_is_bounded() {
     run_until(vec![talker], FAST, Duration::ZERO, || read(&log) == "end");
     let length = |path: &std::path::Path| std::fs::metadata(path).unwrap().len();
     let (now, before) = (length(&log), length(&logs::rotated(&log)));
-    std::fs::remove_file(logs::rotated(&log)).unwrap();
-    std::fs::remove_file(&log).unwrap();
     assert_eq!((now, before), (3, FAST.log_bytes_max));
 }
 
 #[test]
 fn a_spawn_error_names_the_process_and_program() {
     let missing = ProcessSpec { program: PathBuf::from("/nowhere/mooseng"), ..shell("three", "") };
-    let why = run(vec![missing], Duration::from_secs(30)).0.unwrap_err();
+    let why = run_until_failure(vec![missing]);
     assert!(why.starts_with("three cannot be started: /nowhere/mooseng: "), "{why}");
 }
 
 /// The other processes still run while the dependent one shuts down.
 #[test]
 fn a_dependent_process_is_stopped_first() {
-    let name = format!("mooseng-supervisor-{}", std::process::id());
-    let marker = std::env::temp_dir().join(name);
+    let directory = TempDir::fresh();
+    let marker = directory.path().join("marker");
     let ready = marker.with_extension("ready");
-    let _ = std::fs::remove_file(&marker);
-    let _ = std::fs::remove_file(&ready);
     let script = format!(
         "trap 'sleep 0.1; kill -0 $(cat {0}) && echo yes > {0}; exit' TERM
          echo > {1}; while :; do sleep 0.02; done",
@@ -158,8 +148,5 @@ fn a_dependent_process_is_stopped_first() {
     let config = SupervisorConfig { stop_timeout: WAIT_MAX, ..FAST };
     let started = || read(&ready) == "\n" && !read(&marker).is_empty();
     run_until(vec![used, user], config, Duration::ZERO, started);
-    std::fs::remove_file(&ready).unwrap();
-    let contents = std::fs::read_to_string(&marker).unwrap();
-    std::fs::remove_file(&marker).unwrap();
-    assert_eq!(contents, "yes\n");
+    assert_eq!(read(&marker), "yes\n");
 }
