@@ -22,7 +22,7 @@ const FILES_PER_DIRECTORY: u64 = 1_000;
 
 /// A state with one client that sends requests sequentially.
 #[derive(Clone)]
-struct Shard {
+struct BusyState {
     state: State,
     session: SessionId,
     sequence: u64,
@@ -31,51 +31,37 @@ struct Shard {
     renamed: Vec<bool>,
 }
 
-impl Shard {
+impl BusyState {
     fn new(directories: u64, files: u64) -> Self {
         let state = State::new(StateConfig::default());
         let renamed = vec![false; files as usize];
-        let mut shard = Self { state, session: SessionId(0), sequence: 0, directories: Vec::new(), renamed };
+        let mut busy = Self { state, session: SessionId(0), sequence: 0, directories: Vec::new(), renamed };
         let Reply::Session { session } =
-            shard.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false })
+            busy.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false })
         else {
             panic!("OpenSession failed");
         };
-        shard.session = session;
+        busy.session = session;
         for number in 0..directories {
             let name = name(&format!("directory-{number}"));
-            let created =
-                shard.mutate(Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, uid: 1, gid: 1 });
-            shard.directories.push(created.expect("mkdir returns an inode"));
+            let created = busy.mutate(Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, uid: 1, gid: 1 });
+            busy.directories.push(created.expect("mkdir returns an inode"));
         }
-        shard
+        busy
     }
 
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
-        let command = Command {
-            time: WallTime(index as i64),
-            stamp: Stamp(index),
-            region: 0,
-            deleted_max: u32::MAX,
-            kind,
-        };
+        let (time, stamp) = (WallTime(index as i64), Stamp(index));
+        let command = Command { time, stamp, region: 0, deleted_max: u32::MAX, kind };
         apply(&mut self.state, index, &command).reply
     }
 
     /// Applies `op` and returns the inode in the reply, if any.
     fn mutate(&mut self, op: Op) -> Option<InodeId> {
         self.sequence += 1;
-        let (session, sequence) = (self.session, self.sequence);
-        let slot = op.slot();
-        match self.apply(CommandKind::Mutate {
-            session,
-            sequence,
-            low_water: sequence,
-            slot,
-            op,
-            caller: Caller::ROOT,
-        }) {
+        let (session, sequence, slot, caller) = (self.session, self.sequence, op.slot(), Caller::ROOT);
+        match self.apply(CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller }) {
             Reply::Outcome { outcome: Ok(Answer::Attr(attr)), .. } => Some(attr.inode),
             Reply::Outcome { outcome: Ok(Answer::Done), .. } => None,
             other => panic!("unexpected reply: {other:?}"),
@@ -122,17 +108,17 @@ fn resident_bytes() -> u64 {
     kilobytes.unwrap_or(0_u64) * 1024
 }
 
-fn report_memory() -> Shard {
-    let mut shard = Shard::new(FILES / FILES_PER_DIRECTORY, FILES);
+fn report_memory() -> BusyState {
+    let mut busy = BusyState::new(FILES / FILES_PER_DIRECTORY, FILES);
     let before = resident_bytes();
     let start = Instant::now();
-    (0..FILES).for_each(|number| shard.create(number));
+    (0..FILES).for_each(|number| busy.create(number));
     let rate = FILES as f64 / start.elapsed().as_secs_f64();
     let resident = (resident_bytes() - before) as f64 / FILES as f64;
-    let counted = shard.state.footprint() as f64 / FILES as f64;
+    let counted = busy.state.footprint() as f64 / FILES as f64;
     println!("a million empty files in a thousand directories, created at {rate:.0} a second");
     println!("  bytes per file: {resident:.1} resident, {counted:.1} counted by the trees");
-    shard
+    busy
 }
 
 /// CPU time of this thread, which excludes other load on the machine.
@@ -142,15 +128,15 @@ fn cpu_time() -> Duration {
 }
 
 /// Applies renames and creates while `running` returns true. Returns a latency summary.
-fn apply_while(shard: &mut Shard, first: u64, running: impl Fn() -> bool) -> String {
+fn apply_while(busy: &mut BusyState, first: u64, running: impl Fn() -> bool) -> String {
     let (mut wall, mut cpu) = (Vec::with_capacity(4 << 20), Vec::with_capacity(4 << 20));
     let mut number = first;
     while running() {
         let (start, start_cpu) = (Instant::now(), cpu_time());
         if number.is_multiple_of(2) {
-            shard.rename(mix(number) % FILES);
+            busy.rename(mix(number) % FILES);
         } else {
-            shard.create(number);
+            busy.create(number);
         }
         cpu.push(cpu_time() - start_cpu);
         wall.push(start.elapsed());
@@ -165,13 +151,13 @@ fn apply_while(shard: &mut Shard, first: u64, running: impl Fn() -> bool) -> Str
     format!("{count} applied\n    CPU time:  {cpu}\n    wall time: {wall}")
 }
 
-fn report_pause(shard: &mut Shard) {
+fn report_pause(busy: &mut BusyState) {
     let alone = Instant::now();
-    let summary = apply_while(shard, 2 * FILES, || alone.elapsed() < Duration::from_secs(1));
+    let summary = apply_while(busy, 2 * FILES, || alone.elapsed() < Duration::from_secs(1));
     println!("apply alone, for a second: {summary}");
 
     let start = Instant::now();
-    let frozen = shard.state.clone();
+    let frozen = busy.state.clone();
     let cloned = start.elapsed();
     let hash = frozen.hash();
     let done = AtomicBool::new(false);
@@ -181,7 +167,7 @@ fn report_pause(shard: &mut Shard) {
             chunks.extend(image(&frozen));
             done.store(true, Ordering::Release);
         });
-        apply_while(shard, 20 * FILES, || !done.load(Ordering::Acquire))
+        apply_while(busy, 20 * FILES, || !done.load(Ordering::Acquire))
     });
     let took = start.elapsed();
     let bytes: usize = chunks.iter().map(|chunk| chunk.len()).sum();
@@ -198,19 +184,19 @@ fn report_pause(shard: &mut Shard) {
 fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(1_000));
-    let mut base = Shard::new(100, 100_000);
+    let mut base = BusyState::new(100, 100_000);
     (0..100_000).for_each(|number| base.create(number));
     group.bench_function("create", |bencher| {
-        let create = |mut shard: Shard| {
-            (0..1_000).for_each(|number| shard.create(200_000 + mix(number) % 100_000_000));
-            shard
+        let create = |mut busy: BusyState| {
+            (0..1_000).for_each(|number| busy.create(200_000 + mix(number) % 100_000_000));
+            busy
         };
         bencher.iter_batched(|| base.clone(), create, BatchSize::PerIteration);
     });
     group.bench_function("rename", |bencher| {
-        let rename = |mut shard: Shard| {
-            (0..1_000).for_each(|number| shard.rename(number * 97 % 100_000));
-            shard
+        let rename = |mut busy: BusyState| {
+            (0..1_000).for_each(|number| busy.rename(number * 97 % 100_000));
+            busy
         };
         bencher.iter_batched(|| base.clone(), rename, BatchSize::PerIteration);
     });
@@ -232,8 +218,8 @@ fn measure(criterion: &mut Criterion) {
 fn main() {
     // Skip the slow reports when `cargo test` runs this as a smoke test.
     if std::env::args().any(|argument| argument == "--bench") {
-        let mut shard = report_memory();
-        report_pause(&mut shard);
+        let mut busy = report_memory();
+        report_pause(&mut busy);
     }
     let mut criterion = Criterion::default().configure_from_args();
     measure(&mut criterion);

@@ -18,7 +18,7 @@ const STRIDE: u64 = 16 * PAGE as u64;
 const EXTENTS_PER_COMMIT: u64 = 1_024;
 
 #[derive(Clone)]
-struct Shard {
+struct TimedState {
     state: State,
     sequence: u64,
     deleted_max: u32,
@@ -26,7 +26,7 @@ struct Shard {
     commands: u32,
 }
 
-impl Shard {
+impl TimedState {
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
         let (time, stamp, deleted_max) = (WallTime(index as i64), Stamp(index), self.deleted_max);
@@ -69,14 +69,15 @@ fn name() -> Name {
     Name::new(&b"scattered"[..]).expect("valid name")
 }
 
-fn scattered(extents: u64) -> (Shard, InodeId) {
+fn scattered(extents: u64) -> (TimedState, InodeId) {
     let state = State::new(StateConfig::default());
-    let mut shard = Shard { state, sequence: 0, deleted_max: u32::MAX, longest: Duration::ZERO, commands: 0 };
-    shard.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false });
+    let mut timed =
+        TimedState { state, sequence: 0, deleted_max: u32::MAX, longest: Duration::ZERO, commands: 0 };
+    timed.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false });
     let create = Op::Create { parent: InodeId::ROOT, name: name(), mode: 0o644, uid: 1, gid: 1 };
-    let Answer::Attr(attr) = shard.mutate(create) else { panic!("expected attributes") };
+    let Answer::Attr(attr) = timed.mutate(create) else { panic!("expected attributes") };
     for first in (0..extents).step_by(EXTENTS_PER_COMMIT as usize) {
-        let slice = shard.grant(attr.inode, 1);
+        let slice = timed.grant(attr.inode, 1);
         let extent = |number| FileExtent {
             offset: (first + number) * STRIDE,
             length: PAGE,
@@ -84,24 +85,24 @@ fn scattered(extents: u64) -> (Shard, InodeId) {
             slice_offset: number as u32 * PAGE,
         };
         let all = (0..EXTENTS_PER_COMMIT).map(extent).collect();
-        shard.commit(attr.inode, vec![(slice, EXTENTS_PER_COMMIT as u32 * PAGE)], all);
+        timed.commit(attr.inode, vec![(slice, EXTENTS_PER_COMMIT as u32 * PAGE)], all);
     }
-    (shard, attr.inode)
+    (timed, attr.inode)
 }
 
-fn remove(shard: &mut Shard, inode: InodeId) {
-    shard.mutate(Op::Unlink { parent: InodeId::ROOT, name: name() });
-    shard.apply(CommandKind::Collect { orphans: vec![inode] });
+fn remove(timed: &mut TimedState, inode: InodeId) {
+    timed.mutate(Op::Unlink { parent: InodeId::ROOT, name: name() });
+    timed.apply(CommandKind::Collect { orphans: vec![inode] });
 }
 
-fn truncate(shard: &mut Shard, inode: InodeId, size: u64) {
+fn truncate(timed: &mut TimedState, inode: InodeId, size: u64) {
     let change = AttrChange { size: Some(size), ..Default::default() };
-    shard.mutate(Op::SetAttr { inode, change });
+    timed.mutate(Op::SetAttr { inode, change });
 }
 
 /// Commits the max number of full slices at once: 16 GiB.
-fn overwrite(shard: &mut Shard, inode: InodeId) {
-    let first = shard.grant(inode, 256);
+fn overwrite(timed: &mut TimedState, inode: InodeId) {
+    let first = timed.grant(inode, 256);
     let slices: Vec<SliceId> = (0..256).filter_map(|ahead| first.plus(ahead)).collect();
     let length = CHUNK_BYTES as u32;
     let extents = (0..).zip(&slices);
@@ -112,20 +113,20 @@ fn overwrite(shard: &mut Shard, inode: InodeId) {
         slice_offset: 0,
     });
     let extents = extents.collect();
-    shard.commit(inode, slices.into_iter().map(|slice| (slice, length)).collect(), extents);
+    timed.commit(inode, slices.into_iter().map(|slice| (slice, length)).collect(), extents);
 }
 
-fn report(what: &str, base: &Shard, deleted_max: u32, change: impl Fn(&mut Shard)) {
-    let mut shard = base.clone();
-    (shard.deleted_max, shard.longest, shard.commands) = (deleted_max, Duration::ZERO, 0);
+fn report(what: &str, base: &TimedState, deleted_max: u32, change: impl Fn(&mut TimedState)) {
+    let mut timed = base.clone();
+    (timed.deleted_max, timed.longest, timed.commands) = (deleted_max, Duration::ZERO, 0);
     let start = Instant::now();
-    change(&mut shard);
+    change(&mut timed);
     let visible = start.elapsed();
-    while shard.state.has_cuts() {
-        shard.apply(CommandKind::DeleteCut { first: None });
+    while timed.state.has_cuts() {
+        timed.apply(CommandKind::DeleteCut { first: None });
     }
-    let (longest, commands, all) = (shard.longest, shard.commands, start.elapsed());
-    let left = shard.state.extents_count();
+    let (longest, commands, all) = (timed.longest, timed.commands, start.elapsed());
+    let left = timed.state.extents_count();
     println!(
         "  {what:<24} longest {longest:>10.2?}, visible in {visible:>10.2?}, {commands:>4} commands in {all:.2?}, {left} left"
     );
@@ -135,15 +136,15 @@ fn main() {
     // Use a small file when `cargo test` runs this as a smoke test.
     let measured = std::env::args().any(|argument| argument == "--bench");
     let extents = if measured { 1 << 20 } else { 1 << 14 };
-    let (shard, inode) = scattered(extents);
-    println!("a file of {} extents", shard.state.extents_count());
+    let (timed, inode) = scattered(extents);
+    println!("a file of {} extents", timed.state.extents_count());
     for deleted_max in [u32::MAX, 4_096] {
         println!("at most {deleted_max} deleted by one command");
-        report("removed", &shard, deleted_max, |shard| remove(shard, inode));
-        report("truncated to zero", &shard, deleted_max, |shard| truncate(shard, inode, 0));
-        report("truncated to a tenth", &shard, deleted_max, |shard| {
-            truncate(shard, inode, extents / 10 * STRIDE);
+        report("removed", &timed, deleted_max, |timed| remove(timed, inode));
+        report("truncated to zero", &timed, deleted_max, |timed| truncate(timed, inode, 0));
+        report("truncated to a tenth", &timed, deleted_max, |timed| {
+            truncate(timed, inode, extents / 10 * STRIDE);
         });
-        report("16 GiB overwritten", &shard, deleted_max, |shard| overwrite(shard, inode));
+        report("16 GiB overwritten", &timed, deleted_max, |timed| overwrite(timed, inode));
     }
 }

@@ -27,8 +27,8 @@ fn with_archive(base: &Path, archive: &Path) -> io::Result<()> {
     run("grep_cold", &tree, "grep", &grep)?;
     run("grep_warm", &tree, "grep", &grep)?;
     let start = Instant::now();
-    git(&tree, &["init", "--quiet"])?;
-    git(&tree, &["add", "--all"])?;
+    program(&tree, "git", &["init", "--quiet"])?;
+    program(&tree, "git", &["add", "--all"])?;
     print_seconds("git_add", start.elapsed());
     run("git_status", &tree, "git", &["status", "--short"])?;
     drop_caches()?;
@@ -63,10 +63,6 @@ fn make_archive(local: &Path, archive: &Path, scale: &Scale) -> io::Result<()> {
 
 fn text(path: &Path) -> io::Result<&str> {
     path.to_str().ok_or_else(|| io::Error::other("the path is not UTF-8"))
-}
-
-fn git(tree: &Path, arguments: &[&str]) -> io::Result<()> {
-    program(tree, "git", arguments)
 }
 
 fn run(name: &str, tree: &Path, command: &str, arguments: &[&str]) -> io::Result<()> {
