@@ -2,12 +2,12 @@
 //! after how many seeds. A missed bug is a blind spot of the simulator. A reported control is a false
 //! positive.
 
-use crate::sweep::run_caught;
+use crate::sweep::{run_caught, shrink_counting};
 use crate::{draw, errln};
 use mooseng_sim::bugs::{BUGS, BUGS_OF_SCENARIOS, Bug, CONTROLS};
+use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
-use mooseng_sim::run::{Failure, RunOptions};
-use mooseng_sim::shrink::shrink;
+use mooseng_sim::run::RunOptions;
 use serde::Serialize;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,7 +29,7 @@ pub struct SearchConfig {
 }
 
 /// The result for one planted bug.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Score {
     pub bug: String,
     pub scenario: &'static str,
@@ -85,18 +85,8 @@ pub fn scoreboard(config: &SearchConfig) -> Vec<Score> {
 
 fn score(bug: &Bug, control: bool, scenario: &'static str, config: &SearchConfig) -> Score {
     let seeds = if control { config.control_seeds } else { config.seeds };
-    let mut score = Score {
-        bug: bug.name.to_owned(),
-        scenario,
-        control,
-        reached: false,
-        caught_by: None,
-        promise: None,
-        seeds: 0,
-        seed: None,
-        shrunk: None,
-        passed: control,
-    };
+    let mut score =
+        Score { bug: bug.name.to_owned(), scenario, control, passed: control, ..Score::default() };
     let first = recorded(scenario, bug.name).filter(|seed| config.recorded_first && *seed < seeds);
     for seed in first.into_iter().chain((0..seeds).filter(|seed| Some(*seed) != first)) {
         let plan = draw(scenario, seed).with_bug(bug.name);
@@ -105,11 +95,11 @@ fn score(bug: &Bug, control: bool, scenario: &'static str, config: &SearchConfig
         score.reached |= report.bug_reached > 0;
         let Some(failure) = report.failure else { continue };
         // A failure of an unrelated oracle does not count as a catch. `cargo sim run` reports those.
-        let expected = control || bug.oracles.contains(&failure.oracle.as_str());
+        let expected = control || bug.oracles.contains(&failure.oracle);
         score.passed = !control && expected;
         score.seed = Some(seed);
-        score.promise = Some(failure.promise.clone());
-        score.caught_by = Some(failure.oracle.clone());
+        score.promise = Some(failure.promise.to_string());
+        score.caught_by = Some(failure.oracle.to_owned());
         if config.shrink && expected && !control {
             score.shrunk = Some(shrunk(&plan, &failure));
         }
@@ -135,27 +125,17 @@ pub fn record(scores: &[Score]) -> Result<(), String> {
     std::fs::write(CATCHES, catches).map_err(|error| format!("{CATCHES}: {error}"))
 }
 
-fn shrunk(plan: &Plan, failure: &Failure) -> Shrunk {
-    let mut runs = 0;
-    let mut attempt = |candidate: &Plan| {
-        runs += 1;
-        run_caught(candidate, &RunOptions::default())
-    };
-    let events = shrink(plan, failure, &mut attempt).events();
-    Shrunk { events_before: plan.events(), events, runs }
+fn shrunk(plan: &Plan, failure: &Violation) -> Shrunk {
+    let (small, runs) = shrink_counting(plan, failure);
+    Shrunk { events_before: plan.events(), events: small.events(), runs }
 }
 
 /// One line of the scoreboard.
 pub fn line(score: &Score) -> String {
     let mark = if score.passed { "ok   " } else { "WRONG" };
+    let promise = score.promise.as_deref().unwrap_or("-");
     let outcome = match (&score.caught_by, score.control) {
-        (Some(oracle), _) => {
-            format!(
-                "caught by {oracle} ({}) after {} seeds",
-                score.promise.as_deref().unwrap_or("-"),
-                score.seeds
-            )
-        }
+        (Some(oracle), _) => format!("caught by {oracle} ({promise}) after {} seeds", score.seeds),
         (None, true) => format!("a control, not reported in {} seeds", score.seeds),
         (None, false) => format!("not caught in {} seeds", score.seeds),
     };

@@ -2,11 +2,11 @@
 #![allow(clippy::disallowed_methods, reason = "a command line reads and writes files")]
 
 use clap::{Args, Parser, Subcommand};
-use mooseng_scenarios::sweep::{Sweep, run_caught};
+use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
 use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, draw, errln, exhaustive, outln, output};
+use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
-use mooseng_sim::run::{Failure, Report, RunOptions};
-use mooseng_sim::shrink::shrink;
+use mooseng_sim::run::{Report, RunOptions};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -20,39 +20,9 @@ struct Cli {
 #[derive(Subcommand)]
 enum SimCommand {
     /// Run many seeds and report failures.
-    Run {
-        #[arg(value_parser = SCENARIOS)]
-        scenario: String,
-        #[arg(long, default_value_t = 1_000)]
-        seeds: u64,
-        /// The first seed.
-        #[arg(long, default_value = "0", value_parser = parse_number)]
-        from: u64,
-        #[command(flatten)]
-        common: SweepArgs,
-        /// Stop at the first finding.
-        #[arg(long)]
-        until_found: bool,
-        /// Also fail if a fault kind was never injected or a probe never reached.
-        #[arg(long)]
-        complete: bool,
-    },
+    Run(SweepArgs),
     /// Run one seed or plan again.
-    Replay {
-        #[command(flatten)]
-        source: PlanSource,
-        /// Print one line per event.
-        #[arg(long)]
-        trace: bool,
-        /// Print every scheduler turn, including tasks and timers.
-        #[arg(long)]
-        turns: bool,
-        /// Write an HTML timeline with one lane per node.
-        #[arg(long)]
-        html: Option<PathBuf>,
-        #[arg(long)]
-        json: bool,
-    },
+    Replay(ReplayArgs),
     /// Reduce a failing seed or plan to the few events that matter.
     Shrink {
         #[command(flatten)]
@@ -125,6 +95,13 @@ enum SimCommand {
 
 #[derive(Args)]
 struct SweepArgs {
+    #[arg(value_parser = SCENARIOS)]
+    scenario: String,
+    #[arg(long, default_value_t = 1_000)]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value = "0", value_parser = parse_number)]
+    from: u64,
     /// Plant this bug.
     #[arg(long)]
     bug: Option<String>,
@@ -132,6 +109,29 @@ struct SweepArgs {
     json: bool,
     #[arg(long, default_value_t = cores())]
     threads: usize,
+    /// Stop at the first finding.
+    #[arg(long)]
+    until_found: bool,
+    /// Also fail if a fault kind was never injected or a probe never reached.
+    #[arg(long)]
+    complete: bool,
+}
+
+#[derive(Args)]
+struct ReplayArgs {
+    #[command(flatten)]
+    source: PlanSource,
+    /// Print one line per event.
+    #[arg(long)]
+    trace: bool,
+    /// Print every scheduler turn, including tasks and timers.
+    #[arg(long)]
+    turns: bool,
+    /// Write an HTML timeline with one lane per node.
+    #[arg(long)]
+    html: Option<PathBuf>,
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(Args)]
@@ -175,13 +175,8 @@ fn main() -> ExitCode {
 /// Runs a command and returns whether its checks passed.
 fn dispatch(command: SimCommand) -> Result<bool, String> {
     match command {
-        SimCommand::Run { scenario, seeds, from, common, until_found, complete } => {
-            sweep(&scenario, seeds, from, &common, until_found, complete)
-        }
-        SimCommand::Replay { source, trace, turns, html, json } => {
-            let show = ReplayOutput { trace, turns, html, json };
-            replay(&source, show)
-        }
+        SimCommand::Run(args) => sweep(&args),
+        SimCommand::Replay(args) => replay(args),
         SimCommand::Shrink { source, out } => shrink_one(&source, out),
         SimCommand::Bugs { quick, record, only, shrink, seeds, json, threads } => {
             let seeds = seeds.unwrap_or(2_000);
@@ -238,28 +233,22 @@ fn planted(plan: Plan, bug: Option<&str>) -> Result<Plan, String> {
     Ok(plan.with_bug(known.name))
 }
 
-fn sweep(
-    scenario: &str,
-    seeds: u64,
-    from: u64,
-    common: &SweepArgs,
-    until_found: bool,
-    complete: bool,
-) -> Result<bool, String> {
-    let bug = common.bug.as_deref();
+fn sweep(args: &SweepArgs) -> Result<bool, String> {
+    let SweepArgs { ref scenario, seeds, from, until_found, complete, .. } = *args;
+    let bug = args.bug.as_deref();
     planted(draw(scenario, from), bug)?;
     let sweep = Sweep {
         first: from,
         count: seeds,
-        threads: common.threads,
+        threads: args.threads,
         until_found,
-        progress: !common.json,
+        progress: !args.json,
         plan: &|seed| planted(draw(scenario, seed), bug).expect("the bug's name was checked"),
         replay_line: &|seed, failure| replay_line(scenario, seed, bug, failure),
     };
     let tally = sweep.run();
-    print_as(common.json, &tally);
-    if !common.json {
+    print_as(args.json, &tally);
+    if !args.json {
         outln!("excluded combinations of faults:");
         mooseng_sim::plan::EXCLUDED
             .iter()
@@ -270,7 +259,7 @@ fn sweep(
 }
 
 /// The command that reproduces a failure.
-fn replay_line(scenario: &str, seed: u64, bug: Option<&str>, failure: &Failure) -> String {
+fn replay_line(scenario: &str, seed: u64, bug: Option<&str>, failure: &Violation) -> String {
     let bug = bug.map(|name| format!(" --bug {name}")).unwrap_or_default();
     let revision = commit().map(|commit| format!("commit {commit}, ")).unwrap_or_default();
     format!(
@@ -298,31 +287,24 @@ impl PlanSource {
     }
 }
 
-struct ReplayOutput {
-    trace: bool,
-    turns: bool,
-    html: Option<PathBuf>,
-    json: bool,
-}
-
-fn replay(source: &PlanSource, show: ReplayOutput) -> Result<bool, String> {
-    let plan = source.plan()?;
-    let trace = show.trace || show.turns || show.html.is_some();
+fn replay(args: ReplayArgs) -> Result<bool, String> {
+    let plan = args.source.plan()?;
+    let trace = args.trace || args.turns || args.html.is_some();
     let report = run_caught(&plan, &RunOptions { trace });
-    if let (true, Some(trace)) = (show.turns, &report.trace) {
+    if let (true, Some(trace)) = (args.turns, &report.trace) {
         trace.turns.iter().for_each(|line| outln!("{line}"));
     }
-    if let (true, Some(trace)) = (show.trace, &report.trace) {
+    if let (true, Some(trace)) = (args.trace, &report.trace) {
         trace.lines.iter().for_each(|line| outln!("{line}"));
     }
-    if let Some(path) = show.html {
+    if let Some(path) = args.html {
         let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
         let page =
             report.html(&plan, format!("cargo sim {command}")).ok_or("no timeline: the run panicked")?;
         std::fs::write(&path, page).map_err(|error| format!("{}: {error}", path.display()))?;
         errln!("wrote {}", path.display());
     }
-    if show.json {
+    if args.json {
         outln!("{}", serde_json::to_string_pretty(&report.summary()).expect("a report serializes to JSON"));
     } else {
         outln!("{}", describe(&report));
@@ -331,15 +313,7 @@ fn replay(source: &PlanSource, show: ReplayOutput) -> Result<bool, String> {
 }
 
 fn describe(report: &Report) -> String {
-    let what = match &report.failure {
-        None => "nothing found".to_owned(),
-        Some(failure) => {
-            let expected = failure.expected.as_ref();
-            let expected =
-                expected.map(|expected| format!("; the model expects {expected}")).unwrap_or_default();
-            format!("{} {} at {}: {}{expected}", failure.promise, failure.oracle, failure.at, failure.what)
-        }
-    };
+    let what = report.failure.as_ref().map_or("nothing found".to_owned(), Violation::to_string);
     format!(
         "{what}\n{} operations, {} acknowledged, {} simulated, {} events, trace {:032x}",
         report.operations,
@@ -356,12 +330,7 @@ fn shrink_one(source: &PlanSource, out: Option<PathBuf>) -> Result<bool, String>
         .failure
         .ok_or("this run does not fail: nothing to shrink")?;
     errln!("{} events fail with {} {}: {}", plan.events(), failure.promise, failure.oracle, failure.what);
-    let mut runs = 0;
-    let mut attempt = |candidate: &Plan| {
-        runs += 1;
-        run_caught(candidate, &RunOptions::default())
-    };
-    let small = shrink(&plan, &failure, &mut attempt);
+    let (small, runs) = shrink_counting(&plan, &failure);
     errln!("{} events after {runs} runs", small.events());
     match out {
         None => output::write_stdout(format_args!("{}", small.to_text())),

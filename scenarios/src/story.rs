@@ -76,15 +76,7 @@ impl Story {
         let plan = Plan { seed, ..self.plan.clone() };
         let report = run_caught(&plan, &RunOptions::default());
         if let Some(failure) = &report.failure {
-            panic!(
-                "{}, seed {seed}: {} {} at {}: {}\n{}",
-                plan.story,
-                failure.promise,
-                failure.oracle,
-                failure.at,
-                failure.what,
-                plan.to_text()
-            );
+            panic!("{}, seed {seed}: {failure}\n{}", plan.story, plan.to_text());
         }
         report
     }

@@ -6,8 +6,10 @@
 
 use crate::tally::{Finding, Tally};
 use crate::{errln, output};
+use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
-use mooseng_sim::run::{Failure, Report, RunOptions, run};
+use mooseng_sim::run::{Report, RunOptions, run};
+use mooseng_sim::shrink::shrink;
 use std::cell::{Cell, RefCell};
 use std::io::IsTerminal;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,7 +26,7 @@ pub struct Sweep<'a> {
     pub until_found: bool,
     pub progress: bool,
     pub plan: &'a (dyn Fn(u64) -> Plan + Sync),
-    pub replay_line: &'a (dyn Fn(u64, &Failure) -> String + Sync),
+    pub replay_line: &'a (dyn Fn(u64, &Violation) -> String + Sync),
 }
 
 impl Sweep<'_> {
@@ -66,11 +68,11 @@ impl Sweep<'_> {
         tally
     }
 
-    fn finding(&self, seed: u64, failure: &Failure) -> Finding {
+    fn finding(&self, seed: u64, failure: &Violation) -> Finding {
         Finding {
             seed,
-            oracle: failure.oracle.clone(),
-            promise: failure.promise.clone(),
+            oracle: failure.oracle.to_owned(),
+            promise: failure.promise.to_string(),
             what: failure.what.clone(),
             at: failure.at.to_string(),
             replay: (self.replay_line)(seed, failure),
@@ -138,7 +140,17 @@ pub fn run_caught(plan: &Plan, options: &RunOptions) -> Report {
         Ok(report) => report,
         Err(_) => {
             let what = PANIC.take().unwrap_or_else(|| "a panic without a message".to_owned());
-            Report { failure: Some(Failure::panic(what)), ..Report::default() }
+            Report { failure: Some(Violation::panic(what)), ..Report::default() }
         }
     }
+}
+
+/// Shrinks a failing plan. Also returns the number of runs that this took.
+pub fn shrink_counting(plan: &Plan, failure: &Violation) -> (Plan, u32) {
+    let mut runs = 0;
+    let small = shrink(plan, failure, &mut |candidate| {
+        runs += 1;
+        run_caught(candidate, &RunOptions::default())
+    });
+    (small, runs)
 }

@@ -1,6 +1,6 @@
 //! Aggregates and prints the reports of many runs.
 
-use mooseng_sim::run::Report;
+use mooseng_sim::run::{FAULT_KINDS, Report};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -70,11 +70,7 @@ impl Tally {
 
     /// Fault kinds that no run injected.
     pub fn faults_missing(&self) -> Vec<&'static str> {
-        mooseng_sim::run::FAULT_KINDS
-            .iter()
-            .copied()
-            .filter(|kind| !self.faults.contains_key(*kind))
-            .collect()
+        FAULT_KINDS.iter().copied().filter(|kind| !self.faults.contains_key(*kind)).collect()
     }
 
     /// Probes that no run reached.
@@ -117,19 +113,10 @@ impl fmt::Display for Tally {
                 self.failovers_ms.len()
             )?;
         }
-        writeln!(
-            f,
-            "fault kinds never injected {:>12}   {}",
-            self.faults_missing().len(),
-            self.faults_missing().join(", ")
-        )?;
+        let (faults, probes) = (self.faults_missing(), self.probes_missing());
+        writeln!(f, "fault kinds never injected {:>12}   {}", faults.len(), faults.join(", "))?;
         writeln!(f, "probes reached             {:>12}", self.probes.len())?;
-        writeln!(
-            f,
-            "probes never reached       {:>12}   {}",
-            self.probes_missing().len(),
-            self.probes_missing().join("; ")
-        )?;
+        writeln!(f, "probes never reached       {:>12}   {}", probes.len(), probes.join("; "))?;
         let elsewhere = mooseng_sim::bugs::PROBES_ELSEWHERE;
         writeln!(f, "probes left to other tests {:>12}", elsewhere.len())?;
         for (probe, why) in elsewhere {

@@ -69,6 +69,16 @@ impl Operation {
         }
     }
 
+    /// The outcome in the reply, if the client received one.
+    pub fn outcome(&self) -> Option<&Outcome> {
+        self.answered().map(|(_, outcome, _)| outcome)
+    }
+
+    /// Whether the client learned that the call changed nothing and never will.
+    pub fn is_not_executed(&self) -> bool {
+        matches!(self.ending, Ending::NotExecuted { .. } | Ending::StoreFirst { .. })
+    }
+
     /// When the call returned, with or without a reply.
     pub fn ended(&self) -> Option<Instant> {
         match &self.ending {

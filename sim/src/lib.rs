@@ -14,3 +14,10 @@ pub mod run;
 pub mod shrink;
 pub mod timeline;
 pub mod trace;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex and ignores poisoning: after a panic, the state is still needed to see how far the run got.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -55,40 +55,9 @@ pub struct RunOptions {
     pub trace: bool,
 }
 
-/// A violated guarantee.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failure {
-    pub oracle: String,
-    /// The guarantee's id, such as `G1`.
-    pub promise: String,
-    pub at: Instant,
-    pub what: String,
-    /// The index of the offending operation in the history, if any.
-    pub operation: Option<usize>,
-    /// The result that the model expected.
-    pub expected: Option<String>,
-}
-
-impl Failure {
-    /// A panic violates G9: no external input may cause one.
-    pub fn panic(what: String) -> Self {
-        let (oracle, promise) = ("panic".to_owned(), "G9".to_owned());
-        Self { oracle, promise, at: Instant::ZERO, what, operation: None, expected: None }
-    }
-
-    /// Whether both failures have the same oracle and guarantee.
-    pub fn is_same_kind(&self, other: &Failure) -> bool {
-        self.oracle == other.oracle && self.promise == other.promise
-    }
-}
-
-impl From<Violation> for Failure {
-    fn from(violation: Violation) -> Self {
-        let Violation { oracle, promise, at, what, operation, expected } = violation;
-        let (oracle, promise) = (oracle.to_owned(), promise.to_string());
-        let (what, expected) = (truncated(what), expected.map(truncated));
-        Self { oracle, promise, at, what, operation, expected }
-    }
+/// Shortens the texts of a violation for a report.
+pub(crate) fn shortened(violation: Violation) -> Violation {
+    Violation { what: truncated(violation.what), expected: violation.expected.map(truncated), ..violation }
 }
 
 /// Truncates a text to `TEXT_CHARS_MAX` characters.
@@ -103,7 +72,7 @@ fn truncated(mut text: String) -> String {
 /// The result and statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    pub failure: Option<Failure>,
+    pub failure: Option<Violation>,
     /// Calls that clients made, all of them checked.
     pub operations: u64,
     pub acknowledged: u64,
@@ -166,25 +135,17 @@ pub struct Summary {
 impl Report {
     /// Renders the timeline as HTML, if the run was traced.
     pub fn html(&self, plan: &Plan, replay: String) -> Option<String> {
-        let trace = self.trace.clone()?;
-        let timeline = Timeline {
-            replay,
-            plan: plan.clone(),
-            history: trace.history,
-            failure: self.failure.clone(),
-            members: trace.members,
-            lines: trace.lines,
-            end: trace.end,
-        };
-        Some(timeline.html())
+        let RunTrace { history, members, lines, end, .. } = self.trace.clone()?;
+        let (plan, failure) = (plan.clone(), self.failure.clone());
+        Some(Timeline { replay, plan, history, failure, members, lines, end }.html())
     }
 
     pub fn summary(&self) -> Summary {
         let failure = self.failure.as_ref();
         Summary {
             found: failure.map(|failure| failure.what.clone()),
-            oracle: failure.map(|failure| failure.oracle.clone()),
-            promise: failure.map(|failure| failure.promise.clone()),
+            oracle: failure.map(|failure| failure.oracle.to_owned()),
+            promise: failure.map(|failure| failure.promise.to_string()),
             at_seconds: failure.map(|failure| failure.at.as_nanos() as f64 / 1e9),
             operations: self.operations,
             acknowledged: self.acknowledged,

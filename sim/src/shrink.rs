@@ -1,8 +1,8 @@
 //! Shrinks a failing plan: fewer events, clients, servers and chunk servers, default knobs, rounder numbers,
 //! and one schedule.
 //!
-//! The caller supplies the function that runs a plan. A candidate is accepted if the same oracle and promise
-//! fail under any of a few schedules. Events after the violation are dropped first, then large groups of
+//! The caller supplies the function that runs a plan. A candidate is accepted if the same oracle fails
+//! under any of a few schedules. Events after the violation are dropped first, then large groups of
 //! events. Numbers are rounded when nothing else can be removed. Shrinking is deterministic.
 
 mod reductions;
@@ -11,8 +11,9 @@ mod reductions;
 mod tests;
 
 use crate::machine::MachineConfig;
+use crate::oracle::Violation;
 use crate::plan::{Differences, Knobs, Plan, Topology};
-use crate::run::{Failure, Reached, Report};
+use crate::run::{Reached, Report};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
@@ -42,13 +43,13 @@ impl Default for Effort {
 }
 
 /// Returns the smallest plan found that fails like `failure`, with the default effort.
-pub fn shrink(plan: &Plan, failure: &Failure, attempt: &mut dyn FnMut(&Plan) -> Report) -> Plan {
+pub fn shrink(plan: &Plan, failure: &Violation, attempt: &mut dyn FnMut(&Plan) -> Report) -> Plan {
     shrink_with(plan, failure, attempt, Effort::default())
 }
 
 pub fn shrink_with(
     plan: &Plan,
-    failure: &Failure,
+    failure: &Violation,
     attempt: &mut dyn FnMut(&Plan) -> Report,
     effort: Effort,
 ) -> Plan {
@@ -81,7 +82,7 @@ enum Under {
 
 struct Shrinker<'a> {
     attempt: &'a mut dyn FnMut(&Plan) -> Report,
-    failure: &'a Failure,
+    failure: &'a Violation,
     /// The schedule that failed last comes first.
     schedules: Vec<u64>,
     runs_left: u32,
@@ -153,7 +154,7 @@ impl Shrinker<'_> {
             }
             self.runs_left -= 1;
             let Report { failure, reached, .. } = (self.attempt)(&plan);
-            if let Some(failure) = failure.filter(|found| found.is_same_kind(self.failure)) {
+            if let Some(failure) = failure.filter(|found| found.oracle == self.failure.oracle) {
                 self.schedules[..=index].rotate_right(1);
                 let trimmed = reductions::without_unreached(&plan, &reached, failure.at);
                 (self.best, self.reached, self.failed_at) = (plan, reached, failure.at);
@@ -162,6 +163,11 @@ impl Shrinker<'_> {
             }
         }
         false
+    }
+
+    /// Runs the candidates until one fails.
+    fn try_in_turn(&mut self, candidates: Vec<Plan>, under: Under) {
+        _ = candidates.iter().any(|candidate| self.fails(candidate, under));
     }
 
     /// Tries the plan without these events. Milestone counts are first lowered so that faults trigger at the
@@ -328,22 +334,14 @@ impl Shrinker<'_> {
     fn simplify_triggers(&mut self) {
         for fault in (0..self.best.faults.len()).rev() {
             let reached = self.reached.faults.get(fault).copied().flatten();
-            for candidate in reductions::simpler_triggers(&self.best, fault, reached) {
-                if self.fails(&candidate, Under::AnySchedule) {
-                    break;
-                }
-            }
+            self.try_in_turn(reductions::simpler_triggers(&self.best, fault, reached), Under::AnySchedule);
         }
     }
 
     /// Rounds times and waits to make them easy to read.
     fn round_numbers(&mut self) {
         for fault in 0..self.best.faults.len() {
-            for candidate in reductions::rounder_faults(&self.best, fault) {
-                if self.fails(&candidate, Under::OneSchedule) {
-                    break;
-                }
-            }
+            self.try_in_turn(reductions::rounder_faults(&self.best, fault), Under::OneSchedule);
         }
         let all_at_once = reductions::without_waits(&self.best);
         if self.fails(&all_at_once, Under::AnySchedule) {
@@ -351,11 +349,7 @@ impl Shrinker<'_> {
         }
         let steps = self.best.clients.iter().map(Vec::len).sum();
         for number in 0..steps {
-            for candidate in reductions::rounder_waits(&self.best, number) {
-                if self.fails(&candidate, Under::OneSchedule) {
-                    break;
-                }
-            }
+            self.try_in_turn(reductions::rounder_waits(&self.best, number), Under::OneSchedule);
         }
     }
 }

@@ -9,8 +9,8 @@ mod scene;
 mod tests;
 
 use crate::history::History;
+use crate::oracle::Violation;
 use crate::plan::{Member, Plan};
-use crate::run::Failure;
 use crate::trace::{self, Line};
 use mooseng_core::time::Instant;
 use scene::Scene;
@@ -25,7 +25,7 @@ pub struct Timeline {
     pub replay: String,
     pub plan: Plan,
     pub history: History,
-    pub failure: Option<Failure>,
+    pub failure: Option<Violation>,
     /// Lanes from top to bottom.
     pub members: Vec<Member>,
     /// Sorted by simulated time.
@@ -78,8 +78,8 @@ impl Timeline {
             None => "<p class=\"verdict good\">No violations.</p>".to_owned(),
             Some(failure) => format!(
                 "<p class=\"verdict bad\"><b>{} {}</b> at {}: {}</p>",
-                escape(&failure.promise),
-                escape(&failure.oracle),
+                failure.promise,
+                failure.oracle,
                 failure.at,
                 escape(&failure.what)
             ),

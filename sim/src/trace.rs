@@ -5,8 +5,8 @@
 
 use crate::history::{CallInput, Ending, History, Operation};
 use crate::machine::{Fault, MachineEvent, NodeId, SimEvent, TraceLine};
+use crate::oracle::Violation;
 use crate::plan::{Action, Member, StepPath};
-use crate::run::Failure;
 use mooseng_core::event::Event;
 use mooseng_core::namespace::{Answer, FileExtent, FileLock, HeldRange, Op, Outcome, Query};
 use mooseng_core::time::Instant;
@@ -69,7 +69,7 @@ impl TraceRecorder {
         }
     }
 
-    pub fn violation(&mut self, failure: &Failure) {
+    pub fn violation(&mut self, failure: &Violation) {
         let text = format!("{} {}: {}", failure.promise, failure.oracle, failure.what);
         self.lines.push(Line { at: failure.at, who: None, what: LineKind::Violation(text) });
     }
@@ -281,7 +281,9 @@ fn describe_outcome(outcome: &Outcome) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::oracle::Oracle;
     use crate::oracle::testing::{GROUP, Script};
+    use crate::oracle::tree::WellFormed;
     use mooseng_core::id::{ReplicaId, SessionId};
     use std::time::Duration;
 
@@ -331,14 +333,8 @@ mod tests {
     #[test]
     fn a_violation_gets_its_own_line() {
         let mut recorder = TraceRecorder::default();
-        let failure = Failure {
-            oracle: "tree".to_owned(),
-            promise: "G8".to_owned(),
-            at: Instant::from_nanos(12_417_000_000),
-            what: "a cycle".to_owned(),
-            operation: None,
-            expected: None,
-        };
+        let at = Instant::from_nanos(12_417_000_000);
+        let failure = WellFormed.violation(at, "a cycle".to_owned());
         recorder.violation(&failure);
         assert_eq!(render(&recorder.finish()), ["+ 12.417000  -         VIOLATION: G8 tree: a cycle"]);
     }

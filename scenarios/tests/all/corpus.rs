@@ -32,13 +32,7 @@ fn all_corpus_plans_pass() {
     for (path, plan) in load_corpus() {
         let report = run_caught(&plan, &RunOptions::default());
         if let Some(failure) = report.failure {
-            panic!(
-                "cargo sim replay --plan {}   # {} {}: {}",
-                path.display(),
-                failure.promise,
-                failure.oracle,
-                failure.what
-            );
+            panic!("cargo sim replay --plan {}   # {failure}", path.display());
         }
     }
 }
@@ -54,7 +48,7 @@ fn corpus_plans_catch_their_planted_bugs() {
         let caught = (0..TRIES_MAX).any(|number| {
             let failure =
                 run_caught(&variant(plan, number).with_bug(bug.name), &RunOptions::default()).failure;
-            failure.is_some_and(|failure| bug.oracles.contains(&failure.oracle.as_str()))
+            failure.is_some_and(|failure| bug.oracles.contains(&failure.oracle))
         });
         assert!(caught, "{TRIES_MAX} variants of {name} did not catch {}", bug.name);
     }

@@ -4,33 +4,13 @@ use mooseng_sim::plan::{Plan, Weights};
 use mooseng_sim::run::{RunOptions, run};
 
 #[test]
-fn swarm_seeds_are_deterministic() {
-    for seed in 0..20 {
-        let plan = Plan::swarm(seed);
-        let [first, second] = [0, 1].map(|_| run(&plan, &RunOptions::default()));
-        assert_eq!((first.trace_hash, first.events), (second.trace_hash, second.events), "seed {seed}");
-        assert_eq!(first.operations, second.operations, "seed {seed}");
-    }
-}
-
-#[test]
-fn a_serialized_plan_replays_identically() {
-    for seed in 0..20 {
-        let plan = Plan::swarm(seed);
+fn a_seed_and_its_serialized_plan_run_identically() {
+    for plan in (0..20).flat_map(|seed| [Plan::swarm(seed), Plan::draw(seed, &Weights::mounts())]) {
+        let name = format!("{} {}", plan.story, plan.seed);
         let again = Plan::from_text(&plan.to_text()).expect("a serialized plan parses");
         let [first, second] = [&plan, &again].map(|plan| run(plan, &RunOptions::default()));
-        assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
-    }
-}
-
-#[test]
-fn mount_seeds_are_deterministic() {
-    for seed in 0..20 {
-        let plan = Plan::draw(seed, &Weights::mounts());
-        let again = Plan::from_text(&plan.to_text()).expect("a serialized plan parses");
-        let [first, second] = [&plan, &again].map(|plan| run(plan, &RunOptions::default()));
-        assert_eq!((first.trace_hash, first.events), (second.trace_hash, second.events), "seed {seed}");
-        assert_eq!(first.operations, second.operations, "seed {seed}");
+        assert_eq!((first.trace_hash, first.events), (second.trace_hash, second.events), "{name}");
+        assert_eq!(first.operations, second.operations, "{name}");
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::compactors::Compactors;
 use super::servers::{CLUSTER, node_config, versions};
-use crate::machine::{Fault, NodeId, Sim, SimEnv};
+use crate::machine::{NodeId, Sim, SimEnv};
 use crate::oracle::FinalChunkServer;
 use crate::plan::{Member, Plan, WIRE_VERSION};
 use futures::stream::{self, StreamExt};
@@ -53,13 +53,10 @@ impl ChunkServers {
     /// disk that is swapped in.
     pub(super) fn format(&self, sim: &mut Sim) {
         for (node, config) in self.nodes.iter().zip(&self.configs) {
-            sim.boot_idle(*node);
-            let (env, identity) = (sim.env(*node), Identity { cluster: CLUSTER, server: config.server });
-            let formatted = async move { identity.format(&env, "", Role::Chunks).await };
-            let formatted = sim.run(*node, INSPECT_MAX, formatted);
+            let identity = Identity { cluster: CLUSTER, server: config.server };
+            let format = |env| async move { identity.format(&env, "", Role::Chunks).await };
+            let formatted = sim.run_process(*node, INSPECT_MAX, format);
             formatted.expect("formatting finishes").expect("an empty disk can be formatted");
-            let kill = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
-            sim.apply(&kill).expect("the node was added");
         }
     }
 

@@ -5,6 +5,7 @@ use super::files::DataConfig;
 use super::record::RunRecord;
 use super::workload::Call;
 use crate::history::{CallInput, Request};
+use crate::lock;
 use crate::machine::SimEnv;
 use crate::plan::Plan;
 use futures::channel::oneshot;
@@ -18,7 +19,7 @@ use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_net::rpc::hello::Versions;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// State shared by all workers of a run.
@@ -118,8 +119,7 @@ impl FileService for CompactionWorker {
             let Some(record) = &self.shared.record else { return self.session.change(op).await };
             let call = Call::begin(record, self.client, &Caller::ROOT, CallInput::Change(op.clone()));
             let result = self.execute(op, &call).await;
-            call.end(&result);
-            Ok(result?.outcome?)
+            Ok(call.end(result)?.outcome?)
         })
     }
 
@@ -146,7 +146,7 @@ impl CompactionWorker {
 impl Leader for CompactionWorker {
     async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         if self.shared.stopping.load(Ordering::Relaxed) {
-            let stop = self.stop.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let stop = lock(&self.stop).take();
             if let Some(stop) = stop {
                 let _ = stop.send(());
             }

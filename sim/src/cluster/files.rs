@@ -2,8 +2,9 @@
 //! to the oracles. Metadata requests use the client's session, so they enter the history.
 
 use super::workload::{Client, StepError, StepRunner};
+use crate::lock;
 use crate::machine::SimEnv;
-use crate::model::contents::{Change, ContentModel, Origin, Read, Tick, bytes_of};
+use crate::model::contents::{Change, Origin, Read, Tick, bytes_of};
 use crate::oracle::Fact;
 use crate::plan::{Action, Budget, Plan};
 use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
@@ -16,11 +17,10 @@ use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
-use mooseng_core::time::Instant;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::hello::Versions;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// A client's data path configuration.
@@ -153,15 +153,11 @@ impl Files {
     }
 
     fn open_files(&self) -> MutexGuard<'_, BTreeMap<InodeId, Arc<OpenedFile>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn now(&self) -> Instant {
-        self.client.monitor.record.now()
+        lock(&self.open)
     }
 
     fn tick(&self) -> Tick {
-        self.client.monitor.record.contents(ContentModel::tick)
+        self.client.monitor.record.tick()
     }
 
     fn trace(&self, what: impl FnOnce() -> String) {
@@ -224,15 +220,12 @@ impl Files {
         runner: &StepRunner<'_>,
         inode: InodeId,
     ) -> Result<Arc<OpenedFile>, StepError> {
-        let existing = self.open_files().get(&inode).cloned();
-        match existing {
-            Some(open) => Ok(open),
-            None => {
-                let open = self.open(runner, inode).await?;
-                self.open_files().insert(inode, open.clone());
-                Ok(open)
-            }
+        if let Some(open) = self.open_files().get(&inode) {
+            return Ok(open.clone());
         }
+        let open = self.open(runner, inode).await?;
+        self.open_files().insert(inode, open.clone());
+        Ok(open)
     }
 
     async fn open(&self, runner: &StepRunner<'_>, inode: InodeId) -> Result<Arc<OpenedFile>, StepError> {
@@ -264,10 +257,9 @@ impl Files {
     }
 
     async fn write(&self, open: &OpenedFile, offset: u64, length: u32) {
-        let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
+        let (file, record) = (open.file.inode(), &self.client.monitor.record);
         let change = Change::Write { offset, length: u64::from(length) };
-        let number = self.client.number;
-        let id = record.contents(|contents| contents.begin(file, number, open.handle, change, begun));
+        let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
         self.trace(|| format!("handle {}: change {id} writes {length} bytes at {offset}", open.handle));
         match open.file.write(offset, &bytes_of(id, offset, length as usize)).await {
             Ok(()) => {
@@ -292,10 +284,9 @@ impl Files {
     }
 
     async fn truncate(&self, open: &OpenedFile, size: u64) {
-        let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
-        let number = self.client.number;
+        let (file, record) = (open.file.inode(), &self.client.monitor.record);
         let change = Change::Truncate { size };
-        let id = record.contents(|contents| contents.begin(file, number, open.handle, change, begun));
+        let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
         self.trace(|| format!("handle {}: change {id} truncates to {size}", open.handle));
         match open.file.truncate(size).await {
             Ok(()) => {
@@ -307,10 +298,10 @@ impl Files {
     }
 
     async fn copy(&self, source: &OpenedFile, from: u64, open: &OpenedFile, (offset, length): (u64, u64)) {
-        let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
+        let (file, record) = (open.file.inode(), &self.client.monitor.record);
         let origin = Origin { file: source.file.inode(), offset: from, opened: source.opened };
-        let (number, change) = (self.client.number, Change::Copy { offset, length, origin });
-        let id = record.contents(|contents| contents.begin(file, number, open.handle, change, begun));
+        let change = Change::Copy { offset, length, origin };
+        let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
         let copied = match source.file.copy_range(from, (&open.file, offset), length).await {
             Ok(copied) => copied,
             // A program would fall back to read and write, which other steps cover.
@@ -333,8 +324,8 @@ impl Files {
             Ok(bytes) => {
                 self.trace(|| format!("handle {}: reads {} bytes at {offset}", open.handle, bytes.len()));
                 let read = Read { file, client, opened: open.opened, began, ended, offset, wanted, bytes };
-                let at = self.now();
-                record.judge(|judge| ((), judge.read(at, client, &read, last)));
+                let at = record.now();
+                record.check(|judge| judge.read(at, &read, last));
             }
             // The file may have been removed.
             Err(FileError::Refused(_) | FileError::SessionLost) if !last => {}
@@ -347,12 +338,11 @@ impl Files {
     }
 
     fn unreadable(&self, open: &OpenedFile, what: &str, lost: bool, last: bool) {
-        let (at, record, client) = (self.now(), &self.client.monitor.record, self.client.number);
+        let (record, client) = (&self.client.monitor.record, self.client.number);
         let file = open.file.inode();
         // The faults may exceed what its storage class tolerates.
         let promised = open.survives && record.contents(|contents| contents.has_durable_change(file));
-        let fact = Fact::Unreadable { client, file, what, promised, lost, last };
-        record.judge(|judge| ((), judge.observe(at, fact)));
+        record.report(Fact::Unreadable { client, file, what, promised, lost, last });
     }
 
     /// Reads every remaining file in full.
@@ -361,9 +351,8 @@ impl Files {
         let files: Vec<InodeId> = record.contents(|contents| contents.files().collect());
         for inode in files {
             let opened = self.tick();
-            let attr = match runner.query(Query::GetAttr { inode }).await?.outcome {
-                Ok(Answer::Attr(attr)) => attr,
-                _ => continue,
+            let Ok(Answer::Attr(attr)) = runner.query(Query::GetAttr { inode }).await?.outcome else {
+                continue;
             };
             let wanted = record.contents(|contents| contents.length_max(inode)).max(attr.size + 1);
             let open = self.add(&attr, opened);

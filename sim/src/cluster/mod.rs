@@ -14,9 +14,9 @@ mod workload;
 
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::parts::find_mismatch;
-use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, Settings};
+use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, Settings, Violation};
 use crate::plan::{Budget, Member, Plan, WIRE_VERSION};
-use crate::run::{Failure, Reached, Report, RunOptions, RunTrace};
+use crate::run::{Reached, Report, RunOptions, RunTrace, shortened};
 use crate::trace::TraceRecorder;
 use chunks::{ChunkServers, Depth};
 use compactors::Compactors;
@@ -117,16 +117,8 @@ impl<'a> Run<'a> {
                 let rack = chunks::rack(plan, number as u32 + 1);
                 DataConfig::new(plan, rack, &config.channel)
             });
-            (
-                node,
-                Arc::new(Client::new(
-                    number,
-                    plan,
-                    (config, data, mounts.clone()),
-                    monitor.clone(),
-                    operator.clone(),
-                )),
-            )
+            let configs = (config, data, mounts.clone());
+            (node, Arc::new(Client::new(number, plan, configs, monitor.clone(), operator.clone())))
         });
         let clients = clients.collect();
         let compactors = (!chunk_servers.is_empty()).then(|| {
@@ -172,9 +164,9 @@ impl<'a> Run<'a> {
         if failure.is_none() {
             self.read_all_files();
             self.lose_servers();
-            failure = self.record.violation().map(Failure::from);
+            failure = self.record.violation();
         }
-        self.report(failure)
+        self.report(failure.map(shortened))
     }
 
     fn has_failed(&self) -> bool {
@@ -192,7 +184,7 @@ impl<'a> Run<'a> {
     fn run_until(&mut self, end: Instant) {
         loop {
             self.monitor.inject_due(self.sim.control());
-            if self.record.violation().is_some() || self.sim.now() >= end {
+            if self.has_failed() || self.sim.now() >= end {
                 return;
             }
             self.record.clear_wakeup();
@@ -200,6 +192,14 @@ impl<'a> Run<'a> {
             let record = self.record.clone();
             self.sim.run_while(next.min(self.polls_at + POLLS_INTERVAL), || !record.is_woken());
             self.report_polls();
+        }
+    }
+
+    /// Runs for at most `limit`, and checks after each `step` whether the wait is over.
+    fn wait_until(&mut self, limit: Duration, step: Duration, mut is_over: impl FnMut(&Self) -> bool) {
+        let latest = self.sim.now() + limit;
+        while !self.has_failed() && self.sim.now() < latest && !is_over(self) {
+            self.run_until(self.sim.now() + step);
         }
     }
 
@@ -212,15 +212,14 @@ impl<'a> Run<'a> {
         self.polls_at = now;
         let nodes = self.server_names().len() + self.clients.len();
         for node in (0..nodes as u32).map(NodeId) {
-            let fact =
-                Fact::Polled { node: self.monitor.member(node), polls: self.sim.control().polls(node) };
-            self.record.judge(|judge| ((), judge.observe(now, fact)));
+            let polls = self.sim.polls(node);
+            self.record.report(Fact::Polled { node: self.monitor.member(node), polls });
         }
     }
 
     /// Starts the liveness phase: heals all faults and restarts the nodes that are down.
     fn heal(&mut self) {
-        if self.record.violation().is_some() {
+        if self.has_failed() {
             return;
         }
         self.monitor.stop_faults();
@@ -242,7 +241,7 @@ impl<'a> Run<'a> {
             self.sim.apply(&Fault::Restart { node }).expect("the node was added");
         }
         let now = self.sim.now();
-        self.record.judge(|judge| ((), judge.observe(now, Fact::Healed)));
+        self.record.report(Fact::Healed);
         self.run_until(now + STARTING_MAX);
         self.follow_remedies();
         self.finish_removals();
@@ -289,7 +288,7 @@ impl<'a> Run<'a> {
         loop {
             let replicas = self.servers.inspect(&mut self.sim);
             // The leader may commit entries of its own during the inspection.
-            let last = self.record.judge(|judge| (judge.log().last(), Ok(())));
+            let last = self.record.judge(|judge| judge.log().last());
             let (now, all) = (self.sim.now(), replicas.len() == self.servers.running(&self.sim));
             let caught_up = |replica: &FinalReplica| {
                 replica.applied >= last && replica.tree.garbage.is_empty() && replica.tree.hidden.is_empty()
@@ -306,7 +305,7 @@ impl<'a> Run<'a> {
             let converge_max = CONVERGE_MAX + Duration::from_millis(self.plan.knobs.data.grace_ms);
             let wait_max = if collecting { COLLECTING_MAX + converge_max } else { converge_max };
             let done = converged && (!collecting || given_up);
-            if done || now >= progress_at + wait_max || self.record.violation().is_some() {
+            if done || now >= progress_at + wait_max || self.has_failed() {
                 return replicas;
             }
             self.run_until(now + CONVERGE_STEP);
@@ -323,13 +322,8 @@ impl<'a> Run<'a> {
         if self.chunk_servers.is_empty() {
             return;
         }
-        let latest = self.sim.now() + CLIENTS_MAX;
-        while !self.has_failed() && self.sim.now() < latest {
-            if self.clients.iter().all(|(_, client)| client.is_idle()) {
-                break;
-            }
-            self.run_until(self.sim.now() + PARTS_CONVERGE_STEP);
-        }
+        let are_idle = |run: &Self| run.clients.iter().all(|(_, client)| client.is_idle());
+        self.wait_until(CLIENTS_MAX, PARTS_CONVERGE_STEP, are_idle);
         self.run_until(self.sim.now() + WRITE_BACK_MAX);
         self.stop_compactors();
         self.wait_for_map_retries();
@@ -338,22 +332,18 @@ impl<'a> Run<'a> {
     /// Waits until no commit meets the limit of map memory any more. Write sets time out one after another, and each
     /// attempt leaves new parts to delete.
     fn wait_for_map_retries(&mut self) {
-        let latest = self.sim.now() + MAP_RETRIES_MAX;
         let mut denials = 0;
-        while !self.has_failed() && self.sim.now() < latest && self.record.map_denials() > denials {
-            denials = self.record.map_denials();
-            self.run_until(self.sim.now() + MAP_RETRY_GAP_MAX);
-        }
+        self.wait_until(MAP_RETRIES_MAX, MAP_RETRY_GAP_MAX, |run| {
+            let before = std::mem::replace(&mut denials, run.record.map_denials());
+            denials == before
+        });
     }
 
     /// Stops compaction, so that the state is stable during the final checks.
     fn stop_compactors(&mut self) {
         let Some(compactors) = self.compactors.clone() else { return };
         compactors.stop();
-        let latest = self.sim.now() + COMPACTORS_MAX;
-        while !self.has_failed() && self.sim.now() < latest && !compactors.have_stopped() {
-            self.run_until(self.sim.now() + CONVERGE_STEP);
-        }
+        self.wait_until(COMPACTORS_MAX, CONVERGE_STEP, |_| compactors.have_stopped());
     }
 
     /// Returns the final state of the replicas and chunk servers. Data held by a session may be deleted after
@@ -406,20 +396,19 @@ impl<'a> Run<'a> {
         let finished = self.sim.run(node, FINAL_READ_MAX, client.read_all_files(env));
         if finished != Some(true) {
             // Lost data must produce an error, not a hang.
-            let (at, file) = (self.sim.now(), InodeId::ROOT);
+            let file = InodeId::ROOT;
             let what = "the final read of all files did not finish in time";
             let fact = Fact::Unreadable { client: 0, file, what, promised: true, lost: false, last: true };
-            self.record.judge(|judge| ((), judge.observe(at, fact)));
+            self.record.report(fact);
         }
     }
 
     /// Permanently stops as many chunk servers as the data tolerates, then reads all files again.
     fn lose_servers(&mut self) {
-        let names = self.chunk_servers.names();
+        let mut names = self.chunk_servers.names();
         if self.has_failed() || self.plan.budget == Budget::Beyond || names.is_empty() {
             return;
         }
-        let mut names = names;
         for number in 0..self.tolerated_losses() as u64 {
             let lost = random::once(self.plan.seed, "server lost in the end", 0, number) % names.len() as u64;
             let node = names.remove(lost as usize);
@@ -435,24 +424,20 @@ impl<'a> Run<'a> {
         slices.map(|info| usize::from(info.class.parity())).min().unwrap_or(1)
     }
 
-    fn judge(&mut self, replicas: &[FinalReplica], stored: &[FinalChunkServer]) -> Option<Failure> {
-        let mut failure: Option<Failure> = self.record.violation().map(Failure::from);
-        if failure.is_none() {
-            let within = self.plan.budget == Budget::Within;
-            let serving = if within { self.plan.topology.servers as usize } else { 0 };
+    fn judge(&mut self, replicas: &[FinalReplica], stored: &[FinalChunkServer]) -> Option<Violation> {
+        self.record.violation().or_else(|| {
+            let serving =
+                if self.plan.budget == Budget::Within { self.plan.topology.servers as usize } else { 0 };
             let at = self.sim.now();
-            let violations = self.record.judge(|judge| (judge.finish(at, replicas, stored, serving), Ok(())));
-            failure = violations.into_iter().next().map(Failure::from);
-        }
-        failure
+            self.record.judge(|judge| judge.finish(at, replicas, stored, serving)).into_iter().next()
+        })
     }
 
-    fn report(mut self, failure: Option<Failure>) -> Report {
+    fn report(mut self, failure: Option<Violation>) -> Report {
         let stats = self.sim.take_stats();
         let trace = self.options.trace.then(|| self.build_trace(failure.as_ref()));
-        let (operations, failovers) = self
-            .record
-            .judge(|judge| ((judge.history().operations().len() as u64, judge.failovers()), Ok(())));
+        let (operations, failovers) =
+            self.record.judge(|judge| (judge.history().operations().len() as u64, judge.failovers()));
         let checked = self.record.replies_checked();
         Report {
             failure,
@@ -474,8 +459,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn build_trace(&mut self, failure: Option<&Failure>) -> RunTrace {
-        let history = self.record.judge(|judge| (judge.history().clone(), Ok(())));
+    fn build_trace(&mut self, failure: Option<&Violation>) -> RunTrace {
+        let history = self.record.judge(|judge| judge.history().clone());
         let lines = self.sim.take_lines();
         let mut recorder = TraceRecorder::default();
         recorder.machine(&lines, |node| self.monitor.member(node));

@@ -4,13 +4,14 @@
 use super::record::RunRecord;
 use super::schedule::{Due, FaultSchedule, Roles};
 use crate::history::{Committed, Request};
+use crate::lock;
 use crate::machine::{Control, Fault, MachineEvent, NodeId, SimEvent, TimedEvent};
 use crate::oracle::{Down, Fact};
 use crate::plan::{Harm, Member, Milestone, harm};
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(super) struct Monitor {
     pub(super) record: Arc<RunRecord>,
@@ -18,6 +19,7 @@ pub(super) struct Monitor {
     is_tracing: bool,
 }
 
+#[derive(Default)]
 struct MonitorState {
     schedule: FaultSchedule,
     roles: Roles,
@@ -43,22 +45,12 @@ impl Monitor {
         is_tracing: bool,
     ) -> Self {
         let roles = Roles { servers, leader: None };
-        let inner = MonitorState {
-            schedule,
-            roles,
-            chunk_servers,
-            term: 0,
-            active_faults: 0,
-            elections: 0,
-            swapped: BTreeSet::new(),
-            version_changed: BTreeSet::new(),
-            healed: false,
-        };
+        let inner = MonitorState { schedule, roles, chunk_servers, ..MonitorState::default() };
         Self { record, inner: Mutex::new(inner), is_tracing }
     }
 
     fn lock(&self) -> MutexGuard<'_, MonitorState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     pub(super) fn elections(&self) -> u64 {
@@ -157,7 +149,7 @@ impl Monitor {
         if let Event::Applied { index, term, request, .. } = event {
             let request = request.map(|(session, sequence)| Request { session, sequence });
             let entry = Committed { term: *term, request, outcome: None };
-            self.record.judge(|judge| ((), judge.committed(at, *index, &entry)));
+            self.record.check(|judge| judge.committed(at, *index, &entry));
         }
         if let Event::MapsFull { .. } = event {
             self.record.count_map_denial();
@@ -165,7 +157,7 @@ impl Monitor {
         if let Event::WriteBackFailed { file, .. } = event {
             self.record.write_back_failed(*file);
         }
-        self.record.judge(|judge| ((), judge.event(at, node, event)));
+        self.record.check(|judge| judge.event(at, node, event));
         self.track_election(node, event);
         if let Some(milestone) = milestone(event) {
             self.on_milestone(milestone, Some(node), at);
@@ -204,7 +196,7 @@ impl Monitor {
             MachineEvent::Finished | MachineEvent::Triggered(_) => None,
         };
         if let Some(fact) = fact {
-            self.record.judge(|judge| ((), judge.observe(at, fact)));
+            self.record.check(|judge| judge.observe(at, fact));
         }
     }
 
@@ -216,7 +208,7 @@ impl Monitor {
             Harm::Undetectable => true,
         };
         for node in fault.nodes().iter().filter_map(|name| name.parse().ok()) {
-            self.record.judge(|judge| ((), judge.observe(at, Fact::DiskFault { node, silent })));
+            self.record.check(|judge| judge.observe(at, Fact::DiskFault { node, silent }));
         }
     }
 

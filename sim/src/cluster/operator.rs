@@ -1,7 +1,8 @@
 //! The simulated operator. Starts spare metadata servers and permanently removes servers, without going below
 //! the initial number of voters. Reads the leader and membership directly, but requests changes by RPC.
 
-use super::servers::{GROUP, Handles, address, lock, versions};
+use super::servers::{GROUP, Handles, address, versions};
+use crate::lock;
 use crate::machine::{Control, Fault, SimEnv};
 use crate::plan::{Member, Plan, WIRE_VERSION};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
@@ -10,7 +11,7 @@ use mooseng_meta::group::Members;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// Timeouts within one attempt, and the pause before the next.
@@ -63,13 +64,9 @@ impl Operator {
         Self { control, handles, voters_min, leaving: Mutex::default() }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeSet<u32>> {
-        self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn add(&self, server: u32) {
         // Never restart a removed server: its disk would come back as another replica's.
-        if !self.lock().contains(&server) {
+        if !lock(&self.leaving).contains(&server) {
             let node = Member::Server(server).to_string();
             self.control.apply(&Fault::Restart { node }).expect("the node was added");
         }
@@ -90,7 +87,7 @@ impl Operator {
     /// After healing: completes all requested removals.
     pub(super) async fn finish(&self, env: SimEnv) {
         loop {
-            let leaving = self.lock().clone();
+            let leaving = lock(&self.leaving).clone();
             let mut done = true;
             for server in leaving {
                 done &= self.remove_once(&env, server).await;
@@ -106,7 +103,7 @@ impl Operator {
     async fn remove_once(&self, env: &SimEnv, server: u32) -> bool {
         let Some(group) = self.group(env).await else { return false };
         let replicas = group.replicas_on(server);
-        let mut without = self.lock().clone();
+        let mut without = lock(&self.leaving).clone();
         let requested = !without.insert(server);
         if replicas.is_empty() {
             if requested {
@@ -131,7 +128,7 @@ impl Operator {
             let _ = client.transfer_leader(&request, deadline).await;
             return false;
         }
-        self.lock().insert(server);
+        lock(&self.leaving).insert(server);
         for replica in replicas {
             let request = RemoveReplicaRequest { group: GROUP.0, replica: replica.0 };
             let _ = client.remove_replica(&request, deadline).await;

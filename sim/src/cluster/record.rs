@@ -3,18 +3,19 @@
 
 use super::workload::ending;
 use crate::history::{CallInput, Ending, Request};
+use crate::lock;
 use crate::machine::Control;
-use crate::model::contents::ContentModel;
+use crate::model::contents::{Change, ChangeId, ContentModel, Tick};
 use crate::oracle::{Fact, Judge, Violation};
 use crate::plan::Member;
-use mooseng_client::{Answered, ClientError, SessionLoss};
+use mooseng_client::{Answered, ClientError};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Caller, FileLock};
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::Load;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 pub(super) struct RunRecord {
     control: Control,
@@ -32,20 +33,13 @@ pub(super) struct RunRecord {
 /// A wait for a lock. It ends when this is dropped.
 pub(super) struct LockWait<'a> {
     record: &'a RunRecord,
-    number: u64,
-}
-
-impl LockWait<'_> {
     /// Unique among all waits of the run.
-    pub(super) fn number(&self) -> u64 {
-        self.number
-    }
+    pub(super) number: u64,
 }
 
 impl Drop for LockWait<'_> {
     fn drop(&mut self) {
-        let (now, fact) = (self.record.now(), Fact::LockWaitEnded { number: self.number });
-        self.record.judge(|judge| ((), judge.observe(now, fact)));
+        self.record.report(Fact::LockWaitEnded { number: self.number });
     }
 }
 
@@ -63,22 +57,15 @@ struct RecordState {
 
 impl RunRecord {
     pub(super) fn new(control: Control, judge: Judge) -> Self {
-        let inner = RecordState {
-            judge,
-            violation: None,
-            created: BTreeMap::new(),
-            handles: 0,
-            failed_files: Vec::new(),
-            failed_taken: 0,
-        };
-        let wakeup = AtomicBool::new(false);
-        let (acknowledged, checked, lock_waits) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        let map_denials = AtomicU64::new(0);
+        let (created, failed_files) = Default::default();
+        let inner =
+            RecordState { judge, violation: None, created, handles: 0, failed_files, failed_taken: 0 };
+        let (wakeup, acknowledged, checked, lock_waits, map_denials) = Default::default();
         Self { control, inner: Mutex::new(inner), wakeup, acknowledged, checked, lock_waits, map_denials }
     }
 
     fn lock(&self) -> MutexGuard<'_, RecordState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     /// The simulator's global time.
@@ -86,26 +73,36 @@ impl RunRecord {
         self.control.now()
     }
 
-    /// Calls `f` with the judge and stores the first violation.
-    pub(super) fn judge<T>(&self, f: impl FnOnce(&mut Judge) -> (T, Result<(), Violation>)) -> T {
+    /// Calls `f` with the judge.
+    pub(super) fn judge<T>(&self, f: impl FnOnce(&mut Judge) -> T) -> T {
+        f(&mut self.lock().judge)
+    }
+
+    /// Runs a check of the judge. Stores the run's first violation, and wakes the run loop for it.
+    pub(super) fn check(&self, check: impl FnOnce(&mut Judge) -> Result<(), Violation>) {
         let mut inner = self.lock();
-        let (value, verdict) = f(&mut inner.judge);
-        if let (Err(violation), None) = (verdict, &inner.violation) {
+        if let (Err(violation), None) = (check(&mut inner.judge), &inner.violation) {
             inner.violation = Some(violation);
-            drop(inner);
             self.wake();
         }
-        value
+    }
+
+    /// Reports a fact that holds now to the oracles.
+    pub(super) fn report(&self, fact: Fact<'_>) {
+        let now = self.now();
+        self.check(|judge| judge.observe(now, fact));
     }
 
     pub(super) fn call(&self, client: usize, caller: &Caller, input: CallInput) -> usize {
         let now = self.now();
-        self.judge(|judge| judge.call(now, client, caller.clone(), input))
+        let number = self.judge(|judge| judge.call(now, client, caller.clone(), input));
+        self.report(Fact::Called { number });
+        number
     }
 
     pub(super) fn set_request(&self, number: usize, request: Request) {
         let now = self.now();
-        self.judge(|judge| ((), judge.set_request(now, number, request)));
+        self.check(|judge| judge.set_request(now, number, request));
     }
 
     pub(super) fn end(&self, number: usize, result: &Result<Answered, ClientError>) {
@@ -114,15 +111,15 @@ impl RunRecord {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
         if let Err(ClientError::NoSpace { .. }) = result {
-            self.judge(|judge| ((), judge.observe(now, Fact::NoSpace { number })));
+            self.report(Fact::NoSpace { number });
         }
-        self.judge(|judge| ((), judge.end(now, number, ending(now, result))));
+        self.check(|judge| judge.end(now, number, ending(now, result)));
     }
 
     /// Ends a cancelled call with an unknown outcome.
     pub(super) fn interrupted(&self, number: usize) {
         let at = self.now();
-        self.judge(|judge| ((), judge.end(at, number, Ending::Unknown { at })));
+        self.check(|judge| judge.end(at, number, Ending::Unknown { at }));
     }
 
     pub(super) fn count_map_denial(&self) {
@@ -134,43 +131,16 @@ impl RunRecord {
     }
 
     pub(super) fn measured(&self, node: Member, loads: &[Load]) {
-        let now = self.now();
         for Load { what, value, limit } in loads.iter().copied() {
-            let fact = Fact::Measured { node, what, value, limit };
-            self.judge(|judge| ((), judge.observe(now, fact)));
+            self.report(Fact::Measured { node, what, value, limit });
         }
-    }
-
-    pub(super) fn session_lost(&self, client: usize, loss: SessionLoss) {
-        let (now, SessionLoss { at: notified, granted_until }) = (self.now(), loss);
-        let fact = Fact::SessionLost { client, notified, granted_until };
-        self.judge(|judge| ((), judge.observe(now, fact)));
-    }
-
-    /// Records a client's new session.
-    pub(super) fn session(&self, client: usize, session: SessionId) {
-        let now = self.now();
-        self.judge(|judge| ((), judge.observe(now, Fact::Session { client, session })));
-    }
-
-    /// Records that a session opened or closed an inode.
-    pub(super) fn open_changed(&self, session: SessionId, inode: InodeId, open: bool) {
-        let now = self.now();
-        self.judge(|judge| ((), judge.observe(now, Fact::OpenChanged { session, inode, open })));
     }
 
     /// Records a lock wait that lasts until the returned guard is dropped.
     pub(super) fn waits_for_lock(&self, session: SessionId, inode: InodeId, lock: FileLock) -> LockWait<'_> {
-        let (now, number) = (self.now(), self.lock_waits.fetch_add(1, Ordering::Relaxed) + 1);
-        let wait = Fact::LockWaitBegan { number, session, inode, lock };
-        self.judge(|judge| ((), judge.observe(now, wait)));
+        let number = self.lock_waits.fetch_add(1, Ordering::Relaxed) + 1;
+        self.report(Fact::LockWaitBegan { number, session, inode, lock });
         LockWait { record: self, number }
-    }
-
-    /// Records that a file disappeared while a client had it open.
-    pub(super) fn open_file_missing(&self, client: usize, inode: InodeId) {
-        let now = self.now();
-        self.judge(|judge| ((), judge.observe(now, Fact::OpenFileMissing { client, inode })));
     }
 
     pub(super) fn acknowledged(&self) -> u64 {
@@ -197,6 +167,23 @@ impl RunRecord {
     /// Calls `f` with the model of expected file contents.
     pub(super) fn contents<T>(&self, f: impl FnOnce(&mut ContentModel) -> T) -> T {
         f(self.lock().judge.contents())
+    }
+
+    /// Advances the logical clock of the content model.
+    pub(super) fn tick(&self) -> Tick {
+        self.contents(ContentModel::tick)
+    }
+
+    /// Records that a client starts to change a file's data now.
+    pub(super) fn begin_change(
+        &self,
+        file: InodeId,
+        client: usize,
+        handle: u64,
+        change: Change,
+    ) -> (ChangeId, Tick) {
+        let begun = self.tick();
+        (self.contents(|contents| contents.begin(file, client, handle, change, begun)), begun)
     }
 
     /// Records a failed write-back.

@@ -90,12 +90,9 @@ impl FaultSchedule {
         *reached += 1;
         let reached = *reached;
         let before = self.timed.len();
-        let (ready, awaited) = std::mem::take(&mut self.awaited)
-            .into_iter()
-            .partition(|(awaited, count, ..)| *awaited == milestone && *count <= reached);
-        self.awaited = awaited;
-        let ready: Vec<(Milestone, u32, usize, PlannedFault)> = ready;
-        for (_, _, number, planned) in ready {
+        let is_ready =
+            |entry: &mut (Milestone, u32, usize, PlannedFault)| entry.0 == milestone && entry.1 <= reached;
+        for (_, _, number, planned) in self.awaited.extract_if(.., is_ready) {
             let there = |name: &str| match name {
                 "there" => node.map(str::to_owned),
                 other => Some(other.to_owned()),
@@ -110,10 +107,7 @@ impl FaultSchedule {
     /// Removes and returns the faults that are due at `now`.
     pub(super) fn take(&mut self, now: Instant, roles: &Roles) -> Vec<Due> {
         let mut due = Vec::new();
-        while let Some(entry) = self.timed.first_entry() {
-            if entry.key().0 > now {
-                break;
-            }
+        while let Some(entry) = self.timed.first_entry().filter(|entry| entry.key().0 <= now) {
             let ((_, number), planned) = entry.remove_entry();
             self.due_times[number] = Some(now);
             due.extend(resolve(&planned, roles));

@@ -2,7 +2,8 @@
 //! inspection of their state. Spares have empty disks and stay off until the operator starts them.
 
 use super::record::RunRecord;
-use crate::machine::{Fault, NodeConfig, NodeId, Sim, SimEnv};
+use crate::lock;
+use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{Tree, TreeEntry};
 use crate::oracle::FinalReplica;
 use crate::plan::{Knobs, Member, Plan, WIRE_VERSION};
@@ -22,7 +23,7 @@ use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_storage::JournalConfig;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(super) const GROUP: GroupId = GroupId(1);
@@ -93,12 +94,8 @@ impl Servers {
                 state: state_config(&plan.knobs),
                 journal: config.journal.clone(),
             };
-            sim.boot_idle(*node);
-            let env = sim.env(*node);
-            let formatted = sim.run(*node, FORMAT_MAX, server::format(env, format));
+            let formatted = sim.run_process(*node, FORMAT_MAX, |env| server::format(env, format));
             formatted.expect("formatting finishes").expect("an empty disk can be formatted");
-            let kill = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
-            sim.apply(&kill).expect("the node was added");
         }
     }
 
@@ -194,10 +191,6 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
     })
 }
 
-pub(super) fn lock(handles: &Handles) -> MutexGuard<'_, BTreeMap<NodeId, (FileServiceHandle, Admission)>> {
-    handles.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Periodically samples a server's use of bounded resources.
 async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
     let member = Member::Server(node.0 + 1);
@@ -212,7 +205,7 @@ async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRec
 }
 
 pub(super) fn node_config() -> NodeConfig {
-    NodeConfig { wire_version: WIRE_VERSION, ..NodeConfig::default() }
+    NodeConfig { wire_version: WIRE_VERSION }
 }
 
 pub(super) fn versions(newest: u32) -> Versions {
@@ -333,17 +326,13 @@ mod tests {
         let servers = Servers::add(&mut sim, &plan);
         servers.format(&mut sim, &plan);
         for (node, config) in servers.nodes.iter().zip(&servers.configs) {
-            sim.boot_idle(*node);
-            let env = sim.env(*node);
-            let emptied = sim.run(*node, FORMAT_MAX, async move {
+            let emptied = sim.run_process(*node, FORMAT_MAX, |env| async move {
                 for name in env.disk().list("journal").await? {
                     env.disk().remove(&format!("journal/{name}")).await?;
                 }
                 env.disk().sync_dir("journal").await
             });
             assert_eq!(emptied, Some(Ok(())));
-            let kill = Fault::Kill { node: sim.name(*node).to_string(), restart_ms: None };
-            sim.apply(&kill).expect("the node was added");
             let config = config.clone();
             sim.boot(*node, move |env| serve(env, config.clone()));
         }

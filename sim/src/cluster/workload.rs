@@ -10,15 +10,17 @@ use super::monitor::Monitor;
 use super::mounts::{MountClient, Mounts};
 use super::operator::Operator;
 use super::servers::versions;
+use crate::lock;
 use crate::machine::SimEnv;
-use crate::plan::{Action, Base, Plan, Step, StepPath};
+use crate::oracle::Fact;
+use crate::plan::{Action, Plan, Step, StepPath};
 use mooseng_client::{ClientError, Hold, Session, SessionConfig};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{InodeId, SessionId, SliceId};
-use mooseng_core::namespace::{Caller, Name, Op};
+use mooseng_core::namespace::{Caller, Op};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// State shared by all incarnations of a client. After a crash, it continues with its next step.
 pub(super) struct Client {
@@ -98,7 +100,7 @@ impl Client {
     }
 
     fn progress(&self) -> std::sync::MutexGuard<'_, ClientProgress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.progress)
     }
 
     /// The start time of each step started so far.
@@ -149,8 +151,7 @@ impl Client {
 
     /// Takes and runs steps until none are left.
     async fn worker(&self, env: &SimEnv, files: Option<&Files>) {
-        loop {
-            let Some(step) = self.next_step() else { return };
+        while let Some(step) = self.next_step() {
             if !step.wait.is_zero() {
                 sleep(env, step.wait).await;
             }
@@ -212,8 +213,7 @@ impl Client {
         for attempt in 0..3 {
             let Ok(runner) = self.runner(&env, Caller::ROOT).await else { continue };
             let name = format!("after-{}-{attempt}", self.number + 1);
-            let at = StepPath { base: Base::Root, names: vec![Name::new(name).expect("the name is valid")] };
-            match runner.final_check(at).await {
+            match runner.final_check(StepPath::in_root(&name)).await {
                 Err(StepError::Failed(ClientError::SessionLost)) => self.forget_session(),
                 Err(_) => {}
                 Ok(()) => return,
@@ -251,7 +251,8 @@ impl Client {
         progress.session = None;
         progress.sessions_lost += 1;
         drop(progress);
-        self.monitor.record.session_lost(self.number, loss);
+        let (notified, granted_until) = (loss.at, loss.granted_until);
+        self.monitor.record.report(Fact::SessionLost { client: self.number, notified, granted_until });
     }
 
     pub(super) async fn runner(&self, env: &SimEnv, caller: Caller) -> Result<StepRunner<'_>, ClientError> {
@@ -264,7 +265,7 @@ impl Client {
             Some(session) => session,
             None => {
                 let session = Session::open(env, self.config(env)).await?;
-                self.monitor.record.session(self.number, session.id());
+                self.monitor.record.report(Fact::Session { client: self.number, session: session.id() });
                 self.progress().session = Some(session.clone());
                 session
             }

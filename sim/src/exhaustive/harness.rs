@@ -36,12 +36,8 @@ impl Harness {
     {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         let node = sim.add_node(NODE, NodeConfig::default());
-        sim.boot_idle(node);
-        let env = sim.env(node);
-        let formatted = sim.run(node, UPTIME, format(env));
+        let formatted = sim.run_process(node, UPTIME, format);
         formatted.ok_or("formatting timed out")?.map_err(|error| format!("formatting: {error}"))?;
-        sim.apply(&Fault::Kill { node: NODE.to_owned(), restart_ms: None })
-            .map_err(|error| error.to_string())?;
         Ok(Self { sim, node })
     }
 

@@ -3,10 +3,11 @@
 
 use super::harness::{FaultPoint, Harness};
 use super::{SearchStats, sequences};
+use crate::lock;
 use crate::machine::SimEnv;
 use bytes::Bytes;
 use mooseng_storage::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 const DIRECTORY: &str = "journal";
 
@@ -54,12 +55,6 @@ struct JournalExpectations {
     failure: Option<String>,
 }
 
-type SharedJournalExpectations = Arc<Mutex<JournalExpectations>>;
-
-fn lock(expected: &SharedJournalExpectations) -> std::sync::MutexGuard<'_, JournalExpectations> {
-    expected.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Tests all workloads of up to `longest` steps. An error describes the failure and how to reproduce it.
 pub fn journal(longest: usize) -> Result<SearchStats, String> {
     let mut stats = SearchStats::default();
@@ -75,7 +70,7 @@ pub fn journal(longest: usize) -> Result<SearchStats, String> {
 
 /// Runs the workload in each incarnation of the node, with an optional injected crash.
 fn play(steps: &[JournalStep], crash: Option<FaultPoint>) -> Result<Harness, String> {
-    let expected = SharedJournalExpectations::default();
+    let expected = Arc::<Mutex<JournalExpectations>>::default();
     let seed = crash.map_or(0, |point| u64::from(point.count));
     let format = |env| async move { Journal::<SimEnv>::format(&env, DIRECTORY, &config()).await };
     let mut harness = Harness::begin(seed, format)?;
@@ -90,7 +85,7 @@ fn play(steps: &[JournalStep], crash: Option<FaultPoint>) -> Result<Harness, Str
     Ok(harness)
 }
 
-async fn run_once(env: SimEnv, expected: SharedJournalExpectations, steps: Vec<JournalStep>) {
+async fn run_once(env: SimEnv, expected: Arc<Mutex<JournalExpectations>>, steps: Vec<JournalStep>) {
     let opened = Journal::open(&env, DIRECTORY, config()).await;
     let journal = {
         let mut expected = lock(&expected);
@@ -139,7 +134,7 @@ async fn run_once(env: SimEnv, expected: SharedJournalExpectations, steps: Vec<J
 
 async fn append(
     journal: &Journal<SimEnv>,
-    expected: &SharedJournalExpectations,
+    expected: &Mutex<JournalExpectations>,
     stream: u64,
     sizes: &[usize],
 ) -> Result<(), ()> {

@@ -124,9 +124,7 @@ fn outcome(report: &Report) -> (usize, Instant) {
 fn check(plan: &Plan, options: &RunOptions) -> Result<Report, String> {
     let report = run(plan, options);
     match report.failure {
-        Some(failure) => {
-            Err(format!("{} {}: {}\n{}", failure.promise, failure.oracle, failure.what, plan.to_text()))
-        }
+        Some(failure) => Err(format!("{failure}\n{}", plan.to_text())),
         None => Ok(report),
     }
 }

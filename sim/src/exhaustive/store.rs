@@ -4,6 +4,7 @@
 
 use super::harness::{FaultPoint, Harness, NODE};
 use super::{SearchStats, sequences};
+use crate::lock;
 use crate::machine::{Fault, OperationKind, SimEnv, Spot as DiskSpot, Timing};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
@@ -11,7 +12,7 @@ use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_storage::store::{DeleteOutcome, OpenedStore};
 use mooseng_storage::{Store, StoreConfig, StoreError};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 const DIRECTORY: &str = "store";
 const SMALL_BYTES: usize = 2_000;
@@ -63,12 +64,6 @@ struct StoreExpectations {
     failure: Option<String>,
 }
 
-type SharedStoreExpectations = Arc<Mutex<StoreExpectations>>;
-
-fn lock(expected: &SharedStoreExpectations) -> std::sync::MutexGuard<'_, StoreExpectations> {
-    expected.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The fault injected into a run.
 #[derive(Clone, Copy, Debug)]
 enum Injection {
@@ -96,7 +91,7 @@ pub fn store(longest: usize) -> Result<SearchStats, String> {
 
 /// Runs the workload in each incarnation of the node, with an optional injected fault.
 fn play(steps: &[StoreStep], injection: Option<Injection>) -> Result<Harness, String> {
-    let expected = SharedStoreExpectations::default();
+    let expected = Arc::<Mutex<StoreExpectations>>::default();
     let seed = match injection {
         None => 0,
         Some(Injection::Crash(FaultPoint { count, .. }) | Injection::Rot(count)) => u64::from(count),
@@ -122,7 +117,7 @@ fn play(steps: &[StoreStep], injection: Option<Injection>) -> Result<Harness, St
     Ok(harness)
 }
 
-async fn run_once(env: SimEnv, expected: SharedStoreExpectations, steps: Vec<StoreStep>) {
+async fn run_once(env: SimEnv, expected: Arc<Mutex<StoreExpectations>>, steps: Vec<StoreStep>) {
     let workload = async {
         let (store, opened) =
             Store::open(&env, DIRECTORY, config()).await.map_err(|error| error.to_string())?;
@@ -141,7 +136,7 @@ async fn run_once(env: SimEnv, expected: SharedStoreExpectations, steps: Vec<Sto
 }
 
 /// Checks that a power cut damages nothing except an unacknowledged batch.
-fn check_opened(expected: &SharedStoreExpectations, opened: &OpenedStore) -> Result<(), String> {
+fn check_opened(expected: &Mutex<StoreExpectations>, opened: &OpenedStore) -> Result<(), String> {
     let torn = |what: &str| what.contains("a torn write") || what.contains("torn or damaged");
     match opened.damage.iter().find(|damage| !torn(&damage.what)) {
         Some(damage) if !lock(expected).bit_rot => {
@@ -153,7 +148,7 @@ fn check_opened(expected: &SharedStoreExpectations, opened: &OpenedStore) -> Res
 
 async fn run_step(
     store: &Store<SimEnv>,
-    expected: &SharedStoreExpectations,
+    expected: &Mutex<StoreExpectations>,
     step: StoreStep,
 ) -> Result<(), String> {
     match step {
@@ -204,7 +199,11 @@ fn bytes(part: PartId, length: usize) -> Bytes {
     bytes.into()
 }
 
-async fn put(store: &Store<SimEnv>, expected: &SharedStoreExpectations, length: usize) -> Result<(), String> {
+async fn put(
+    store: &Store<SimEnv>,
+    expected: &Mutex<StoreExpectations>,
+    length: usize,
+) -> Result<(), String> {
     let part = {
         let mut expected = lock(expected);
         let counter = expected.parts.len() as u64 + 1;
@@ -221,7 +220,7 @@ async fn put(store: &Store<SimEnv>, expected: &SharedStoreExpectations, length: 
 }
 
 /// Checks the store against its expected contents.
-async fn check(store: &Store<SimEnv>, expected: &SharedStoreExpectations) -> Result<(), String> {
+async fn check(store: &Store<SimEnv>, expected: &Mutex<StoreExpectations>) -> Result<(), String> {
     let (parts, bit_rot) = {
         let expected = lock(expected);
         (expected.parts.clone(), expected.bit_rot)

@@ -29,8 +29,6 @@ impl PingLoad {
 pub struct PingResult {
     pub wall: Duration,
     pub pings: u64,
-    pub polls: u64,
-    pub events: u64,
     pub trace_hash: u128,
 }
 
@@ -52,14 +50,7 @@ pub fn bench(seed: u64, load: PingLoad, wall_clock: impl Fn() -> Duration) -> Pi
     let begin = wall_clock();
     sim.run_for(load.simulated);
     let wall = wall_clock().saturating_sub(begin);
-    let stats = sim.stats();
-    PingResult {
-        wall,
-        pings: stats.frames / 2,
-        polls: stats.polls,
-        events: stats.events,
-        trace_hash: sim.trace_hash(),
-    }
+    PingResult { wall, pings: sim.stats().frames / 2, trace_hash: sim.trace_hash() }
 }
 
 async fn echo(env: SimEnv) {

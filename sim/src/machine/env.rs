@@ -5,7 +5,7 @@ use super::clock::Timer;
 use super::node::{NodeId, StopCause};
 use super::queue::Scheduled;
 use super::slab::Key;
-use super::world::{SharedWorld, Spawned};
+use super::world::{SharedWorld, SimWorld, Spawned};
 use futures::FutureExt;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
@@ -14,7 +14,7 @@ use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 
 #[derive(Clone)]
@@ -25,13 +25,14 @@ pub struct SimEnv {
 }
 
 impl SimEnv {
-    pub fn node(&self) -> NodeId {
-        self.node
-    }
-
     /// The node's name: the host part of its addresses.
     pub fn name(&self) -> Arc<str> {
         self.shared.lock().node(self.node).name.clone()
+    }
+
+    /// Locks the world. `None` if this handle's process has stopped.
+    pub(super) fn world(&self) -> Option<MutexGuard<'_, SimWorld>> {
+        Some(self.shared.lock()).filter(|world| world.is_alive(self.node, self.epoch))
     }
 
     /// The wire protocol version that this node uses.
@@ -73,13 +74,7 @@ impl Env for SimEnv {
 
     fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let future = task.boxed();
-        let mut world = self.shared.lock();
-        if !world.is_alive(self.node, self.epoch) {
-            drop(world);
-            drop(future);
-            return;
-        }
-        world.stats.tasks_spawned += 1;
+        let Some(mut world) = self.world() else { return };
         world.actions.spawned.push(Spawned { node: self.node, epoch: self.epoch, name, future });
         world.actions.pending = true;
     }
@@ -102,10 +97,7 @@ impl Env for SimEnv {
     }
 
     fn note(&self, event: Event) {
-        let mut world = self.shared.lock();
-        if !world.is_alive(self.node, self.epoch) {
-            return;
-        }
+        let Some(mut world) = self.world() else { return };
         world.note(self.node, event);
         if world.observed {
             drop(world);
@@ -114,8 +106,7 @@ impl Env for SimEnv {
     }
 
     fn halt(&self, reason: String) {
-        let mut world = self.shared.lock();
-        if world.is_alive(self.node, self.epoch) {
+        if let Some(mut world) = self.world() {
             world.stop(self.node, StopCause::Halt(reason));
         }
     }
@@ -148,11 +139,8 @@ impl Future for Sleep<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let env = self.env;
-        let mut guard = env.shared.lock();
+        let Some(mut guard) = env.world() else { return Poll::Pending };
         let world = &mut *guard;
-        if !world.is_alive(env.node, env.epoch) {
-            return Poll::Pending;
-        }
         let clock = &world.nodes[env.node.0 as usize].clock;
         if clock.local(world.now) >= self.deadline {
             // A loop of already expired sleeps would never yield.
@@ -163,11 +151,7 @@ impl Future for Sleep<'_> {
             );
             return Poll::Ready(());
         }
-        let set = match self.timer {
-            Some(key) => world.timers.get_mut(key),
-            None => None,
-        };
-        if let Some(timer) = set {
+        if let Some(timer) = self.timer.and_then(|key| world.timers.get_mut(key)) {
             if !timer.waker.will_wake(context.waker()) {
                 let old = std::mem::replace(&mut timer.waker, context.waker().clone());
                 world.actions.retire(old);

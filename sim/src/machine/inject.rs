@@ -25,10 +25,7 @@ impl SimWorld {
 
     /// Looks up a node by an already validated name.
     fn named(&self, name: &str) -> NodeId {
-        match self.find(name) {
-            Ok(node) => node,
-            Err(error) => unreachable!("node names were validated: {error}"),
-        }
+        self.find(name).expect("node names were validated")
     }
 
     /// Injects a fault whose names were checked.
@@ -330,7 +327,7 @@ impl SimWorld {
             let host = self.node_mut(node);
             (host.pauses, host.suspensions, host.cpu_factor) = (0, 0, 1);
             host.clock.thaw_wall();
-            host.disk.damage.heal();
+            host.disk.damage = Default::default();
             if host.clock.drift_ppm().abs() > bound {
                 host.clock.set_drift(now, 0);
                 self.reset_timers(node);

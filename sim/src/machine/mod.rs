@@ -47,7 +47,7 @@ pub use inject::UnknownNode;
 pub use network::{SimConn, SimListener, SimReceiver, SimSender};
 pub use node::{NodeConfig, NodeId};
 pub use observe::{MachineEvent, Observer, SimEvent, TimedEvent};
-pub use sim::{RunEnd, Sim};
+pub use sim::Sim;
 pub use stats::{FaultCount, PointCount, Stats};
 pub use trace::TraceLine;
 pub use trigger::{OperationCounts, OperationKind, Timing, Trigger};

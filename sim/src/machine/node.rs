@@ -18,10 +18,6 @@ pub struct NodeId(pub u32);
 pub struct NodeConfig {
     /// The wire protocol version that [`SimEnv::wire_version`] returns.
     pub wire_version: u32,
-    /// The rate of its clock; drawn within the configured bound if not given.
-    pub drift_ppm: Option<i32>,
-    /// The size of its disk, if not the configured one.
-    pub capacity_bytes: Option<u64>,
 }
 
 /// Creates a process's main task. Called at every boot.

@@ -7,7 +7,7 @@ use mooseng_core::random::{self, Rng};
 /// The golden ratio in 64 bits: an odd constant that spreads counters over all bits.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct TimedRng {
     key: u64,
     time: u64,

@@ -4,32 +4,24 @@
 use super::config::MachineConfig;
 use super::control::Control;
 use super::env::SimEnv;
+use super::fault::Fault;
 use super::node::{NodeConfig, NodeId};
-use super::observe::SimEvent;
-use super::observe::{MachineEvent, Observer};
+use super::observe::{MachineEvent, Observer, SimEvent};
 use super::rng::TimedRng;
 use super::slab::{Key, Slab};
 use super::stats::Stats;
 use super::task::{Ready, Task};
 use super::trace::{Tag, TraceLine};
 use super::world::{SharedWorld, SimWorld, Spawned};
+use crate::lock;
 use futures::FutureExt;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::future::Future;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 use std::time::Duration;
-
-/// Why a run returned.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RunEnd {
-    /// The time limit was reached.
-    Reached,
-    /// The run condition became false.
-    Stopped,
-}
 
 /// A simulation of several nodes. Dereferences to [`Control`] for queries and fault injection.
 pub struct Sim {
@@ -138,10 +130,10 @@ impl Sim {
     ) -> Option<T> {
         let slot = Arc::new(Mutex::new(None));
         let result = slot.clone();
-        let take = move || result.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let take = move || lock(&result).take();
         self.spawn(node, "run", async move {
             let done = task.await;
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(done);
+            *lock(&slot) = Some(done);
         });
         let mut found = None;
         let until = self.now() + limit;
@@ -152,25 +144,41 @@ impl Sim {
         found
     }
 
-    /// Runs until true time reaches `until`.
-    pub fn run_until(&mut self, until: Instant) -> RunEnd {
-        self.run_while(until, || true)
+    /// Runs `task` as the only task of a short-lived process, for example to format a disk.
+    pub fn run_process<F>(
+        &mut self,
+        node: NodeId,
+        limit: Duration,
+        task: impl FnOnce(SimEnv) -> F,
+    ) -> Option<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        self.boot_idle(node);
+        let output = self.run(node, limit, task(self.env(node)));
+        let kill = Fault::Kill { node: self.name(node).to_string(), restart_ms: None };
+        self.apply(&kill).expect("the node was added");
+        output
     }
 
-    pub fn run_for(&mut self, wait: Duration) -> RunEnd {
-        self.run_until(self.now() + wait)
+    /// Runs until true time reaches `until`.
+    pub fn run_until(&mut self, until: Instant) {
+        self.run_while(until, || true);
+    }
+
+    pub fn run_for(&mut self, wait: Duration) {
+        self.run_until(self.now() + wait);
     }
 
     /// Like [`Sim::run_until`], but stops once `holds`, checked before every turn, returns false.
-    pub fn run_while(&mut self, until: Instant, mut holds: impl FnMut() -> bool) -> RunEnd {
+    pub fn run_while(&mut self, until: Instant, mut holds: impl FnMut() -> bool) {
         while holds() {
             if !self.turn(until.as_nanos()) {
                 let mut world = self.shared.lock();
                 world.now = world.now.max(until.as_nanos());
-                return RunEnd::Reached;
+                return;
             }
         }
-        RunEnd::Stopped
     }
 
     /// Runs one poll or one event. Returns false if there is nothing to do before `until`.
@@ -228,9 +236,7 @@ impl Sim {
     }
 
     fn add_task(&mut self, spawned: Spawned) {
-        let Spawned { node, epoch, name, future } = spawned;
-        let ready = &self.ready;
-        self.tasks.insert_with(|key| Task::new(key, ready, node, epoch, name, future));
+        self.tasks.insert_with(|key| Task::new(key, &self.ready, spawned));
     }
 
     fn turn(&mut self, until: u64) -> bool {
@@ -339,9 +345,7 @@ impl Sim {
     /// Drops the tasks of stopped processes.
     fn purge(&mut self) {
         let epochs: Vec<u32> = self.shared.lock().nodes.iter().map(|node| node.epoch).collect();
-        let dead = |task: &Task| task.epoch != epochs[task.node.0 as usize];
-        let keys: Vec<Key> = self.tasks.iter().filter(|(_, task)| dead(task)).map(|(key, _)| key).collect();
-        for key in keys {
+        for key in self.tasks.keys_where(|task| task.epoch != epochs[task.node.0 as usize]) {
             drop(self.tasks.remove(key));
         }
     }
@@ -383,8 +387,7 @@ impl SharedWorld {
 impl SimEnv {
     /// Reports that the process's main task returned.
     fn finished(&self) {
-        let mut world = self.shared.lock();
-        if world.is_alive(self.node, self.epoch) {
+        if let Some(mut world) = self.world() {
             world.emit(Some(self.node), MachineEvent::Finished);
         }
     }

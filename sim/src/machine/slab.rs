@@ -83,7 +83,11 @@ impl<T> Slab<T> {
     }
 
     pub(crate) fn keys(&self) -> Vec<Key> {
-        self.iter().map(|(key, _)| key).collect()
+        self.keys_where(|_| true)
+    }
+
+    pub(crate) fn keys_where(&self, test: impl Fn(&T) -> bool) -> Vec<Key> {
+        self.iter().filter(|(_, value)| test(value)).map(|(key, _)| key).collect()
     }
 }
 

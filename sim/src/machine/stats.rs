@@ -21,17 +21,10 @@ pub struct PointCount {
 pub struct Stats {
     pub polls: u64,
     pub events: u64,
-    pub tasks_spawned: u64,
-    pub connections: u64,
     pub frames: u64,
-    pub frame_bytes: u64,
     /// Frames that were really encoded and decoded.
     pub frames_encoded: u64,
-    pub disk_operations: u64,
-    pub disk_bytes: u64,
     pub syncs: u64,
-    /// Writes that were applied after their futures were dropped.
-    pub late_writes: u64,
     pub faults: BTreeMap<&'static str, FaultCount>,
     pub points: BTreeMap<&'static str, PointCount>,
 }

@@ -2,9 +2,11 @@
 
 use super::node::NodeId;
 use super::slab::Key;
+use super::world::Spawned;
+use crate::lock;
 use futures::future::BoxFuture;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Wake, Waker};
 
 /// The run queue.
@@ -13,7 +15,7 @@ pub(crate) struct Ready(Mutex<Vec<Key>>);
 
 impl Ready {
     pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<Key>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -53,14 +55,8 @@ pub(crate) struct Task {
 
 impl Task {
     /// Creates a task and queues it.
-    pub(crate) fn new(
-        key: Key,
-        ready: &Arc<Ready>,
-        node: NodeId,
-        epoch: u32,
-        name: &'static str,
-        future: BoxFuture<'static, ()>,
-    ) -> Self {
+    pub(crate) fn new(key: Key, ready: &Arc<Ready>, spawned: Spawned) -> Self {
+        let Spawned { node, epoch, name, future } = spawned;
         let state = Arc::new(TaskWaker { key, queued: AtomicBool::new(true), ready: ready.clone() });
         ready.lock().push(key);
         let waker = Waker::from(state.clone());

@@ -16,12 +16,13 @@ use super::slab::{Key, Slab};
 use super::stats::Stats;
 use super::trace::{Tag, Trace, event_details, text_hash};
 use super::trigger::{OperationKind, Timing, Trigger, Triggers};
+use crate::lock;
 use futures::future::BoxFuture;
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
 /// A spawned task that the executor has not added yet.
@@ -51,20 +52,16 @@ pub(crate) struct ExecutorActions {
 
 impl ExecutorActions {
     pub(crate) fn wake(&mut self, waker: &mut Option<Waker>) {
-        if let Some(waker) = waker.take() {
-            self.wakes.push(waker);
-        }
+        self.wakes.extend(waker.take());
     }
 
     /// Stores `waker` in `slot` and retires the one it replaces.
     pub(crate) fn park(&mut self, slot: &mut Option<Waker>, waker: &Waker) {
-        match slot {
-            Some(parked) if parked.will_wake(waker) => {}
-            _ => {
-                if let Some(old) = slot.replace(waker.clone()) {
-                    self.retire(old);
-                }
-            }
+        if slot.as_ref().is_some_and(|parked| parked.will_wake(waker)) {
+            return;
+        }
+        if let Some(old) = slot.replace(waker.clone()) {
+            self.retire(old);
         }
     }
 
@@ -127,10 +124,8 @@ impl SharedWorld {
         Self { world: Mutex::new(world) }
     }
 
-    /// Ignores poisoning: a panic under the lock fails the run, but the state is still needed to see how far
-    /// it got.
     pub(crate) fn lock(&self) -> MutexGuard<'_, SimWorld> {
-        self.world.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.world)
     }
 }
 
@@ -170,13 +165,12 @@ impl SimWorld {
         let mut rng = TimedRng::new(self.seed, &format!("node/{name}"), 0, 0);
         let clocks = &self.config.clock;
         let bound = u64::from(clocks.drift_ppm_max);
-        let drawn = rng.below(2 * bound + 1) as i32 - bound as i32;
+        let drift_ppm = rng.below(2 * bound + 1) as i32 - bound as i32;
         let uptime = clocks.uptime_ns.draw(&mut rng);
         let error = rng.below(clocks.wall_error_ns.saturating_mul(2).saturating_add(1)) as i64;
         let wall = clocks.wall_ns + error - clocks.wall_error_ns as i64;
-        let capacity = config.capacity_bytes.unwrap_or(self.config.disk.capacity_bytes);
         self.nodes.push(Node {
-            disk: Disk::new(self.seed, &name, capacity),
+            disk: Disk::new(self.seed, &name, self.config.disk.capacity_bytes),
             disk_owner: id,
             name: name.clone(),
             config,
@@ -186,7 +180,7 @@ impl SimWorld {
             powered: true,
             pauses: 0,
             suspensions: 0,
-            clock: NodeClock::new(self.now, uptime, config.drift_ppm.unwrap_or(drawn), wall),
+            clock: NodeClock::new(self.now, uptime, drift_ppm, wall),
             held: Vec::new(),
             cpu_factor: 1,
             counts: Default::default(),

@@ -370,6 +370,14 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     let mut flag_rng = random::stream(seed, "agreement on flags", 0, 0);
     let mut committed = Vec::new();
     let mut counts = [0, 0];
+    // Applies an operation to both sides. Returns the system's outcome, which the model must accept.
+    let change = |shard: &mut Shard, model: &mut Model, caller: &Caller, key: u64, op: &Op| {
+        let outcome = shard.change(caller, op);
+        if let Err(why) = model.apply_as(Some(shard.session), caller, key, op, Some(&outcome)) {
+            panic!("seed {seed}, {key}: {op:?} by {caller:?} gave {outcome:?}, not {why}");
+        }
+        outcome
+    };
     shard.deleted_max = [u32::MAX, 1, 2, 5, 4_096][seed as usize % 5];
     for number in 1..=300 {
         if generator.rng.chance(100_000) {
@@ -377,28 +385,18 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
         }
         let op = generator.op();
         let caller = generator.caller();
-        let outcome = shard.change(&caller, &op);
+        let outcome = change(&mut shard, &mut model, &caller, number, &op);
         counts[usize::from(outcome.is_err())] += 1;
         generator.learn(&op, &outcome);
-        let checked = model.apply_as(Some(shard.session), &caller, number, &op, Some(&outcome));
-        checked.unwrap_or_else(|why| {
-            panic!("seed {seed}, {number}: {op:?} by {caller:?} gave {outcome:?}, not {why}")
-        });
         if seed >= 60 && flag_rng.chance(200_000) {
             let flags = InodeFlags::new(*flag_rng.pick(&[0, 0, 1, 2, 3])).unwrap();
             let op = Op::SetFlags { inode: *flag_rng.pick(&generator.ids), flags };
-            let outcome = shard.change(&caller, &op);
-            let checked = model.apply_as(None, &caller, 3_000 + number, &op, Some(&outcome));
-            checked.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
+            let _ = change(&mut shard, &mut model, &caller, 3_000 + number, &op);
         }
         let op = reads(&mut read_rng, &generator.ids);
-        let outcome = shard.change(&Caller::ROOT, &op);
-        let checked = model.apply_as(None, &Caller::ROOT, 1_000 + number, &op, Some(&outcome));
-        checked.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
+        let _ = change(&mut shard, &mut model, &Caller::ROOT, 1_000 + number, &op);
         let op = inline(&mut inline_rng, &generator, &mut committed);
-        let outcome = shard.change(&Caller::ROOT, &op);
-        let checked = model.apply_as(Some(shard.session), &Caller::ROOT, 2_000 + number, &op, Some(&outcome));
-        checked.unwrap_or_else(|why| panic!("seed {seed}, {number}: {op:?} gave {outcome:?}, not {why}"));
+        let _ = change(&mut shard, &mut model, &Caller::ROOT, 2_000 + number, &op);
         let query_one = generator.query();
         let caller = generator.caller();
         let outcome = query(&shard.state, &caller, &query_one);

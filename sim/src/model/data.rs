@@ -1,15 +1,13 @@
 //! Model of extent maps. Each change adds a layer, either a slice range or a hole. The topmost layer that
 //! covers a byte defines it. Layers are never split.
 
-use super::{Expected, Model, NodeKey, Tree};
+use super::{Expected, Model, NodeKey, SIZE_MAX, Tree, wrong};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Attr, FileExtent, FileKind, InlinePlace, NewSlice, Op, Refusal, SliceInfo};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Applications use signed file offsets.
-const SIZE_MAX: u64 = i64::MAX as u64;
 /// Max slices granted or abandoned per request.
 const GRANT_MAX: u64 = 256;
 /// Max inodes per access time report.
@@ -158,7 +156,7 @@ impl Model {
                 reasons
             }
             Op::CopyRange { .. } => self.copy_refusals(operation),
-            Op::SetClass { inode, .. } => match self.find(*inode).map(|node| self.nodes[&node].kind) {
+            Op::SetClass { inode, .. } => match self.kind_of(*inode) {
                 None => vec![Refusal::Stale],
                 Some(FileKind::Regular | FileKind::Directory) => vec![],
                 Some(_) => vec![Refusal::Invalid],
@@ -211,7 +209,7 @@ impl Model {
     }
 
     pub(super) fn file_refusals(&self, inode: InodeId) -> Vec<Refusal> {
-        match self.find(inode).map(|node| self.nodes[&node].kind) {
+        match self.kind_of(inode) {
             None => vec![Refusal::Stale],
             Some(FileKind::Regular) => vec![],
             Some(FileKind::Directory) => vec![Refusal::IsDirectory],
@@ -222,7 +220,7 @@ impl Model {
     fn not_pending(
         &self,
         session: Option<SessionId>,
-        slices: impl Iterator<Item = SliceId>,
+        mut slices: impl Iterator<Item = SliceId>,
     ) -> Option<Refusal> {
         let pending = |slice| match self.slices.0.get(&slice) {
             Some(Slice::Pending(of) | Slice::Uncertain(of, _)) => {
@@ -230,7 +228,6 @@ impl Model {
             }
             _ => false,
         };
-        let mut slices = slices;
         slices.any(|slice| !pending(slice)).then_some(Refusal::NotPending)
     }
 
@@ -303,7 +300,11 @@ impl Model {
                 }
                 Some(node)
             }
-            Op::StoreInline { slice, places } => self.store_inline(slice, places),
+            Op::StoreInline { slice, places } => {
+                self.commit_slices(std::slice::from_ref(slice));
+                places.iter().for_each(|place| self.store_inline(*place, slice));
+                None
+            }
             Op::Punch { inode, offset, length } => {
                 let node = self.live(*inode);
                 self.cover(node, *offset, offset + length, None);
@@ -335,14 +336,8 @@ impl Model {
         }
     }
 
-    /// Redirects references to inline slices into `target`. The reply contains no attributes.
-    fn store_inline(&mut self, target: &NewSlice, places: &[InlinePlace]) -> Option<NodeKey> {
-        self.commit_slices(std::slice::from_ref(target));
-        places.iter().for_each(|place| self.store_one_inline(*place, target));
-        None
-    }
-
-    fn store_one_inline(&mut self, InlinePlace { inline, offset }: InlinePlace, target: &NewSlice) {
+    /// Redirects references to an inline slice into `target`.
+    fn store_inline(&mut self, InlinePlace { inline, offset }: InlinePlace, target: &NewSlice) {
         let known = self.slices.0.get(&inline).copied();
         let Some(Slice::Committed(stored) | Slice::Uncertain(_, stored)) = known else { return };
         let end = u64::from(offset) + u64::from(stored.length);
@@ -441,7 +436,6 @@ impl Model {
         inode: InodeId,
         (first, count): (SliceId, u32),
     ) -> Result<(), Expected> {
-        let wrong = |what: String| Err(Expected::Reply(what));
         let Some(session) = session else { return Ok(()) };
         for slice in (0..u64::from(count)).map(|ahead| first.plus(ahead)) {
             let Some(slice) = slice.filter(|slice| slice.slot() == inode.slot()) else {
@@ -463,7 +457,6 @@ impl Model {
     ) -> Result<(), Expected> {
         let node = self.live(inode);
         self.observe(node, attr)?;
-        let wrong = |what: String| Err(Expected::Reply(what));
         let asked = offset.saturating_add(length);
         if end > asked || (end <= offset && asked > offset) {
             return wrong(format!("a map that ends within {offset}..{asked}, not {end}"));

@@ -1,11 +1,7 @@
 //! Checks a page of a directory listing against the model.
 
-use super::{Expected, Model, NodeKey};
+use super::{Expected, Model, NodeKey, wrong};
 use mooseng_core::namespace::{DirEntry, Name};
-
-fn wrong(what: String) -> Result<(), Expected> {
-    Err(Expected::Reply(what))
-}
 
 impl Model {
     /// Checks the page of entries after `cookie`.

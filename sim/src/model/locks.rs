@@ -2,7 +2,7 @@
 //! it holds that byte. Ranges are never split or merged.
 
 use mooseng_core::id::{InodeId, SessionId};
-use mooseng_core::namespace::{FileLock, LockKind, LockOwner, LockRange};
+use mooseng_core::namespace::{FileLock, LockOwner, LockRange};
 
 /// A lock of a byte range, or an unlock if `exclusive` is `None`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,17 +77,12 @@ impl Locks {
         let inside = ends.filter(|byte| (range.first()..=range.last()).contains(byte));
         inside.chain([range.first()]).collect()
     }
-
-    /// Does any session hold a lock of this kind anywhere?
-    pub fn has_any(&self, kind: LockKind) -> bool {
-        self.claims.iter().any(|claim| claim.owner.kind == kind && claim.exclusive.is_some())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::namespace::HeldRange;
+    use mooseng_core::namespace::{HeldRange, LockKind};
 
     const ONE: SessionId = SessionId(1);
     const TWO: SessionId = SessionId(2);
@@ -112,6 +107,6 @@ mod tests {
         assert!(free(&locks, lock(10, 20, true)));
         assert_eq!(locks.conflicting_holder(file, ONE, &lock(0, 9, true)), None);
         locks.end(ONE);
-        assert!(free(&locks, lock(0, 9, true)) && !locks.has_any(LockKind::Fcntl));
+        assert!(free(&locks, lock(0, 9, true)) && locks.claims.is_empty());
     }
 }

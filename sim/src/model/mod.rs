@@ -49,6 +49,8 @@ use std::fmt;
 pub type NodeKey = u64;
 
 const ROOT: NodeKey = 0;
+/// Applications use signed file offsets.
+const SIZE_MAX: u64 = i64::MAX as u64;
 /// The mode bits stored in an inode.
 const MODE_MASK: u16 = 0o7777;
 
@@ -60,6 +62,11 @@ pub enum Expected {
     Success,
     /// A reply with different contents, as described.
     Reply(String),
+}
+
+/// Fails a check. `expected` describes the right reply.
+fn wrong(expected: String) -> Result<(), Expected> {
+    Err(Expected::Reply(expected))
 }
 
 impl fmt::Display for Expected {
@@ -319,6 +326,10 @@ impl Model {
         self.nodes[&directory].entries.get(name).map(|entry| entry.child)
     }
 
+    fn kind_of(&self, id: InodeId) -> Option<FileKind> {
+        self.find(id).map(|node| self.nodes[&node].kind)
+    }
+
     fn is_directory(&self, node: NodeKey) -> bool {
         self.nodes[&node].kind == FileKind::Directory
     }
@@ -341,14 +352,7 @@ impl Model {
 
     /// Is `node` equal to `above` or one of its descendants?
     fn is_in_subtree(&self, node: NodeKey, above: NodeKey) -> bool {
-        let mut at = Some(node);
-        while let Some(here) = at {
-            if here == above {
-                return true;
-            }
-            at = self.parent(here);
-        }
-        false
+        std::iter::successors(Some(node), |node| self.parent(*node)).any(|node| node == above)
     }
 
     fn assign_id(&mut self, node: NodeKey, id: InodeId) {

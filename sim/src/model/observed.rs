@@ -1,7 +1,7 @@
 //! Checks the attributes in replies against the model, and learns the values that the system chooses.
 
 use super::{Expected, Model, NodeKey};
-use mooseng_core::id::IdKind;
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{AccessTime, Attr, FileKind};
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
@@ -116,7 +116,7 @@ fn same_if_known(what: &str, model: Option<WallTime>, observed: WallTime) -> Res
 impl Model {
     /// Checks and records the attributes in a reply.
     pub(super) fn observe(&mut self, key: NodeKey, attr: &Attr) -> Result<(), Expected> {
-        self.observe_identity(key, attr)?;
+        self.observe_id(key, attr.inode)?;
         let (links, blocks) = (self.links(key), self.covered(key).div_ceil(512));
         let node = self.node(key);
         same("kind", node.kind, attr.kind)?;
@@ -167,12 +167,8 @@ impl Model {
         }
     }
 
-    fn observe_identity(&mut self, key: NodeKey, attr: &Attr) -> Result<(), Expected> {
-        self.observe_id(key, attr.inode)
-    }
-
     /// Checks the inode id in a reply, or learns it if it was unknown.
-    pub(super) fn observe_id(&mut self, key: NodeKey, id: mooseng_core::id::InodeId) -> Result<(), Expected> {
+    pub(super) fn observe_id(&mut self, key: NodeKey, id: InodeId) -> Result<(), Expected> {
         let node = &self.nodes[&key];
         if let Some(known) = node.id {
             return same("inode", known, id);

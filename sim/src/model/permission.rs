@@ -30,10 +30,6 @@ impl Model {
         denied.into_iter().chain(immutable).collect()
     }
 
-    pub(super) fn access_refusals(&self, caller: &Caller, node: NodeKey, bits: u8) -> Vec<Refusal> {
-        self.unless_granted(caller, node, u16::from(bits))
-    }
-
     pub(super) fn search_refusals(&self, caller: &Caller, directory: NodeKey) -> Vec<Refusal> {
         self.unless_granted(caller, directory, SEARCH)
     }

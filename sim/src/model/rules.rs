@@ -1,11 +1,8 @@
 //! POSIX namespace rules: `refusals` validates an operation and `change` applies it.
 
-use super::{Entry, Model, ModelNode, NodeKey};
+use super::{Entry, Model, ModelNode, NodeKey, SIZE_MAX};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, Name, NewTime, Op, Query, Refusal, RenameMode};
-
-/// Applications use signed file offsets.
-const SIZE_MAX: u64 = i64::MAX as u64;
 
 /// Source or target of a rename. The parent exists, but the entry may not.
 struct Side {
@@ -54,30 +51,23 @@ impl Model {
                 reasons
             }
             Op::Link { inode, parent, name } => self.link_refusals(caller, *inode, *parent, name),
-            Op::SetAttr { inode, change } => match self.find(*inode) {
-                None => vec![Refusal::Stale],
-                Some(node) if change.size.is_some() && self.is_directory(node) => {
-                    let mut reasons = self.change_refusals(caller, node, change);
-                    reasons.extend([Refusal::IsDirectory, Refusal::Invalid]);
-                    reasons
-                }
-                Some(node) => {
-                    let mut reasons = self.change_refusals(caller, node, change);
-                    let regular = self.nodes[&node].kind == FileKind::Regular;
-                    if change.size.is_some_and(|size| size > SIZE_MAX || !regular) {
-                        reasons.push(Refusal::Invalid);
+            Op::SetAttr { inode, change } => self.inode_refusals(*inode, |node| {
+                let mut reasons = self.change_refusals(caller, node, change);
+                match (change.size, self.nodes[&node].kind) {
+                    (None, _) | (Some(..=SIZE_MAX), FileKind::Regular) => {}
+                    (Some(_), FileKind::Directory) => {
+                        reasons.extend([Refusal::IsDirectory, Refusal::Invalid])
                     }
-                    reasons
+                    (Some(_), _) => reasons.push(Refusal::Invalid),
                 }
-            },
-            Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => match self.find(*inode) {
-                None => vec![Refusal::Stale],
-                Some(node) => self.xattr_refusals(caller, node, operation),
-            },
-            Op::SetFlags { inode, flags } => match self.find(*inode) {
-                None => vec![Refusal::Stale],
-                Some(node) => self.set_flags_refusals(caller, node, flags.bits()),
-            },
+                reasons
+            }),
+            Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => {
+                self.inode_refusals(*inode, |node| self.xattr_refusals(caller, node, operation))
+            }
+            Op::SetFlags { inode, flags } => {
+                self.inode_refusals(*inode, |node| self.set_flags_refusals(caller, node, flags.bits()))
+            }
             data => [self.data_refusals(session, data), self.owner_refusals(caller, data)].concat(),
         };
         reasons.extend(self.flag_refusals(operation));
@@ -89,7 +79,7 @@ impl Model {
     pub(super) fn refusals_of_query(&self, caller: &Caller, query: &Query) -> Vec<Refusal> {
         match query {
             Query::Lookup { parent, name } => self.directory_refusals(*parent, |parent| {
-                let missing = self.child_refusals(parent, name, |_| vec![]);
+                let missing = self.child(parent, name).map_or(vec![Refusal::NotFound], |_| vec![]);
                 [self.search_refusals(caller, parent), missing].concat()
             }),
             Query::ReadDir { directory, .. } => {
@@ -98,27 +88,25 @@ impl Model {
             Query::Parent { directory } => {
                 self.directory_refusals(*directory, |directory| self.search_refusals(caller, directory))
             }
-            Query::GetAttr { inode } | Query::ReadLink { inode } | Query::Access { inode, .. } => {
-                let Some(node) = self.find(*inode) else { return vec![Refusal::Stale] };
-                match query {
-                    Query::Access { access, .. } => self.access_refusals(caller, node, access.bits()),
-                    Query::ReadLink { .. } if self.nodes[&node].target.is_none() => vec![Refusal::Invalid],
-                    _ => vec![],
-                }
+            Query::Access { inode, access } => {
+                self.inode_refusals(*inode, |node| self.unless_granted(caller, node, access.bits().into()))
             }
+            Query::ReadLink { inode } => self.inode_refusals(*inode, |node| {
+                if self.nodes[&node].target.is_none() { vec![Refusal::Invalid] } else { vec![] }
+            }),
             Query::Map { inode, .. } => self.file_refusals(*inode),
-            Query::GetXattr { inode, name } => match self.find(*inode) {
-                None => vec![Refusal::Stale],
-                Some(node) => self.get_xattr_refusals(caller, node, name),
-            },
-            Query::ListXattr { inode } | Query::GetLock { inode, .. } => {
-                if self.find(*inode).is_none() {
-                    vec![Refusal::Stale]
-                } else {
-                    vec![]
-                }
+            Query::GetXattr { inode, name } => {
+                self.inode_refusals(*inode, |node| self.get_xattr_refusals(caller, node, name))
+            }
+            Query::GetAttr { inode } | Query::ListXattr { inode } | Query::GetLock { inode, .. } => {
+                self.inode_refusals(*inode, |_| vec![])
             }
         }
+    }
+
+    /// Requires `id` to exist, then calls `reasons`.
+    fn inode_refusals(&self, id: InodeId, reasons: impl FnOnce(NodeKey) -> Vec<Refusal>) -> Vec<Refusal> {
+        self.find(id).map_or(vec![Refusal::Stale], reasons)
     }
 
     /// Reasons to refuse creating an inode of any kind.
@@ -199,15 +187,6 @@ impl Model {
             Some(node) if !self.is_directory(node) => vec![Refusal::NotDirectory],
             Some(node) => reasons(node),
         }
-    }
-
-    fn child_refusals(
-        &self,
-        parent: NodeKey,
-        name: &Name,
-        reasons: impl FnOnce(NodeKey) -> Vec<Refusal>,
-    ) -> Vec<Refusal> {
-        self.child(parent, name).map_or(vec![Refusal::NotFound], reasons)
     }
 
     fn side(&self, parent: InodeId, name: &Name) -> Side {
@@ -381,12 +360,8 @@ impl Model {
         let replaced = target.child.map(|_| self.remove_entry(target.parent, target_name));
         let moved = from.child;
         // A replaced entry keeps its cookie, although its inode changes.
-        self.insert_entry(
-            target.parent,
-            target_name,
-            moved,
-            replaced.as_ref().and_then(|entry| entry.cookie),
-        );
+        let cookie = replaced.as_ref().and_then(|entry| entry.cookie);
+        self.insert_entry(target.parent, target_name, moved, cookie);
         self.node(moved).observed.attributes_may_change();
         match (mode, replaced) {
             (RenameMode::Exchange, Some(Entry { child: existing, .. })) => {

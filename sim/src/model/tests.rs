@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::oracle::testing::{
-    attr, attr_reply, create_in, directory, entry, file, mkdir_in, name, root_tree,
+    attr, attr_reply, create_in, directory, entry, file, mkdir_in, name, rename, replace, root_tree, unlink,
 };
 use mooseng_core::namespace::{AccessTime, Attr, AttrChange, DirEntry, NewTime, RenameMode};
 use mooseng_core::time::WallTime;
@@ -49,24 +49,6 @@ impl Case {
         case.shown(create_in(ROOT_ID, "f"), attr_reply(file(1), 1, 1));
         case
     }
-}
-
-fn rename(source: (InodeId, &str), target: (InodeId, &str), mode: RenameMode) -> Op {
-    Op::Rename {
-        source_parent: source.0,
-        source_name: name(source.1),
-        target_parent: target.0,
-        target_name: name(target.1),
-        mode,
-    }
-}
-
-fn replace(source: (InodeId, &str), target: (InodeId, &str)) -> Op {
-    rename(source, target, RenameMode::Replace)
-}
-
-fn unlink(parent: InodeId, child: &str) -> Op {
-    Op::Unlink { parent, name: name(child) }
 }
 
 fn rmdir(parent: InodeId, child: &str) -> Op {

@@ -5,12 +5,8 @@ use super::{Fact, Observation, Oracle, Promise, Violation};
 pub struct Bounded;
 
 impl Oracle for Bounded {
-    fn name(&self) -> &'static str {
-        "bounded"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(10)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("bounded", Promise(10))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

@@ -7,12 +7,8 @@ use crate::model::contents::ReadVerdict;
 pub struct CloseToOpen;
 
 impl Oracle for CloseToOpen {
-    fn name(&self) -> &'static str {
-        "close-to-open"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(5)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("close-to-open", Promise(5))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

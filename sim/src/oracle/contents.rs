@@ -7,12 +7,8 @@ use crate::model::contents::ReadVerdict;
 pub struct Contents;
 
 impl Oracle for Contents {
-    fn name(&self) -> &'static str {
-        "contents"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(4)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("contents", Promise(4))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

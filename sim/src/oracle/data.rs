@@ -13,12 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Data;
 
 impl Oracle for Data {
-    fn name(&self) -> &'static str {
-        "data"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(8)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("data", Promise(8))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
@@ -26,7 +22,7 @@ impl Oracle for Data {
             check_references(&replica.tree)
                 .map_err(|what| self.violation(end.at, format!("on {}: {what}", replica.node)))?;
         }
-        let serving = end.replicas.iter().filter(|replica| replica.serving).count();
+        let serving = end.serving_replicas().count();
         if end.serving == 0 || serving < end.serving {
             return Ok(());
         }

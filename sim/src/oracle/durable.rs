@@ -26,7 +26,7 @@ impl Durable {
                     None => "no change".to_owned(),
                 });
                 let what = format!("{operation} was acknowledged at index {index}, which holds {held}");
-                return Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) });
+                return Err(self.violation(end.at, what).of_operation(operation.number));
             }
         }
         Ok(())
@@ -34,13 +34,7 @@ impl Durable {
 
     /// Checks that some serving replica has applied every acknowledged change.
     fn check_applied(&self, end: &FinalState<'_>) -> Result<(), Violation> {
-        let serving = end.replicas.iter().filter(|replica| replica.serving);
-        // Without a quorum, replicas serve no client and may hold entries that they do not know are
-        // committed.
-        if serving.clone().count() < end.quorum {
-            return Ok(());
-        }
-        let Some(furthest) = serving.max_by_key(|replica| replica.applied) else { return Ok(()) };
+        let Some(furthest) = end.newest_served() else { return Ok(()) };
         match end.history.acknowledged().find(|(_, _, index)| *index > furthest.applied) {
             None => Ok(()),
             Some((operation, _, index)) => {
@@ -49,7 +43,7 @@ impl Durable {
                     "the newest served state is at index {applied} on {node}, and lacks {operation} of \
                      index {index}"
                 );
-                Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) })
+                Err(self.violation(end.at, what).of_operation(operation.number))
             }
         }
     }
@@ -62,14 +56,14 @@ impl Durable {
         for (index, entry) in end.log.iter().take_while(|(index, _)| *index <= replica.applied) {
             while let Some((_, caller, query, outcome)) = queries.next_if(|(seen, ..)| *seen < index) {
                 if model.check_query_as(caller, query, outcome).is_err() {
-                    return Ok(()); // As below.
+                    return Ok(()); // `linearizable` reports wrong replies.
                 }
             }
             let operation = entry.request.and_then(|request| end.history.of_request(request));
             let Some((operation, change)) = operation.and_then(|one| Some((one, one.change()?))) else {
                 continue;
             };
-            let reply = operation.answered().map(|(_, outcome, _)| outcome).or(entry.outcome.as_ref());
+            let reply = operation.outcome().or(entry.outcome.as_ref());
             let session = operation.request.map(|request| request.session);
             let caller = &operation.caller;
             if model.apply_as(session, caller, operation.model_key(), change, reply).is_err() {
@@ -96,18 +90,14 @@ fn queries(history: &History) -> Vec<(u64, &Caller, &Query, &Outcome)> {
 }
 
 impl Oracle for Durable {
-    fn name(&self) -> &'static str {
-        "durable"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(2)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("durable", Promise(2))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         self.check_committed(end)?;
         self.check_applied(end)?;
-        end.replicas.iter().filter(|one| one.serving).try_for_each(|replica| self.check_state(replica, end))
+        end.serving_replicas().try_for_each(|replica| self.check_state(replica, end))
     }
 }
 
@@ -116,16 +106,12 @@ mod tests {
     use super::super::testing::{Script, root_tree, verdict};
     use super::*;
 
-    fn oracle() -> Durable {
-        Durable::new(100)
-    }
-
     #[test]
     fn a_durable_change_passes() {
         let mut script = Script::new();
         let created = script.mkdir(0, "a");
         let replica = script.replica(1, created.tree());
-        assert_eq!(verdict(oracle(), &script, &[replica]), None);
+        assert_eq!(verdict(Durable::new(100), &script, &[replica]), None);
     }
 
     #[test]
@@ -133,7 +119,7 @@ mod tests {
         let mut script = Script::new();
         let created = script.mkdir(0, "a");
         script.forget(created.number);
-        let violation = verdict(oracle(), &script, &[]).unwrap();
+        let violation = verdict(Durable::new(100), &script, &[]).unwrap();
         assert_eq!(
             (violation.oracle, violation.promise, violation.operation),
             ("durable", Promise(2), Some(0))
@@ -146,12 +132,12 @@ mod tests {
         let created = script.mkdir(0, "a");
         let mut replica = script.replica(2, root_tree());
         replica.applied = 0;
-        let violation = verdict(oracle(), &script, std::slice::from_ref(&replica)).unwrap();
+        let violation = verdict(Durable::new(100), &script, std::slice::from_ref(&replica)).unwrap();
         assert!(violation.what.contains("at index 0 on meta-2"), "{violation}");
         let ahead = script.replica(1, created.tree());
-        assert_eq!(verdict(oracle(), &script, &[replica.clone(), ahead]), None);
+        assert_eq!(verdict(Durable::new(100), &script, &[replica.clone(), ahead]), None);
         replica.serving = false;
-        assert_eq!(verdict(oracle(), &script, &[replica]), None);
+        assert_eq!(verdict(Durable::new(100), &script, &[replica]), None);
     }
 
     #[test]
@@ -159,7 +145,7 @@ mod tests {
         let mut script = Script::new();
         script.mkdir(0, "a");
         let replica = script.replica(3, root_tree());
-        let violation = verdict(oracle(), &script, &[replica]).unwrap();
+        let violation = verdict(Durable::new(100), &script, &[replica]).unwrap();
         assert!(violation.expected.unwrap().contains("the name \"a\""), "{}", violation.what);
     }
 }

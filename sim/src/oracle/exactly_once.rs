@@ -10,16 +10,12 @@ pub struct ExactlyOnce;
 /// The violation for two calls with the same request ID: the second would get the cached reply of the first.
 pub(super) fn duplicate_request(at: Instant, request: Request, number: usize, other: usize) -> Violation {
     let what = format!("operations {other} and {number} share the request ID {request}");
-    Violation { operation: Some(number), ..ExactlyOnce.violation(at, what) }
+    ExactlyOnce.violation(at, what).of_operation(number)
 }
 
 impl Oracle for ExactlyOnce {
-    fn name(&self) -> &'static str {
-        "exactly-once"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(7)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("exactly-once", Promise(7))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {

@@ -4,11 +4,12 @@
 //! write. The guarantee covers one failure at a time, so an outage that overlaps another fault is ignored.
 
 use super::{Down, Fact, Observation, Oracle, Promise, Violation, seconds};
+use crate::lock;
 use crate::plan::Member;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How long the group must have been free of faults for a failure to count as the only one.
@@ -27,11 +28,11 @@ pub struct FailoverTimes(Arc<Mutex<Vec<Duration>>>);
 
 impl FailoverTimes {
     pub(super) fn all(&self) -> Vec<Duration> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     fn push(&self, span: Duration) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(span);
+        lock(&self.0).push(span);
     }
 }
 
@@ -142,12 +143,8 @@ impl Failover {
 }
 
 impl Oracle for Failover {
-    fn name(&self) -> &'static str {
-        "failover"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(6)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("failover", Promise(6))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -196,9 +193,8 @@ impl Oracle for Failover {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{GROUP, Script, feed, feed_at};
+    use super::super::testing::{Script, elected, feed};
     use super::*;
-    use mooseng_core::id::ReplicaId;
 
     const ONE: Member = Member::Server(1);
     const TWO: Member = Member::Server(2);
@@ -208,13 +204,9 @@ mod tests {
         (Failover::new(Some(Duration::from_secs(1)), measured.clone()), measured)
     }
 
-    fn elected(term: u64) -> Event {
-        Event::Elected { group: GROUP, replica: ReplicaId(term), term }
-    }
-
     /// Server 1 leads without faults, then crashes, and a client issues a write.
     fn leader_crashes(oracle: &mut Failover, script: &mut Script) -> usize {
-        assert_eq!(feed(oracle, script, Fact::Event { node: ONE, event: &elected(1) }), Ok(()));
+        assert_eq!(feed(oracle, script, Fact::Event { node: ONE, event: &elected(1, 1) }), Ok(()));
         script.wait(Duration::from_secs(3));
         let down = Fact::WentDown { node: ONE, how: Down::Crashed };
         assert_eq!(feed(oracle, script, down), Ok(()));
@@ -229,7 +221,7 @@ mod tests {
         let mut script = Script::new();
         let number = leader_crashes(&mut oracle, &mut script);
         script.wait(Duration::from_millis(500));
-        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: TWO, event: &elected(2) }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: TWO, event: &elected(2, 2) }), Ok(()));
         script.wait(Duration::from_millis(200));
         script.answer_mkdir(number);
         assert_eq!(feed(&mut oracle, &script, Fact::Ended { number }), Ok(()));
@@ -242,7 +234,7 @@ mod tests {
         let mut script = Script::new();
         leader_crashes(&mut oracle, &mut script);
         script.wait(Duration::from_millis(1_200));
-        let late = Fact::Event { node: TWO, event: &elected(2) };
+        let late = Fact::Event { node: TWO, event: &elected(2, 2) };
         let violation = feed(&mut oracle, &script, late).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("failover", Promise(6)));
         assert!(violation.what.contains("no write was acknowledged for 1.200 s"), "{violation}");
@@ -254,8 +246,8 @@ mod tests {
         let mut script = Script::new();
         leader_crashes(&mut oracle, &mut script);
         assert_eq!(feed(&mut oracle, &script, Fact::FaultBegan { excuses: true }), Ok(()));
-        let late = script.now + Duration::from_secs(9);
-        assert_eq!(feed_at(&mut oracle, &script, late, Fact::Healed), Ok(()));
+        script.wait(Duration::from_secs(9));
+        assert_eq!(feed(&mut oracle, &script, Fact::Healed), Ok(()));
         assert_eq!(measured.all(), []);
     }
 
@@ -263,7 +255,7 @@ mod tests {
     fn an_outage_without_writes_passes() {
         let (mut oracle, _) = oracle();
         let mut script = Script::new();
-        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: ONE, event: &elected(1) }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: ONE, event: &elected(1, 1) }), Ok(()));
         script.wait(Duration::from_secs(3));
         let down = Fact::WentDown { node: ONE, how: Down::Paused };
         assert_eq!(feed(&mut oracle, &script, down), Ok(()));

@@ -9,12 +9,8 @@ use crate::model::contents::ReadVerdict;
 pub struct Fsynced;
 
 impl Oracle for Fsynced {
-    fn name(&self) -> &'static str {
-        "fsynced"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(3)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("fsynced", Promise(3))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

@@ -114,12 +114,8 @@ impl<'a> RequestedValues<'a> {
 }
 
 impl Oracle for Invented {
-    fn name(&self) -> &'static str {
-        "invented"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(4)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("invented", Promise(4))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
@@ -128,7 +124,7 @@ impl Oracle for Invented {
             let Some((_, Ok(answer), _)) = operation.answered() else { continue };
             if let Err(what) = requested.check_answer(&operation.input, answer) {
                 let what = format!("{operation} returned {what}");
-                return Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) });
+                return Err(self.violation(end.at, what).of_operation(operation.number));
             }
         }
         for replica in end.replicas {
@@ -171,10 +167,8 @@ mod tests {
     #[test]
     fn a_size_that_no_client_set_is_found() {
         let mut script = Script::new();
-        let input = CallInput::Query(Query::GetAttr { inode: InodeId::ROOT });
-        let number = script.call(0, input);
         let wrong = Answer::Attr(Attr { size: 4_096, ..attr(InodeId::ROOT, 2, 1) });
-        script.answer(number, Ok(wrong), 1);
+        let number = script.query(0, Query::GetAttr { inode: InodeId::ROOT }, Ok(wrong), 1);
         let violation = verdict(Invented, &script, &[]).unwrap();
         assert_eq!(violation.operation, Some(number));
         assert!(violation.what.contains("which no client set"), "{violation}");

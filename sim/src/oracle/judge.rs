@@ -1,10 +1,10 @@
 //! Runs all oracles behind one interface, and owns the history and the log that they share.
 
 use super::{
-    Down, Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded,
-    close_to_open, contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders,
-    linearizable, live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported,
-    sessions, space, spin, steady, timestamps, tree,
+    Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
+    contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
+    live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, sessions, space,
+    spin, steady, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, Request};
 use crate::model::Limits;
@@ -128,12 +128,12 @@ pub struct Judge {
 impl Judge {
     pub fn new(settings: &Settings) -> Self {
         let failovers = failover::FailoverTimes::default();
-        let oracles = oracles(settings, &failovers);
+        let (history, log, contents) = Default::default();
         Self {
-            history: History::default(),
-            log: CommitLog::default(),
-            contents: ContentModel::default(),
-            oracles,
+            history,
+            log,
+            contents,
+            oracles: oracles(settings, &failovers),
             settings: settings.clone(),
             failovers,
         }
@@ -152,16 +152,9 @@ impl Judge {
         self.failovers.all()
     }
 
-    /// Records the start of a call and returns its operation number.
-    pub fn call(
-        &mut self,
-        at: Instant,
-        client: usize,
-        caller: Caller,
-        input: CallInput,
-    ) -> (usize, Result<(), Violation>) {
-        let number = self.history.call(client, caller, input, at);
-        (number, self.observe(at, Fact::Called { number }))
+    /// Records the start of a call and returns its operation number. `Fact::Called` must follow.
+    pub fn call(&mut self, at: Instant, client: usize, caller: Caller, input: CallInput) -> usize {
+        self.history.call(client, caller, input, at)
     }
 
     /// Records the request ID that the call uses for all its retries.
@@ -187,8 +180,8 @@ impl Judge {
         {
             self.settings.fault_level = FaultLevel::Undetectable;
             let remaining = oracles(&self.settings, &self.failovers);
-            let remaining: BTreeSet<&str> = remaining.iter().map(|oracle| oracle.name()).collect();
-            self.oracles.retain(|oracle| remaining.contains(oracle.name()));
+            let remaining: BTreeSet<&str> = remaining.iter().map(|oracle| oracle.identity().0).collect();
+            self.oracles.retain(|oracle| remaining.contains(oracle.identity().0));
         }
         self.observe(at, Fact::Event { node, event })
     }
@@ -203,10 +196,6 @@ impl Judge {
         }
     }
 
-    pub fn went_down(&mut self, at: Instant, node: Member, how: Down) -> Result<(), Violation> {
-        self.observe(at, Fact::WentDown { node, how })
-    }
-
     pub fn observe(&mut self, at: Instant, fact: Fact<'_>) -> Result<(), Violation> {
         let seen = Observation { at, fact, history: &self.history };
         self.oracles.iter_mut().try_for_each(|oracle| oracle.observe(&seen))
@@ -218,9 +207,9 @@ impl Judge {
     }
 
     /// Checks a client's read against the expected contents.
-    pub fn read(&mut self, at: Instant, client: usize, read: &Read<'_>, last: bool) -> Result<(), Violation> {
+    pub fn read(&mut self, at: Instant, read: &Read<'_>, last: bool) -> Result<(), Violation> {
         let verdict = self.contents.check_read(read);
-        self.observe(at, Fact::Read { client, file: read.file, verdict: &verdict, last })
+        self.observe(at, Fact::Read { client: read.client, file: read.file, verdict: &verdict, last })
     }
 
     /// Runs the final checks. Returns all violations, the likely root cause first.
@@ -241,11 +230,6 @@ impl Judge {
             quorum: self.settings.servers as usize / 2 + 1,
         };
         self.oracles.iter_mut().filter_map(|oracle| oracle.finish(&end).err()).collect()
-    }
-
-    /// The names of the oracles with their promises, for the published list.
-    pub fn oracles(&self) -> Vec<(&'static str, super::Promise)> {
-        self.oracles.iter().map(|oracle| (oracle.name(), oracle.promise())).collect()
     }
 }
 
@@ -312,12 +296,12 @@ mod tests {
             let cleared =
                 |vouched| Event::Cleared { group: GroupId(1), replica: ReplicaId(1), end: 7, vouched };
             let checks_durability =
-                |judge: &Judge| judge.oracles().iter().any(|(name, _)| *name == "durable");
+                |judge: &Judge| judge.oracles.iter().any(|oracle| oracle.identity().0 == "durable");
             assert_eq!(judge.event(Instant::ZERO, Member::Server(1), &cleared(true)), Ok(()));
             assert!(checks_durability(&judge));
             assert_eq!(judge.event(Instant::ZERO, Member::Server(1), &cleared(false)), Ok(()));
             assert_eq!(checks_durability(&judge), expected);
-            assert!(judge.oracles().iter().any(|(name, _)| *name == "tree"));
+            assert!(judge.oracles.iter().any(|oracle| oracle.identity().0 == "tree"));
         }
     }
 }

@@ -12,12 +12,8 @@ pub struct WritesKept {
 }
 
 impl Oracle for WritesKept {
-    fn name(&self) -> &'static str {
-        "kept"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(9)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("kept", Promise(9))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

@@ -59,12 +59,8 @@ impl Leaders {
 }
 
 impl Oracle for Leaders {
-    fn name(&self) -> &'static str {
-        "leaders"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(1)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("leaders", Promise(1))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -101,12 +97,8 @@ impl Oracle for Leaders {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{GROUP, Script, observe};
+    use super::super::testing::{GROUP, Script, elected, feed, observe};
     use super::*;
-
-    fn elected(replica: u64, term: u64) -> Event {
-        Event::Elected { group: GROUP, replica: ReplicaId(replica), term }
-    }
 
     fn lease_read(replica: u64, term: u64, applied: u64) -> Event {
         Event::LeaseRead { group: GROUP, replica: ReplicaId(replica), term, applied }
@@ -114,8 +106,7 @@ mod tests {
 
     #[test]
     fn two_leaders_of_one_term_are_found() {
-        let mut oracle = Leaders::default();
-        let script = Script::new();
+        let (mut oracle, script) = (Leaders::default(), Script::new());
         assert_eq!(observe(&mut oracle, &script, &elected(1, 4)), Ok(()));
         assert_eq!(observe(&mut oracle, &script, &elected(2, 5)), Ok(()));
         let violation = observe(&mut oracle, &script, &elected(3, 5)).unwrap_err();
@@ -167,8 +158,7 @@ mod tests {
 
     #[test]
     fn a_deposed_leader_that_serves_reads_is_found() {
-        let mut oracle = Leaders::default();
-        let script = Script::new();
+        let (mut oracle, script) = (Leaders::default(), Script::new());
         assert_eq!(observe(&mut oracle, &script, &elected(1, 4)), Ok(()));
         assert_eq!(observe(&mut oracle, &script, &lease_read(1, 4, 0)), Ok(()));
         assert_eq!(observe(&mut oracle, &script, &elected(2, 5)), Ok(()));
@@ -181,9 +171,7 @@ mod tests {
         let mut oracle = Leaders::default();
         let mut script = Script::new();
         let created = script.mkdir(0, "a");
-        let ended = Fact::Ended { number: created.number };
-        let seen = Observation { at: script.now, fact: ended, history: &script.history };
-        assert_eq!(oracle.observe(&seen), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Ended { number: created.number }), Ok(()));
         assert_eq!(observe(&mut oracle, &script, &lease_read(1, 4, 1)), Ok(()));
         assert!(observe(&mut oracle, &script, &lease_read(1, 4, 0)).is_err());
     }

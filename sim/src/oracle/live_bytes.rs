@@ -8,12 +8,8 @@ use std::collections::BTreeMap;
 pub struct LiveBytes;
 
 impl Oracle for LiveBytes {
-    fn name(&self) -> &'static str {
-        "live-bytes"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(8)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("live-bytes", Promise(8))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {

@@ -92,12 +92,8 @@ fn apply(locks: &mut Locks, session: SessionId, op: &Op, outcome: Option<&Outcom
 }
 
 impl Oracle for FileLocks {
-    fn name(&self) -> &'static str {
-        "locks"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(13)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("locks", Promise(13))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -142,12 +138,11 @@ impl Oracle for FileLocks {
             let change = operation.and_then(|one| Some((one, one.change()?, one.request?.session)));
             let change = change.filter(|(_, op, _)| matches!(op, Op::Lock { .. } | Op::Unlock { .. }));
             if let Some((operation, op, session)) = change {
-                let reply = operation.answered().map(|(_, outcome, _)| outcome).or(entry.outcome.as_ref());
+                let reply = operation.outcome().or(entry.outcome.as_ref());
                 if let Err(why) = apply(&mut locks, session, op, reply) {
                     let answer = reply.map_or("nothing".to_owned(), |reply| format!("{reply:?}"));
                     let what = format!("{operation} got {answer}, but {why}");
-                    let operation = Some(operation.number);
-                    return Err(Violation { operation, ..self.violation(end.at, what) });
+                    return Err(self.violation(end.at, what).of_operation(operation.number));
                 }
             }
             if (ended || change.is_some())
@@ -167,7 +162,6 @@ impl Oracle for FileLocks {
 mod tests {
     use super::super::testing::{GROUP, Script, attr_reply, feed, file, verdict};
     use super::*;
-    use crate::history::CallInput;
     use crate::plan::Member;
     use mooseng_core::id::ReplicaId;
     use mooseng_core::namespace::{Answer, HeldRange, LockKind, LockOwner, LockRange};
@@ -181,11 +175,8 @@ mod tests {
 
     /// Records a lock request with this outcome and returns its log index.
     fn request_lock(script: &mut Script, client: usize, outcome: Outcome) -> u64 {
-        let op = Op::Lock { inode: file(2), lock: lock() };
-        let number = script.call(client, CallInput::Change(op));
-        let index = script.commit(number);
-        script.answer(number, outcome, index);
-        index
+        script.change(client, Op::Lock { inode: file(2), lock: lock() }, outcome);
+        script.log.last()
     }
 
     #[test]

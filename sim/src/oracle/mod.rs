@@ -75,9 +75,28 @@ pub struct Violation {
     pub expected: Option<String>,
 }
 
+impl Violation {
+    /// A panic violates G9: no external input may cause one.
+    pub fn panic(what: String) -> Self {
+        Self {
+            oracle: "panic",
+            promise: Promise(9),
+            at: Instant::ZERO,
+            what,
+            operation: None,
+            expected: None,
+        }
+    }
+
+    /// Names the offending operation.
+    fn of_operation(self, number: usize) -> Self {
+        Self { operation: Some(number), ..self }
+    }
+}
+
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {}: {} {}: {}", self.at, self.promise, self.oracle, self.what)?;
+        write!(f, "{} {} at {}: {}", self.promise, self.oracle, self.at, self.what)?;
         match &self.expected {
             None => Ok(()),
             Some(expected) => write!(f, "; the model expects {expected}"),
@@ -258,11 +277,23 @@ pub struct FinalState<'a> {
     pub quorum: usize,
 }
 
+impl FinalState<'_> {
+    fn serving_replicas(&self) -> impl Iterator<Item = &FinalReplica> {
+        self.replicas.iter().filter(|replica| replica.serving)
+    }
+
+    /// The serving replica that has applied the most. `None` without a quorum, because replicas then serve no
+    /// client, and may hold entries that they do not know are committed.
+    fn newest_served(&self) -> Option<&FinalReplica> {
+        let has_quorum = self.serving_replicas().count() >= self.quorum;
+        self.serving_replicas().max_by_key(|replica| replica.applied).filter(|_| has_quorum)
+    }
+}
+
 /// Checks one property.
 pub trait Oracle: Send {
-    fn name(&self) -> &'static str;
-
-    fn promise(&self) -> Promise;
+    /// The oracle's name, and the guarantee that it checks.
+    fn identity(&self) -> (&'static str, Promise);
 
     /// Checks an observation during the run.
     fn observe(&mut self, _seen: &Observation<'_>) -> Result<(), Violation> {
@@ -276,7 +307,8 @@ pub trait Oracle: Send {
 
     /// A violation of this oracle's property.
     fn violation(&self, at: Instant, what: String) -> Violation {
-        Violation { oracle: self.name(), promise: self.promise(), at, what, operation: None, expected: None }
+        let (oracle, promise) = self.identity();
+        Violation { oracle, promise, at, what, operation: None, expected: None }
     }
 }
 

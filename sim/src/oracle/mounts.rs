@@ -7,12 +7,8 @@ use super::{Fact, Observation, Oracle, Promise, Violation};
 pub struct Mounts;
 
 impl Oracle for Mounts {
-    fn name(&self) -> &'static str {
-        "mounts"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(5)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("mounts", Promise(5))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

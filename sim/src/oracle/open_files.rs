@@ -14,6 +14,7 @@ use std::time::Duration;
 /// How soon an orphan must be deleted after the last activity that could keep it alive.
 const DELETE_WITHIN: Duration = Duration::from_secs(3);
 
+#[derive(Default)]
 pub struct OpenFiles {
     /// If clocks exceed their drift bound, two leaders may serve at once.
     clocks_within_bound: bool,
@@ -29,14 +30,7 @@ pub struct OpenFiles {
 
 impl OpenFiles {
     pub fn new(clocks_within_bound: bool) -> Self {
-        Self {
-            clocks_within_bound,
-            sessions: BTreeMap::new(),
-            answered: BTreeMap::new(),
-            open: BTreeMap::new(),
-            elected: Instant::ZERO,
-            last_activity: Instant::ZERO,
-        }
+        Self { clocks_within_bound, ..Self::default() }
     }
 
     fn count(&mut self, session: SessionId, inode: InodeId, open: bool) {
@@ -60,12 +54,8 @@ impl OpenFiles {
 }
 
 impl Oracle for OpenFiles {
-    fn name(&self) -> &'static str {
-        "open-files"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(8)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("open-files", Promise(8))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -98,11 +88,7 @@ impl Oracle for OpenFiles {
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
-        let serving = end.replicas.iter().filter(|replica| replica.serving);
-        if serving.clone().count() < end.quorum {
-            return Ok(());
-        }
-        let Some(replica) = serving.max_by_key(|replica| replica.applied) else { return Ok(()) };
+        let Some(replica) = end.newest_served() else { return Ok(()) };
         if !self.is_quiet(end, &replica.tree.sessions) {
             return Ok(());
         }

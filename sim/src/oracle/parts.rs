@@ -2,30 +2,23 @@
 //! part of every live slice is intact on the server that the metadata names. No server holds two parts of one
 //! slice, a part of a deleted slice, or a part that is assigned to another server.
 
-use super::{FinalState, Oracle, Promise, Violation};
+use super::{FinalChunkServer, FinalReplica, FinalState, Oracle, Promise, Violation};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{FinalChunkServer, FinalReplica};
-
 pub struct Parts;
 
 impl Oracle for Parts {
-    fn name(&self) -> &'static str {
-        "parts"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(8)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("parts", Promise(8))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         if end.chunk_servers.is_empty() {
             return Ok(());
         }
-        let mut serving = end.replicas.iter().filter(|replica| replica.serving);
-        match serving.find_map(|replica| find_mismatch(replica, end.chunk_servers)) {
+        match end.serving_replicas().find_map(|replica| find_mismatch(replica, end.chunk_servers)) {
             None => Ok(()),
             Some(what) => Err(self.violation(end.at, what)),
         }

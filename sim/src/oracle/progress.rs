@@ -53,8 +53,7 @@ impl Progress {
     }
 
     fn check_caught_up(&self, end: &FinalState<'_>) -> Result<(), Violation> {
-        let serving = end.replicas.iter().filter(|replica| replica.serving);
-        let serving: Vec<_> = serving.collect();
+        let serving: Vec<_> = end.serving_replicas().collect();
         if serving.len() < end.serving {
             let what = format!("{} replicas serve, but {} have to", serving.len(), end.serving);
             return Err(self.violation(end.at, what));
@@ -70,12 +69,8 @@ impl Progress {
 }
 
 impl Oracle for Progress {
-    fn name(&self) -> &'static str {
-        "progress"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(9)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("progress", Promise(9))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -95,7 +90,7 @@ impl Oracle for Progress {
         for operation in end.history.operations() {
             if let Some(how) = self.stuck(operation, healed, end) {
                 let what = format!("{operation} {how}");
-                return Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) });
+                return Err(self.violation(end.at, what).of_operation(operation.number));
             }
             if operation.answered().is_some_and(|(at, _, _)| at >= healed) {
                 progressed.insert(operation.client);

@@ -87,12 +87,8 @@ impl Promises {
 }
 
 impl Oracle for Promises {
-    fn name(&self) -> &'static str {
-        "promises"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(2)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("promises", Promise(2))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

@@ -8,9 +8,6 @@ use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
-const NAME: &str = "replicas";
-const PROMISE: Promise = Promise(2);
-
 /// The state of the first replica that reached an index.
 struct FirstReport {
     replica: ReplicaId,
@@ -37,7 +34,7 @@ pub(super) fn disagreement(at: Instant, index: u64, known: &Committed, entry: &C
         describe(known),
         describe(entry)
     );
-    Violation { oracle: NAME, promise: PROMISE, at, what, operation: None, expected: None }
+    Replicas::default().violation(at, what)
 }
 
 impl Replicas {
@@ -66,12 +63,8 @@ impl Replicas {
 }
 
 impl Oracle for Replicas {
-    fn name(&self) -> &'static str {
-        NAME
-    }
-
-    fn promise(&self) -> Promise {
-        PROMISE
+    fn identity(&self) -> (&'static str, Promise) {
+        ("replicas", Promise(2))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

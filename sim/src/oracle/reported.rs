@@ -35,7 +35,7 @@ impl Reported {
         let hanging = end.history.operations().iter().find(|one| one.ended().is_none() && waits(one.called));
         let Some(operation) = hanging else { return Ok(()) };
         let what = format!("{operation} hangs: no result after {}", seconds(end.at.since(operation.called)));
-        Err(Violation { operation: Some(operation.number), ..self.violation(end.at, what) })
+        Err(self.violation(end.at, what).of_operation(operation.number))
     }
 }
 
@@ -49,12 +49,8 @@ fn is_report(event: &Event) -> bool {
 }
 
 impl Oracle for Reported {
-    fn name(&self) -> &'static str {
-        "reported"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(9)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("reported", Promise(9))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

@@ -16,12 +16,8 @@ impl Sessions {
 }
 
 impl Oracle for Sessions {
-    fn name(&self) -> &'static str {
-        "sessions"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(5)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("sessions", Promise(5))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

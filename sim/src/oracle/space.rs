@@ -40,13 +40,8 @@ fn grows(operation: &Op) -> bool {
 
 impl FreeSpace {
     pub fn new(extents_max: u64) -> Self {
-        Self {
-            maps: FullMaps::new(extents_max),
-            short: BTreeMap::new(),
-            ever_full: false,
-            term: 0,
-            leader: None,
-        }
+        let maps = FullMaps::new(extents_max);
+        Self { maps, short: BTreeMap::new(), ever_full: false, term: 0, leader: None }
     }
 
     /// Checks that a refusal for lack of space was justified.
@@ -96,12 +91,8 @@ impl FreeSpace {
 }
 
 impl Oracle for FreeSpace {
-    fn name(&self) -> &'static str {
-        "space"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(10)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("space", Promise(10))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -119,7 +110,7 @@ impl Oracle for FreeSpace {
             Fact::Ended { number } => (number, self.check_accepted(&seen.history.operations()[number])),
             _ => return Ok(()),
         };
-        result.map_err(|what| Violation { operation: Some(number), ..self.violation(seen.at, what) })
+        result.map_err(|what| self.violation(seen.at, what).of_operation(number))
     }
 }
 

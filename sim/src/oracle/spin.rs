@@ -42,12 +42,8 @@ impl Spin {
 }
 
 impl Oracle for Spin {
-    fn name(&self) -> &'static str {
-        "spin"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(10)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("spin", Promise(10))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

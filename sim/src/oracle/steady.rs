@@ -18,12 +18,8 @@ impl Steady {
 }
 
 impl Oracle for Steady {
-    fn name(&self) -> &'static str {
-        "steady"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(6)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("steady", Promise(6))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -46,13 +42,11 @@ impl Oracle for Steady {
 #[cfg(test)]
 mod tests {
     use super::super::Down;
-    use super::super::testing::{GROUP, Script, feed};
+    use super::super::testing::{Script, elected, feed};
     use super::*;
-    use mooseng_core::id::ReplicaId;
 
     fn elect(oracle: &mut Steady, server: u32) -> Result<(), Violation> {
-        let term = u64::from(server);
-        let event = Event::Elected { group: GROUP, replica: ReplicaId(term), term };
+        let event = elected(server.into(), server.into());
         feed(oracle, &Script::new(), Fact::Event { node: Member::Server(server), event: &event })
     }
 

@@ -8,7 +8,7 @@ use crate::plan::Member;
 use mooseng_core::class::StorageClass;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SessionId, Slot};
-use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Outcome};
+use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Outcome, Query, RenameMode};
 use mooseng_core::time::{Instant, WallTime};
 use std::time::Duration;
 
@@ -57,6 +57,23 @@ pub(crate) fn entry(parent: InodeId, child: &str, inode: InodeId) -> TreeEntry {
 
 pub(crate) fn root_tree() -> Tree {
     Tree { inodes: vec![attr(InodeId::ROOT, 2, 1)], ..Tree::default() }
+}
+
+pub(crate) fn rename(source: (InodeId, &str), target: (InodeId, &str), mode: RenameMode) -> Op {
+    let (source_name, target_name) = (name(source.1), name(target.1));
+    Op::Rename { source_parent: source.0, source_name, target_parent: target.0, target_name, mode }
+}
+
+pub(crate) fn replace(source: (InodeId, &str), target: (InodeId, &str)) -> Op {
+    rename(source, target, RenameMode::Replace)
+}
+
+pub(crate) fn unlink(parent: InodeId, child: &str) -> Op {
+    Op::Unlink { parent, name: name(child) }
+}
+
+pub(crate) fn elected(replica: u64, term: u64) -> Event {
+    Event::Elected { group: GROUP, replica: ReplicaId(replica), term }
 }
 
 pub(crate) fn mkdir_in(parent: InodeId, child: &str) -> Op {
@@ -150,6 +167,13 @@ impl Script {
         number
     }
 
+    /// Starts and completes a query that saw the state at `index`.
+    pub(crate) fn query(&mut self, client: usize, query: Query, outcome: Outcome, index: u64) -> usize {
+        let number = self.call(client, CallInput::Query(query));
+        self.answer(number, outcome, index);
+        number
+    }
+
     pub(crate) fn call_mkdir(&mut self, client: usize, child: &str) -> usize {
         self.call(client, CallInput::Change(mkdir_in(InodeId::ROOT, child)))
     }
@@ -205,17 +229,8 @@ impl Script {
     }
 }
 
-pub(crate) fn feed_at(
-    oracle: &mut impl Oracle,
-    script: &Script,
-    at: Instant,
-    fact: Fact<'_>,
-) -> Result<(), Violation> {
-    oracle.observe(&Observation { at, fact, history: &script.history })
-}
-
 pub(crate) fn feed(oracle: &mut impl Oracle, script: &Script, fact: Fact<'_>) -> Result<(), Violation> {
-    feed_at(oracle, script, script.now, fact)
+    oracle.observe(&Observation { at: script.now, fact, history: &script.history })
 }
 
 pub(crate) fn observe(oracle: &mut impl Oracle, script: &Script, event: &Event) -> Result<(), Violation> {
@@ -267,17 +282,8 @@ impl SyncedFile {
     /// Checks a read of the whole file that returned these bytes.
     pub(crate) fn read(&self, bytes: &[u8]) -> ReadVerdict {
         let [opened, ended] = self.read_times;
-        let (file, wanted) = (self.file, self.length);
-        self.contents.check_read(&Read {
-            file,
-            client: 1,
-            opened,
-            began: opened,
-            ended,
-            offset: 0,
-            wanted,
-            bytes,
-        })
+        let (file, wanted, began) = (self.file, self.length, opened);
+        self.contents.check_read(&Read { file, client: 1, opened, began, ended, offset: 0, wanted, bytes })
     }
 
     pub(crate) fn fact<'a>(&self, verdict: &'a ReadVerdict, last: bool) -> Fact<'a> {

@@ -13,12 +13,8 @@ pub struct Timestamps {
 }
 
 impl Oracle for Timestamps {
-    fn name(&self) -> &'static str {
-        "timestamps"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(1)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("timestamps", Promise(1))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {

@@ -11,12 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct WellFormed;
 
 impl Oracle for WellFormed {
-    fn name(&self) -> &'static str {
-        "tree"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(8)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("tree", Promise(8))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {

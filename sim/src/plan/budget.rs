@@ -11,7 +11,6 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::Op;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -28,12 +27,6 @@ pub enum Budget {
 pub struct Exclusion {
     pub what: &'static str,
     pub why: &'static str,
-}
-
-impl fmt::Display for Exclusion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what, self.why)
-    }
 }
 
 /// Printed with every report, so that a passing run is not taken to cover these cases.

@@ -11,7 +11,7 @@ mod spares;
 mod steps;
 mod stripes;
 
-use super::{Budget, DataKnobs, Knobs, Plan, Topology, Weights};
+use super::{Action, Budget, DataKnobs, Knobs, Plan, StepPath, Topology, Weights};
 use crate::machine::MachineConfig;
 use mooseng_core::random::{self, Rng};
 
@@ -122,6 +122,32 @@ fn sessions_max(plan: &Plan, rng: &mut impl Rng) -> u64 {
         return plan.knobs.sessions_max;
     }
     clients + rng.below(3)
+}
+
+/// Draws fsync with a probability of `fsync_ppm`, and otherwise close. Both make a file's data durable.
+fn fsync_or_close(file: &StepPath, fsync_ppm: u32, rng: &mut impl Rng) -> Action {
+    let file = file.clone();
+    if rng.chance(fsync_ppm) { Action::Fsync { file } } else { Action::CloseFile { file } }
+}
+
+/// The waits between steps, in bursts and pauses. On average, the steps fill the safety phase.
+struct Pace {
+    burst_ppm: u32,
+    pause_micros_max: u64,
+}
+
+impl Pace {
+    /// `sequences` lists of steps wait independently, and have `steps` steps in all.
+    fn draw(weights: &Weights, steps: u64, sequences: u64, rng: &mut impl Rng) -> Self {
+        let burst_ppm = *rng.pick(&weights.bursts);
+        let pauses = (steps * u64::from(1_000_000 - burst_ppm) / 1_000_000).max(1);
+        let span = weights.faults_end.as_micros() as u64;
+        Self { burst_ppm, pause_micros_max: (2 * span * sequences / pauses).max(2) }
+    }
+
+    fn wait_micros(&self, rng: &mut impl Rng) -> u64 {
+        if rng.chance(self.burst_ppm) { rng.below(2_000) } else { rng.below(self.pause_micros_max) }
+    }
 }
 
 /// Swarm testing: disables a random subset of the kinds by zeroing their weights, but never all of them.

@@ -90,13 +90,6 @@ impl PlannedFault {
         nodes
     }
 
-    /// The fault's duration, if it specifies one.
-    pub fn duration(&self) -> Option<Duration> {
-        let value = serde_json::to_value(&self.fault).ok()?;
-        let span = |key: &str| value.get(key).and_then(serde_json::Value::as_u64);
-        span("for_ms").or(span("restart_ms")).map(Duration::from_millis)
-    }
-
     /// Applies `rename` to every node name. Returns `None` if `rename` does for any of them.
     pub fn renamed(&self, rename: &impl Fn(&str) -> Option<String>) -> Option<Self> {
         let mut planned = self.clone();

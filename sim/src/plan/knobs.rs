@@ -167,10 +167,6 @@ impl Knobs {
             batch_bytes_max: *rng.pick(&[4 << 10, 64 << 10, default.batch_bytes_max]),
             journal_queue_bytes_max: *rng.pick(&[64 << 10, 1 << 20, default.journal_queue_bytes_max]),
             sector_bytes: *rng.pick(&[512, 4096, 4096]),
-            tick_ms: default.tick_ms,
-            heartbeat_ticks: default.heartbeat_ticks,
-            election_ms_min: default.election_ms_min,
-            election_ms_max: default.election_ms_max,
             lease_ms: *rng.pick(&[100, default.lease_ms, default.lease_ms]),
             lease_reads: rng.chance(750_000),
             message_bytes_max: *rng.pick(&[1, 4 << 10, default.message_bytes_max]),
@@ -184,13 +180,6 @@ impl Knobs {
             client_window: *rng.pick(&[2, 4, default.client_window]),
             // Concurrent steps delay each other.
             concurrent_steps: if long_deadline { concurrency } else { 1 },
-            clients_caching: default.clients_caching,
-            cache_lease_ms: default.cache_lease_ms,
-            recall_poll_ms: default.recall_poll_ms,
-            uncacheable_ms: default.uncacheable_ms,
-            deleted_extents_max: default.deleted_extents_max,
-            extent_bytes_max: default.extent_bytes_max,
-            sessions_max: default.sessions_max,
             requests_max,
             messages_max: *rng.pick(&[16, default.messages_max]),
             rpc_connections_max,
@@ -200,7 +189,7 @@ impl Knobs {
             links_max: *rng.pick(&[3, 4, default.links_max, default.links_max]),
             name_hash_bits: *rng.pick(&[0, 2, default.name_hash_bits]),
             inode_start: *rng.pick(&[default.inode_start, (1 << 32) - 8, (1 << 44) - 8]),
-            data: default.data,
+            ..default.clone()
         };
         // Entries replicate one at a time, so a dozen queued changes take longer than the shortest deadline. With a
         // send queue of two frames, each burst overflows it, and the leader then waits for each acknowledgement.

@@ -29,6 +29,18 @@ impl StepPath {
         Self { base: Base::Root, names: Vec::new() }
     }
 
+    /// An entry of the root directory. Panics if the name is invalid.
+    pub fn in_root(name: &str) -> Self {
+        Self::root().join(name)
+    }
+
+    /// Appends a name. Panics if it is invalid.
+    #[must_use]
+    pub fn join(mut self, name: &str) -> Self {
+        self.names.push(Name::new(name.to_owned()).expect("the name is valid"));
+        self
+    }
+
     pub fn labeled(label: u32) -> Self {
         Self { base: Base::Label(label), names: Vec::new() }
     }

@@ -74,26 +74,18 @@ fn a_plan_is_a_readable_file() {
 #[test]
 fn drawn_plans_are_valid_and_round_trip_through_text() {
     let mut kinds = std::collections::BTreeSet::new();
-    for weights in
-        [Weights::swarm(), Weights::beyond(), Weights::failover(), Weights::flaps(), Weights::stalls()]
-    {
-        for seed in 0..200 {
-            let plan = Plan::draw(seed, &weights);
-            let again = Plan::from_text(&plan.to_text()).unwrap_or_else(|line| panic!("seed {seed}: {line}"));
-            assert_eq!(plan, again, "seed {seed}");
+    let drawn =
+        [Weights::swarm(), Weights::beyond(), Weights::failover(), Weights::flaps(), Weights::stalls()];
+    let round_trip = |plan: &Plan| assert_eq!(Plan::from_text(&plan.to_text()).as_ref(), Ok(plan));
+    for seed in 0..200 {
+        for plan in drawn.iter().map(|weights| Plan::draw(seed, weights)) {
+            round_trip(&plan);
             kinds.extend(plan.faults.iter().map(|planned| planned.fault.kind()));
         }
-    }
-    for seed in 0..200 {
-        for plan in [
-            Plan::draw(seed, &Weights::cluster()),
-            Plan::draw(seed, &Weights::mounts()),
-            Plan::stripes(seed, Budget::Within),
-            Plan::stripes(seed, Budget::Beyond),
-        ] {
-            let again = Plan::from_text(&plan.to_text()).unwrap_or_else(|line| panic!("seed {seed}: {line}"));
-            assert_eq!(plan, again, "seed {seed}");
-        }
+        round_trip(&Plan::draw(seed, &Weights::cluster()));
+        round_trip(&Plan::draw(seed, &Weights::mounts()));
+        round_trip(&Plan::stripes(seed, Budget::Within));
+        round_trip(&Plan::stripes(seed, Budget::Beyond));
     }
     for kind in ["crash", "partition", "empty", "sync-lies", "rollback", "wall-step", "bit-rot", "disk-full"]
     {

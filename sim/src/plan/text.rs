@@ -122,34 +122,42 @@ impl Plan {
 
     /// Validates what the types cannot enforce: node names, limits, and the fault budget.
     pub fn check(&self) -> Result<(), BadPlan> {
+        self.check_limits()?;
+        self.knobs.check()?;
+        self.check_fault_nodes()?;
+        self.check_steps()?;
+        Ok(budget::check(self)?)
+    }
+
+    fn check_limits(&self) -> Result<(), String> {
         if self.schedules.is_empty() {
-            return Err("schedules: empty list: add one, such as \"0x0\"".to_owned().into());
+            return Err("schedules: empty list: add one, such as \"0x0\"".to_owned());
         }
         if !(1..=SERVERS_MAX).contains(&self.topology.servers) || self.topology.spares > SERVERS_MAX {
             return Err(format!(
                 "topology.servers: must be 1 to {SERVERS_MAX}, spares at most {SERVERS_MAX}"
-            )
-            .into());
+            ));
         }
         if self.topology.chunk_servers > SERVERS_MAX || self.topology.racks == 0 {
-            return Err(format!("topology.chunk_servers: at most {SERVERS_MAX}, in at least one rack").into());
+            return Err(format!("topology.chunk_servers: at most {SERVERS_MAX}, in at least one rack"));
         }
         let wants_chunk_servers = |step: &Step| step.action.uses_open_file();
         if self.topology.chunk_servers == 0 && self.clients.iter().flatten().any(wants_chunk_servers) {
-            return Err("topology.chunk_servers: steps on open files need chunk servers: add some"
-                .to_owned()
-                .into());
+            return Err("topology.chunk_servers: steps on open files need chunk servers: add some".to_owned());
         }
         if self.topology.chunk_servers > 0 {
             self.check_classes()?;
         }
         if self.clients.len() > CLIENTS_MAX || self.events() > EVENTS_MAX {
-            return Err(format!("client: at most {CLIENTS_MAX}, and {EVENTS_MAX} steps and faults").into());
+            return Err(format!("client: at most {CLIENTS_MAX}, and {EVENTS_MAX} steps and faults"));
         }
         if self.faults_end > self.end || self.end > END_MAX {
-            return Err("end: must be between faults_end and 24 hours".to_owned().into());
+            return Err("end: must be between faults_end and 24 hours".to_owned());
         }
-        self.knobs.check()?;
+        Ok(())
+    }
+
+    fn check_fault_nodes(&self) -> Result<(), String> {
         for (number, planned) in self.faults.iter().enumerate() {
             for node in planned.nodes() {
                 let at_server = planned.when.after.is_some_and(|(milestone, _)| milestone.is_server_event());
@@ -163,35 +171,39 @@ impl Plan {
                 .map_err(|line| format!("faults.{number}: {line}"))?;
             }
         }
+        Ok(())
+    }
+
+    fn check_steps(&self) -> Result<(), String> {
         for action in self.clients.iter().flatten().map(|step| &step.action) {
             let Some(server) = action.server() else { continue };
             self.check_node(&Member::Server(server).to_string()).map_err(|line| format!("client: {line}"))?;
             if matches!(action, Action::AddServer { .. }) && server <= self.topology.servers {
-                return Err(format!("client: `{action}`: already an initial voter: name a spare").into());
+                return Err(format!("client: `{action}`: already an initial voter: name a spare"));
             }
         }
         let mounts = self.topology.mounts;
         if mounts && self.topology.chunk_servers == 0 {
-            return Err("topology.mounts: a mount needs chunk servers: add some".to_owned().into());
+            return Err("topology.mounts: a mount needs chunk servers: add some".to_owned());
         }
         if self.topology.concurrent && !mounts {
-            return Err("topology.concurrent: requires mounts: set topology.mounts".to_owned().into());
+            return Err("topology.concurrent: requires mounts: set topology.mounts".to_owned());
         }
         for action in self.clients.iter().flatten().map(|step| &step.action) {
             if mounts && action.requires_raw_session() {
-                return Err(format!("client: `{action}`: not supported by mounts: remove it").into());
+                return Err(format!("client: `{action}`: not supported by mounts: remove it"));
             }
             if !mounts && action.requires_mount() {
-                return Err(format!("client: `{action}`: requires mounts: set topology.mounts").into());
+                return Err(format!("client: `{action}`: requires mounts: set topology.mounts"));
             }
         }
         let mut labels = BTreeSet::new();
         for label in self.clients.iter().flatten().filter_map(|step| step.label) {
             if !labels.insert(label) {
-                return Err(format!("client: the label @{label} is given twice: use another").into());
+                return Err(format!("client: the label @{label} is given twice: use another"));
             }
         }
-        Ok(budget::check(self)?)
+        Ok(())
     }
 
     /// Checks that there is one chunk server for each part of the widest class.

@@ -266,24 +266,16 @@ impl Weights {
     pub fn mounts() -> Self {
         Self {
             story: "mounts".to_owned(),
-            servers: vec![(3, 1)],
             spares_ppm: 0,
             chunk_servers_min: 3,
             chunk_servers_max: 4,
             mounts: true,
-            clients_min: 2,
-            clients_max: 3,
             steps_min: 60,
             steps_max: 240,
             operations: kinds::weights(kinds::MOUNT),
-            faults_min: 0,
             faults_max: 6,
-            fault_span_max: Duration::from_millis(2_000),
-            faults_end: Duration::from_secs(5),
-            end: Duration::from_secs(16),
             faults: MOUNT_FAULTS.to_vec(),
-            ordinary: 0,
-            ..Self::swarm()
+            ..Self::cluster()
         }
     }
 
@@ -369,8 +361,6 @@ impl Weights {
             story: "stalls".to_owned(),
             servers: vec![(3, 3), (5, 1)],
             spares_ppm: 0,
-            clients_min: 2,
-            clients_max: 4,
             steps_min: 10_000,
             steps_max: 15_000,
             faults_min: 1_200,

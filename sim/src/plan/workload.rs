@@ -143,6 +143,13 @@ pub struct Step {
     pub within: Option<Duration>,
 }
 
+impl Step {
+    /// A step that root runs, without a label or a timeout.
+    pub fn after(wait: Duration, action: Action) -> Self {
+        Self { wait, action, caller: Caller::ROOT, label: None, within: None }
+    }
+}
+
 impl Action {
     pub fn mkdir(at: StepPath) -> Self {
         Self::mkdir_with_mode(at, MODE_DIRECTORY)
@@ -180,6 +187,10 @@ impl Action {
 
     pub fn getattr(inode: StepPath) -> Self {
         Action::Query(Query::GetAttr { inode })
+    }
+
+    pub fn copy(source: StepPath, source_offset: u64, inode: StepPath, offset: u64, length: u64) -> Self {
+        Action::Change(Op::CopyRange { source, source_offset, inode, offset, length })
     }
 
     /// An operation on the directory entry that `at` names.

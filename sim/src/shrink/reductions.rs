@@ -171,14 +171,17 @@ pub(super) fn without_unreached(plan: &Plan, reached: &Reached, end: Instant) ->
 
 /// The plan's fault kinds and step verbs, the most frequent first.
 pub(super) fn kinds(plan: &Plan) -> Vec<String> {
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let faults = plan.faults.iter().map(|planned| planned.fault.kind().to_owned());
-    for kind in faults.chain(plan.clients.iter().flatten().map(verb)) {
-        *counts.entry(kind).or_default() += 1;
-    }
-    let mut kinds: Vec<_> = counts.into_iter().collect();
-    kinds.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    kinds.into_iter().map(|(kind, _)| kind).collect()
+    by_frequency(faults.chain(plan.clients.iter().flatten().map(verb)), 1).collect()
+}
+
+/// The words that occur at least `count_min` times, the most frequent first.
+fn by_frequency(words: impl Iterator<Item = String>, count_min: usize) -> impl Iterator<Item = String> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    words.for_each(|word| *counts.entry(word).or_default() += 1);
+    let mut counts: Vec<_> = counts.into_iter().filter(|(_, count)| *count >= count_min).collect();
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    counts.into_iter().map(|(word, _)| word)
 }
 
 fn verb(step: &Step) -> String {
@@ -196,15 +199,7 @@ pub(super) fn of_kind(plan: &Plan, kind: &str) -> BTreeSet<usize> {
 
 /// Up to `PATHS_MAX` paths that several steps use, the most frequent first.
 pub(super) fn paths(plan: &Plan) -> Vec<String> {
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for step in plan.clients.iter().flatten() {
-        for path in paths_of(step) {
-            *counts.entry(path).or_default() += 1;
-        }
-    }
-    let mut paths: Vec<_> = counts.into_iter().filter(|(_, count)| *count > 1).collect();
-    paths.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    paths.into_iter().map(|(path, _)| path).take(PATHS_MAX).collect()
+    by_frequency(plan.clients.iter().flatten().flat_map(paths_of), 2).take(PATHS_MAX).collect()
 }
 
 /// The paths and labels that a step uses, including its own label.

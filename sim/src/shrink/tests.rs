@@ -2,16 +2,15 @@
 
 use super::*;
 use crate::machine::Fault;
-use crate::plan::{Action, PlannedFault, Step, When};
+use crate::plan::{Action, Milestone, PlannedFault, Step, When};
 use mooseng_core::namespace::Op;
 
-fn failure(oracle: &str) -> Failure {
-    let (oracle, promise) = (oracle.to_owned(), "G1".to_owned());
-    Failure { oracle, promise, at: Instant::ZERO, what: String::new(), operation: None, expected: None }
+fn failure(oracle: &'static str) -> Violation {
+    Violation { oracle, ..Violation::panic(String::new()) }
 }
 
 /// The report of a fake system.
-fn report(fails: Option<Failure>) -> Report {
+fn report(fails: Option<Violation>) -> Report {
     Report { failure: fails, ..Report::default() }
 }
 
@@ -98,8 +97,7 @@ fn resets_only_irrelevant_knobs() {
 #[test]
 fn dependent_events_are_removed_in_pairs() {
     let mut plan = Plan::quiet("pairs", 1);
-    let steps = ["mkdir /a", "create /x", "rmdir /a", "unlink /x", "lookup /a"];
-    plan.clients = vec![steps.iter().map(|step| step.parse().unwrap()).collect()];
+    plan.clients = vec![steps(&["mkdir /a", "create /x", "rmdir /a", "unlink /x", "lookup /a"])];
     let count = |plan: &Plan, verb| {
         plan.clients.iter().flatten().filter(|step| step.to_string().starts_with(verb)).count()
     };
@@ -138,9 +136,9 @@ fn removing_a_node_removes_its_faults() {
     let mut plan = Plan::quiet("cuts", 1);
     plan.topology.servers = 5;
     plan.clients = vec![Vec::new(); 3];
-    let fault = |node: &str| crate::plan::PlannedFault {
-        when: crate::plan::When::at(Duration::ZERO),
-        fault: crate::machine::Fault::Kill { node: node.to_owned(), restart_ms: None },
+    let fault = |node: &str| PlannedFault {
+        when: When::at(Duration::ZERO),
+        fault: Fault::Kill { node: node.to_owned(), restart_ms: None },
     };
     plan.faults = ["client-1", "client-2", "client-3", "leader", "meta-4"].map(fault).to_vec();
     let names = |plan: &Plan| -> Vec<String> {
@@ -153,11 +151,10 @@ fn removing_a_node_removes_its_faults() {
 #[test]
 fn removing_earlier_changes_lowers_a_milestone_count() {
     let mut plan = Plan::quiet("counts", 1);
-    let steps = ["mkdir /a", "lookup /a", "create /x", "rmdir /a"];
-    plan.clients = vec![steps.iter().map(|step| step.parse().unwrap()).collect()];
-    let fault = crate::machine::Fault::Kill { node: "leader".to_owned(), restart_ms: None };
-    let when = crate::plan::When::after(crate::plan::Milestone::Answered, 2);
-    plan.faults = vec![crate::plan::PlannedFault { when, fault }];
+    plan.clients = vec![steps(&["mkdir /a", "lookup /a", "create /x", "rmdir /a"])];
+    let fault = Fault::Kill { node: "leader".to_owned(), restart_ms: None };
+    let when = When::after(Milestone::Answered, 2);
+    plan.faults = vec![PlannedFault { when, fault }];
     let reached = Reached {
         faults: vec![Some(Instant::from_nanos(25))],
         steps: vec![[0, 10, 20, 30].map(Instant::from_nanos).to_vec()],
@@ -172,11 +169,10 @@ fn removing_earlier_changes_lowers_a_milestone_count() {
 #[test]
 fn unreached_events_are_removed() {
     let mut plan = Plan::quiet("end", 1);
-    plan.clients =
-        vec![["mkdir /a", "mkdir /b", "mkdir /c"].iter().map(|step| step.parse().unwrap()).collect()];
-    let fault = |seconds| crate::plan::PlannedFault {
-        when: crate::plan::When::at(Duration::from_secs(seconds)),
-        fault: crate::machine::Fault::Restart { node: "meta-1".to_owned() },
+    plan.clients = vec![steps(&["mkdir /a", "mkdir /b", "mkdir /c"])];
+    let fault = |seconds| PlannedFault {
+        when: When::at(Duration::from_secs(seconds)),
+        fault: Fault::Restart { node: "meta-1".to_owned() },
     };
     plan.faults = vec![fault(1), fault(9)];
     let reached = Reached { faults: vec![Some(Instant::ZERO), None], steps: vec![vec![Instant::ZERO; 2]] };

@@ -74,6 +74,7 @@ fn micros(at: Instant) -> u64 {
 }
 
 /// Builds bands, marks and arrows from trace lines.
+#[derive(Default)]
 struct SceneBuilder<'a> {
     members: &'a [Member],
     end: u64,
@@ -90,18 +91,12 @@ impl SceneBuilder<'_> {
     }
 
     fn begin(&mut self, kind: &'static str, key: String, lanes: Vec<usize>, at: u64, text: String) {
-        let band = Band { lanes, from: at, to: self.end, kind, text };
-        if let Some(mut before) = self.open.insert((kind, key), band) {
-            before.to = at;
-            self.bands.push(before);
-        }
+        self.finish(kind, key.clone(), at);
+        self.open.insert((kind, key), Band { lanes, from: at, to: self.end, kind, text });
     }
 
     fn finish(&mut self, kind: &'static str, key: String, at: u64) {
-        if let Some(mut band) = self.open.remove(&(kind, key)) {
-            band.to = at;
-            self.bands.push(band);
-        }
+        self.bands.extend(self.open.remove(&(kind, key)).map(|band| Band { to: at, ..band }));
     }
 
     fn machine(&mut self, at: u64, who: Option<Member>, event: &MachineEvent) {
@@ -130,15 +125,8 @@ impl SceneBuilder<'_> {
             }
             MachineEvent::Triggered(_) => {}
             MachineEvent::Healed => {
-                let open = std::mem::take(&mut self.open);
-                for ((kind, key), mut band) in open {
-                    if kind == "fault" {
-                        band.to = at;
-                        self.bands.push(band);
-                    } else {
-                        self.open.insert((kind, key), band);
-                    }
-                }
+                let ended = self.open.extract_if(.., |(kind, _), _| *kind == "fault");
+                self.bands.extend(ended.map(|(_, band)| Band { to: at, ..band }));
             }
         }
     }
@@ -204,15 +192,7 @@ impl SceneBuilder<'_> {
 impl Scene {
     pub(super) fn of(timeline: &Timeline) -> Self {
         let end = micros(timeline.end);
-        let mut builder = SceneBuilder {
-            members: &timeline.members,
-            end,
-            open: BTreeMap::new(),
-            bands: Vec::new(),
-            marks: Vec::new(),
-            arrows: Vec::new(),
-            in_flight: BTreeMap::new(),
-        };
+        let mut builder = SceneBuilder { members: &timeline.members, end, ..SceneBuilder::default() };
         timeline.lines.iter().for_each(|line| builder.line(line));
         let operations = bars(timeline, &builder, end);
         let servers = timeline.members.iter().filter(|one| !matches!(one, Member::Client(_))).count();

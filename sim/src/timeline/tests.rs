@@ -2,10 +2,9 @@
 
 use super::*;
 use crate::machine::{Fault, MachineEvent, NodeId, SimEvent, TraceLine};
-use crate::oracle::testing::{GROUP, Script};
+use crate::oracle::Promise;
+use crate::oracle::testing::{Script, elected};
 use crate::trace::TraceRecorder;
-use mooseng_core::event::Event;
-use mooseng_core::id::ReplicaId;
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
 
@@ -16,8 +15,6 @@ pub(crate) fn example() -> Timeline {
     let mut rng = random::stream(1, "timeline", 0, 0);
     let millis = |millis: u64| Instant::from_nanos(millis * 1_000_000);
     let (one, two) = (Some(Member::Server(1)), Some(Member::Server(2)));
-    let elected =
-        |replica, term| SimEvent::Logic(Event::Elected { group: GROUP, replica: ReplicaId(replica), term });
     let mut lines = Vec::new();
     for serial in 0..300 {
         let (at, ends) = (serial * 6_000_000 + rng.below(1_000_000), [(0, 1), (1, 0), (2, 0), (0, 2)]);
@@ -35,13 +32,13 @@ pub(crate) fn example() -> Timeline {
         }
     }
     recorder.machine(&lines, |node| if node.0 < 2 { Member::Server(node.0 + 1) } else { Member::Client(1) });
-    recorder.record(millis(20), one, elected(1, 1));
+    recorder.record(millis(20), one, SimEvent::Logic(elected(1, 1)));
     let cut = Fault::Cut { source: "meta-1".to_owned(), target: "meta-2".to_owned(), for_ms: Some(300) };
     recorder.record(millis(600), None, SimEvent::Machine(MachineEvent::Fault(cut.clone())));
     recorder.record(millis(900), None, SimEvent::Machine(MachineEvent::FaultOver(cut)));
     recorder.record(millis(1_000), one, SimEvent::Machine(MachineEvent::Crashed));
     recorder.record(millis(1_400), one, SimEvent::Machine(MachineEvent::Booted { incarnation: 2 }));
-    recorder.record(millis(1_350), two, elected(2, 2));
+    recorder.record(millis(1_350), two, SimEvent::Logic(elected(2, 2)));
     for child in ["a", "b", "<script>alert('&\"')</script>"] {
         script.wait(Duration::from_millis(350));
         let number = script.call_mkdir(0, &child.replace('/', "\\"));
@@ -49,9 +46,9 @@ pub(crate) fn example() -> Timeline {
         script.answer_mkdir(number);
     }
     recorder.history(&script.history);
-    let failure = Failure {
-        oracle: "linearizable".to_owned(),
-        promise: "G1".to_owned(),
+    let failure = Violation {
+        oracle: "linearizable",
+        promise: Promise(1),
         at: script.now,
         what: "operation 2 got </script><b>& an answer".to_owned(),
         operation: Some(2),

@@ -1,20 +1,20 @@
 //! File data operations through a mount.
 
+use super::super::record::RunRecord;
 use super::super::workload::StepError;
 use super::names::READ_AND_WRITE;
 use super::pages::PageCache;
-use super::{Generation, InFlight, MountClient, is_uncertain};
+use super::{Generation, InFlight, MountClient, ROOT, is_uncertain};
+use crate::lock;
 use crate::model::Expected;
-use crate::model::contents::{Change, ChangeId, ContentModel, Origin, Read, Tick, bytes_of};
+use crate::model::contents::{Change, ChangeId, Origin, Read, Tick, bytes_of};
 use crate::oracle::Fact;
 use crate::plan::Action;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, AttrChange, Caller, FileKind, Refusal};
-use std::sync::{MutexGuard, PoisonError};
-
-static ROOT: Caller = Caller::ROOT;
+use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
+use std::sync::MutexGuard;
 
 /// An open file. A mount has one handle per file at a time.
 #[derive(Clone, Copy)]
@@ -27,25 +27,29 @@ pub(super) struct OpenHandle {
 }
 
 impl MountClient {
+    fn record(&self) -> &RunRecord {
+        &self.mounts.monitor.record
+    }
+
+    /// The current time of the content model, and of the sequential model.
     pub(super) fn model_time(&self) -> (Tick, Generation) {
-        let tick = self.mounts.monitor.record.contents(ContentModel::tick);
-        (tick, self.mounts.model(|model| model.generation()).unwrap_or_default())
+        (self.record().tick(), self.mounts.model(|model| model.generation()).unwrap_or_default())
     }
 
     pub(super) fn keep_open(&self, inode: InodeId, handle: HandleId) -> OpenHandle {
-        let (number, lease_generation) = (self.mounts.monitor.record.handle(), self.mount.lease_generation());
+        let (number, lease_generation) = (self.record().handle(), self.mount.lease_generation());
         let open = OpenHandle { handle, number, lease_generation };
         self.followed.invalidate(|file| *file == inode);
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).insert(inode, open);
+        lock(&self.open).insert(inode, open);
         open
     }
 
     pub(super) fn open_of(&self, inode: InodeId) -> Option<OpenHandle> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).get(&inode).copied()
+        lock(&self.open).get(&inode).copied()
     }
 
     fn take_open(&self, inode: InodeId) -> Option<OpenHandle> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&inode)
+        lock(&self.open).remove(&inode)
     }
 
     /// Returns the open file, opening it first if needed. It stays open.
@@ -75,13 +79,13 @@ impl MountClient {
         let ranges = self.pages().opened(inode, opened.keep_cache);
         for (offset, bytes) in ranges {
             self.trace(|| format!("keeps {} cached bytes at {offset} of {inode:?}", bytes.len()));
-            self.judge_read(inode, start, (offset, bytes.len() as u64), &bytes)?;
+            self.judge_read(inode, start, (offset, bytes.len() as u64), &bytes, false)?;
         }
         Ok(open)
     }
 
     pub(super) fn pages(&self) -> MutexGuard<'_, PageCache> {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pages)
     }
 
     pub(super) async fn act_on_file(&self, action: &Action) -> Result<(), StepError> {
@@ -97,8 +101,7 @@ impl MountClient {
                 }
             }
             Action::Put { file, offset, length } => {
-                let inode = self.find(file).await?;
-                self.write_all(inode, *offset, *length, false).await
+                self.write_all(self.find(file).await?, *offset, *length, false).await
             }
             Action::Append { file, length } => {
                 let inode = self.find(file).await?;
@@ -131,13 +134,9 @@ impl MountClient {
                 self.setattr(inode, change).await
             }
             Action::Reserve { file, offset, length } => {
-                let inode = self.find(file).await?;
-                self.reserve(inode, *offset, *length).await
+                self.reserve(self.find(file).await?, *offset, *length).await
             }
-            Action::Seek { file, offset, hole } => {
-                let inode = self.find(file).await?;
-                self.seek(inode, *offset, *hole).await
-            }
+            Action::Seek { file, offset, hole } => self.seek(self.find(file).await?, *offset, *hole).await,
             _ => Ok(()),
         }
     }
@@ -157,6 +156,12 @@ impl MountClient {
             _ if self.mounts.calm => self.unexpected(&(verb, inode), error),
             _ => StepError::Absent,
         }
+    }
+
+    /// Closes the file after an error. The next action on it reopens it.
+    async fn close_failed(&self, inode: InodeId, verb: &str, error: &FsError) -> StepError {
+        self.force_close(inode).await;
+        self.failed(inode, verb, error)
     }
 
     async fn force_close(&self, inode: InodeId) {
@@ -186,12 +191,12 @@ impl MountClient {
 
     async fn write(&self, inode: InodeId, offset: u64, length: u32, append: bool) -> Result<(), StepError> {
         let open = self.ensure_open(inode).await?;
-        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
+        let record = self.record();
         let change = match append {
             true => Change::Append { base: offset, length: u64::from(length) },
             false => Change::Write { offset, length: u64::from(length) },
         };
-        let id = record.contents(|contents| contents.begin(inode, self.number, open.number, change, begun));
+        let (id, _) = record.begin_change(inode, self.number, open.number, change);
         let bytes = bytes_of(id, offset, length as usize);
         self.trace(|| format!("change {id} writes {length} bytes at {offset} of {inode:?}"));
         let in_flight = self.begin_io(inode);
@@ -201,25 +206,24 @@ impl MountClient {
         let written = self.mount.write(open.handle, offset, &bytes, mode).await;
         let after = self.env.clock().wall();
         if let Err(error) = &written {
-            self.force_close(inode).await;
-            return Err(self.failed(inode, "write", error));
+            return Err(self.close_failed(inode, "write", error).await);
         }
         in_flight.finish();
         record.count_checked();
-        let now = self.model_time().0;
+        let now = self.record().tick();
         let actual = written.unwrap_or(offset);
         record.contents(|contents| {
             contents.placed(inode, id, actual);
             contents.returned(inode, id, now);
         });
-        self.pages().write(inode, actual, &bytes);
+        self.pages().add(inode, actual, &bytes);
         self.mounts.model(|model| model.wrote(self.number, inode, offset, &bytes, (before, after)));
         if actual != offset {
             // Another append, with an unknown outcome, may have landed since the size was read.
             self.mounts.model(|model| model.mark_data_uncertain(inode));
         }
         if self.mounts.calm || shared && self.mounts.is_shared(inode, self.number) {
-            let begun = self.model_time().0;
+            let begun = self.record().tick();
             self.record_synced(inode, open, begun, "a write to a shared file");
         }
         Ok(())
@@ -230,29 +234,27 @@ impl MountClient {
     }
 
     fn begin_resize(&self, inode: InodeId, change: Change) -> ChangeId {
-        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
-        let number = self.open_of(inode).map_or_else(|| record.handle(), |open| open.number);
-        record.contents(|contents| contents.begin(inode, self.number, number, change, begun))
+        let number = self.open_of(inode).map_or_else(|| self.record().handle(), |open| open.number);
+        self.record().begin_change(inode, self.number, number, change).0
     }
 
     pub(super) fn finish_resize(&self, inode: InodeId, id: ChangeId) {
-        let now = self.model_time().0;
-        self.mounts.monitor.record.contents(|contents| contents.committed(inode, id, now));
+        let now = self.record().tick();
+        self.record().contents(|contents| contents.committed(inode, id, now));
         self.pages().invalidate(inode);
     }
 
     pub(super) async fn punch(&self, inode: InodeId, offset: u64, length: u64) -> Result<(), StepError> {
         let open = self.ensure_open(inode).await?;
-        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
-        let change = Change::Punch { offset, length };
-        let id = record.contents(|contents| contents.begin(inode, self.number, open.number, change, begun));
+        let record = self.record();
+        let (id, begun) =
+            record.begin_change(inode, self.number, open.number, Change::Punch { offset, length });
         let in_flight = self.begin_io(inode);
         if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Punch).await {
-            self.force_close(inode).await;
-            return Err(self.failed(inode, "punch", &error));
+            return Err(self.close_failed(inode, "punch", &error).await);
         }
         in_flight.finish();
-        let now = self.model_time().0;
+        let now = self.record().tick();
         record.contents(|contents| {
             contents.synced(inode, open.number, begun, now);
             contents.committed(inode, id, now);
@@ -274,7 +276,7 @@ impl MountClient {
             return Err(StepError::Absent);
         }
         let (read, open) = (self.ensure_open(source).await?, self.ensure_open(inode).await?);
-        let (record, begun) = (&self.mounts.monitor.record, self.model_time().0);
+        let (record, begun) = (self.record(), self.record().tick());
         // Like a read, a copy sees all earlier commits, regardless of when the source was opened.
         let origin = Origin { file: source, offset: from, opened: begun };
         let change = Change::Copy { offset, length, origin };
@@ -290,12 +292,11 @@ impl MountClient {
                 return Ok(());
             }
             Err(error) => {
-                self.force_close(inode).await;
-                return Err(self.failed(inode, "copy", &error));
+                return Err(self.close_failed(inode, "copy", &error).await);
             }
         };
         in_flight.finish();
-        let now = self.model_time().0;
+        let now = self.record().tick();
         record.contents(|contents| contents.copied(inode, id, copied, now));
         self.pages().invalidate(inode);
         self.trace(|| format!("change {id} copies {copied} bytes at {from} of {source:?} to {inode:?}"));
@@ -313,43 +314,41 @@ impl MountClient {
         let id = grows.then(|| self.begin_resize(inode, Change::Lengthen { size: end }));
         let in_flight = self.begin_io(inode);
         if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Grow).await {
-            self.force_close(inode).await;
-            return Err(self.failed(inode, "reserve", &error));
+            return Err(self.close_failed(inode, "reserve", &error).await);
         }
         in_flight.finish();
         if let Some(id) = id.filter(|_| before >= end && !self.mounts.calm) {
             // Buffered writes may have made the file this long. Then the size becomes durable with them.
-            let now = self.model_time().0;
-            self.mounts.monitor.record.contents(|contents| contents.returned(inode, id, now));
+            let now = self.record().tick();
+            self.record().contents(|contents| contents.returned(inode, id, now));
             self.pages().invalidate(inode);
         } else if let Some(id) = id {
             self.finish_resize(inode, id);
-            self.mounts.model(|model| model.grown(self.number, inode, end));
+            self.mounts.model(|model| model.truncate(self.number, inode, end));
         }
         Ok(())
     }
 
     fn record_synced(&self, inode: InodeId, open: OpenHandle, begun: Tick, verb: &str) {
-        let now = self.model_time().0;
-        self.mounts.monitor.record.contents(|contents| contents.synced(inode, open.number, begun, now));
+        let now = self.record().tick();
+        self.record().contents(|contents| contents.synced(inode, open.number, begun, now));
         self.mounts.model(|model| model.flushed(self.number, inode));
         self.trace(|| format!("{verb} of {inode:?} is acknowledged"));
-        if let Err(expected) = self.mounts.monitor.record.contents(|contents| contents.check_appends(inode)) {
+        if let Err(expected) = self.record().contents(|contents| contents.check_appends(inode)) {
             // The violation is recorded, and ends the run.
             let _ = self.check(&(verb, inode), Some(Err(Expected::Reply(expected))));
         }
     }
 
     async fn sync(&self, inode: InodeId, open: OpenHandle, as_close: bool) -> Result<(), StepError> {
-        let begun = self.model_time().0;
+        let begun = self.record().tick();
         let (verb, result) = match as_close {
             true => ("flush", self.mount.flush(open.handle).await),
             false => ("fsync", self.mount.fsync(open.handle).await),
         };
         if let Err(error) = &result {
             drop(self.begin_io(inode));
-            self.force_close(inode).await;
-            return Err(self.failed(inode, verb, error));
+            return Err(self.close_failed(inode, verb, error).await);
         }
         self.record_synced(inode, open, begun, verb);
         Ok(())
@@ -357,7 +356,7 @@ impl MountClient {
 
     /// Like close(2): reports errors, but always closes the file.
     async fn close(&self, inode: InodeId, open: OpenHandle) -> Result<(), StepError> {
-        let begun = self.model_time().0;
+        let begun = self.record().tick();
         let in_flight = self.begin_io(inode);
         let flushed = self.mount.flush(open.handle).await;
         let released = self.mount.release(open.handle).await;
@@ -372,7 +371,7 @@ impl MountClient {
     pub(super) async fn close_all(&self) {
         self.end_listings();
         self.stop_following().await;
-        let open = std::mem::take(&mut *self.open.lock().unwrap_or_else(PoisonError::into_inner));
+        let open = std::mem::take(&mut *lock(&self.open));
         for (inode, open) in open {
             // The model already has the result.
             let _ = self.close(inode, open).await;
@@ -403,22 +402,12 @@ impl MountClient {
             }
         };
         self.trace(|| format!("reads {} bytes at {offset} of {inode:?}", bytes.len()));
-        self.pages().read(inode, offset, &bytes);
-        self.judge_bytes(inode, start, (offset, wanted), &bytes, last)
-    }
-
-    pub(super) fn judge_read(
-        &self,
-        inode: InodeId,
-        start: (Tick, Generation),
-        range: (u64, u64),
-        bytes: &[u8],
-    ) -> Result<(), StepError> {
-        self.judge_bytes(inode, start, range, bytes, false)
+        self.pages().add(inode, offset, &bytes);
+        self.judge_read(inode, start, (offset, wanted), &bytes, last)
     }
 
     /// The bytes must show everything that was committed before the read began.
-    fn judge_bytes(
+    pub(super) fn judge_read(
         &self,
         inode: InodeId,
         (began, generation): (Tick, Generation),
@@ -426,34 +415,31 @@ impl MountClient {
         bytes: &[u8],
         last: bool,
     ) -> Result<(), StepError> {
-        let (record, ended) = (&self.mounts.monitor.record, self.model_time().0);
+        let (record, ended) = (self.record(), self.record().tick());
         let (at, client, opened) = (record.now(), self.number, began);
         let read = Read { file: inode, client, opened, began, ended, offset, wanted, bytes };
-        record.judge(|judge| ((), judge.read(at, client, &read, last)));
+        record.check(|judge| judge.read(at, &read, last));
         let verdict =
             self.mounts.model(|model| model.read(self.number, inode, generation, (offset, wanted), bytes));
         self.check(&("read", inode, offset, wanted), verdict)
     }
 
     pub(super) fn unreadable(&self, inode: InodeId, error: &FsError, last: bool) {
-        let (record, client, what) = (&self.mounts.monitor.record, self.number, error.to_string());
+        let (record, client, what) = (self.record(), self.number, error.to_string());
         let promised = record.contents(|contents| contents.has_durable_change(inode));
         let lost = matches!(error, FsError::Io { .. });
-        let fact = Fact::Unreadable { client, file: inode, what: &what, promised, lost, last };
-        let at = record.now();
-        record.judge(|judge| ((), judge.observe(at, fact)));
+        record.report(Fact::Unreadable { client, file: inode, what: &what, promised, lost, last });
     }
 
     async fn seek(&self, inode: InodeId, offset: u64, hole: bool) -> Result<(), StepError> {
         let open = self.ensure_open(inode).await?;
-        let begun = self.model_time().0;
+        let begun = self.record().tick();
         let whence = if hole { Seek::Hole } else { Seek::Data };
         let found = match self.mount.seek(open.handle, offset, whence).await {
             Ok(found) => found,
             Err(error) => {
                 drop(self.begin_io(inode));
-                self.force_close(inode).await;
-                return Err(self.failed(inode, "seek", &error));
+                return Err(self.close_failed(inode, "seek", &error).await);
             }
         };
         self.record_synced(inode, open, begun, "seek");
@@ -464,7 +450,7 @@ impl MountClient {
 
     /// Reads every remaining file in full. Returns false on a timeout or a lost session.
     pub(super) async fn read_all_files(&self) -> bool {
-        let record = &self.mounts.monitor.record;
+        let record = self.record();
         let files: Vec<InodeId> = record.contents(|contents| contents.files().collect());
         for inode in files {
             match self.mount.getattr(&ROOT, inode).await {

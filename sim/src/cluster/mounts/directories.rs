@@ -1,13 +1,12 @@
 //! Directory listings through a mount, in full or a few entries per step.
 
 use super::super::workload::StepError;
-use super::{MountClient, is_uncertain, refusal};
+use super::{MountClient, ROOT, is_uncertain};
+use crate::lock;
 use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
-use std::sync::PoisonError;
+use mooseng_core::namespace::{Access, Answer, Attr, Name, Query, Refusal};
 
-static ROOT: Caller = Caller::ROOT;
 /// Max pages read from one directory before the listing counts as endless.
 const PAGES_MAX: usize = 10_000;
 
@@ -36,11 +35,11 @@ impl MountClient {
         access: Access,
         observed: &Result<T, FsError>,
     ) -> Result<(), StepError> {
-        let Some(answer) = refusal(observed) else {
-            return match observed {
-                Err(error) if !is_uncertain(error) => Err(self.unexpected(&inode, error)),
-                _ => Err(StepError::Absent),
-            };
+        let answer = match observed {
+            Ok(_) => Ok(()),
+            Err(FsError::Refused(reason)) => Err(*reason),
+            Err(error) if is_uncertain(error) => return Err(StepError::Absent),
+            Err(error) => return Err(self.unexpected(&inode, error)),
         };
         self.trace(|| format!("{inode:?} opened: {answer:?}"));
         let verdict = self.mounts.model(|model| model.opened(inode, access, answer));
@@ -103,9 +102,7 @@ impl MountClient {
         if entry.inode == directory && directory != InodeId::ROOT {
             return Ok(());
         }
-        let (query, outcome) = (Query::Parent { directory }, Ok(Answer::Parent(entry.inode)));
-        let verdict = self.mounts.model(|model| model.answered(self.number, &query, &outcome));
-        self.check(&(&query, &outcome), verdict)
+        self.check_reply(&Query::Parent { directory }, &Ok(Answer::Parent(entry.inode)))
     }
 
     /// Lists the whole directory and returns its entries.
@@ -137,7 +134,7 @@ impl MountClient {
 
     /// Continues a listing by one page, with attributes.
     pub(super) async fn list_next(&self, directory: InodeId, entries_max: usize) -> Result<(), StepError> {
-        let existing = self.listed.lock().unwrap_or_else(PoisonError::into_inner).remove(&directory);
+        let existing = lock(&self.listed).remove(&directory);
         let OpenListing { handle, offset } = match existing {
             Some(listed) => listed,
             None => OpenListing { handle: self.begin_listing(directory).await?, offset: 0 },
@@ -161,7 +158,7 @@ impl MountClient {
             None => self.end_listing(handle),
             Some((last, _)) => {
                 let listed = OpenListing { handle, offset: last.offset };
-                self.listed.lock().unwrap_or_else(PoisonError::into_inner).insert(directory, listed);
+                lock(&self.listed).insert(directory, listed);
             }
         }
         Ok(())
@@ -169,18 +166,15 @@ impl MountClient {
 
     fn check_attr(&self, entry: &ListEntry, attr: Option<&Attr>) -> Result<(), StepError> {
         let Some(attr) = attr else {
-            let error = mooseng_client::mount::FsError::Unsupported;
-            return if is_dot(entry) { Ok(()) } else { Err(self.unexpected(entry, &error)) };
+            return if is_dot(entry) { Ok(()) } else { Err(self.unexpected(entry, &FsError::Unsupported)) };
         };
-        let query = Query::GetAttr { inode: entry.inode };
         let outcome = Ok(Answer::Attr(*attr));
         self.trace(|| format!("{:?} is listed as {outcome:?}", entry.name));
-        let verdict = self.mounts.model(|model| model.answered(self.number, &query, &outcome));
-        self.check(&(&query, &outcome), verdict)
+        self.check_reply(&Query::GetAttr { inode: entry.inode }, &outcome)
     }
 
     pub(super) fn end_listings(&self) {
-        let listed = std::mem::take(&mut *self.listed.lock().unwrap_or_else(PoisonError::into_inner));
+        let listed = std::mem::take(&mut *lock(&self.listed));
         listed.into_values().for_each(|listed| self.end_listing(listed.handle));
     }
 

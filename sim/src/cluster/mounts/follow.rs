@@ -5,6 +5,7 @@
 
 use super::super::workload::StepError;
 use super::MountClient;
+use crate::lock;
 use crate::machine::SimEnv;
 use crate::model::Expected;
 use futures::future::{BoxFuture, FutureExt, join_all};
@@ -16,7 +17,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Caller, FileKind};
 use mooseng_core::probe;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The length of each read.
 const READ_BYTES: u64 = 300_000;
@@ -41,7 +42,7 @@ impl FollowedFiles {
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<InodeId, FollowedFile>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.files)
     }
 
     fn with<T>(&self, inode: InodeId, work: impl FnOnce(&mut FollowedFile) -> T) -> Option<T> {
@@ -84,7 +85,8 @@ impl CacheListener for FollowedFiles {
 }
 
 impl MountClient {
-    /// Checks the cached pages, a direct read and a cached read. The direct one is often left out: it flushes the writer.
+    /// Checks the cached pages, a direct read and a cached read. Half of the calls skip the direct read, because it
+    /// makes the writer flush.
     pub(super) async fn follow(&self, inode: InodeId) -> Result<(), StepError> {
         let handle = self.followed_handle(inode).await?;
         let start = self.model_time();
@@ -94,14 +96,14 @@ impl MountClient {
             .followed
             .with(inode, |file| file.pages.take().filter(|_| file.lease_generation == lease_generation));
         if let Some(pages) = pages.flatten() {
-            self.judge_read(inode, start, (0, READ_BYTES), &pages)?;
+            self.judge_read(inode, start, (0, READ_BYTES), &pages, false)?;
         }
         if self.mounts.monitor.record.handle().is_multiple_of(2) {
             let bytes = self.read_followed(inode, handle).await?;
-            self.judge_read(inode, start, (0, READ_BYTES), &bytes)?;
+            self.judge_read(inode, start, (0, READ_BYTES), &bytes, false)?;
         }
         let size = self.getattr(inode).await?;
-        self.judge_read(inode, start, (size, 1), &[])?;
+        self.judge_read(inode, start, (size, 1), &[], false)?;
         let page_lock = self.followed.with(inode, |file| file.page_lock.clone()).unwrap_or_default();
         let _locked = page_lock.lock().await;
         self.mount.lease_pages(handle).await.map_err(|_| StepError::Absent)?;
@@ -111,7 +113,7 @@ impl MountClient {
             .filter(|_| self.mount.may_cache(inode) && self.open_of(inode).is_none());
         self.followed.with(inode, |file| file.lease_generation = lease_generation);
         let bytes = self.read_followed(inode, handle).await?;
-        self.judge_read(inode, start, (0, READ_BYTES), &bytes)?;
+        self.judge_read(inode, start, (0, READ_BYTES), &bytes, false)?;
         self.followed.with(inode, |file| file.pages = file.lease_generation.map(|_| bytes));
         Ok(())
     }
@@ -128,7 +130,8 @@ impl MountClient {
         Ok(bytes.to_vec())
     }
 
-    /// A read lease excludes a writer's delegation, under any fault. If mounts take turns, so does a read just made.
+    /// Checks that no other mount may buffer writes to the file. This holds under a read lease, whatever the faults.
+    /// If mounts take turns, it also holds right after any read.
     fn check_no_writer_buffers(&self, inode: InodeId) -> Result<(), StepError> {
         let is_in_turn = self.mounts.model.is_some() && self.mount.lease_generation().is_some();
         let buffers = |client: &MountClient| {

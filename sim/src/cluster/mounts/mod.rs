@@ -13,6 +13,7 @@ mod pages;
 use super::files::DataConfig;
 use super::monitor::Monitor;
 use super::workload::{Client, StepError};
+use crate::lock;
 use crate::machine::SimEnv;
 use crate::model::multi_mount::{Generation, MountModel};
 use crate::model::{Expected, Limits};
@@ -26,13 +27,16 @@ use mooseng_client::mount::{FsError, Mount, MountConfig};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Attr, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{Answer, Attr, Caller, Op, Outcome, Query};
 use pages::PageCache;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
+
+/// All steps of mounts run as root.
+static ROOT: Caller = Caller::ROOT;
 
 /// Delay between attempts to mount.
 const MOUNT_PAUSE: Duration = Duration::from_millis(100);
@@ -76,7 +80,7 @@ impl Mounts {
     }
 
     fn any_other(&self, number: usize, test: impl Fn(&MountClient) -> bool) -> bool {
-        let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let clients = lock(&self.clients);
         let others = clients.iter().filter(|(other, _)| **other != number);
         others.filter_map(|(_, client)| client.upgrade()).any(|client| test(&client))
     }
@@ -84,7 +88,7 @@ impl Mounts {
     /// Calls `f` with the sequential model, if there is one.
     fn model<T>(&self, f: impl FnOnce(&mut MountModel) -> T) -> Option<T> {
         let failed = self.monitor.record.take_failed_files();
-        let mut model = self.model.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut model = lock(self.model.as_ref()?);
         failed.into_iter().for_each(|file| model.mark_data_uncertain(file));
         Some(f(&mut model))
     }
@@ -174,7 +178,7 @@ impl MountClient {
                 Err(_) => sleep(env, MOUNT_PAUSE).await,
             }
         };
-        let (open, listed, pages) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let (open, listed, pages) = Default::default();
         let write_bytes_max = u32::try_from(data.file.commit_bytes_max()).unwrap_or(u32::MAX);
         let slice_bytes_max = u32::try_from(data.file.slice_bytes_max).unwrap_or(u32::MAX);
         let append_bytes_max = write_bytes_max.min(slice_bytes_max);
@@ -211,9 +215,7 @@ impl MountClient {
         record.count_checked();
         let Some(Err(expected)) = verdict else { return Ok(()) };
         let (what, expected) = (format!("{what:?}"), expected.to_string());
-        let (at, client) = (record.now(), self.number);
-        let fact = Fact::MountReply { client, what: &what, expected: Some(&expected) };
-        record.judge(|judge| ((), judge.observe(at, fact)));
+        record.report(Fact::MountReply { client: self.number, what: &what, expected: Some(&expected) });
         Err(StepError::Absent)
     }
 
@@ -290,9 +292,13 @@ impl MountClient {
             Err(error) => return Err(self.unexpected(&query, &error)),
         };
         self.trace(|| format!("{query:?}: {outcome:?}"));
-        let verdict = self.mounts.model(|model| model.answered(self.number, &query, &outcome));
-        self.check(&(&query, &outcome), verdict)?;
+        self.check_reply(&query, &outcome)?;
         outcome.map_err(|_| StepError::Absent)
+    }
+
+    fn check_reply(&self, query: &Query, outcome: &Outcome) -> Result<(), StepError> {
+        let verdict = self.mounts.model(|model| model.answered(self.number, query, outcome));
+        self.check(&(query, outcome), verdict)
     }
 
     async fn query_attr(
@@ -327,11 +333,7 @@ impl Client {
         let client = MountClient::mount(mounts, env, self.number, (&self.config(env), data)).await;
         let client = Arc::new(client);
         self.set_mount_client(&client);
-        mounts
-            .clients
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(self.number, Arc::downgrade(&client));
+        lock(&mounts.clients).insert(self.number, Arc::downgrade(&client));
         while let Some(step) = self.next_step() {
             if !step.wait.is_zero() {
                 sleep(env, step.wait).await;
@@ -355,19 +357,10 @@ impl Client {
     /// Reads every file in full through a fresh mount. Returns true if it finished.
     pub(super) async fn read_all_files_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) -> bool {
         let Some(mounts) = &self.mounts else { return true };
-        let number = CHECKER;
-        let client = MountClient::mount(mounts, env, number, (&self.config(env), data)).await;
+        let client = MountClient::mount(mounts, env, CHECKER, (&self.config(env), data)).await;
         client.check_tree().await;
         let finished = client.read_all_files().await;
         let _ = client.mount.close().await;
         finished
-    }
-}
-
-fn refusal<T>(result: &Result<T, FsError>) -> Option<Result<(), Refusal>> {
-    match result {
-        Ok(_) => Some(Ok(())),
-        Err(FsError::Refused(reason)) => Some(Err(*reason)),
-        Err(_) => None,
     }
 }

@@ -1,16 +1,15 @@
 //! Namespace and attribute operations through a mount.
 
 use super::super::workload::StepError;
-use super::MountClient;
+use super::{MountClient, ROOT};
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
 use mooseng_client::mount::{FsError, OpenMode};
 use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, AttrChange, Caller, Name, Op, Query, XattrName};
+use mooseng_core::namespace::{Answer, AttrChange, Name, Op, Query, XattrName};
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
-static ROOT: Caller = Caller::ROOT;
 pub(super) const READ_AND_WRITE: OpenMode =
     OpenMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
 

@@ -20,16 +20,8 @@ impl PageCache {
         self.0.get(&file).cloned().unwrap_or_default()
     }
 
-    pub(super) fn read(&mut self, file: InodeId, offset: u64, bytes: &[u8]) {
-        self.add(file, offset, bytes);
-    }
-
-    pub(super) fn write(&mut self, file: InodeId, offset: u64, bytes: &[u8]) {
-        self.add(file, offset, bytes);
-    }
-
     /// Caches a range and drops those that overlap it.
-    fn add(&mut self, file: InodeId, offset: u64, bytes: &[u8]) {
+    pub(super) fn add(&mut self, file: InodeId, offset: u64, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }

@@ -4,6 +4,7 @@ use super::super::record::RunRecord;
 use super::{Client, StepError};
 use crate::history::{CallInput, Ending, Request};
 use crate::machine::SimEnv;
+use crate::oracle::Fact;
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
 use mooseng_client::{Answered, ClientError, Hold, Session};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
@@ -31,9 +32,9 @@ const UID: u32 = 1_000;
 const GID: u32 = 1_000;
 
 /// Executes steps on a client's session with the credentials of `caller`.
-pub(in crate::cluster) struct StepRunner<'a> {
+pub(crate) struct StepRunner<'a> {
     pub(super) client: &'a Client,
-    pub(in crate::cluster) session: Session<SimEnv>,
+    pub(crate) session: Session<SimEnv>,
     pub(super) caller: Caller,
     pub(super) env: SimEnv,
 }
@@ -148,8 +149,7 @@ impl StepRunner<'_> {
         }
         let record = &self.client.monitor.record;
         let wait = record.waits_for_lock(self.session.id(), inode, lock);
-        let turn =
-            timeout(&self.env, wait_max, self.session.wait_for_lock(wait.number(), inode, &lock)).await;
+        let turn = timeout(&self.env, wait_max, self.session.wait_for_lock(wait.number, inode, &lock)).await;
         drop(wait);
         if matches!(turn, Ok(Ok(Ok(_)))) {
             self.change(Op::Lock { inode, lock }).await?;
@@ -171,17 +171,16 @@ impl StepRunner<'_> {
         let (session, record) = (self.session.id(), &self.client.monitor.record);
         let call = self.call(CallInput::Query(Query::Access { inode, access: Access::default() }));
         // From now on the leader may consider it open, whatever the call returns.
-        record.open_changed(session, inode, true);
+        record.report(Fact::OpenChanged { session, inode, open: true });
         let result = self.session.open_inode_as(&self.caller, inode, Access::default(), false).await;
         let (result, hold) = match result {
             Ok((answered, hold)) => (Ok(answered), hold),
             Err(error) => (Err(error), None),
         };
-        call.end(&result);
-        result?;
+        call.end(result)?;
         match hold {
             Some(hold) => self.client.progress().open.push((session, hold)),
-            None => record.open_changed(session, inode, false),
+            None => record.report(Fact::OpenChanged { session, inode, open: false }),
         }
         Ok(())
     }
@@ -198,7 +197,7 @@ impl StepRunner<'_> {
             }
             open.remove(0).1
         };
-        self.client.monitor.record.open_changed(session, hold.inode(), false);
+        self.client.monitor.record.report(Fact::OpenChanged { session, inode: hold.inode(), open: false });
         self.session.release(hold);
     }
 
@@ -216,13 +215,16 @@ impl StepRunner<'_> {
             let seen = self.query(Query::Map { inode, offset: 0, length: u64::MAX }).await?;
             // Another worker may have closed it meanwhile.
             if seen.outcome == Err(Refusal::Stale) && self.is_open(inode) {
-                self.client.monitor.record.open_file_missing(self.client.number, inode);
+                self.client
+                    .monitor
+                    .record
+                    .report(Fact::OpenFileMissing { client: self.client.number, inode });
             }
         }
         Ok(())
     }
 
-    pub(in crate::cluster) async fn find(&self, path: &StepPath) -> Result<InodeId, StepError> {
+    pub(crate) async fn find(&self, path: &StepPath) -> Result<InodeId, StepError> {
         let mut inode = match path.base {
             Base::Root => InodeId::ROOT,
             Base::Inode(inode) => inode,
@@ -287,21 +289,16 @@ impl StepRunner<'_> {
         Call::begin(&self.client.monitor.record, self.client.number, &self.caller, input)
     }
 
-    pub(in crate::cluster) async fn query(&self, query: Query) -> Result<Answered, ClientError> {
+    pub(crate) async fn query(&self, query: Query) -> Result<Answered, ClientError> {
         let call = self.call(CallInput::Query(query.clone()));
-        let result = self.session.query_as(&self.caller, &query).await;
-        call.end(&result);
-        result
+        call.end(self.session.query_as(&self.caller, &query).await)
     }
 
-    pub(in crate::cluster) async fn change(&self, op: Op) -> Result<Answered, ClientError> {
+    pub(crate) async fn change(&self, op: Op) -> Result<Answered, ClientError> {
         let call = self.call(CallInput::Change(op.clone()));
         let mut change = match self.session.begin().await {
             Ok(change) => change,
-            Err(error) => {
-                call.end(&Err(error.clone()));
-                return Err(error);
-            }
+            Err(error) => return call.end(Err(error)),
         };
         let sequence = change.keep_sequence();
         call.set_request(Request { session: self.session.id(), sequence });
@@ -315,45 +312,38 @@ impl StepRunner<'_> {
         } else {
             change.execute_as(&self.caller, &op).await
         };
-        call.end(&result);
-        if result.is_ok() {
-            self.client.monitor.answered();
-        }
-        result
+        call.end(result).inspect(|_| self.client.monitor.answered())
     }
 
     /// Records an open that took effect before the client received the reply.
     fn keep_open(&self, hold: Hold<SimEnv>) {
         let session = self.session.id();
-        self.client.monitor.record.open_changed(session, hold.inode(), true);
+        self.client.monitor.record.report(Fact::OpenChanged { session, inode: hold.inode(), open: true });
         self.client.progress().open.push((session, hold));
     }
 }
 
 /// A call in flight. If it is interrupted or its client crashes, dropping it records an unknown outcome.
-pub(in crate::cluster) struct Call<'a> {
+pub(crate) struct Call<'a> {
     record: &'a RunRecord,
     number: usize,
     ended: bool,
 }
 
 impl<'a> Call<'a> {
-    pub(in crate::cluster) fn begin(
-        record: &'a RunRecord,
-        client: usize,
-        caller: &Caller,
-        input: CallInput,
-    ) -> Self {
+    pub(crate) fn begin(record: &'a RunRecord, client: usize, caller: &Caller, input: CallInput) -> Self {
         Self { record, number: record.call(client, caller, input), ended: false }
     }
 
-    pub(in crate::cluster) fn set_request(&self, request: Request) {
+    pub(crate) fn set_request(&self, request: Request) {
         self.record.set_request(self.number, request);
     }
 
-    pub(in crate::cluster) fn end(mut self, result: &Result<Answered, ClientError>) {
+    /// Records the result and passes it on.
+    pub(crate) fn end(mut self, result: Result<Answered, ClientError>) -> Result<Answered, ClientError> {
         self.ended = true;
-        self.record.end(self.number, result);
+        self.record.end(self.number, &result);
+        result
     }
 }
 
@@ -366,7 +356,7 @@ impl Drop for Call<'_> {
 }
 
 /// Converts a call's result to its history entry.
-pub(in crate::cluster) fn ending(at: Instant, result: &Result<Answered, ClientError>) -> Ending {
+pub(crate) fn ending(at: Instant, result: &Result<Answered, ClientError>) -> Ending {
     match result {
         Ok(Answered { outcome, index, cached }) => {
             Ending::Answered { at, outcome: outcome.clone(), index: *index, cached: *cached }

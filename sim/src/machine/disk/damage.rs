@@ -1,7 +1,7 @@
 //! Disk faults: pending ones that hit a later operation, and immediate damage to stored data.
 
 use super::super::fault::Spot;
-use super::image::{PAGE_BYTES, SECTOR_BYTES};
+use super::image::{PAGE_BYTES, SECTOR_BYTES, Sectors};
 use super::{Disk, FileNode};
 use crate::machine::slab::Key;
 use mooseng_core::random::Rng;
@@ -35,11 +35,6 @@ impl Default for DiskDamage {
 }
 
 impl DiskDamage {
-    /// Clears all active and pending faults.
-    pub(crate) fn heal(&mut self) {
-        *self = Self::default();
-    }
-
     /// A power cut ends any stall.
     pub(crate) fn power_failed(&mut self) {
         self.stalled_until = 0;
@@ -48,21 +43,14 @@ impl DiskDamage {
 
 /// Consumes the first pending fault whose prefix matches `path`. Returns whether there was one.
 pub(super) fn take_matching(waiting: &mut Vec<String>, path: &str) -> bool {
-    match waiting.iter().position(|prefix| path.starts_with(prefix.as_str())) {
-        Some(index) => {
-            waiting.remove(index);
-            true
-        }
-        None => false,
-    }
+    let index = waiting.iter().position(|prefix| path.starts_with(prefix.as_str()));
+    index.map(|index| waiting.remove(index)).is_some()
 }
 
-impl FileNode {
-    /// Did the last sync make the sector at this offset durable?
-    fn is_newest(&self, offset: u64) -> bool {
-        let sector = 1_u8 << (offset % PAGE_BYTES / SECTOR_BYTES);
-        self.newest.1.get(offset / PAGE_BYTES).is_some_and(|mask| mask & sector != 0)
-    }
+/// Whether `sectors` has the sector at this offset.
+fn contains(sectors: &Sectors, offset: u64) -> bool {
+    let sector = 1_u8 << (offset % PAGE_BYTES / SECTOR_BYTES);
+    sectors.get(offset / PAGE_BYTES).is_some_and(|mask| mask & sector != 0)
 }
 
 impl Disk {
@@ -84,7 +72,7 @@ impl Disk {
             .filter(|(_, file)| targeted(file) && (!spot.newest || Some(file.newest.0) == latest))
             .flat_map(|(key, file)| {
                 let written = file.durable.written_sectors(from, to).into_iter();
-                let wanted = written.filter(|offset| !spot.newest || file.is_newest(*offset));
+                let wanted = written.filter(|offset| !spot.newest || contains(&file.newest.1, *offset));
                 wanted.map(move |offset| (key, offset)).collect::<Vec<_>>()
             })
             .collect();
@@ -120,11 +108,7 @@ impl Disk {
             let len = SECTOR_BYTES.min(file.durable.length() - offset);
             let (position, bit) = (offset + draw % len, (draw >> 32) as u8);
             file.durable.flip_bit(position, bit);
-            let sector = 1_u8 << (offset % PAGE_BYTES / SECTOR_BYTES);
-            let newer = |sectors: &super::Sectors| {
-                sectors.get(offset / PAGE_BYTES).is_some_and(|mask| mask & sector != 0)
-            };
-            if !newer(&file.dirty) && !newer(&file.syncing) {
+            if !contains(&file.dirty, offset) && !contains(&file.syncing, offset) {
                 file.live.flip_bit(position, bit);
             }
             locations.push(format!("{} at {position}", file.path));

@@ -28,6 +28,7 @@ const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 const TOO_LARGE: &str = "file too large";
 
 /// One file. Handles and extents share `pin`, which keeps the file alive.
+#[derive(Default)]
 pub(crate) struct FileNode {
     /// The file's latest path, which faults match against.
     path: String,
@@ -54,20 +55,7 @@ pub(crate) struct FileNode {
 
 impl FileNode {
     fn new(path: &str) -> Self {
-        Self {
-            path: path.into(),
-            live: DiskImage::default(),
-            durable: DiskImage::default(),
-            dirty: Sectors::default(),
-            length_dirty: false,
-            syncing: Sectors::default(),
-            newest: (0, Sectors::default()),
-            sync_failed: false,
-            sync_done_at: 0,
-            unreadable: BTreeSet::new(),
-            pin: Arc::new(()),
-            charged: true,
-        }
+        Self { path: path.into(), charged: true, ..Self::default() }
     }
 }
 
@@ -345,22 +333,19 @@ impl Disk {
     pub(crate) fn checkpoint(&mut self) {
         let files = self.files.iter().map(|(key, file)| (key, file.path.clone(), file.durable.clone()));
         self.checkpoint =
-            Some(Checkpoint { root: self.tree.root(), names: self.tree.durable(), files: files.collect() });
+            Some(Checkpoint { root: self.tree.root, names: self.tree.durable(), files: files.collect() });
     }
 
     /// Restores the last checkpoint. Returns false if there is none.
     pub(crate) fn roll_back(&mut self) -> bool {
-        let Some(checkpoint) = self.checkpoint.clone() else { return false };
+        let Some(checkpoint) = self.checkpoint.take() else { return false };
         self.files = Slab::default();
         let mut keys = std::collections::BTreeMap::new();
         for (key, path, image) in checkpoint.files {
-            let mut file = FileNode::new(&path);
-            file.live = image.clone();
-            file.durable = image;
+            let file = FileNode { live: image.clone(), durable: image, ..FileNode::new(&path) };
             keys.insert(key, self.files.insert(file));
         }
         self.tree = checkpoint.names.restore(checkpoint.root, |key| keys[&key]);
-        self.checkpoint = None;
         self.remount();
         true
     }

@@ -35,7 +35,7 @@ impl Change {
 
 pub(crate) struct NameTree {
     directories: Slab<DirNode>,
-    root: Key,
+    pub(super) root: Key,
     pending: Vec<Change>,
 }
 
@@ -61,25 +61,16 @@ impl Default for NameTree {
 
 impl NameTree {
     fn directory(&self, key: Key) -> &DirNode {
-        match self.directories.get(key) {
-            Some(directory) => directory,
-            None => unreachable!("a directory with an entry is never dropped"),
-        }
+        self.directories.get(key).expect("a directory with an entry is never dropped")
     }
 
     fn directory_mut(&mut self, key: Key) -> &mut DirNode {
-        match self.directories.get_mut(key) {
-            Some(directory) => directory,
-            None => unreachable!("a directory with an entry is never dropped"),
-        }
+        self.directories.get_mut(key).expect("a directory with an entry is never dropped")
     }
 
     pub(crate) fn find_directory(&self, path: &str) -> Result<Key, DiskError> {
-        if !path.is_empty() {
-            check_path(path)?;
-        }
         let mut at = self.root;
-        for name in path.split('/').filter(|_| !path.is_empty()) {
+        for name in components(path)? {
             at = match self.directory(at).live.get(name) {
                 Some(Entry::Directory(key)) => *key,
                 Some(Entry::File(_)) => return Err(io(path, "not a directory")),
@@ -160,11 +151,8 @@ impl NameTree {
     }
 
     pub(crate) fn create_directories(&mut self, path: &str) -> Result<(), DiskError> {
-        if !path.is_empty() {
-            check_path(path)?;
-        }
         let mut at = self.root;
-        for name in path.split('/').filter(|_| !path.is_empty()) {
+        for name in components(path)? {
             at = match self.directory(at).live.get(name) {
                 Some(Entry::Directory(key)) => *key,
                 Some(Entry::File(_)) => return Err(io(path, "not a directory")),
@@ -320,10 +308,12 @@ impl DurableNames {
     }
 }
 
-impl NameTree {
-    pub(crate) fn root(&self) -> Key {
-        self.root
+/// The names in a directory's path. The root's path is empty.
+fn components(path: &str) -> Result<impl Iterator<Item = &str>, DiskError> {
+    if !path.is_empty() {
+        check_path(path)?;
     }
+    Ok(path.split_terminator('/'))
 }
 
 fn check_path(path: &str) -> Result<(), DiskError> {
@@ -349,7 +339,7 @@ mod tests {
         for choice in 0..16_u32 {
             let mut tree = NameTree::default();
             tree.add_file("final", key(1)).unwrap();
-            tree.sync(tree.root());
+            tree.sync(tree.root);
             tree.add_file("new", key(2)).unwrap();
             tree.rename("new", "final").unwrap();
             tree.add_file("new", key(3)).unwrap();

@@ -113,8 +113,6 @@ impl SimWorld {
             None => Vec::new(),
         };
         let (offset, bytes) = op.range();
-        self.stats.disk_operations += 1;
-        self.stats.disk_bytes += bytes;
         let name = op.name();
         let details = [offset.wrapping_mul(31) ^ bytes, latency];
         self.trace.absorb(Tag::DiskBegun, now, Some(node), details, || SimEvent::DiskBegun {
@@ -152,12 +150,11 @@ impl SimWorld {
         let disk = &mut self.nodes[node.0 as usize].disk;
         let rng = disk.rng.at(now);
         let transfer_ns = op.range().1.saturating_mul(1_000_000_000) / config.bytes_per_second.max(1);
-        let mut latency = (span.draw(rng) + transfer_ns).saturating_mul(disk.damage.slow_factor);
+        let latency = (span.draw(rng) + transfer_ns).saturating_mul(disk.damage.slow_factor);
         if config.stall_ppm > 0 && rng.chance(config.stall_ppm) {
             disk.damage.stalled_until = disk.damage.stalled_until.max(now + config.stall_ns.draw(rng));
         }
-        latency = latency.max(disk.damage.stalled_until.saturating_sub(now));
-        latency
+        latency.max(disk.damage.stalled_until.saturating_sub(now))
     }
 
     pub(crate) fn disk_done(&mut self, key: Key) {
@@ -175,11 +172,9 @@ impl SimWorld {
             return self.queue.push(host.disk.damage.stalled_until, Scheduled::Disk(key));
         }
         let (op, path) = (operation.op.clone(), operation.path.clone());
-        let late = operation.abandoned && matches!(op, DiskOp::Write { .. });
         let after = std::mem::take(&mut operation.after);
         let name = op.name();
         let result = self.perform(node, &path, op);
-        self.stats.late_writes += u64::from(late);
         let details = [u64::from(key.index), u64::from(result.is_err())];
         self.trace.absorb(Tag::DiskDone, self.now, Some(node), details, || SimEvent::DiskDone {
             what: name,
@@ -321,13 +316,7 @@ impl SimWorld {
     /// Applies or discards, at random, each in-flight operation of a process that stops.
     pub(crate) fn stop_operations(&mut self, node: NodeId) {
         let now = self.now;
-        let in_flight: Vec<Key> = self
-            .operations
-            .iter()
-            .filter(|(_, operation)| operation.node == node)
-            .map(|(key, _)| key)
-            .collect();
-        for key in in_flight {
+        for key in self.operations.keys_where(|operation| operation.node == node) {
             let Some(operation) = self.operations.remove(key) else { continue };
             if let Some(waker) = operation.waker {
                 self.actions.retire(waker);
@@ -388,11 +377,8 @@ impl Future for DiskFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
-        let mut guard = this.env.shared.lock();
+        let Some(mut guard) = this.env.world() else { return Poll::Pending };
         let world = &mut *guard;
-        if !world.is_alive(this.env.node, this.env.epoch) {
-            return Poll::Pending;
-        }
         match std::mem::replace(&mut this.state, FutureState::Finished) {
             FutureState::Idle(path, op) => {
                 if let Some(key) = world.begin_operation(this.env.node, path, op, context.waker()) {

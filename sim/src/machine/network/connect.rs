@@ -79,11 +79,8 @@ struct Connecting<'a> {
 impl Connecting<'_> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<SimConn, NetError>> {
         let env = self.env;
-        let mut guard = env.shared.lock();
+        let Some(mut guard) = env.world() else { return Poll::Pending };
         let world = &mut *guard;
-        if !world.is_alive(env.node, env.epoch) {
-            return Poll::Pending;
-        }
         let Some(key) = self.key else {
             let target = parse(self.address).and_then(|(host, port)| Some((*world.names.get(host)?, port)));
             let Some((target, port)) = target else {
@@ -111,10 +108,7 @@ impl Connecting<'_> {
 impl Drop for Connecting<'_> {
     fn drop(&mut self) {
         let Some(key) = self.key else { return };
-        let mut world = self.env.shared.lock();
-        if !world.is_alive(self.env.node, self.env.epoch) {
-            return;
-        }
+        let Some(mut world) = self.env.world() else { return };
         let Some(connection) = world.network.connections.get_mut(key) else { return };
         let open = connection.stage == Stage::Open;
         let waker = connection.connector.take();
@@ -145,7 +139,6 @@ impl SimWorld {
             local_port,
             connector: Some(waker.clone()),
         });
-        self.stats.connections += 1;
         self.trace_connection(env.node, target, "connects", key);
         let arrival = self.arrival(env.node, target);
         self.queue.push(arrival, Scheduled::Syn(key));

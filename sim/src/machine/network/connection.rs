@@ -259,11 +259,12 @@ impl SimWorld {
             return self.remove_if_unused(key);
         }
         end.alive = false;
-        let unread = connection.pipes[1 - side as usize].packets.iter();
-        let unread = unread.filter(|packet| !matches!(packet.payload, PacketPayload::End)).count();
+        let incoming = &connection.pipes[1 - side as usize];
+        let has_unread = incoming.arrived > 0
+            && incoming.packets.iter().any(|packet| !matches!(packet.payload, PacketPayload::End));
         let (node, peer) = connection.path(side);
         self.trace_connection(node, peer, "closed", key);
-        if unread > 0 && connection_arrived(self, key, 1 - side) > 0 {
+        if has_unread {
             self.send_reset(key, 1 - side);
         }
         self.remove_if_unused(key);
@@ -329,14 +330,7 @@ impl SimWorld {
 
     fn resume_connections(&mut self, which: impl Fn(&Connection) -> bool) {
         let now = self.now;
-        let keys: Vec<Key> = self
-            .network
-            .connections
-            .iter()
-            .filter(|(_, connection)| which(connection))
-            .map(|(key, _)| key)
-            .collect();
-        for key in keys {
+        for key in self.network.connections.keys_where(which) {
             for side in 0..2_u8 {
                 let Some(connection) = self.network.connections.get_mut(key) else { continue };
                 let (source, target) = connection.path(side);
@@ -352,18 +346,11 @@ impl SimWorld {
             }
         }
     }
-}
 
-fn connection_arrived(world: &SimWorld, key: Key, side: u8) -> usize {
-    world.network.connections.get(key).map_or(0, |connection| connection.pipes[side as usize].arrived)
-}
-
-impl SimWorld {
     fn between(&self, one: NodeId, other: NodeId) -> Vec<Key> {
-        let open =
-            |connection: &Connection| connection.is_between(one, other) && connection.stage == Stage::Open;
-        let connections = self.network.connections.iter();
-        connections.filter(|(_, connection)| open(connection)).map(|(key, _)| key).collect()
+        self.network
+            .connections
+            .keys_where(|connection| connection.is_between(one, other) && connection.stage == Stage::Open)
     }
 
     /// Resets every connection between two hosts. Returns false if there was none.

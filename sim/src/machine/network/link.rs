@@ -7,6 +7,7 @@ use mooseng_core::random::Rng;
 /// Latency from a host to itself.
 const LOOPBACK_NS: u64 = 15_000;
 
+#[derive(Default)]
 pub(crate) struct Link {
     base_ns: u64,
     jitter_ns: u64,
@@ -37,15 +38,8 @@ impl Link {
             base_ns: if loopback { LOOPBACK_NS } else { drawn },
             jitter_ns: if loopback { LOOPBACK_NS } else { config.latency_jitter_ns },
             picoseconds_per_byte: picoseconds_per_byte(config.bytes_per_second),
-            busy_until: 0,
             rng,
-            sent: 0,
-            cuts: 0,
-            clogs: 0,
-            extra_ns: 0,
-            slow_bytes_per_second: None,
-            corrupt_frames: 0,
-            malformed_frames: 0,
+            ..Self::default()
         }
     }
 

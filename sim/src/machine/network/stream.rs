@@ -104,11 +104,8 @@ impl Socket {
             return Poll::Ready(Err(NetError::TooLarge { what }));
         }
         let (key, side) = (self.key, self.side as usize);
-        let mut guard = self.env.shared.lock();
+        let Some(mut guard) = self.env.world() else { return Poll::Pending };
         let world = &mut *guard;
-        if !world.is_alive(self.env.node, self.env.epoch) {
-            return Poll::Pending;
-        }
         let window = world.config.network.window_bytes;
         let Some(connection) = world.network.connections.get_mut(key) else {
             return Poll::Ready(Err(closed("the connection no longer exists")));
@@ -133,8 +130,7 @@ impl Socket {
 
     /// Aborts the connection on both sides.
     fn abort(&self, why: &'static str) {
-        let mut world = self.env.shared.lock();
-        if world.is_alive(self.env.node, self.env.epoch) {
+        if let Some(mut world) = self.env.world() {
             world.fail_end(self.key, self.side, why);
             if let Some(connection) = world.network.connections.get_mut(self.key) {
                 let pipe = &mut connection.pipes[1 - self.side as usize];
@@ -181,7 +177,6 @@ impl SimWorld {
         }
         let serial = link.next_serial();
         self.stats.frames += 1;
-        self.stats.frame_bytes += bytes;
         self.push_packet(key, side, Packet { arrival, serial, bytes, payload });
         let line = || SimEvent::Sent { target, serial, bytes };
         self.trace.absorb(Tag::Sent, now, Some(source), [serial, bytes << 32 | u64::from(target.0)], line);
@@ -253,10 +248,7 @@ impl SimWorld {
 impl Drop for SimSender {
     fn drop(&mut self) {
         let socket = &self.0;
-        let mut world = socket.env.shared.lock();
-        if !world.is_alive(socket.env.node, socket.env.epoch) {
-            return;
-        }
+        let Some(mut world) = socket.env.world() else { return };
         let now = world.now;
         let Some(connection) = world.network.connections.get_mut(socket.key) else { return };
         let end = &mut connection.ends[socket.side as usize];
@@ -282,11 +274,8 @@ impl FrameReceiver for SimReceiver {
 impl SimReceiver {
     fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Received>, NetError>> {
         let socket = &self.0;
-        let mut guard = socket.env.shared.lock();
+        let Some(mut guard) = socket.env.world() else { return Poll::Pending };
         let world = &mut *guard;
-        if !world.is_alive(socket.env.node, socket.env.epoch) {
-            return Poll::Pending;
-        }
         let from = 1 - socket.side;
         let Some(connection) = world.network.connections.get_mut(socket.key) else {
             return Poll::Ready(Err(closed("the connection no longer exists")));
@@ -337,10 +326,7 @@ impl SimWorld {
 impl Drop for SimReceiver {
     fn drop(&mut self) {
         let socket = &self.0;
-        let mut world = socket.env.shared.lock();
-        if !world.is_alive(socket.env.node, socket.env.epoch) {
-            return;
-        }
+        let Some(mut world) = socket.env.world() else { return };
         let Some(connection) = world.network.connections.get_mut(socket.key) else { return };
         connection.ends[socket.side as usize].receiver_held = false;
         world.close_if_unheld(socket.key, socket.side);

@@ -1,15 +1,11 @@
 //! Clocks that drift, jump, step and freeze.
 
 use super::super::{Fault, MachineConfig, NodeConfig, Sim};
-use super::{LIMIT, millis, world};
+use super::{A, LIMIT, a, alone, inject, millis};
 use mooseng_core::env::{Clock, Env, sleep};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn a() -> String {
-    "a".into()
-}
 
 #[test]
 fn clocks_drift_apart_within_their_bound() {
@@ -33,11 +29,11 @@ fn clocks_drift_apart_within_their_bound() {
 #[test]
 fn a_sleep_follows_a_change_in_clock_drift() {
     for (ppm, after_ms) in [(100_000, 1_000 + 8_181), (-100_000, 1_000 + 10_000)] {
-        let (mut sim, nodes) = world(1, &["a"]);
-        let env = sim.env(nodes[0]);
+        let mut sim = alone(1);
+        let env = sim.env(A);
         sim.apply(&Fault::Drift { node: a(), ppm: 0 }).unwrap();
         let (done, mut ended) = futures::channel::oneshot::channel();
-        sim.spawn(nodes[0], "sleeps", async move {
+        sim.spawn(A, "sleeps", async move {
             sleep(&env, 10 * SECOND).await;
             let _ = done.send(env.true_time());
         });
@@ -51,26 +47,25 @@ fn a_sleep_follows_a_change_in_clock_drift() {
 
 #[test]
 fn a_jump_ends_sleeps_at_once() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
+    let mut sim = alone(1);
+    let env = sim.env(A);
     let before = env.clock().now();
     let (done, mut ended) = futures::channel::oneshot::channel();
     let inner = env.clone();
-    sim.spawn(nodes[0], "sleeps", async move {
+    sim.spawn(A, "sleeps", async move {
         sleep(&inner, 100 * SECOND).await;
         let _ = done.send(inner.true_time());
     });
     sim.run_for(SECOND);
-    sim.apply(&Fault::ClockJump { node: a(), by_ms: 200_000 }).unwrap();
-    sim.run_for(millis(1));
+    inject(&mut sim, Fault::ClockJump { node: a(), by_ms: 200_000 }, 1);
     assert!(ended.try_recv().unwrap().is_some());
     assert!(env.clock().now().since(before) >= 201 * SECOND);
 }
 
 #[test]
 fn wall_time_faults_do_not_affect_monotonic_time() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
+    let mut sim = alone(1);
+    let env = sim.env(A);
     let (begin, wall) = (env.clock().now(), env.clock().wall().0);
     sim.apply(&Fault::WallStep { node: a(), by_ms: -3_600_000 }).unwrap();
     assert_eq!(env.clock().wall().0, wall - 3_600_000_000_000);
@@ -85,11 +80,11 @@ fn wall_time_faults_do_not_affect_monotonic_time() {
 
 #[test]
 fn healing_brings_a_clock_back_within_its_bound() {
-    let (mut sim, nodes) = world(1, &["a"]);
+    let mut sim = alone(1);
     sim.apply(&Fault::Drift { node: a(), ppm: 300_000 }).unwrap();
     sim.run_for(SECOND);
     sim.heal();
-    let env = sim.env(nodes[0]);
+    let env = sim.env(A);
     let begin = env.clock().now();
     sim.run_for(10 * SECOND);
     let passed = env.clock().now().since(begin);
@@ -103,12 +98,10 @@ fn a_power_cut_restarts_the_clock_and_a_kill_does_not() {
     let (mut sim, nodes) = super::world_of(1, config, &["a"]);
     sim.run_for(100 * SECOND);
     let before = sim.env(nodes[0]).clock().now();
-    sim.apply(&Fault::Kill { node: a(), restart_ms: Some(1) }).unwrap();
-    sim.run_for(millis(10));
+    inject(&mut sim, Fault::Kill { node: a(), restart_ms: Some(1) }, 10);
     assert!(sim.env(nodes[0]).clock().now() > before);
     let wall = sim.env(nodes[0]).clock().wall().0;
-    sim.apply(&Fault::Crash { node: a(), restart_ms: Some(1) }).unwrap();
-    sim.run_for(millis(10));
+    inject(&mut sim, Fault::Crash { node: a(), restart_ms: Some(1) }, 10);
     assert!(sim.env(nodes[0]).clock().now() < before);
     assert!((sim.env(nodes[0]).clock().wall().0 - wall).abs() < 20_000_000, "wall time is unaffected");
 }

@@ -1,7 +1,7 @@
 //! Which disk states a power cut can and cannot leave behind.
 
-use super::super::{Fault, SimEnv, SimFile};
-use super::{LIMIT, world};
+use super::super::{Fault, NodeId, Sim, SimEnv, SimFile};
+use super::{A, LIMIT, alone, inject, run_on};
 use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
@@ -29,25 +29,24 @@ pub(super) async fn read_all(env: &SimEnv, path: &str) -> Result<Vec<u8>, DiskEr
     file.read_at(0, 1 << 20).await.map(Vec::from)
 }
 
-/// Runs `before` on a node, injects a fault that restarts it, and runs `after`.
-pub(super) fn around_fault<F, G, T>(
+/// Runs `before` on a node, injects a fault that restarts it, and reads the file `f`.
+pub(super) fn read_after<F>(
     seed: u64,
     before: impl FnOnce(SimEnv) -> F,
     fault: Fault,
-    after: impl FnOnce(SimEnv) -> G,
-) -> T
+) -> Result<Vec<u8>, DiskError>
 where
     F: Future<Output = ()> + Send + 'static,
-    G: Future<Output = T> + Send + 'static,
-    T: Send + 'static,
 {
-    let (mut sim, nodes) = world(seed, &["a"]);
-    let first = before(sim.env(nodes[0]));
-    assert!(sim.run(nodes[0], LIMIT, first).is_some(), "seed {seed}");
-    sim.apply(&fault).unwrap();
-    sim.run_for(Duration::from_millis(100));
-    let second = after(sim.env(nodes[0]));
-    sim.run(nodes[0], LIMIT, second).expect("the node restarted")
+    let mut sim = alone(seed);
+    run_on(&mut sim, A, before);
+    inject(&mut sim, fault, 100);
+    read_file(&mut sim, A)
+}
+
+/// Reads the file `f` of a node.
+pub(super) fn read_file(sim: &mut Sim, node: NodeId) -> Result<Vec<u8>, DiskError> {
+    run_on(sim, node, |env| async move { read_all(&env, "f").await })
 }
 
 pub(super) fn crash() -> Fault {
@@ -57,12 +56,8 @@ pub(super) fn crash() -> Fault {
 #[test]
 fn synced_data_survives_every_crash() {
     for seed in 0..SEEDS {
-        let kept = around_fault(
-            seed,
-            |env| async move { drop(create_durable(&env, "f", 3, 10_000).await) },
-            crash(),
-            |env| async move { read_all(&env, "f").await },
-        );
+        let before = |env| async move { drop(create_durable(&env, "f", 3, 10_000).await) };
+        let kept = read_after(seed, before, crash());
         assert_eq!(kept, Ok(vec![3; 10_000]), "seed {seed}");
     }
 }
@@ -74,7 +69,7 @@ fn a_name_that_was_not_synced_may_be_lost() {
             let before = |env: SimEnv| async move {
                 create(&env, "f", 3, 100).await.sync().await.unwrap();
             };
-            let found = around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await });
+            let found = read_after(seed, before, crash());
             if let Ok(bytes) = &found {
                 assert_eq!(bytes, &[3; 100], "the file itself was synced");
             }
@@ -98,7 +93,10 @@ fn an_unsynced_removal_may_be_lost_and_a_rename_is_atomic() {
         let after = |env: SimEnv| async move {
             (env.disk().list("").await.unwrap(), read_all(&env, "final").await.unwrap())
         };
-        let (names, bytes) = around_fault(seed, before, crash(), after);
+        let mut sim = alone(seed);
+        run_on(&mut sim, A, before);
+        inject(&mut sim, crash(), 100);
+        let (names, bytes) = run_on(&mut sim, A, after);
         assert!(bytes == [2; 600] || bytes == [3; 600], "seed {seed}: neither the old file nor the new one");
         seen.insert((names, bytes[0]));
     }
@@ -116,8 +114,7 @@ fn unsynced_sectors_survive_independently() {
             let file = create_durable(&env, "f", 1, 8_192).await;
             file.write_at(0, Bytes::from(vec![2; 8_192])).await.unwrap();
         };
-        let bytes =
-            around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
+        let bytes = read_after(seed, before, crash()).unwrap();
         assert_eq!(bytes.len(), 8_192);
         let sectors: Vec<u8> = bytes.chunks(512).map(|sector| sector[0]).collect();
         assert!(bytes.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])), "torn sector");
@@ -134,7 +131,7 @@ fn unsynced_writes_survive_a_kill() {
     for seed in 0..10 {
         let before = |env: SimEnv| async move { drop(create(&env, "f", 4, 5_000).await) };
         let kill = Fault::Kill { node: "a".into(), restart_ms: Some(1) };
-        let kept = around_fault(seed, before, kill, |env| async move { read_all(&env, "f").await });
+        let kept = read_after(seed, before, kill);
         assert_eq!(kept, Ok(vec![4; 5_000]), "seed {seed}: the page cache survives a kill");
     }
 }
@@ -153,16 +150,14 @@ fn an_in_flight_write_may_be_torn() {
             // The node crashes after the first poll of the write.
             futures::pending!();
         };
-        let (mut sim, nodes) = world(seed, &["a"]);
-        let first = before(sim.env(nodes[0]));
-        sim.spawn(nodes[0], "before", first);
-        while sim.counts(nodes[0]).of(super::super::OperationKind::Write) < 2 {
+        let mut sim = alone(seed);
+        let first = before(sim.env(A));
+        sim.spawn(A, "before", first);
+        while sim.counts(A).of(super::super::OperationKind::Write) < 2 {
             assert!(sim.step(sim.now() + LIMIT));
         }
-        sim.apply(&crash()).unwrap();
-        sim.run_for(Duration::from_millis(20));
-        let env = sim.env(nodes[0]);
-        let bytes = sim.run(nodes[0], LIMIT, async move { read_all(&env, "f").await.unwrap() }).unwrap();
+        inject(&mut sim, crash(), 20);
+        let bytes = read_file(&mut sim, A).unwrap();
         assert!(bytes.iter().all(|byte| matches!(byte, 1 | 2)));
         lengths.insert(bytes.iter().filter(|byte| **byte == 2).count() / 512);
     }
@@ -173,9 +168,9 @@ fn an_in_flight_write_may_be_torn() {
 fn a_dropped_write_may_land_after_a_newer_one_or_never() {
     let mut ends = BTreeSet::new();
     for seed in 0..SEEDS {
-        let (mut sim, nodes) = world(seed, &["a"]);
-        let env = sim.env(nodes[0]);
-        let end = sim.run(nodes[0], LIMIT, async move {
+        let mut sim = alone(seed);
+        let env = sim.env(A);
+        let end = sim.run(A, LIMIT, async move {
             let file = create_durable(&env, "f", 1, 512).await;
             let dropped = file.write_at(0, Bytes::from(vec![2; 512])).now_or_never();
             assert!(dropped.is_none(), "the write is still in flight");
@@ -200,8 +195,7 @@ fn unsynced_growth_may_be_lost_but_exposes_no_foreign_bytes() {
             file.set_len(100).await.unwrap();
             file.write_at(900, Bytes::from(vec![2; 300])).await.unwrap();
         };
-        let bytes =
-            around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
+        let bytes = read_after(seed, before, crash()).unwrap();
         lengths.insert(bytes.len());
         assert!(bytes.iter().all(|byte| matches!(byte, 0..=2)), "seed {seed}");
         assert!(bytes.iter().take(100).all(|byte| *byte == 1), "seed {seed}: untouched bytes changed");
@@ -211,9 +205,9 @@ fn unsynced_growth_may_be_lost_but_exposes_no_foreign_bytes() {
 
 #[test]
 fn an_extent_holds_the_space_of_a_removed_file() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
-    let used = sim.run(nodes[0], LIMIT, async move {
+    let mut sim = alone(1);
+    let env = sim.env(A);
+    let used = sim.run(A, LIMIT, async move {
         let disk = env.disk();
         let used = async || {
             let space = disk.space().await.unwrap();

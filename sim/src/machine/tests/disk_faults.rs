@@ -1,15 +1,11 @@
 //! The effect and targeting of each disk fault.
 
 use super::super::{Fault, NodeId, Sim, SimEnv, Spot};
-use super::disk::{SEEDS, around_fault, crash, create, create_durable, read_all};
-use super::{LIMIT, millis, world};
+use super::disk::{SEEDS, crash, create, create_durable, read_after, read_all, read_file};
+use super::{A, LIMIT, a, alone, control, inject, millis, run_on, world};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Disk, DiskError, Env, File, OpenMode};
 use std::collections::BTreeSet;
-
-fn a() -> String {
-    "a".into()
-}
 
 fn is_io<T>(result: &Result<T, DiskError>) -> bool {
     matches!(result, Err(DiskError::Io { .. }))
@@ -21,25 +17,20 @@ fn is_io<T>(result: &Result<T, DiskError>) -> bool {
 fn a_failed_sync_is_reported_once_and_its_data_may_be_lost() {
     let mut kept = BTreeSet::new();
     for seed in 0..SEEDS {
-        let (mut sim, nodes) = world(seed, &["a"]);
-        let env = sim.env(nodes[0]);
-        let control = sim.control().clone();
-        sim.run(nodes[0], LIMIT, async move {
+        let mut sim = alone(seed);
+        run_on(&mut sim, A, |env| async move {
             let file = create_durable(&env, "f", 1, 512).await;
             let other = create_durable(&env, "other", 1, 512).await;
-            control.apply(&Fault::SyncFails { node: a(), prefix: "f".into() }).unwrap();
+            control(&env).apply(&Fault::SyncFails { node: a(), prefix: "f".into() }).unwrap();
             file.write_at(0, Bytes::from(vec![2; 512])).await.unwrap();
             assert_eq!(other.sync().await, Ok(()), "the fault targets another file");
             assert!(is_io(&file.sync().await));
             assert_eq!(file.read_at(0, 1).await.unwrap()[0], 2);
             assert_eq!(file.sync().await, Ok(()));
-        })
-        .unwrap();
+        });
         assert_eq!(sim.stats().faults["sync-fails"].struck, 1);
-        sim.apply(&crash()).unwrap();
-        sim.run_for(millis(20));
-        let env = sim.env(nodes[0]);
-        kept.extend(sim.run(nodes[0], LIMIT, async move { read_all(&env, "f").await.unwrap()[0] }));
+        inject(&mut sim, crash(), 20);
+        kept.insert(read_file(&mut sim, A).unwrap()[0]);
     }
     assert_eq!(kept, BTreeSet::from([1, 2]));
 }
@@ -48,19 +39,15 @@ fn a_failed_sync_is_reported_once_and_its_data_may_be_lost() {
 fn a_lying_sync_succeeds_and_its_data_may_be_lost() {
     let kept: BTreeSet<u8> = (0..SEEDS)
         .map(|seed| {
-            let (mut sim, nodes) = world(seed, &["a"]);
-            let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-            sim.run(nodes[0], LIMIT, async move {
+            let mut sim = alone(seed);
+            run_on(&mut sim, A, |env| async move {
                 let file = create_durable(&env, "f", 1, 512).await;
-                control.apply(&Fault::SyncLies { node: a(), for_ms: None }).unwrap();
+                control(&env).apply(&Fault::SyncLies { node: a(), for_ms: None }).unwrap();
                 file.write_at(0, Bytes::from(vec![2; 512])).await.unwrap();
                 assert_eq!(file.sync().await, Ok(()));
-            })
-            .unwrap();
-            sim.apply(&crash()).unwrap();
-            sim.run_for(millis(20));
-            let env = sim.env(nodes[0]);
-            sim.run(nodes[0], LIMIT, async move { read_all(&env, "f").await.unwrap()[0] }).unwrap()
+            });
+            inject(&mut sim, crash(), 20);
+            read_file(&mut sim, A).unwrap()[0]
         })
         .collect();
     assert_eq!(kept, BTreeSet::from([1, 2]));
@@ -69,22 +56,18 @@ fn a_lying_sync_succeeds_and_its_data_may_be_lost() {
 #[test]
 fn an_honest_sync_after_lies_makes_everything_durable() {
     for seed in 0..SEEDS {
-        let (mut sim, nodes) = world(seed, &["a"]);
-        let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-        sim.run(nodes[0], LIMIT, async move {
+        let mut sim = alone(seed);
+        run_on(&mut sim, A, |env| async move {
             let file = create_durable(&env, "f", 1, 9_000).await;
-            control.apply(&Fault::SyncLies { node: a(), for_ms: None }).unwrap();
+            control(&env).apply(&Fault::SyncLies { node: a(), for_ms: None }).unwrap();
             file.write_at(100, Bytes::from(vec![2; 5_000])).await.unwrap();
             file.sync().await.unwrap();
-            control.heal();
+            control(&env).heal();
             file.write_at(8_000, Bytes::from(vec![3; 9_000])).await.unwrap();
             file.sync().await.unwrap();
-        })
-        .unwrap();
-        sim.apply(&crash()).unwrap();
-        sim.run_for(millis(20));
-        let env = sim.env(nodes[0]);
-        let bytes = sim.run(nodes[0], LIMIT, async move { read_all(&env, "f").await.unwrap() }).unwrap();
+        });
+        inject(&mut sim, crash(), 20);
+        let bytes = read_file(&mut sim, A).unwrap();
         let wanted = [vec![1; 100], vec![2; 5_000], vec![1; 2_900], vec![3; 9_000]].concat();
         assert!(bytes == wanted, "seed {seed}");
     }
@@ -92,11 +75,10 @@ fn an_honest_sync_after_lies_makes_everything_durable() {
 
 #[test]
 fn a_full_disk_refuses_and_recovers() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-    sim.run(nodes[0], LIMIT, async move {
+    let mut sim = alone(1);
+    run_on(&mut sim, A, |env| async move {
         let file = create(&env, "f", 1, 4_096).await;
-        control.apply(&Fault::DiskFull { node: a(), free_bytes: 8_192, for_ms: None }).unwrap();
+        control(&env).apply(&Fault::DiskFull { node: a(), free_bytes: 8_192, for_ms: None }).unwrap();
         assert_eq!(env.disk().space().await.unwrap().free, 8_192);
         let refused = file.write_at(4_096, Bytes::from(vec![1; 12_288])).await;
         assert_eq!(refused, Err(DiskError::NoSpace { path: "f".into() }));
@@ -106,22 +88,20 @@ fn a_full_disk_refuses_and_recovers() {
         assert_eq!(env.disk().space().await.unwrap().free, 0);
         file.set_len(8_192).await.unwrap();
         assert_eq!(env.disk().space().await.unwrap().free, 4_096, "truncation frees space");
-        control.heal();
+        control(&env).heal();
         assert_eq!(file.write_at(12_288, Bytes::from(vec![1; 12_288])).await, Ok(()));
-    })
-    .unwrap();
+    });
     assert_eq!(sim.stats().faults["disk-full"].struck, 1);
 }
 
 #[test]
 fn a_sector_that_cannot_be_read_is_repaired_by_writing_it() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-    sim.run(nodes[0], LIMIT, async move {
+    let mut sim = alone(1);
+    run_on(&mut sim, A, |env| async move {
         let file = create_durable(&env, "data", 1, 8_192).await;
         create_durable(&env, "other", 1, 8_192).await;
         let spot = Spot { prefix: "data".into(), from: Some(1_024), to: Some(2_048), newest: false };
-        control.apply(&Fault::LatentError { node: a(), spot, sectors: 9 }).unwrap();
+        control(&env).apply(&Fault::LatentError { node: a(), spot, sectors: 9 }).unwrap();
         assert!(is_io(&file.read_at(0, 1_025).await));
         assert!(is_io(&file.read_at(2_047, 1).await));
         assert_eq!(file.read_at(0, 1_024).await.map(|bytes| bytes.len()), Ok(1_024));
@@ -129,69 +109,59 @@ fn a_sector_that_cannot_be_read_is_repaired_by_writing_it() {
         assert!(read_all(&env, "other").await.is_ok());
         file.write_at(1_024, Bytes::from(vec![2; 1_024])).await.unwrap();
         assert!(file.read_at(0, 8_192).await.is_ok());
-    })
-    .unwrap();
+    });
     assert_eq!(sim.stats().faults["latent-error"].struck, 1);
 }
 
 #[test]
 fn bit_rot_flips_one_bit_permanently() {
     for seed in 0..10 {
-        let (mut sim, nodes) = world(seed, &["a"]);
-        let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-        let rotten = sim.run(nodes[0], LIMIT, async move {
+        let mut sim = alone(seed);
+        let rotten = run_on(&mut sim, A, |env| async move {
             create_durable(&env, "f", 1, 5_000).await;
             let spot = Spot { prefix: String::new(), from: Some(4_096), to: None, newest: false };
-            control.apply(&Fault::BitRot { node: a(), spot, sectors: 1 }).unwrap();
+            control(&env).apply(&Fault::BitRot { node: a(), spot, sectors: 1 }).unwrap();
             read_all(&env, "f").await.unwrap()
         });
-        let rotten = rotten.unwrap();
         let flipped: u32 = rotten.iter().map(|byte| (byte ^ 1).count_ones()).sum();
         assert_eq!((flipped, rotten.len()), (1, 5_000), "seed {seed}");
         assert!(rotten[..4_096].iter().all(|byte| *byte == 1), "the fault targets offsets from 4096");
-        sim.apply(&crash()).unwrap();
-        sim.run_for(millis(20));
-        let env = sim.env(nodes[0]);
-        let again = sim.run(nodes[0], LIMIT, async move { read_all(&env, "f").await.unwrap() });
-        assert!(again == Some(rotten), "seed {seed}");
+        inject(&mut sim, crash(), 20);
+        assert!(read_file(&mut sim, A) == Ok(rotten), "seed {seed}");
     }
 }
 
 #[test]
 fn damage_can_target_the_last_synced_sectors() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-    sim.run(nodes[0], LIMIT, async move {
+    let mut sim = alone(1);
+    run_on(&mut sim, A, |env| async move {
         let file = create_durable(&env, "data-1", 1, 16_384).await;
         create_durable(&env, "data-2", 1, 16_384).await;
         file.write_at(8_192, Bytes::from(vec![2; 1_024])).await.unwrap();
         file.sync().await.unwrap();
         let spot = Spot { prefix: "data".into(), newest: true, ..Spot::default() };
-        control.apply(&Fault::LatentError { node: a(), spot, sectors: 99 }).unwrap();
+        control(&env).apply(&Fault::LatentError { node: a(), spot, sectors: 99 }).unwrap();
         assert!(is_io(&file.read_at(8_192, 1).await) && is_io(&file.read_at(9_215, 1).await));
         assert!(file.read_at(0, 8_192).await.is_ok() && file.read_at(9_216, 7_168).await.is_ok());
         assert!(read_all(&env, "data-2").await.is_ok());
-    })
-    .unwrap();
+    });
 }
 
 #[test]
 fn misdirected_operations_go_elsewhere_once() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-    sim.run(nodes[0], LIMIT, async move {
+    let mut sim = alone(1);
+    run_on(&mut sim, A, |env| async move {
         let file = create_durable(&env, "f", 1, 16_384).await;
         file.write_at(8_192, Bytes::from(vec![5; 4_096])).await.unwrap();
-        control.apply(&Fault::MisdirectedRead { node: a(), prefix: "f".into() }).unwrap();
+        control(&env).apply(&Fault::MisdirectedRead { node: a(), prefix: "f".into() }).unwrap();
         assert_ne!(file.read_at(8_192, 1).await.unwrap()[0], 5);
         assert_eq!(file.read_at(8_192, 1).await.unwrap()[0], 5);
-        control.apply(&Fault::MisdirectedWrite { node: a(), prefix: "f".into() }).unwrap();
+        control(&env).apply(&Fault::MisdirectedWrite { node: a(), prefix: "f".into() }).unwrap();
         file.write_at(8_192, Bytes::from(vec![6; 4_096])).await.unwrap();
         let bytes = file.read_at(0, 16_384).await.unwrap();
         assert_eq!(bytes[8_192], 5, "the intended offset was not written");
         assert_eq!(bytes.iter().filter(|byte| **byte == 6).count(), 4_096, "another one was");
-    })
-    .unwrap();
+    });
     let faults = sim.stats().faults;
     assert_eq!((faults["misdirected-read"].struck, faults["misdirected-write"].struck), (1, 1));
 }
@@ -199,61 +169,47 @@ fn misdirected_operations_go_elsewhere_once() {
 #[test]
 fn rollback_restores_the_checkpoint() {
     for seed in 0..10 {
-        let (mut sim, nodes) = world(seed, &["a"]);
-        let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-        sim.run(nodes[0], LIMIT, async move {
+        let mut sim = alone(seed);
+        run_on(&mut sim, A, |env| async move {
             env.disk().create_dir("d/e").await.unwrap();
             let file = create_durable(&env, "f", 1, 600).await;
-            control.apply(&Fault::Checkpoint { node: a() }).unwrap();
+            control(&env).apply(&Fault::Checkpoint { node: a() }).unwrap();
             file.write_at(0, Bytes::from(vec![2; 600])).await.unwrap();
             create_durable(&env, "g", 2, 600).await;
             file.sync().await.unwrap();
-        })
-        .unwrap();
-        sim.apply(&Fault::Rollback { node: a(), restart_ms: Some(5) }).unwrap();
-        sim.run_for(millis(10));
-        let env = sim.env(nodes[0]);
-        sim.run(nodes[0], LIMIT, async move {
+        });
+        inject(&mut sim, Fault::Rollback { node: a(), restart_ms: Some(5) }, 10);
+        run_on(&mut sim, A, |env| async move {
             assert_eq!(read_all(&env, "f").await.unwrap(), [1; 600]);
             assert_eq!(env.disk().list("").await.unwrap(), ["d", "f"]);
             assert!(env.disk().open("g", OpenMode::New).await.is_ok());
             let space = env.disk().space().await.unwrap();
             assert_eq!(space.total - space.free, 4_096, "only restored files use space");
-        })
-        .unwrap();
+        });
     }
 }
 
 fn first_bytes(sim: &mut Sim, nodes: &[NodeId]) -> Vec<u8> {
-    let read = |node: &NodeId| {
-        let env = sim.env(*node);
-        let bytes = sim.run(*node, LIMIT, async move { read_all(&env, "f").await });
-        bytes.expect("the read finishes").expect("it can be read")[0]
-    };
-    nodes.iter().map(read).collect()
+    nodes.iter().map(|node| read_file(sim, *node).unwrap()[0]).collect()
 }
 
 #[test]
 fn temporarily_swapped_disks_return_to_their_owners() {
     let (mut sim, nodes) = world(1, &["a", "b", "c"]);
     for (node, byte) in nodes.iter().zip([1, 2, 3]) {
-        let env = sim.env(*node);
-        sim.run(*node, LIMIT, async move { drop(create_durable(&env, "f", byte, 10).await) }).unwrap();
+        run_on(&mut sim, *node, |env| async move { drop(create_durable(&env, "f", byte, 10).await) });
     }
     let swap = |left: &str, right: &str, for_ms| {
         let (left, right) = (left.to_owned(), right.to_owned());
         Fault::SwapDisks { left, right, restart_ms: Some(5), for_ms: Some(for_ms) }
     };
-    sim.apply(&swap("a", "b", 100)).unwrap();
-    sim.run_for(millis(10));
-    sim.apply(&swap("b", "c", 1_000)).unwrap();
-    sim.run_for(millis(10));
+    inject(&mut sim, swap("a", "b", 100), 10);
+    inject(&mut sim, swap("b", "c", 1_000), 10);
     assert_eq!(first_bytes(&mut sim, &nodes), [2, 3, 1]);
     // Restoring the disks of `a` and `b` also restores that of `c`.
     sim.run_for(millis(100));
     assert_eq!(first_bytes(&mut sim, &nodes), [1, 2, 3]);
-    sim.apply(&swap("a", "c", 1_000)).unwrap();
-    sim.run_for(millis(10));
+    inject(&mut sim, swap("a", "c", 1_000), 10);
     assert_eq!(first_bytes(&mut sim, &nodes), [3, 2, 1]);
     sim.heal();
     sim.run_for(millis(10));
@@ -264,15 +220,12 @@ fn temporarily_swapped_disks_return_to_their_owners() {
 fn disks_are_swapped_and_emptied() {
     let (mut sim, nodes) = world(1, &["a", "b"]);
     for (node, byte) in nodes.iter().zip([1, 2]) {
-        let env = sim.env(*node);
-        sim.run(*node, LIMIT, async move { drop(create_durable(&env, "f", byte, 10).await) }).unwrap();
+        run_on(&mut sim, *node, |env| async move { drop(create_durable(&env, "f", byte, 10).await) });
     }
     let swap = |for_ms| Fault::SwapDisks { left: a(), right: "b".into(), restart_ms: Some(5), for_ms };
-    sim.apply(&swap(None)).unwrap();
-    sim.run_for(millis(10));
+    inject(&mut sim, swap(None), 10);
     assert_eq!(first_bytes(&mut sim, &nodes), [2, 1]);
-    sim.apply(&Fault::Empty { node: a(), restart_ms: Some(5) }).unwrap();
-    sim.run_for(millis(10));
+    inject(&mut sim, Fault::Empty { node: a(), restart_ms: Some(5) }, 10);
     let env = sim.env(nodes[0]);
     let names = sim.run(nodes[0], LIMIT, async move { env.disk().list("").await });
     assert_eq!(names, Some(Ok(Vec::new())));
@@ -281,18 +234,16 @@ fn disks_are_swapped_and_emptied() {
 #[test]
 fn a_disk_is_slow_or_stalls() {
     let took = |fault: Option<Fault>| {
-        let (mut sim, nodes) = world(1, &["a"]);
-        let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-        sim.run(nodes[0], LIMIT, async move {
+        let mut sim = alone(1);
+        run_on(&mut sim, A, |env| async move {
             let file = create_durable(&env, "f", 1, 10).await;
             if let Some(fault) = fault {
-                control.apply(&fault).unwrap();
+                control(&env).apply(&fault).unwrap();
             }
             let begin = env.clock().now();
             file.sync().await.unwrap();
             env.clock().now().since(begin)
         })
-        .unwrap()
     };
     let ordinary = took(None);
     assert!(ordinary < millis(1), "{ordinary:?}");
@@ -313,8 +264,7 @@ fn background_write_back_persists_unsynced_data() {
                 file.write_at(0, Bytes::from(vec![version; 4_096])).await.unwrap();
             }
         };
-        let bytes =
-            around_fault(seed, before, crash(), |env| async move { read_all(&env, "f").await.unwrap() });
+        let bytes = read_after(seed, before, crash()).unwrap();
         versions.extend(bytes.chunks(512).map(|sector| sector[0]));
     }
     assert!(versions.contains(&199) && versions.len() > 5, "older versions can survive: {versions:?}");
@@ -324,22 +274,18 @@ fn background_write_back_persists_unsynced_data() {
 fn a_failed_directory_sync_may_lose_names_permanently() {
     let mut kept = BTreeSet::new();
     for seed in 0..SEEDS {
-        let (mut sim, nodes) = world(seed, &["a"]);
-        let (env, control) = (sim.env(nodes[0]), sim.control().clone());
-        sim.run(nodes[0], LIMIT, async move {
+        let mut sim = alone(seed);
+        run_on(&mut sim, A, |env| async move {
             env.disk().create_dir("d").await.unwrap();
             env.disk().sync_dir("").await.unwrap();
             create(&env, "d/f", 1, 10).await.sync().await.unwrap();
-            control.apply(&Fault::SyncFails { node: a(), prefix: "d".into() }).unwrap();
+            control(&env).apply(&Fault::SyncFails { node: a(), prefix: "d".into() }).unwrap();
             assert!(is_io(&env.disk().sync_dir("d").await));
             assert_eq!(env.disk().list("d").await.unwrap(), ["f"]);
             assert_eq!(env.disk().sync_dir("d").await, Ok(()));
-        })
-        .unwrap();
-        sim.apply(&crash()).unwrap();
-        sim.run_for(millis(20));
-        let env = sim.env(nodes[0]);
-        kept.extend(sim.run(nodes[0], LIMIT, async move { env.disk().list("d").await.unwrap().len() }));
+        });
+        inject(&mut sim, crash(), 20);
+        kept.insert(run_on(&mut sim, A, |env| async move { env.disk().list("d").await.unwrap().len() }));
     }
     assert_eq!(kept, BTreeSet::from([0, 1]));
 }

@@ -1,9 +1,9 @@
 //! Task scheduling, virtual time and the process lifecycle.
 
 use super::super::{Fault, MachineConfig, MachineEvent, NodeConfig, Sim, SimEvent};
-use super::{LIMIT, millis, world};
+use super::{A, LIMIT, alone, inject, millis, run_on, world};
 use futures::StreamExt;
-use futures::channel::{mpsc, oneshot};
+use futures::channel::mpsc;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
@@ -16,11 +16,11 @@ use std::time::Duration;
 #[test]
 fn the_seed_picks_the_next_task() {
     let order = |seed| {
-        let (mut sim, nodes) = world(seed, &["a"]);
+        let mut sim = alone(seed);
         let order = Arc::new(Mutex::new(Vec::new()));
         for index in 0..6 {
             let order = order.clone();
-            sim.spawn(nodes[0], "one", async move { order.lock().unwrap().push(index) });
+            sim.spawn(A, "one", async move { order.lock().unwrap().push(index) });
         }
         sim.run_for(millis(1));
         order.lock().unwrap().clone()
@@ -31,9 +31,9 @@ fn the_seed_picks_the_next_task() {
 
 #[test]
 fn time_jumps_to_the_next_event() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
-    let slept = sim.run(nodes[0], 1_000_000 * millis(1_000), async move {
+    let mut sim = alone(1);
+    let env = sim.env(A);
+    let slept = sim.run(A, 1_000_000 * millis(1_000), async move {
         sleep(&env, 500_000 * millis(1_000)).await;
     });
     assert_eq!(slept, Some(()));
@@ -55,20 +55,19 @@ fn a_crash_drops_all_tasks_of_that_node_only() {
     }
     sim.run_for(millis(10));
     assert_eq!(Arc::strong_count(&alive), 7);
-    sim.apply(&Fault::Crash { node: "a".into(), restart_ms: None }).unwrap();
-    sim.run_for(millis(10));
+    inject(&mut sim, Fault::Crash { node: "a".into(), restart_ms: None }, 10);
     assert_eq!(Arc::strong_count(&alive), 4);
     assert!(!sim.is_up(nodes[0]) && sim.is_up(nodes[1]));
 }
 
 #[test]
 fn wakers_of_dead_tasks_are_inert() {
-    let (mut sim, nodes) = world(1, &["a"]);
+    let mut sim = alone(1);
     let kept: Arc<Mutex<Option<Waker>>> = Arc::default();
     let polls = Arc::new(AtomicU32::new(0));
     let (keep, count) = (kept.clone(), polls.clone());
     sim.spawn(
-        nodes[0],
+        A,
         "doomed",
         futures::future::poll_fn(move |context| {
             count.fetch_add(1, Ordering::Relaxed);
@@ -82,8 +81,7 @@ fn wakers_of_dead_tasks_are_inert() {
     sim.run_for(millis(1));
     assert_eq!(polls.load(Ordering::Relaxed), 2, "a live task is woken");
     let again = kept.lock().unwrap().take().unwrap();
-    sim.apply(&Fault::Crash { node: "a".into(), restart_ms: Some(1) }).unwrap();
-    sim.run_for(millis(5));
+    inject(&mut sim, Fault::Crash { node: "a".into(), restart_ms: Some(1) }, 5);
     waker.wake();
     again.wake();
     sim.run_for(millis(5));
@@ -118,8 +116,7 @@ fn a_halted_server_does_nothing_more() {
     let seen = seen.lock().unwrap().clone();
     let halted = SimEvent::Machine(MachineEvent::Halted { reason: "a sync failed".into() });
     assert_eq!(seen, [SimEvent::Machine(MachineEvent::Booted { incarnation: 1 }), halted]);
-    sim.apply(&Fault::Restart { node: "a".into() }).unwrap();
-    sim.run_for(millis(1));
+    inject(&mut sim, Fault::Restart { node: "a".into() }, 1);
     assert_eq!(sim.stats().faults["restart"].struck, 1);
 }
 
@@ -134,8 +131,7 @@ fn a_restart_runs_the_same_process_again() {
         async move { sleep(&env, LIMIT).await }
     });
     for _ in 0..3 {
-        sim.apply(&Fault::Kill { node: "a".into(), restart_ms: Some(20) }).unwrap();
-        sim.run_for(millis(19));
+        inject(&mut sim, Fault::Kill { node: "a".into(), restart_ms: Some(20) }, 19);
         assert!(!sim.is_up(node));
         sim.run_for(millis(2));
         assert!(sim.is_up(node));
@@ -146,30 +142,27 @@ fn a_restart_runs_the_same_process_again() {
 /// The second fault's restart delay replaces the first one's.
 #[test]
 fn a_second_fault_postpones_the_restart() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    sim.apply(&Fault::Kill { node: "a".into(), restart_ms: Some(100) }).unwrap();
-    sim.run_for(millis(50));
-    sim.apply(&Fault::Crash { node: "a".into(), restart_ms: Some(500) }).unwrap();
-    sim.run_for(millis(499));
-    assert!(!sim.is_up(nodes[0]));
+    let mut sim = alone(1);
+    inject(&mut sim, Fault::Kill { node: "a".into(), restart_ms: Some(100) }, 50);
+    inject(&mut sim, Fault::Crash { node: "a".into(), restart_ms: Some(500) }, 499);
+    assert!(!sim.is_up(A));
     sim.run_for(millis(2));
-    assert!(sim.is_up(nodes[0]));
+    assert!(sim.is_up(A));
 }
 
 #[test]
 fn a_paused_node_runs_nothing_while_its_clock_advances() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
+    let mut sim = alone(1);
+    let env = sim.env(A);
     let (note, mut notes) = mpsc::unbounded();
-    sim.spawn(nodes[0], "ticks", async move {
+    sim.spawn(A, "ticks", async move {
         loop {
             sleep(&env, millis(10)).await;
             let _ = note.unbounded_send(env.clock().now());
         }
     });
     sim.run_for(millis(100));
-    sim.apply(&Fault::Pause { node: "a".into(), for_ms: Some(500) }).unwrap();
-    sim.run_for(millis(1_000));
+    inject(&mut sim, Fault::Pause { node: "a".into(), for_ms: Some(500) }, 1_000);
     let ticks: Vec<Instant> = std::iter::from_fn(|| notes.try_recv().ok()).collect();
     let gaps: Vec<u64> = ticks.windows(2).map(|pair| pair[1].since(pair[0]).as_millis() as u64).collect();
     assert_eq!(gaps.iter().filter(|gap| **gap > 20).count(), 1, "{gaps:?}");
@@ -178,9 +171,9 @@ fn a_paused_node_runs_nothing_while_its_clock_advances() {
 
 #[test]
 fn a_spinning_task_is_named_in_the_panic() {
-    let (mut sim, nodes) = world(1, &["a"]);
+    let mut sim = alone(1);
     sim.spawn(
-        nodes[0],
+        A,
         "spinner",
         futures::future::poll_fn(|context| {
             context.waker().wake_by_ref();
@@ -195,52 +188,41 @@ fn a_spinning_task_is_named_in_the_panic() {
 
 #[test]
 fn a_loop_of_expired_sleeps_panics() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
-    sim.spawn(nodes[0], "restless", async move {
+    let mut sim = alone(1);
+    let env = sim.env(A);
+    sim.spawn(A, "restless", async move {
         loop {
             sleep(&env, Duration::ZERO).await;
         }
     });
     let run = std::panic::AssertUnwindSafe(|| sim.run_for(millis(1)));
     assert!(std::panic::catch_unwind(run).is_err());
-    assert_eq!(sim.polling(), Some((nodes[0], "restless")));
+    assert_eq!(sim.polling(), Some((A, "restless")));
 }
 
 /// Third-party wakers and destructors can run at any point and must never find the lock held.
 #[test]
 fn dropping_tasks_does_not_deadlock() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
-    sim.spawn(nodes[0], "crowd", async move {
+    let mut sim = alone(1);
+    let env = sim.env(A);
+    sim.spawn(A, "crowd", async move {
         let mut sleeps: futures::stream::FuturesUnordered<_> =
-            (1..50_u64).map(|index| sleep_boxed(env.clone(), index)).collect();
+            (1..50_u64).map(|index| sleep(&env, millis(index))).collect();
         while sleeps.next().await.is_some() {}
     });
     sim.run_for(millis(20));
-    sim.apply(&Fault::Crash { node: "a".into(), restart_ms: None }).unwrap();
-    sim.run_for(millis(100));
+    inject(&mut sim, Fault::Crash { node: "a".into(), restart_ms: None }, 100);
     drop(sim);
-}
-
-fn sleep_boxed(env: super::super::SimEnv, index: u64) -> futures::future::BoxFuture<'static, ()> {
-    Box::pin(async move { sleep(&env, millis(index)).await })
 }
 
 #[test]
 fn compute_takes_time_and_longer_on_a_slow_cpu() {
     let took = |slow: bool| {
-        let (mut sim, nodes) = world(1, &["a"]);
+        let mut sim = alone(1);
         if slow {
             sim.apply(&Fault::SlowCpu { node: "a".into(), factor: 10, for_ms: None }).unwrap();
         }
-        let env = sim.env(nodes[0]);
-        let (done, result) = oneshot::channel();
-        sim.run(nodes[0], LIMIT, async move {
-            let sum = env.compute(1 << 20, || 42).await;
-            let _ = done.send(sum);
-        });
-        assert_eq!(result.now_or_never_value(), Some(42));
+        assert_eq!(run_on(&mut sim, A, |env| async move { env.compute(1 << 20, || 42).await }), 42);
         sim.now().as_nanos()
     };
     let (fast, slow) = (took(false), took(true));
@@ -250,7 +232,7 @@ fn compute_takes_time_and_longer_on_a_slow_cpu() {
 #[test]
 fn a_process_restarts_with_another_version_and_a_fresh_rng() {
     let mut sim = Sim::new(1, MachineConfig::calm());
-    let node = sim.add_node("a", NodeConfig { wire_version: 3, ..NodeConfig::default() });
+    let node = sim.add_node("a", NodeConfig { wire_version: 3 });
     let seen = Arc::new(Mutex::new(Vec::new()));
     let keep = seen.clone();
     sim.boot(node, move |env| {
@@ -258,8 +240,7 @@ fn a_process_restarts_with_another_version_and_a_fresh_rng() {
         async move {}
     });
     let fault = Fault::Version { node: "a".into(), wire_version: 4, restart_ms: Some(1) };
-    sim.apply(&fault).unwrap();
-    sim.run_for(millis(5));
+    inject(&mut sim, fault, 5);
     let seen = seen.lock().unwrap().clone();
     assert_eq!([seen[0].0, seen[1].0], [3, 4]);
     assert_ne!(seen[0].1, seen[1].1);
@@ -269,15 +250,4 @@ fn a_process_restarts_with_another_version_and_a_fresh_rng() {
 fn a_simulation_can_be_moved_to_another_thread() {
     fn assert_send<T: Send>() {}
     assert_send::<Sim>();
-}
-
-/// Takes the value from a channel that should already have one.
-trait NowOrNever<T> {
-    fn now_or_never_value(self) -> Option<T>;
-}
-
-impl<T> NowOrNever<T> for oneshot::Receiver<T> {
-    fn now_or_never_value(mut self) -> Option<T> {
-        self.try_recv().ok().flatten()
-    }
 }

@@ -10,7 +10,7 @@ mod fuzz;
 mod network;
 mod trigger;
 
-use super::{MachineConfig, NodeConfig, NodeId, Sim};
+use super::{Control, Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
 use bytes::Bytes;
 use mooseng_core::env::{Body, Frame};
 use std::time::Duration;
@@ -34,6 +34,38 @@ fn world_of(seed: u64, config: MachineConfig, names: &[&str]) -> (Sim, Vec<NodeI
         })
         .collect();
     (sim, nodes)
+}
+
+/// The only node of most tests.
+const A: NodeId = NodeId(0);
+
+/// The name of node [`A`].
+fn a() -> String {
+    "a".into()
+}
+
+/// A calm simulation with only node [`A`].
+fn alone(seed: u64) -> Sim {
+    world(seed, &["a"]).0
+}
+
+/// Runs a task on a node. Panics unless it finishes.
+fn run_on<F>(sim: &mut Sim, node: NodeId, task: impl FnOnce(SimEnv) -> F) -> F::Output
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    sim.run(node, LIMIT, task(sim.env(node))).expect("the task finishes")
+}
+
+/// Lets a task control the simulation that runs it.
+fn control(env: &SimEnv) -> Control {
+    Control { shared: env.shared.clone() }
+}
+
+/// Injects a fault, and then lets `wait_ms` pass.
+fn inject(sim: &mut Sim, fault: Fault, wait_ms: u64) {
+    sim.apply(&fault).unwrap();
+    sim.run_for(millis(wait_ms));
 }
 
 fn frame(text: &str) -> Frame<super::SimExtent> {

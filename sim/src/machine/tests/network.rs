@@ -2,7 +2,7 @@
 
 use super::super::{Fault, MachineConfig, NodeId, Sim, SimConn, SimEnv, SimReceiver, SimSender, Span};
 use super::disk::create_durable;
-use super::{LIMIT, frame, millis, world, world_of};
+use super::{LIMIT, frame, millis, run_on, world, world_of};
 use bytes::Bytes;
 use mooseng_core::env::{
     Address, Body, Clock, Conn, Env, File, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, sleep,
@@ -103,15 +103,13 @@ fn a_sender_times_out_and_the_peer_notices_when_it_sends() {
     let seconds = gave_up.unwrap().as_nanos() / 1_000_000_000;
     assert_eq!(seconds, 8, "the configured silence timeout");
     sim.heal();
-    let peer = sim.env(nodes[1]);
-    sim.run(nodes[1], LIMIT, async move {
+    run_on(&mut sim, nodes[1], |peer| async move {
         let waited = timeout(&peer, Duration::from_secs(60), b.1.recv()).await;
         assert!(waited.is_err(), "a side that only receives does not notice");
         b.0.send(frame("are you there?")).await.unwrap();
         assert!(is_closed(&b.1.recv().await));
         assert!(is_closed(&b.0.send(frame("hello?")).await));
-    })
-    .unwrap();
+    });
 }
 
 /// The sender also times out if its data arrives but the acknowledgements are lost.
@@ -140,8 +138,7 @@ fn a_crash_leaves_the_other_end_half_open() {
         let Pair { mut sim, nodes, a, mut b } = pair(1);
         sim.apply(&Fault::Crash { node: "a".into(), restart_ms }).unwrap();
         drop(a);
-        let peer = sim.env(nodes[1]);
-        let heard = sim.run(nodes[1], LIMIT, async move {
+        let heard = run_on(&mut sim, nodes[1], |peer| async move {
             let waited = timeout(&peer, Duration::from_secs(30), b.1.recv()).await;
             assert!(waited.is_err(), "a crash sends no reset");
             let begin = peer.clock().now();
@@ -149,7 +146,6 @@ fn a_crash_leaves_the_other_end_half_open() {
             assert!(is_closed(&b.1.recv().await));
             peer.clock().now().since(begin)
         });
-        let heard = heard.unwrap();
         match restart_ms {
             Some(_) => assert!(heard < millis(5), "the rebooted host resets at once: {heard:?}"),
             None => assert!(heard >= Duration::from_secs(7), "the host is down: {heard:?}"),

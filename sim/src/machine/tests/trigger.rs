@@ -4,7 +4,7 @@ use super::super::{
     Fault, MachineConfig, MachineEvent, NodeConfig, OperationKind, Sim, SimEvent, Timing, Trigger,
 };
 use super::disk::{SEEDS, create_durable, read_all};
-use super::{LIMIT, millis, world, world_of};
+use super::{A, LIMIT, alone, millis, run_on, world_of};
 use bytes::Bytes;
 use mooseng_core::env::{Env, File, sleep};
 use mooseng_core::event::Event;
@@ -19,10 +19,10 @@ fn trigger(kind: OperationKind, count: u32, timing: Timing, prefix: &str) -> Tri
 /// Writes and syncs versions 2, 3, 4, … of a file and crashes at the second sync. Returns the last
 /// acknowledged version and the version found after the restart.
 fn crash_at_second_sync(seed: u64, timing: Timing) -> (u8, u8) {
-    let (mut sim, nodes) = world(seed, &["a"]);
+    let mut sim = alone(seed);
     let acknowledged = Arc::new(Mutex::new(0));
-    let (env, control, last) = (sim.env(nodes[0]), sim.control().clone(), acknowledged.clone());
-    let done = sim.run(nodes[0], LIMIT, async move {
+    let (env, control, last) = (sim.env(A), sim.control().clone(), acknowledged.clone());
+    let done = sim.run(A, LIMIT, async move {
         let file = create_durable(&env, "log", 1, 512).await;
         create_durable(&env, "other", 1, 512).await;
         control.arm(trigger(OperationKind::Sync, 2, timing, "log")).unwrap();
@@ -33,8 +33,8 @@ fn crash_at_second_sync(seed: u64, timing: Timing) -> (u8, u8) {
         }
     });
     assert_eq!(done, None, "the node crashed");
-    let env = sim.env(nodes[0]);
-    let found = sim.run(nodes[0], LIMIT, async move { read_all(&env, "log").await.unwrap()[0] });
+    let env = sim.env(A);
+    let found = sim.run(A, LIMIT, async move { read_all(&env, "log").await.unwrap()[0] });
     let acknowledged = *acknowledged.lock().unwrap();
     (acknowledged, found.unwrap())
 }
@@ -82,10 +82,9 @@ fn an_observer_arms_a_trigger_during_a_poll() {
 
 #[test]
 fn operations_are_counted_and_unknown_names_refused() {
-    let (mut sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
-    sim.run(nodes[0], LIMIT, async move { drop(create_durable(&env, "f", 1, 10).await) }).unwrap();
-    let counts = sim.counts(nodes[0]);
+    let mut sim = alone(1);
+    run_on(&mut sim, A, |env| async move { drop(create_durable(&env, "f", 1, 10).await) });
+    let counts = sim.counts(A);
     let kinds = [OperationKind::Names, OperationKind::Write, OperationKind::Sync, OperationKind::SyncDir];
     assert_eq!(kinds.map(|kind| counts.of(kind)), [1, 1, 1, 1]);
     let mut wrong = trigger(OperationKind::Sync, 1, Timing::Before, "");
@@ -148,7 +147,7 @@ fn points_are_independent() {
 
 #[test]
 fn the_calm_configuration_disables_buggify() {
-    let (sim, nodes) = world(1, &["a"]);
-    let env = sim.env(nodes[0]);
+    let sim = alone(1);
+    let env = sim.env(A);
     assert!((0..1_000).all(|_| !env.buggify("p0")));
 }

@@ -18,11 +18,23 @@ fn put(model: &mut ContentModel, client: usize, tick: u64, offset: u64, length: 
     id
 }
 
+/// A model with one write of `length` bytes at offset 0, durable since tick 12.
+fn with_synced_write(length: u64) -> (ContentModel, ChangeId) {
+    let mut model = ContentModel::default();
+    let id = put(&mut model, 0, 10, 0, length);
+    model.synced(file(), 0, at(11), at(12));
+    (model, id)
+}
+
 /// Checks a late read through a handle opened at `opened`.
 fn read(model: &ContentModel, opened: u64, offset: u64, wanted: u64, bytes: &[u8]) -> ReadVerdict {
     let (opened, began) = (at(opened), at(999));
     let read = Read { file: file(), client: 7, opened, began, ended: at(1_000), offset, wanted, bytes };
     model.check_read(&read)
+}
+
+fn is_foreign(verdict: &ReadVerdict) -> bool {
+    matches!(verdict, ReadVerdict::Foreign(_))
 }
 
 fn is_stale(verdict: &ReadVerdict) -> bool {
@@ -54,9 +66,7 @@ fn unacknowledged_writes_may_or_may_not_be_visible() {
 
 #[test]
 fn writes_acknowledged_before_open_must_be_visible() {
-    let mut model = ContentModel::default();
-    let first = put(&mut model, 0, 10, 0, 100);
-    model.synced(file(), 0, at(11), at(12));
+    let (mut model, first) = with_synced_write(100);
     let second = put(&mut model, 0, 20, 50, 100);
     model.synced(file(), 0, at(21), at(25));
     let old = bytes_of(first, 0, 100);
@@ -108,58 +118,41 @@ fn appended_bytes_may_be_anywhere_until_their_offset_is_known() {
     assert_eq!(read(&model, 30, 0, 200, &old), ReadVerdict::Valid);
     let mut torn = whole.clone();
     torn[60] ^= 1;
-    assert!(matches!(read(&model, 30, 0, 200, &torn), ReadVerdict::Foreign(_)));
+    assert!(is_foreign(&read(&model, 30, 0, 200, &torn)));
     model.placed(file(), appended, 50);
     model.returned(file(), appended, at(31));
     model.synced(file(), 1, at(32), at(33));
     assert_eq!(read(&model, 40, 0, 200, &whole), ReadVerdict::Valid);
     assert!(is_stale(&read(&model, 40, 0, 200, &old)));
     let elsewhere = [&new[..], &old].concat();
-    assert!(matches!(read(&model, 40, 0, 200, &elsewhere), ReadVerdict::Foreign(_)));
+    assert!(is_foreign(&read(&model, 40, 0, 200, &elsewhere)));
 }
 
 #[test]
 fn corrupt_misplaced_or_future_bytes_are_foreign() {
-    let mut model = ContentModel::default();
-    let id = put(&mut model, 0, 10, 0, 4_096);
-    model.synced(file(), 0, at(11), at(12));
+    let (mut model, id) = with_synced_write(4_096);
     let mut corrupt = bytes_of(id, 0, 4_096);
     corrupt[700] ^= 4;
     assert!(
         matches!(read(&model, 20, 0, 4_096, &corrupt), ReadVerdict::Foreign(what) if what.contains("700"))
     );
     let moved = bytes_of(id, 512, 512);
-    assert!(matches!(read(&model, 20, 0, 512, &moved), ReadVerdict::Foreign(_)));
+    assert!(is_foreign(&read(&model, 20, 0, 512, &moved)));
     let later = put(&mut model, 1, 2_000, 0, 100);
-    assert!(matches!(read(&model, 20, 0, 100, &bytes_of(later, 0, 100)), ReadVerdict::Foreign(_)));
-    assert!(
-        matches!(read(&model, 20, 5_000, 8, &[0; 8]), ReadVerdict::Foreign(_)),
-        "past the end of the file"
-    );
+    assert!(is_foreign(&read(&model, 20, 0, 100, &bytes_of(later, 0, 100))));
+    assert!(is_foreign(&read(&model, 20, 5_000, 8, &[0; 8])), "past the end of the file");
 }
 
 /// Other clients may still see the contents from when they opened the file.
 #[test]
 fn a_client_sees_its_own_changes_through_any_handle() {
-    let mut model = ContentModel::default();
-    let id = put(&mut model, 0, 10, 0, 100);
-    model.synced(file(), 0, at(11), at(12));
+    let (mut model, id) = with_synced_write(100);
     let truncate = model.begin(file(), 0, 0, Change::Truncate { size: 0 }, at(20));
     model.committed(file(), truncate, at(22));
     let bytes = bytes_of(id, 0, 100);
     let by = |client, began| {
-        let (opened, began) = (at(15), at(began));
-        let read = Read {
-            file: file(),
-            client,
-            opened,
-            began,
-            ended: at(99),
-            offset: 0,
-            wanted: 100,
-            bytes: &bytes,
-        };
-        model.check_read(&read)
+        let (file, opened, began, ended) = (file(), at(15), at(began), at(99));
+        model.check_read(&Read { file, client, opened, began, ended, offset: 0, wanted: 100, bytes: &bytes })
     };
     assert_eq!((by(1, 30), by(0, 21)), (ReadVerdict::Valid, ReadVerdict::Valid));
     assert!(is_stale(&by(0, 22)));
@@ -183,9 +176,7 @@ fn concurrent_writes_may_take_effect_in_any_order() {
 
 #[test]
 fn truncated_range_reads_as_zeros_after_the_file_grows() {
-    let mut model = ContentModel::default();
-    let first = put(&mut model, 0, 10, 0, 100);
-    model.synced(file(), 0, at(11), at(12));
+    let (mut model, first) = with_synced_write(100);
     let truncate = model.begin(file(), 0, 0, Change::Truncate { size: 40 }, at(20));
     model.committed(file(), truncate, at(22));
     let head = bytes_of(first, 0, 40);
@@ -201,9 +192,7 @@ fn truncated_range_reads_as_zeros_after_the_file_grows() {
 
 #[test]
 fn lengthen_preserves_data() {
-    let mut model = ContentModel::default();
-    let written = put(&mut model, 0, 10, 0, 100);
-    model.synced(file(), 0, at(11), at(12));
+    let (mut model, written) = with_synced_write(100);
     for (tick, size) in [(20, 40), (30, 120)] {
         let longer = model.begin(file(), 1, 1, Change::Lengthen { size }, at(tick));
         model.committed(file(), longer, at(tick + 2));
@@ -219,7 +208,7 @@ fn truncate_during_a_long_write_may_leave_its_tail() {
     let mut model = ContentModel::default();
     let long = put(&mut model, 0, 10, 0, 100);
     let torn = [&[0; 60][..], &bytes_of(long, 60, 40)].concat();
-    assert!(matches!(read(&model, 50, 0, 100, &torn), ReadVerdict::Foreign(_)), "never truncated");
+    assert!(is_foreign(&read(&model, 50, 0, 100, &torn)), "never truncated");
     let truncate = model.begin(file(), 1, 1, Change::Truncate { size: 0 }, at(11));
     model.committed(file(), truncate, at(12));
     model.synced(file(), 0, at(13), at(20));
@@ -241,9 +230,7 @@ fn close_syncs_only_earlier_writes_of_its_handle() {
 
 #[test]
 fn a_hole_reads_as_zeros_and_leaves_the_length() {
-    let mut model = ContentModel::default();
-    let first = put(&mut model, 0, 10, 0, 100);
-    model.synced(file(), 0, at(11), at(12));
+    let (mut model, first) = with_synced_write(100);
     let hole = model.begin(file(), 1, 1, Change::Punch { offset: 20, length: 30 }, at(20));
     let bytes = bytes_of(first, 0, 100);
     let punched = [&bytes[..20], &[0; 30], &bytes[50..]].concat();

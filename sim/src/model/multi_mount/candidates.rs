@@ -67,7 +67,7 @@ impl Candidates {
     /// Applies a completed change, ordered before or after each in-flight change.
     pub(super) fn change(&mut self, op: &Op, observed: &Outcome) -> Result<(), Expected> {
         let key = self.next_key();
-        let expanded = self.expand(&self.all);
+        let expanded = Self::expand(&self.all);
         self.retain_matching(expanded, |model| model.apply_as(None, &Caller::ROOT, key, op, Some(observed)))
     }
 
@@ -82,23 +82,17 @@ impl Candidates {
         {
             return answer(model);
         }
-        let is_explained =
-            |candidate: &PossibleState, answer: &mut dyn FnMut(&mut Model) -> Result<(), Expected>| {
-                answer(&mut candidate.model.clone()).is_ok()
-            };
         let (mut tried, mut left) = (Vec::new(), Vec::new());
         for candidate in &self.all {
-            if is_explained(candidate, &mut answer) { &mut tried } else { &mut left }.push(candidate.clone());
+            if answer(&mut candidate.model.clone()).is_ok() { &mut tried } else { &mut left }
+                .push(candidate.clone());
         }
-        match self.expand(&left) {
-            Some(expanded) => tried.extend(expanded),
-            None => return self.retain_matching(None, answer),
-        }
-        self.retain_matching(Some(tried), answer)
+        let candidates = Self::expand(&left).map(|expanded| [tried, expanded].concat());
+        self.retain_matching(candidates, answer)
     }
 
     /// Returns `None` if there are too many states.
-    fn expand(&self, candidates: &[PossibleState]) -> Option<Vec<PossibleState>> {
+    fn expand(candidates: &[PossibleState]) -> Option<Vec<PossibleState>> {
         let each: Vec<Vec<PossibleState>> = candidates.iter().map(PossibleState::expand).collect();
         let few = each.iter().all(|expanded| expanded.len() <= CANDIDATES_MAX);
         few.then(|| each.into_iter().flatten().collect())

@@ -49,18 +49,10 @@ impl FileLength {
 
     fn times(&self, mount: usize) -> Option<Vec<Span>> {
         if self.buffered_by_others(mount).next().is_some() {
-            let mut times = self.times.clone()?;
-            for buffered in &self.buffered {
-                times.push(buffered.at?);
-            }
-            return Some(times);
+            return self.times_with(&self.buffered);
         }
         match self.buffered_by(mount).last() {
-            Some(newest) if newest.overtaken => {
-                let mut times = self.times.clone()?;
-                times.push(newest.at?);
-                Some(times)
-            }
+            Some(newest) if newest.overtaken => self.times_with([newest]),
             Some(newest) => newest.at.map(|at| vec![at]),
             None => self.times.clone(),
         }
@@ -68,10 +60,9 @@ impl FileLength {
 
     /// Records that `mount` set the mtime while other mounts may have buffered writes.
     fn overtake(&mut self, mount: usize) {
-        self.buffered
-            .iter_mut()
-            .filter(|buffered| buffered.mount != mount)
-            .for_each(|buffered| buffered.overtaken = true);
+        for buffered in &mut self.buffered {
+            buffered.overtaken |= buffered.mount != mount;
+        }
     }
 
     /// Commits the mount's buffered writes. Returns false if there were none.
@@ -91,11 +82,12 @@ impl FileLength {
         if self.buffered_by_others(mount).next().is_none() {
             return self.times(mount);
         }
-        let mut times = self.times.clone()?;
-        for buffered in self.buffered_by(mount) {
-            times.push(buffered.at?);
-        }
-        Some(times)
+        self.times_with(self.buffered_by(mount))
+    }
+
+    /// The possible mtimes if any of these writes may have been committed last.
+    fn times_with<'a>(&self, writes: impl IntoIterator<Item = &'a BufferedWrite>) -> Option<Vec<Span>> {
+        self.times.clone()?.into_iter().map(Some).chain(writes.into_iter().map(|write| write.at)).collect()
     }
 }
 

@@ -47,9 +47,8 @@ fn strip_attr(attr: &Attr) -> Attr {
 
 impl MountModel {
     pub fn new(limits: impl Into<Limits>) -> Self {
-        let (lengths, images, listings) = (Lengths::default(), Images::default(), Listings::default());
-        let (candidates, reads) = (Candidates::new(limits.into()), Reads::default());
-        Self { candidates, lengths, images, reads, listings }
+        let (lengths, images, reads, listings) = Default::default();
+        Self { candidates: Candidates::new(limits.into()), lengths, images, reads, listings }
     }
 
     /// True if the model stopped checking because too many outcomes are uncertain.
@@ -132,12 +131,8 @@ impl MountModel {
         self.reads.read(mount, inode, at);
     }
 
-    /// Records that a file grew to `size`.
-    pub fn grown(&mut self, mount: usize, file: InodeId, size: u64) {
-        self.truncate(mount, file, size);
-    }
-
-    fn truncate(&mut self, mount: usize, file: InodeId, size: u64) {
+    /// Records that a file was truncated or extended to `size`.
+    pub fn truncate(&mut self, mount: usize, file: InodeId, size: u64) {
         self.images.truncate(mount, file, self.lengths.is_sole_writer(mount, file), size);
         self.lengths.truncate(mount, file, size);
         self.candidates.data_may_change(file);
@@ -302,10 +297,6 @@ impl Model {
         if let Some(node) = self.find(file) {
             self.node(node).observed.forget();
         }
-    }
-
-    fn kind_of(&self, inode: InodeId) -> Option<FileKind> {
-        self.find(inode).map(|node| self.nodes[&node].kind)
     }
 
     fn is_unknown(&self, inode: InodeId) -> bool {

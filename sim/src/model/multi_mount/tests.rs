@@ -1,7 +1,7 @@
 //! Tests of which results the multi-mount model accepts.
 
 use super::*;
-use crate::oracle::testing::{attr, directory, file, name};
+use crate::oracle::testing::{attr, directory, file, name, unlink};
 
 fn regular(counter: u64, links: u32, version: u64) -> Attr {
     Attr { mode: 0o644, ..attr(file(counter), links, version) }
@@ -9,10 +9,6 @@ fn regular(counter: u64, links: u32, version: u64) -> Attr {
 
 fn create(child: &str) -> Op {
     Op::Create { parent: InodeId::ROOT, name: name(child), mode: 0o644, uid: 0, gid: 0 }
-}
-
-fn unlink(child: &str) -> Op {
-    Op::Unlink { parent: InodeId::ROOT, name: name(child) }
 }
 
 fn lookup(child: &str) -> Query {
@@ -44,7 +40,7 @@ fn changes_are_visible_on_other_mounts() {
     assert_eq!(model.answered(1, &lookup("a"), &shows(regular(2, 1, 1))), Ok(()));
     assert!(model.answered(1, &lookup("a"), &Err(Refusal::NotFound)).is_err());
     let mut model = with_a_file();
-    assert_eq!(model.changed(1, &unlink("a"), &Ok(Answer::Done)), Ok(()));
+    assert_eq!(model.changed(1, &unlink(InodeId::ROOT, "a"), &Ok(Answer::Done)), Ok(()));
     assert!(model.answered(0, &lookup("a"), &shows(regular(2, 1, 1))).is_err());
 }
 
@@ -52,7 +48,7 @@ fn changes_are_visible_on_other_mounts() {
 fn uncertain_change_may_apply_late_but_never_reverts() {
     let lost = || {
         let mut model = with_a_file();
-        model.mark_op_uncertain(&unlink("a"));
+        model.mark_op_uncertain(&unlink(InodeId::ROOT, "a"));
         model
     };
     let gone = Err(Refusal::NotFound);
@@ -186,7 +182,7 @@ fn listing_returns_stable_entries_exactly_once() {
         assert_eq!(model.changed(0, &create("b"), &shows(regular(3, 1, 1))), Ok(()));
         model.listing_begins((1, 9), InodeId::ROOT);
         assert_eq!(model.changed(0, &create("c"), &shows(regular(4, 1, 1))), Ok(()));
-        assert_eq!(model.changed(0, &unlink("b"), &Ok(Answer::Done)), Ok(()));
+        assert_eq!(model.changed(0, &unlink(InodeId::ROOT, "b"), &Ok(Answer::Done)), Ok(()));
         model
     };
     let line = |child: &str, counter| (name(child), file(counter));

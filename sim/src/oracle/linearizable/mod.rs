@@ -35,12 +35,8 @@ impl Linearizable {
 }
 
 impl Oracle for Linearizable {
-    fn name(&self) -> &'static str {
-        "linearizable"
-    }
-
-    fn promise(&self) -> Promise {
-        Promise(1)
+    fn identity(&self) -> (&'static str, Promise) {
+        ("linearizable", Promise(1))
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
@@ -58,7 +54,7 @@ impl Oracle for Linearizable {
                 let about = &end.history.operations()[operation];
                 let at = about.ended().unwrap_or(end.at);
                 let what = format!("no order of the operations explains the replies; stuck at {about}");
-                Err(Violation { operation: Some(operation), ..self.violation(at, what) })
+                Err(self.violation(at, what).of_operation(operation))
             }
         }
     }

@@ -6,12 +6,13 @@
 //! or removed, and its parent is never queried. It is part of the initial state of its own partition, and
 //! only its mkdir belongs to the parent's. Slices belong to the file that they were granted for.
 
-use crate::history::{CallInput, Ending, History, Operation};
+use crate::history::{CallInput, History, Operation};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, Name, Op, Outcome, Query};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Operations that can be ordered independently of all other partitions.
+#[derive(Default)]
 pub(super) struct Partition<'a> {
     /// The stable directories that the operations use: the model key, operation and outcome of each mkdir.
     pub(super) initial: Vec<(u64, &'a Op, &'a Outcome)>,
@@ -49,10 +50,8 @@ impl UnionFind {
 }
 
 pub(super) fn partition(history: &History) -> Vec<Partition<'_>> {
-    let counted = |operation: &&Operation| {
-        !matches!(operation.ending, Ending::NotExecuted { .. } | Ending::StoreFirst { .. })
-    };
-    let operations: Vec<&Operation> = history.operations().iter().filter(counted).collect();
+    let operations: Vec<&Operation> =
+        history.operations().iter().filter(|operation| !operation.is_not_executed()).collect();
     let created = created_directories(&operations);
     let granted = granted(&operations);
     let touched = |operation: &Operation| touched(operation, &granted);
@@ -74,9 +73,7 @@ pub(super) fn partition(history: &History) -> Vec<Partition<'_>> {
     let mut parts: BTreeMap<InodeId, Partition<'_>> = BTreeMap::new();
     for operation in &operations {
         let root = sets.find(touched(operation)[0]);
-        let part =
-            parts.entry(root).or_insert_with(|| Partition { initial: Vec::new(), operations: Vec::new() });
-        part.operations.push(operation);
+        parts.entry(root).or_default().operations.push(operation);
     }
     for id in &stable {
         let created = &created[id];

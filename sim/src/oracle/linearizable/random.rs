@@ -4,7 +4,7 @@
 use super::partition::{Partition, partition};
 use super::search::search_partition;
 use super::{SearchResult, search, witness};
-use crate::history::{CallInput, CommitLog, Committed, Ending, History, Request};
+use crate::history::{CallInput, CommitLog, Committed, Ending, History, Operation, Request};
 use crate::model::agreement::{OpGenerator, Shard};
 use mooseng_core::namespace::{Answer, Caller, Outcome, Refusal};
 use mooseng_core::random::{self, Rng};
@@ -114,13 +114,8 @@ impl RandomRun {
         }
         let changed = *self.generator.rng.pick(&answered);
         let mut history = History::default();
-        for operation in self.history.operations() {
-            history.call(
-                operation.client,
-                operation.caller.clone(),
-                operation.input.clone(),
-                operation.called,
-            );
+        for operation @ Operation { client, caller, input, called, .. } in self.history.operations() {
+            history.call(*client, caller.clone(), input.clone(), *called);
             if let Some(request) = operation.request {
                 assert_eq!(history.set_request(operation.number, request), None);
             }

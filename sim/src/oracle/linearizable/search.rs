@@ -35,7 +35,6 @@ pub fn search(history: &History, limits: Limits, steps_max: usize) -> SearchResu
 /// One operation to be put in order.
 struct SearchCandidate<'a> {
     operation: &'a Operation,
-    called: Instant,
     /// `Instant::MAX` if there was no reply: the operation may take effect at any later time.
     answered: Instant,
     /// Whether it has to be part of the order.
@@ -61,10 +60,10 @@ fn candidates<'a>(part: &Partition<'a>) -> Vec<SearchCandidate<'a>> {
                 Ending::Never | Ending::Unknown { .. } if operation.change().is_none() => return None,
                 Ending::Never | Ending::Unknown { .. } => (Instant::MAX, false),
             };
-            Some(SearchCandidate { operation, called: operation.called, answered, required })
+            Some(SearchCandidate { operation, answered, required })
         })
         .collect();
-    candidates.sort_by_key(|candidate| (candidate.called, candidate.answered));
+    candidates.sort_by_key(|candidate| (candidate.operation.called, candidate.answered));
     candidates
 }
 
@@ -82,12 +81,12 @@ pub(super) fn search_partition(part: &Partition<'_>, limits: Limits, steps: &mut
     let mut from = 0;
     let mut furthest = (0, 0);
     loop {
-        let Some(limit) = earliest_reply(&candidates, &placed) else { return SearchResult::Explained };
-        let stuck_at = first_unplaced(&candidates, &placed);
+        let Some(due) = first_due(&candidates, &placed) else { return SearchResult::Explained };
+        let (limit, stuck_at) = (due.answered, due.operation.number);
         let mut stepped = None;
         for choice in from..candidates.len() {
             let candidate = &candidates[choice];
-            if candidate.called > limit {
+            if candidate.operation.called > limit {
                 break;
             }
             if placed[choice] {
@@ -123,21 +122,15 @@ pub(super) fn search_partition(part: &Partition<'_>, limits: Limits, steps: &mut
     }
 }
 
-/// The earliest reply time among the required operations not yet placed. An operation called after that time
-/// cannot come next. `None` if all required operations are placed.
-fn earliest_reply(candidates: &[SearchCandidate<'_>], placed: &[bool]) -> Option<Instant> {
+/// The required operation with the earliest reply among those not yet placed. An operation called after that
+/// reply cannot come next. `None` if all required operations are placed.
+fn first_due<'a>(candidates: &'a [SearchCandidate<'a>], placed: &[bool]) -> Option<&'a SearchCandidate<'a>> {
     let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.required && !**placed);
-    left.map(|(candidate, _)| candidate.answered).min()
-}
-
-fn first_unplaced(candidates: &[SearchCandidate<'_>], placed: &[bool]) -> usize {
-    let left = candidates.iter().zip(placed).filter(|(candidate, placed)| candidate.required && !**placed);
-    let first = left.min_by_key(|(candidate, _)| candidate.answered);
-    first.map_or(0, |(candidate, _)| candidate.operation.number)
+    left.map(|(candidate, _)| candidate).min_by_key(|candidate| candidate.answered)
 }
 
 fn try_apply(model: &mut Model, operation: &Operation) -> bool {
-    let reply = operation.answered().map(|(_, outcome, _)| outcome);
+    let reply = operation.outcome();
     let session = operation.request.map(|request| request.session);
     match (&operation.input, reply) {
         (CallInput::Change(change), reply) => {

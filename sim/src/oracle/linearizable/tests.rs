@@ -4,7 +4,7 @@ use super::super::testing::*;
 use super::*;
 use crate::history::{CallInput, Ending};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Op, Query, Refusal, RenameMode};
+use mooseng_core::namespace::{Answer, Query, Refusal};
 
 const ROOT: InodeId = InodeId::ROOT;
 
@@ -12,18 +12,8 @@ fn oracle() -> Linearizable {
     Linearizable::new(100, 64)
 }
 
-fn lookup(parent: InodeId, child: &str) -> CallInput {
-    CallInput::Query(Query::Lookup { parent, name: name(child) })
-}
-
-fn rename(source: &str, target: &str) -> Op {
-    Op::Rename {
-        source_parent: ROOT,
-        source_name: name(source),
-        target_parent: ROOT,
-        target_name: name(target),
-        mode: RenameMode::Replace,
-    }
+fn lookup(parent: InodeId, child: &str) -> Query {
+    Query::Lookup { parent, name: name(child) }
 }
 
 fn run_search(script: &Script) -> SearchResult {
@@ -46,9 +36,8 @@ fn a_sequential_history_passes() {
     let mut script = Script::new();
     script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
     script.change(1, create_in(ROOT, "a"), Err(Refusal::Exists));
-    script.change(0, rename("a", "b"), Ok(Answer::Done));
-    let query = script.call(1, lookup(ROOT, "b"));
-    script.answer(query, attr_reply(file(1), 1, 2), 3);
+    script.change(0, replace((ROOT, "a"), (ROOT, "b")), Ok(Answer::Done));
+    script.query(1, lookup(ROOT, "b"), attr_reply(file(1), 1, 2), 3);
     assert_linearizable(&script);
 }
 
@@ -67,8 +56,7 @@ fn a_lost_update_is_found() {
 fn a_stale_read_is_found() {
     let mut script = Script::new();
     script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
-    let query = script.call(1, lookup(ROOT, "a"));
-    script.answer(query, Err(Refusal::NotFound), 0);
+    script.query(1, lookup(ROOT, "a"), Err(Refusal::NotFound), 0);
     let violation = expect_violation(&script);
     assert!(violation.what.contains("but was called after operation 0"), "{violation}");
 }
@@ -78,13 +66,12 @@ fn a_cached_reply_is_valid_until_the_entry_changes() {
     let mut script = Script::new();
     script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
     script.change(1, create_in(ROOT, "b"), attr_reply(file(2), 1, 1));
-    let query = script.call(0, lookup(ROOT, "a"));
+    let query = script.call(0, CallInput::Query(lookup(ROOT, "a")));
     script.answer_from_cache(query, attr_reply(file(1), 1, 1), 1);
-    let query = script.call(0, lookup(ROOT, "b"));
-    script.answer(query, attr_reply(file(2), 1, 1), 2);
+    script.query(0, lookup(ROOT, "b"), attr_reply(file(2), 1, 1), 2);
     assert_linearizable(&script);
-    script.change(1, rename("a", "c"), Ok(Answer::Done));
-    let query = script.call(0, lookup(ROOT, "a"));
+    script.change(1, replace((ROOT, "a"), (ROOT, "c")), Ok(Answer::Done));
+    let query = script.call(0, CallInput::Query(lookup(ROOT, "a")));
     script.answer_from_cache(query, attr_reply(file(1), 1, 1), 1);
     assert_eq!(expect_violation(&script).operation, Some(query));
 }
@@ -93,8 +80,7 @@ fn a_cached_reply_is_valid_until_the_entry_changes() {
 fn a_read_may_miss_a_concurrent_change() {
     let mut script = Script::new();
     let create = script.call(0, CallInput::Change(create_in(ROOT, "a")));
-    let query = script.call(1, lookup(ROOT, "a"));
-    script.answer(query, Err(Refusal::NotFound), 0);
+    script.query(1, lookup(ROOT, "a"), Err(Refusal::NotFound), 0);
     let index = script.commit(create);
     script.answer(create, attr_reply(file(1), 1, 1), index);
     assert_linearizable(&script);
@@ -105,15 +91,13 @@ fn a_rename_seen_half_done_is_found() {
     for (first, second) in [("b", "a"), ("a", "b")] {
         let mut script = Script::new();
         script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
-        let renaming = script.call(0, CallInput::Change(rename("a", "b")));
+        let renaming = script.call(0, CallInput::Change(replace((ROOT, "a"), (ROOT, "b"))));
         let index = script.commit(renaming);
         // Both lookups run during the rename, and find the file under both names or under neither.
         let both = first == "b";
         let seen = |there: bool| if there { attr_reply(file(1), 1, 1) } else { Err(Refusal::NotFound) };
-        let one = script.call(1, lookup(ROOT, first));
-        script.answer(one, seen(both), index);
-        let other = script.call(1, lookup(ROOT, second));
-        script.answer(other, seen(both), index);
+        script.query(1, lookup(ROOT, first), seen(both), index);
+        script.query(1, lookup(ROOT, second), seen(both), index);
         script.answer(renaming, Ok(Answer::Done), index);
         expect_violation(&script);
     }
@@ -129,9 +113,8 @@ fn a_timed_out_change_may_or_may_not_take_effect() {
         if happened {
             index = script.commit(create);
         }
-        let query = script.call(1, lookup(ROOT, "a"));
         let seen = if happened { attr_reply(file(1), 1, 1) } else { Err(Refusal::NotFound) };
-        script.answer(query, seen, index);
+        script.query(1, lookup(ROOT, "a"), seen, index);
         assert_linearizable(&script);
     }
 }
@@ -142,10 +125,8 @@ fn a_timed_out_change_cannot_appear_and_then_vanish() {
     let create = script.call(0, CallInput::Change(create_in(ROOT, "a")));
     script.give_up(create);
     let index = script.commit(create);
-    let first = script.call(1, lookup(ROOT, "a"));
-    script.answer(first, attr_reply(file(1), 1, 1), index);
-    let second = script.call(1, lookup(ROOT, "a"));
-    script.answer(second, Err(Refusal::NotFound), index);
+    script.query(1, lookup(ROOT, "a"), attr_reply(file(1), 1, 1), index);
+    script.query(1, lookup(ROOT, "a"), Err(Refusal::NotFound), index);
     assert_eq!(expect_violation(&script).operation, Some(2));
 }
 
@@ -153,7 +134,7 @@ fn a_timed_out_change_cannot_appear_and_then_vanish() {
 fn an_id_used_twice_is_found() {
     let mut script = Script::new();
     script.change(0, create_in(ROOT, "a"), attr_reply(file(1), 1, 1));
-    script.change(0, Op::Unlink { parent: ROOT, name: name("a") }, Ok(Answer::Done));
+    script.change(0, unlink(ROOT, "a"), Ok(Answer::Done));
     script.change(0, create_in(ROOT, "b"), attr_reply(file(1), 1, 1));
     assert_eq!(expect_violation(&script).expected.unwrap(), "an inode id never used before, not f1");
 }
@@ -230,13 +211,7 @@ fn a_directory_moved_deep_into_its_own_subtree_is_found() {
         homes.push(id);
         above = id;
     }
-    let moves = Op::Rename {
-        source_parent: ROOT,
-        source_name: name("d"),
-        target_parent: homes[2],
-        target_name: name("x"),
-        mode: RenameMode::Replace,
-    };
+    let moves = replace((ROOT, "d"), (homes[2], "x"));
     script.change(0, moves.clone(), Err(Refusal::Invalid));
     assert_linearizable(&script);
     script.change(0, moves, Ok(Answer::Done));
@@ -250,18 +225,9 @@ fn a_stale_parent_after_a_move_is_found() {
     for (parent, child, id) in [(ROOT, "old", old), (ROOT, "new", new), (old, "moved", moved)] {
         script.change(0, mkdir_in(parent, child), attr_reply(id, 2, 1));
     }
-    let moves = Op::Rename {
-        source_parent: old,
-        source_name: name("moved"),
-        target_parent: new,
-        target_name: name("moved"),
-        mode: RenameMode::Replace,
-    };
-    script.change(0, moves, Ok(Answer::Done));
+    script.change(0, replace((old, "moved"), (new, "moved")), Ok(Answer::Done));
     let query_parent = |script: &mut Script, parent| {
-        let number = script.call(1, CallInput::Query(Query::Parent { directory: moved }));
-        script.answer(number, Ok(Answer::Parent(parent)), 4);
-        number
+        script.query(1, Query::Parent { directory: moved }, Ok(Answer::Parent(parent)), 4)
     };
     query_parent(&mut script, new);
     assert_linearizable(&script);

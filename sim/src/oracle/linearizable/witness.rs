@@ -2,7 +2,7 @@
 //! client's cache is placed as early as real time allows, because the client claims that nothing has changed
 //! since.
 
-use crate::history::{CallInput, CommitLog, Committed, Ending, History, Operation};
+use crate::history::{CallInput, CommitLog, History, Operation};
 use crate::model::{Expected, Limits, Model};
 use mooseng_core::time::Instant;
 
@@ -33,9 +33,9 @@ impl WitnessError {
     }
 
     fn wrong_reply(operation: &Operation, expected: &Expected) -> Self {
-        let got = match operation.answered() {
-            Some((_, Ok(answer), _)) => format!("{answer:?}"),
-            Some((_, Err(refusal), _)) => format!("a refusal ({refusal})"),
+        let got = match operation.outcome() {
+            Some(Ok(answer)) => format!("{answer:?}"),
+            Some(Err(refusal)) => format!("a refusal ({refusal})"),
             None => "no reply, but a replica reported the outcome".to_owned(),
         };
         let expected = Some(expected.to_string());
@@ -64,7 +64,7 @@ fn execution_order<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Plac
             let what = format!("request {request} took effect at index {index}, but no client sent it");
             return Err(WitnessError { at: None, what, operation: None, expected: None });
         };
-        if let Ending::NotExecuted { .. } | Ending::StoreFirst { .. } = operation.ending {
+        if operation.is_not_executed() {
             let what = format!("{operation} took effect at index {index}, but was reported as not executed");
             return Err(WitnessError::of(operation, what));
         }
@@ -141,11 +141,10 @@ fn replay(placed: &[Placed<'_>], log: &CommitLog, limits: Limits) -> Result<(), 
     let mut model = Model::new(limits);
     for one in placed {
         let operation = one.operation;
-        let reply = operation.answered().map(|(_, outcome, _)| outcome);
+        let reply = operation.outcome();
         let result = match &operation.input {
             CallInput::Change(change) => {
-                let reported =
-                    log.get(one.position.index).and_then(|entry: &Committed| entry.outcome.as_ref());
+                let reported = log.get(one.position.index).and_then(|entry| entry.outcome.as_ref());
                 if let (Some(reply), Some(reported)) = (reply, reported)
                     && reply != reported
                 {

@@ -130,7 +130,7 @@ impl FaultDraw<'_> {
             NodeKind::Chunks => return self.chunk_server_pair(self.chunk_servers),
             NodeKind::Clients => return self.client_pair(),
         }
-        let one = self.rng.between(1, u64::from(self.servers)) as u32;
+        let one = self.number(self.servers);
         let client = Member::Client(1).to_string();
         if self.servers == 1 || self.rng.chance(250_000) {
             let server = Member::Server(one).to_string();
@@ -142,14 +142,14 @@ impl FaultDraw<'_> {
 
     /// A chunk server and one of its peers.
     fn chunk_server_pair(&mut self, count: u32) -> (String, String) {
-        let one = self.rng.between(1, u64::from(count)) as u32;
+        let one = self.number(count);
         let other = match self.rng.below(3) {
-            0 => Member::Server(self.rng.between(1, u64::from(self.servers)) as u32),
+            0 => Member::Server(self.number(self.servers)),
             1 if count > 1 => {
                 let ahead = self.rng.between(1, u64::from(count) - 1) as u32;
                 Member::Chunk((one - 1 + ahead) % count + 1)
             }
-            _ => Member::Client(self.rng.between(1, u64::from(self.clients)) as u32),
+            _ => Member::Client(self.number(self.clients)),
         };
         let (one, other) = (Member::Chunk(one).to_string(), other.to_string());
         if self.rng.chance(500_000) { (one, other) } else { (other, one) }

@@ -1,9 +1,9 @@
 //! Draws the file data workload: all clients write and read a few files of at most a few hundred KiB.
 
-use super::super::{Action, Base, Step, StepPath, Weights};
-use super::random_subset;
+use super::super::{Action, Step, StepPath, Weights};
+use super::{Pace, fsync_or_close, random_subset};
 use mooseng_core::class::StorageClass;
-use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
+use mooseng_core::namespace::{Op, RenameMode};
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -22,10 +22,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let files = rng.between(1, FILES.len() as u64) as usize;
     let (kinds, kind_weights) = random_subset(&weights.operations, &mut rng);
     let large = *rng.pick(&[0, 50_000, 300_000]);
-    let span = weights.faults_end.as_micros() as u64;
-    let burst = *rng.pick(&weights.bursts);
-    let paused = (actions * u64::from(1_000_000 - burst) / 1_000_000).max(1);
-    let pause = (2 * span * clients as u64 / paused).max(2);
+    let pace = Pace::draw(weights, actions, clients as u64, &mut rng);
     let interrupted = *rng.pick(&[0, 0, 10_000, 100_000]);
     let copies = *random::stream(seed, "plan: copying", 0, 0).pick(&[0, 50_000, 200_000]);
     let mut draw = FileDraw { clients: vec![Vec::new(); clients], labels: 0, large };
@@ -33,10 +30,10 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     for number in 0..actions {
         let mut rng = random::stream(seed, "plan: file step", 0, number);
         let client = rng.below(clients as u64) as usize;
-        let micros = if rng.chance(burst) { rng.below(2_000) } else { rng.below(pause) };
+        let micros = pace.wait_micros(&mut rng);
         let timeout = Duration::from_micros(*rng.pick(&[200, 5_000, 50_000]));
         let within = rng.chance(interrupted).then_some(timeout);
-        let file = in_root(rng.pick::<&str>(&FILES[..files]));
+        let file = StepPath::in_root(rng.pick::<&str>(&FILES[..files]));
         let before = draw.clients[client].len();
         let kind = rng.weighted(&kind_weights);
         draw.action(kinds[kind], client, file, number, &mut rng);
@@ -49,16 +46,12 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         }
         let mut rng = random::stream(seed, "plan: copy", 0, number);
         if rng.chance(copies) {
-            let mut file = || in_root(rng.pick::<&str>(&FILES[..files]));
+            let mut file = || StepPath::in_root(rng.pick::<&str>(&FILES[..files]));
             let (source, target) = (file(), file());
             draw.copy(client, source, target, &mut rng);
         }
     }
     draw.clients
-}
-
-fn in_root(name: &str) -> StepPath {
-    StepPath { base: Base::Root, names: vec![Name::new(name.to_owned()).expect("drawn names are valid")] }
 }
 
 struct FileDraw {
@@ -73,8 +66,7 @@ impl FileDraw {
         let creates = matches!(action, Action::Change(Op::Create { .. } | Op::Mkdir { .. }));
         let label = creates.then_some(self.labels);
         self.labels += u32::from(creates);
-        let wait = Duration::ZERO;
-        self.clients[client].push(Step { wait, action, caller: Caller::ROOT, label, within: None });
+        self.clients[client].push(Step { label, ..Step::after(Duration::ZERO, action) });
         StepPath::labeled(self.labels.saturating_sub(1))
     }
 
@@ -84,7 +76,7 @@ impl FileDraw {
         let root: StorageClass = classes[rng.below(3) as usize].parse().expect("the class is valid");
         self.push(0, Action::Change(Op::SetClass { inode: StepPath::root(), class: root }));
         for file in files {
-            let inode = self.push(0, Action::create(in_root(file)));
+            let inode = self.push(0, Action::create(StepPath::in_root(file)));
             if rng.chance(700_000) {
                 let class = rng.pick(&classes).parse().expect("the class is valid");
                 self.push(0, Action::Change(Op::SetClass { inode, class }));
@@ -137,7 +129,7 @@ impl FileDraw {
             "append" => self.append(client, file, rng),
             "update" => self.update(client, file, rng),
             "rewrite" => self.rewrite(client, file, rng),
-            _ => drop(self.push(client, Action::unlink(in_root(&format!("s{}", rng.below(20)))))),
+            _ => drop(self.push(client, Action::unlink(StepPath::in_root(&format!("s{}", rng.below(20)))))),
         }
     }
 
@@ -156,16 +148,11 @@ impl FileDraw {
 
     /// Like an editor: writes a temporary file, makes it durable, and renames it over the original.
     fn save(&mut self, client: usize, file: StepPath, number: u64, rng: &mut ChaCha8Rng) {
-        let other = in_root(&format!("t{number}"));
+        let other = StepPath::in_root(&format!("t{number}"));
         let created = self.push(client, Action::create(other.clone()));
         let length = self.length(rng);
         self.push(client, Action::Put { file: created.clone(), offset: 0, length });
-        let sync = if rng.chance(700_000) {
-            Action::Fsync { file: created.clone() }
-        } else {
-            Action::CloseFile { file: created.clone() }
-        };
-        self.push(client, sync);
+        self.push(client, fsync_or_close(&created, 700_000, rng));
         let rename = Action::rename(other, file.clone(), RenameMode::Replace);
         self.push(client, rename);
         self.push(client, Action::CloseFile { file: created });
@@ -216,16 +203,7 @@ impl FileDraw {
         // The range also covers earlier bytes. The target starts after it, because it may be in the same
         // file.
         let (first, offset) = (from / 2, from + u64::from(length));
-        self.push(
-            client,
-            Action::Change(Op::CopyRange {
-                source: source.clone(),
-                source_offset: first,
-                inode: file.clone(),
-                offset,
-                length: offset - first,
-            }),
-        );
+        self.push(client, Action::copy(source.clone(), first, file.clone(), offset, offset - first));
         match rng.below(3) {
             0 => drop(self.push(client, Action::Cut { file: source, size: 0 })),
             1 => drop(self.push(client, Action::Put { file: source, offset: from, length })),
@@ -236,7 +214,7 @@ impl FileDraw {
 
     fn storm(&mut self, client: usize, rng: &mut ChaCha8Rng) {
         for _ in 0..rng.between(2, STORM_MAX) {
-            let at = in_root(&format!("s{}", rng.below(20)));
+            let at = StepPath::in_root(&format!("s{}", rng.below(20)));
             let created = self.push(client, Action::create(at));
             let length = rng.between(1, 3_000) as u32;
             self.push(client, Action::Put { file: created.clone(), offset: 0, length });

@@ -5,7 +5,7 @@
 
 use super::super::{Action, StepPath};
 use super::mounts::MountDraw;
-use super::steps::{FILES, NAMES, StepDraw, in_root, xattr_name};
+use super::steps::{FILES, NAMES, StepDraw, xattr_name};
 use MountStep::{One, Scene};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::namespace::{
@@ -256,7 +256,7 @@ fn mount_set_xattr(draw: &MountDraw, rng: &mut ChaCha8Rng) -> Action {
 }
 
 fn permanent_file(rng: &mut ChaCha8Rng) -> StepPath {
-    in_root(rng.pick::<&str>(&FILES))
+    StepPath::in_root(rng.pick::<&str>(&FILES))
 }
 
 /// A few owners lock and unlock a few bytes of the permanent files.
@@ -287,13 +287,13 @@ fn copy(rng: &mut ChaCha8Rng) -> Action {
 
 /// Reports access times of inodes that change often.
 fn report_read(rng: &mut ChaCha8Rng) -> Action {
-    let inode = in_root(rng.pick::<&str>(&[FILES[0], FILES[1], NAMES[0], NAMES[1]]));
+    let inode = StepPath::in_root(rng.pick::<&str>(&[FILES[0], FILES[1], NAMES[0], NAMES[1]]));
     Action::ReportRead { inode, later: *rng.pick(&[1, 1_000, 1_000_000_000]) }
 }
 
 /// Sets or clears the flags of inodes that change often.
 fn set_flags(rng: &mut ChaCha8Rng) -> Action {
-    let inode = in_root(rng.pick::<&str>(&[FILES[0], FILES[1], NAMES[0], NAMES[1]]));
+    let inode = StepPath::in_root(rng.pick::<&str>(&[FILES[0], FILES[1], NAMES[0], NAMES[1]]));
     let flags = InodeFlags::new(*rng.pick(&[0, 0, 0, 1, 2, 3])).expect("two bits");
     Action::Change(Op::SetFlags { inode, flags })
 }

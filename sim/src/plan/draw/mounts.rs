@@ -1,10 +1,10 @@
 //! Draws the workload of mounts. All mounts reuse the same few names and files, so each sees the others'
 //! changes.
 
-use super::super::{Action, Base, Plan, Step, StepPath, Weights};
+use super::super::{Action, Plan, Step, StepPath, Weights};
 use super::kinds::{self, MOUNT, MOUNT_EXTRAS, MountStep};
-use super::random_subset;
-use mooseng_core::namespace::{AttrChange, Caller, InodeFlags, Name, NewTime, Op, RenameMode};
+use super::{Pace, fsync_or_close, random_subset};
+use mooseng_core::namespace::{AttrChange, InodeFlags, NewTime, Op, RenameMode};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use rand_chacha::ChaCha8Rng;
@@ -31,25 +31,17 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let mounts = rng.between(weights.clients_min, weights.clients_max) as usize;
     let actions = rng.between(weights.steps_min, weights.steps_max);
     let (kinds, kind_weights) = random_subset(&weights.operations, &mut rng);
-    let span = weights.faults_end.as_micros() as u64;
-    let burst = *rng.pick(&weights.bursts);
-    let paused = (actions * u64::from(1_000_000 - burst) / 1_000_000).max(1);
-    let pause = (2 * span / paused).max(2);
+    let pace = Pace::draw(weights, actions, 1, &mut rng);
     let interrupted = *rng.pick(&[0, 0, 0, 20_000]);
     let files = rng.between(1, NAMES);
     let extras: Vec<_> = MOUNT_EXTRAS.iter().map(|extra| (extra, extra.rate(seed))).collect();
-    let mut draw = MountDraw {
-        mounts: vec![Vec::new(); mounts],
-        due: 0,
-        last_due: vec![0; mounts],
-        files,
-        labels: 0,
-        is_concurrent: weights.concurrent,
-    };
+    let (last_due, is_concurrent) = (vec![0; mounts], weights.concurrent);
+    let mut draw =
+        MountDraw { mounts: vec![Vec::new(); mounts], due: 0, last_due, files, labels: 0, is_concurrent };
     draw.begin(&mut rng);
     for number in 0..actions {
         let mut rng = random::stream(seed, "plan: mount step", 0, number);
-        draw.due += if rng.chance(burst) { rng.below(2_000) } else { rng.below(pause) };
+        draw.due += pace.wait_micros(&mut rng);
         let timeout = Duration::from_micros(*rng.pick(&[200, 5_000, 50_000]));
         let within = rng.chance(interrupted).then_some(timeout);
         let mount = rng.below(mounts as u64) as usize;
@@ -72,8 +64,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
 
 pub(super) fn path(directory: &str, name: &str) -> StepPath {
     let names = [directory, name].into_iter().filter(|name| !name.is_empty());
-    let names = names.map(|name| Name::new(name.to_owned()).expect("drawn names are valid"));
-    StepPath { base: Base::Root, names: names.collect() }
+    names.fold(StepPath::root(), StepPath::join)
 }
 
 /// Draws the steps of all mounts.
@@ -94,7 +85,7 @@ impl MountDraw {
         let wait = Duration::from_micros(self.due - std::mem::replace(&mut self.last_due[mount], self.due));
         let label = matches!(action, Action::Change(Op::Mkdir { .. })).then_some(self.labels);
         self.labels += u32::from(label.is_some());
-        self.mounts[mount].push(Step { wait, action, caller: Caller::ROOT, label, within: None });
+        self.mounts[mount].push(Step { label, ..Step::after(wait, action) });
     }
 
     /// Like `push`, but delayed so that the earlier steps have probably finished.
@@ -118,8 +109,7 @@ impl MountDraw {
         // Like a path relative to a process's working directory.
         if self.labels > 0 && rng.chance(120_000) {
             let created = StepPath::labeled(rng.below(u64::from(self.labels)) as u32);
-            let name = Name::new(format!("n{}", rng.below(NAMES))).expect("drawn names are valid");
-            return StepPath { names: vec![name], ..created };
+            return created.join(&format!("n{}", rng.below(NAMES)));
         }
         path(rng.pick::<&str>(&DIRECTORIES), &format!("n{}", rng.below(NAMES)))
     }
@@ -256,12 +246,7 @@ impl MountDraw {
     /// One mount truncates a file that another has opened and written to.
     fn remote_truncate(&mut self, mount: usize, other: usize, file: StepPath, rng: &mut ChaCha8Rng) {
         self.push(mount, Action::Put { file: file.clone(), offset: self.offset(rng), length: 5_000 });
-        let sync = if rng.chance(700_000) {
-            Action::Fsync { file: file.clone() }
-        } else {
-            Action::CloseFile { file: file.clone() }
-        };
-        self.push(mount, sync);
+        self.push(mount, fsync_or_close(&file, 700_000, rng));
         self.push_later(other, Action::Cut { file: file.clone(), size: rng.below(5_000) });
         if rng.chance(500_000) {
             self.push(other, Action::CloseFile { file: file.clone() });
@@ -361,16 +346,7 @@ impl MountDraw {
         } else {
             (0, 0, 1 << 20)
         };
-        self.push(
-            mount,
-            Action::Change(Op::CopyRange {
-                source,
-                source_offset: from,
-                inode: file.clone(),
-                offset,
-                length,
-            }),
-        );
+        self.push(mount, Action::copy(source, from, file.clone(), offset, length));
         self.push(mount, Action::Get { file: file.clone(), offset: 0, length: 300_000 });
         if rng.chance(500_000) {
             self.push(mount, Action::CloseFile { file });

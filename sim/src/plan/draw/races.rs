@@ -6,7 +6,7 @@
 
 use super::super::{Action, Step, StepPath};
 use super::mounts::path;
-use mooseng_core::namespace::{Caller, Op, RenameMode};
+use mooseng_core::namespace::{Op, RenameMode};
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -34,8 +34,7 @@ pub(super) fn add_scenes(mounts: &mut [Vec<Step>], rng: &mut ChaCha8Rng) {
             waited > Duration::from_millis(due_ms)
         });
         let index = later.unwrap_or(steps.len());
-        let step =
-            |action| Step { wait: Duration::ZERO, action, caller: Caller::ROOT, label: None, within: None };
+        let step = |action| Step::after(Duration::ZERO, action);
         steps.splice(index..index, actions.into_iter().map(step));
     }
 }

@@ -2,7 +2,6 @@
 //! run.
 
 use super::super::{Action, Plan, Step, Weights};
-use mooseng_core::namespace::Caller;
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
 
@@ -31,9 +30,6 @@ pub(super) fn draw(plan: &mut Plan, weights: &Weights) {
     positions.sort_unstable();
     for (command, position) in commands.into_iter().zip(positions).rev() {
         let wait = Duration::from_millis(*rng.pick(&[0, 10, 300]));
-        steps.insert(
-            position,
-            Step { wait, action: command, caller: Caller::ROOT, label: None, within: None },
-        );
+        steps.insert(position, Step::after(wait, command));
     }
 }

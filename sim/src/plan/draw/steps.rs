@@ -1,11 +1,11 @@
 //! Draws the metadata workload. Clients share few names, so that their operations conflict.
 
-use super::super::{Action, Base, Step, StepPath, Weights};
+use super::super::{Action, Step, StepPath, Weights};
 use super::kinds::{self, SESSION, SESSION_EXTRAS};
-use super::random_subset;
+use super::{Pace, random_subset};
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
-use mooseng_core::namespace::{AttrChange, Caller, Name, NewTime, Op, XATTR_VALUE_BYTES_MAX, XattrName};
+use mooseng_core::namespace::{AttrChange, Caller, NewTime, Op, XATTR_VALUE_BYTES_MAX, XattrName};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use rand_chacha::ChaCha8Rng;
@@ -38,11 +38,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let names = rng.between(2, NAMES.len() as u64) as usize;
     let nested = *rng.pick(&[50_000, 200_000, 500_000]);
     let (kinds, kind_weights) = random_subset(&weights.operations, &mut rng);
-    // On average the steps fill the safety phase, in bursts and pauses.
-    let span = weights.faults_end.as_micros() as u64;
-    let burst = *rng.pick(&weights.bursts);
-    let paused = (steps * u64::from(1_000_000 - burst) / 1_000_000).max(1);
-    let pause = (2 * span * clients / paused).max(2);
+    let pace = Pace::draw(weights, steps, clients, &mut rng);
     let interrupted = *rng.pick(&[0, 0, 10_000, 150_000]);
     let mut plan: Vec<Vec<Step>> = vec![Vec::new(); clients as usize];
     let mut created = Labels::default();
@@ -53,8 +49,10 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         let mut draw = StepDraw { rng: &mut rng, names: &NAMES[..names], nested, created: &created };
         // The first steps create the directories and files that later steps use.
         let action = match number as usize {
-            early if early < names => Action::mkdir_with_mode(in_root(NAMES[early]), callers.first_mode()),
-            early if early < names + FILES.len() => Action::create(in_root(FILES[early - names])),
+            early if early < names => {
+                Action::mkdir_with_mode(StepPath::in_root(NAMES[early]), callers.first_mode())
+            }
+            early if early < names + FILES.len() => Action::create(StepPath::in_root(FILES[early - names])),
             early if early == names + FILES.len() && callers.non_root_ppm > 0 => {
                 let change = AttrChange { mode: Some(callers.first_mode()), ..AttrChange::default() };
                 Action::setattr(StepPath::root(), change)
@@ -67,7 +65,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         let early = number as usize <= names + FILES.len();
         let caller = if early { Caller::ROOT } else { callers.caller(number) };
         let label = created.remember(&action, u32::try_from(number).unwrap_or(u32::MAX));
-        let micros = if rng.chance(burst) { rng.below(2_000) } else { rng.below(pause) };
+        let micros = pace.wait_micros(&mut rng);
         let client = rng.below(clients) as usize;
         let timeout = Duration::from_micros(*rng.pick(&[200, 1_000, 5_000, 50_000]));
         let within = rng.chance(interrupted).then_some(timeout);
@@ -83,7 +81,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         for (extra, rate) in extras.iter().filter(|_| !early) {
             let Some(mut rng) = extra.follows(seed, *rate, number) else { continue };
             let (action, wait) = ((extra.draw)(&mut rng), Duration::from_micros(rng.below(20_000)));
-            plan[client].push(Step { wait, action, caller: Caller::ROOT, label: None, within: None });
+            plan[client].push(Step::after(wait, action));
         }
     }
     plan
@@ -122,8 +120,8 @@ impl Callers {
 /// Links an inode under more, unique names, to reach the link limit.
 fn extra_links(inode: &StepPath, caller: &Caller, number: u64) -> Vec<Step> {
     let link = |count: u64| {
-        let action = Action::link(inode.clone(), in_root(&format!("l{number}-{count}")));
-        Step { wait: Duration::ZERO, action, caller: caller.clone(), label: None, within: None }
+        let action = Action::link(inode.clone(), StepPath::in_root(&format!("l{number}-{count}")));
+        Step { caller: caller.clone(), ..Step::after(Duration::ZERO, action) }
     };
     (1..=4).map(link).collect()
 }
@@ -148,14 +146,6 @@ impl Labels {
     }
 }
 
-fn valid_name(name: &str) -> Name {
-    Name::new(name.as_bytes().to_vec()).expect("drawn names are valid")
-}
-
-pub(super) fn in_root(name: &str) -> StepPath {
-    StepPath { base: Base::Root, names: vec![valid_name(name)] }
-}
-
 /// Picks one of the first `count` names of extended attributes. The first two need no privileges.
 pub(super) fn xattr_name(count: usize, rng: &mut ChaCha8Rng) -> XattrName {
     let names = ["user.a", "user.b", "trusted.a", "security.a"];
@@ -172,8 +162,8 @@ pub(in crate::plan) struct StepDraw<'a> {
 }
 
 impl StepDraw<'_> {
-    fn name(&mut self) -> Name {
-        valid_name(self.rng.pick::<&str>(self.names))
+    fn name(&mut self) -> &'static str {
+        self.rng.pick::<&str>(self.names)
     }
 
     pub(super) fn labeled(&mut self, files: u32) -> Option<StepPath> {
@@ -186,8 +176,7 @@ impl StepDraw<'_> {
         let labeled = if self.rng.chance(450_000) { self.labeled(50_000) } else { None };
         let mut path = labeled.unwrap_or_else(StepPath::root);
         while path.names.len() < DEPTH_MAX && self.rng.chance(self.nested) {
-            let name = self.name();
-            path.names.push(name);
+            path = path.join(self.name());
         }
         path
     }
@@ -240,10 +229,7 @@ impl StepDraw<'_> {
     }
 
     pub(super) fn named(&mut self) -> StepPath {
-        let mut path = self.directory();
-        let name = self.name();
-        path.names.push(name);
-        path
+        self.directory().join(self.name())
     }
 
     pub(super) fn change(&mut self) -> AttrChange {

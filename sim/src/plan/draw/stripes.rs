@@ -1,11 +1,12 @@
 //! Draws plans that write files of any storage class without faults, then lose or damage chunk servers.
 //! Within the budget, at most as many fail as the weakest class tolerates; beyond it, more.
 
-use super::super::{Action, Base, Budget, DataKnobs, Plan, PlannedFault, Step, StepPath, Topology, When};
+use super::super::{Action, Budget, DataKnobs, Plan, PlannedFault, Step, StepPath, Topology, When};
+use super::fsync_or_close;
 use crate::machine::{Fault, MachineConfig, Spot};
 use crate::plan::Member;
 use mooseng_core::class::StorageClass;
-use mooseng_core::namespace::{Caller, Name, Op};
+use mooseng_core::namespace::Op;
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -62,40 +63,25 @@ impl Plan {
 }
 
 fn clients(classes: [StorageClass; 2], rng: &mut ChaCha8Rng) -> Vec<Vec<Step>> {
-    let at = |name: &str| StepPath {
-        base: Base::Root,
-        names: vec![Name::new(name.to_owned()).expect("a valid name")],
-    };
-    let step = |wait, action, label| Step {
-        wait: Duration::from_millis(wait),
-        action,
-        caller: Caller::ROOT,
-        label,
-        within: None,
-    };
+    let step = |wait, action, label| Step { label, ..Step::after(Duration::from_millis(wait), action) };
     let mut writer =
         vec![step(0, Action::Change(Op::SetClass { inode: StepPath::root(), class: classes[0] }), None)];
     let mut longest = 0;
     for (label, (class, small)) in (0..).zip([(classes[0], false), (classes[1], false), (classes[1], true)]) {
         let file = StepPath::labeled(label);
-        writer.push(step(0, Action::create(at(&format!("f{}", label + 1))), Some(label)));
+        writer.push(step(0, Action::create(StepPath::in_root(&format!("f{}", label + 1))), Some(label)));
         writer.push(step(0, Action::Change(Op::SetClass { inode: file.clone(), class }), None));
         let stripe = PART_BYTES_MIN * u64::from(class.data());
         let length = if small { rng.between(1, 20_000) } else { stripe + rng.below(stripe / 2 + 5_000) };
         longest = longest.max(length);
         writer.push(step(0, Action::Put { file: file.clone(), offset: 0, length: length as u32 }, None));
-        let sync = if rng.chance(500_000) {
-            Action::Fsync { file: file.clone() }
-        } else {
-            Action::CloseFile { file: file.clone() }
-        };
-        writer.push(step(0, sync, None));
+        writer.push(step(0, fsync_or_close(&file, 500_000, rng), None));
     }
     let mut clients = vec![writer, Vec::new()];
     let pause = (LAST_FAULT_MS - WRITTEN_MS + 1_000) * 2 / (READS / 2);
     for number in 0..READS {
         let client = (number % 2) as usize;
-        let file = at(&format!("f{}", rng.between(1, 3)));
+        let file = StepPath::in_root(&format!("f{}", rng.between(1, 3)));
         let offset = if rng.chance(500_000) { 0 } else { rng.below(longest) };
         let length = *rng.pick(&[100, 70_000, 2_000_000]);
         let wait = if number < 2 { WRITTEN_MS - 500 } else { rng.below(pause) };
