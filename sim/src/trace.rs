@@ -15,15 +15,12 @@ use std::fmt;
 /// The contents of a trace line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LineKind {
+    /// An event of the machine or of the code under test.
     Event(SimEvent<Member>),
-    Called {
-        number: usize,
-        text: String,
-    },
-    Ended {
-        number: usize,
-        text: String,
-    },
+    /// A client began the call with this number.
+    Called { number: usize, text: String },
+    /// The call with this number ended.
+    Ended { number: usize, text: String },
     /// A guarantee was violated.
     Violation(String),
 }

@@ -8,65 +8,29 @@ use serde::{Deserialize, Serialize};
 pub enum Fault {
     /// Power cut: tasks are dropped, peers are not notified, and any subset of the unsynced data survives.
     /// With `restart_ms` the node reboots after that delay.
-    Crash {
-        node: String,
-        restart_ms: Option<u64>,
-    },
+    Crash { node: String, restart_ms: Option<u64> },
     /// Kills the process but not the kernel: written data survives and connections are reset.
-    Kill {
-        node: String,
-        restart_ms: Option<u64>,
-    },
+    Kill { node: String, restart_ms: Option<u64> },
     /// Kills the process. It restarts with another wire protocol version.
-    Version {
-        node: String,
-        wire_version: u32,
-        restart_ms: Option<u64>,
-    },
+    Version { node: String, wire_version: u32, restart_ms: Option<u64> },
     /// A node that is down boots again.
-    Restart {
-        node: String,
-    },
+    Restart { node: String },
     /// Pauses the node's tasks. Its clock, disk and connections keep running.
-    Pause {
-        node: String,
-        for_ms: Option<u64>,
-    },
+    Pause { node: String, for_ms: Option<u64> },
     /// Suspends the whole host: tasks, disk and network stop, but its clock keeps running.
-    Suspend {
-        node: String,
-        for_ms: Option<u64>,
-    },
+    Suspend { node: String, for_ms: Option<u64> },
     /// `compute` jobs take `factor` times longer.
-    SlowCpu {
-        node: String,
-        factor: u32,
-        for_ms: Option<u64>,
-    },
+    SlowCpu { node: String, factor: u32, for_ms: Option<u64> },
 
     /// Drops all traffic from `source` to `target`. The other direction is unaffected.
-    Cut {
-        source: String,
-        target: String,
-        for_ms: Option<u64>,
-    },
+    Cut { source: String, target: String, for_ms: Option<u64> },
     /// Drops all traffic between the two groups.
-    Partition {
-        left: Vec<String>,
-        right: Vec<String>,
-        for_ms: Option<u64>,
-    },
+    Partition { left: Vec<String>, right: Vec<String>, for_ms: Option<u64> },
     /// Drops all traffic between the node and all others.
-    Isolate {
-        node: String,
-        for_ms: Option<u64>,
-    },
+    Isolate { node: String, for_ms: Option<u64> },
     /// Delays traffic from `source` to `target` until the fault ends.
-    Clog {
-        source: String,
-        target: String,
-        for_ms: Option<u64>,
-    },
+    Clog { source: String, target: String, for_ms: Option<u64> },
+    /// Adds latency to traffic from `source` to `target`, and may limit its bandwidth.
     SlowLink {
         source: String,
         target: String,
@@ -75,121 +39,52 @@ pub enum Fault {
         for_ms: Option<u64>,
     },
     /// Resets every connection between the two nodes.
-    Reset {
-        left: String,
-        right: String,
-    },
+    Reset { left: String, right: String },
     /// `source` loses its connections to `target`, which does not notice until it sends. It then gets a reset
     /// or, with `silent`, no reply, as if a middlebox had lost the connections too.
-    HalfOpen {
-        source: String,
-        target: String,
-        silent: bool,
-    },
+    HalfOpen { source: String, target: String, silent: bool },
     /// Flips one bit in each of the next frames from `source` to `target`.
-    Corrupt {
-        source: String,
-        target: String,
-        frames: u32,
-    },
+    Corrupt { source: String, target: String, frames: u32 },
     /// The next frames from `source` to `target` get random headers with valid checksums, as from a broken or
     /// foreign peer.
-    Malformed {
-        source: String,
-        target: String,
-        frames: u32,
-    },
+    Malformed { source: String, target: String, frames: u32 },
 
     /// The clock runs `ppm` too fast, or too slow if negative.
-    Drift {
-        node: String,
-        ppm: i32,
-    },
+    Drift { node: String, ppm: i32 },
     /// Monotonic time jumps ahead on this node only, which violates the drift bound.
-    ClockJump {
-        node: String,
-        by_ms: u64,
-    },
-    WallStep {
-        node: String,
-        by_ms: i64,
-    },
-    WallFreeze {
-        node: String,
-        for_ms: Option<u64>,
-    },
+    ClockJump { node: String, by_ms: u64 },
+    /// Wall time steps ahead, or back if negative. Monotonic time is unaffected.
+    WallStep { node: String, by_ms: i64 },
+    /// Wall time stands still, and catches up when the fault ends.
+    WallFreeze { node: String, for_ms: Option<u64> },
 
     /// Only `free_bytes` of space are left.
-    DiskFull {
-        node: String,
-        free_bytes: u64,
-        for_ms: Option<u64>,
-    },
+    DiskFull { node: String, free_bytes: u64, for_ms: Option<u64> },
     /// Every disk operation takes `factor` times longer.
-    DiskSlow {
-        node: String,
-        factor: u32,
-        for_ms: Option<u64>,
-    },
+    DiskSlow { node: String, factor: u32, for_ms: Option<u64> },
     /// No disk operation completes for `for_ms`.
-    DiskStall {
-        node: String,
-        for_ms: u64,
-    },
+    DiskStall { node: String, for_ms: u64 },
     /// The next sync of a file or a directory whose path begins with `prefix` fails.
-    SyncFails {
-        node: String,
-        prefix: String,
-    },
+    SyncFails { node: String, prefix: String },
     /// Syncs report success without making anything durable.
-    SyncLies {
-        node: String,
-        for_ms: Option<u64>,
-    },
+    SyncLies { node: String, for_ms: Option<u64> },
     /// Durable sectors become unreadable until they are rewritten.
-    LatentError {
-        node: String,
-        spot: Spot,
-        sectors: u32,
-    },
+    LatentError { node: String, spot: Spot, sectors: u32 },
     /// Flips one bit in each of `sectors` durable sectors.
-    BitRot {
-        node: String,
-        spot: Spot,
-        sectors: u32,
-    },
+    BitRot { node: String, spot: Spot, sectors: u32 },
     /// The next write to a file matching `prefix` goes to the wrong offset.
-    MisdirectedWrite {
-        node: String,
-        prefix: String,
-    },
+    MisdirectedWrite { node: String, prefix: String },
     /// The next read of a file matching `prefix` comes from the wrong offset.
-    MisdirectedRead {
-        node: String,
-        prefix: String,
-    },
+    MisdirectedRead { node: String, prefix: String },
     /// Saves the disk's durable state for a later `Rollback`.
-    Checkpoint {
-        node: String,
-    },
+    Checkpoint { node: String },
     /// Power cut, after which the disk reverts to its last checkpoint.
-    Rollback {
-        node: String,
-        restart_ms: Option<u64>,
-    },
+    Rollback { node: String, restart_ms: Option<u64> },
     /// Power cut on both nodes, after which each has the other's disk. After `for_ms` a second power cut
     /// swaps them back. Without `for_ms` the swap is permanent.
-    SwapDisks {
-        left: String,
-        right: String,
-        restart_ms: Option<u64>,
-        for_ms: Option<u64>,
-    },
+    SwapDisks { left: String, right: String, restart_ms: Option<u64>, for_ms: Option<u64> },
     /// Power cut, after which the disk is empty.
-    Empty {
-        node: String,
-        restart_ms: Option<u64>,
-    },
+    Empty { node: String, restart_ms: Option<u64> },
 }
 
 /// The target of disk damage: randomly chosen written sectors between two offsets, in files whose path begins

@@ -21,36 +21,22 @@ pub struct TimedEvent {
 pub enum SimEvent<Node = NodeId> {
     /// The code under test reported a state change.
     Logic(Event),
+    /// A process started or stopped, or a fault began or ended.
     Machine(MachineEvent),
-    Poll {
-        task: &'static str,
-    },
+    /// The executor polled a task.
+    Poll { task: &'static str },
+    /// A timer expired.
     Timer,
     /// The node sent a frame. `serial` numbers the frames on this link and matches `Delivered`.
-    Sent {
-        target: Node,
-        serial: u64,
-        bytes: u64,
-    },
-    Delivered {
-        source: Node,
-        serial: u64,
-    },
+    Sent { target: Node, serial: u64, bytes: u64 },
+    /// A frame from `source` arrived.
+    Delivered { source: Node, serial: u64 },
     /// A connection to `peer` changed state.
-    Connection {
-        what: &'static str,
-        peer: Node,
-    },
-    DiskBegun {
-        what: &'static str,
-        path: String,
-        offset: u64,
-        bytes: u64,
-    },
-    DiskDone {
-        what: &'static str,
-        error: Option<String>,
-    },
+    Connection { what: &'static str, peer: Node },
+    /// A disk operation began.
+    DiskBegun { what: &'static str, path: String, offset: u64, bytes: u64 },
+    /// A disk operation completed or failed.
+    DiskDone { what: &'static str, error: Option<String> },
 }
 
 impl SimEvent {
@@ -97,32 +83,29 @@ impl<Node: fmt::Display> fmt::Display for SimEvent<Node> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MachineEvent {
     /// The process started. Incarnations count from 1.
-    Booted {
-        incarnation: u32,
-    },
+    Booted { incarnation: u32 },
     /// Its power failed.
     Crashed,
     /// Its process was killed.
     Killed,
     /// Its server stopped itself, for this reason.
-    Halted {
-        reason: String,
-    },
+    Halted { reason: String },
     /// The process's main task returned.
     Finished,
+    /// A `Pause` fault began.
     Paused,
+    /// A `Pause` fault ended.
     Resumed,
+    /// A `Suspend` fault began.
     Suspended,
+    /// A `Suspend` fault ended.
     Woke,
     /// A fault was injected.
     Fault(Fault),
     /// A fault with a duration is over.
     FaultOver(Fault),
     /// A pending fault took effect.
-    Struck {
-        kind: &'static str,
-        what: String,
-    },
+    Struck { kind: &'static str, what: String },
     /// A trigger fired.
     Triggered(Trigger),
     /// All links, clocks and disks work again.

@@ -74,16 +74,12 @@ impl ExecutorActions {
 /// An action scheduled for later.
 pub(crate) enum Deferred {
     /// A node boots again, unless it stopped or booted meanwhile.
-    Restart {
-        node: NodeId,
-        epoch: u32,
-    },
+    Restart { node: NodeId, epoch: u32 },
     /// A fault ends, unless everything was healed since.
-    FaultOver {
-        fault: Fault,
-        heal_count: u32,
-    },
+    FaultOver { fault: Fault, heal_count: u32 },
+    /// A trigger fires while its operation is in flight.
     Fire(Trigger),
+    /// A disk takes its periodic checkpoint.
     Checkpoint(NodeId),
 }
 

@@ -22,34 +22,18 @@ pub struct Tick(u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
-    Write {
-        offset: u64,
-        length: u64,
-    },
+    /// Writes a unique pattern at a fixed offset.
+    Write { offset: u64, length: u64 },
     /// A write at the end of the file. Uses the pattern of a write at offset `base`.
-    Append {
-        base: u64,
-        length: u64,
-    },
+    Append { base: u64, length: u64 },
     /// Sets the file size.
-    Truncate {
-        size: u64,
-    },
+    Truncate { size: u64 },
     /// Grows the file to at least `size`. Never removes data.
-    Lengthen {
-        size: u64,
-    },
+    Lengthen { size: u64 },
     /// Punches a hole, which reads as zeros. The size is unchanged.
-    Punch {
-        offset: u64,
-        length: u64,
-    },
+    Punch { offset: u64, length: u64 },
     /// Copies the data that the source range holds during the call.
-    Copy {
-        offset: u64,
-        length: u64,
-        origin: Origin,
-    },
+    Copy { offset: u64, length: u64, origin: Origin },
 }
 
 /// Where bytes are copied from.

@@ -119,114 +119,51 @@ pub enum Down {
 #[derive(Clone, Debug)]
 pub enum Fact<'a> {
     /// A node reported a state change.
-    Event {
-        node: Member,
-        event: &'a Event,
-    },
+    Event { node: Member, event: &'a Event },
     /// A call began. It is the last operation in the history.
-    Called {
-        number: usize,
-    },
+    Called { number: usize },
     /// A call ended. Its result is in the history.
-    Ended {
-        number: usize,
-    },
+    Ended { number: usize },
     /// A change is about to fail, unexecuted, for lack of space.
-    NoSpace {
-        number: usize,
-    },
+    NoSpace { number: usize },
     /// A client started a new session, which has no open files yet.
-    Session {
-        client: usize,
-        session: SessionId,
-    },
+    Session { client: usize, session: SessionId },
     /// A session opened an inode, or closed it if `open` is false. Opens are counted.
-    OpenChanged {
-        session: SessionId,
-        inode: InodeId,
-        open: bool,
-    },
+    OpenChanged { session: SessionId, inode: InodeId, open: bool },
     /// A client with a live session found that one of its open files no longer exists.
-    OpenFileMissing {
-        client: usize,
-        inode: InodeId,
-    },
+    OpenFileMissing { client: usize, inode: InodeId },
     /// A session started waiting for a lock. `LockWaitEnded` with the same `number` ends the wait.
-    LockWaitBegan {
-        number: u64,
-        session: SessionId,
-        inode: InodeId,
-        lock: FileLock,
-    },
-    LockWaitEnded {
-        number: u64,
-    },
+    LockWaitBegan { number: u64, session: SessionId, inode: InodeId, lock: FileLock },
+    /// A session stopped waiting, with or without the lock.
+    LockWaitEnded { number: u64 },
     /// A server is out of service from now on.
-    WentDown {
-        node: Member,
-        how: Down,
-    },
+    WentDown { node: Member, how: Down },
     /// A server runs again: restarted, resumed, or connected again.
-    CameUp {
-        node: Member,
-    },
+    CameUp { node: Member },
     /// From now on, a fault may destroy data that this server has synced. If `silent` is set, the server
     /// cannot detect the loss.
-    DiskFault {
-        node: Member,
-        silent: bool,
-    },
+    DiskFault { node: Member, silent: bool },
     /// A fault other than a single server failure began, and may slow anything down. If `excuses` is set, it
     /// justifies a leader change.
-    FaultBegan {
-        excuses: bool,
-    },
+    FaultBegan { excuses: bool },
     /// All such faults are over.
     FaultsOver,
     /// The safety phase is over: all faults are healed and no more will be injected.
     Healed,
     /// The total number of task polls on the node so far.
-    Polled {
-        node: Member,
-        polls: u64,
-    },
+    Polled { node: Member, polls: u64 },
     /// A client learned at `notified` that its session has ended. The session's lease was valid until
     /// `granted_until`. Both times are on the client's clock.
-    SessionLost {
-        client: usize,
-        notified: Instant,
-        granted_until: Instant,
-    },
+    SessionLost { client: usize, notified: Instant, granted_until: Instant },
     /// A client read from a file. `last` marks the final check, when the cluster is healed and idle.
-    Read {
-        client: usize,
-        file: InodeId,
-        verdict: &'a ReadVerdict,
-        last: bool,
-    },
+    Read { client: usize, file: InodeId, verdict: &'a ReadVerdict, last: bool },
     /// A client could not read a file. `promised`: the file has acknowledged data that must survive. `lost`:
     /// the read failed for another reason than a missing reply.
-    Unreadable {
-        client: usize,
-        file: InodeId,
-        what: &'a str,
-        promised: bool,
-        lost: bool,
-        last: bool,
-    },
+    Unreadable { client: usize, file: InodeId, what: &'a str, promised: bool, lost: bool, last: bool },
     /// A mount returned `what`. `expected` is set if the model requires a different result.
-    MountReply {
-        client: usize,
-        what: &'a str,
-        expected: Option<&'a str>,
-    },
+    MountReply { client: usize, what: &'a str, expected: Option<&'a str> },
     /// The current value of a quantity that must stay bounded.
-    Measured {
-        node: Member,
-        what: &'static str,
-        value: u64,
-        limit: u64,
-    },
+    Measured { node: Member, what: &'static str, value: u64, limit: u64 },
 }
 
 /// A [`Fact`] with its simulated time and the history so far.

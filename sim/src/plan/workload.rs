@@ -20,114 +20,59 @@ pub enum Action {
     /// One metadata operation. The caller decides who owns a new inode, so `uid` and `gid` are 0 here. In runs with
     /// file data, a copy uses open files. So does a hole punched through a mount.
     Change(Op<StepPath>),
+    /// One metadata query.
     Query(Query<StepPath>),
     /// Commits one new slice over a byte range of the file.
-    Write {
-        file: StepPath,
-        offset: u64,
-        length: u32,
-    },
+    Write { file: StepPath, offset: u64, length: u32 },
     /// Merges the extents of the file's first chunk into one slice.
-    Compact {
-        file: StepPath,
-    },
+    Compact { file: StepPath },
     /// Opens or reopens a file as a program does. Later steps on the file use this handle.
-    OpenFile {
-        file: StepPath,
-    },
+    OpenFile { file: StepPath },
     /// Writes through the open file. The bytes are unique, so a read can be traced to its write.
-    Put {
-        file: StepPath,
-        offset: u64,
-        length: u32,
-    },
+    Put { file: StepPath, offset: u64, length: u32 },
     /// Reads through the open file, opening it if needed.
-    Get {
-        file: StepPath,
-        offset: u64,
-        length: u32,
-    },
+    Get { file: StepPath, offset: u64, length: u32 },
     /// Through a mount: reads the whole file through a read-only handle that stays open, as a kernel would.
-    Follow {
-        file: StepPath,
-    },
-    Fsync {
-        file: StepPath,
-    },
-    CloseFile {
-        file: StepPath,
-    },
+    Follow { file: StepPath },
+    /// Makes the writes through the open file durable.
+    Fsync { file: StepPath },
+    /// Writes back and closes the open file.
+    CloseFile { file: StepPath },
     /// Truncates or extends the open file.
-    Cut {
-        file: StepPath,
-        size: u64,
-    },
+    Cut { file: StepPath, size: u64 },
     /// Through a mount: writes at the end of the file as this mount sees it.
-    Append {
-        file: StepPath,
-        length: u32,
-    },
+    Append { file: StepPath, length: u32 },
     /// Through a mount: flushes like close(2), but the file stays open.
-    Flush {
-        file: StepPath,
-    },
+    Flush { file: StepPath },
     /// Through a mount: extends the file to at least the end of the range.
-    Reserve {
-        file: StepPath,
-        offset: u64,
-        length: u64,
-    },
+    Reserve { file: StepPath, offset: u64, length: u64 },
     /// Through a mount: finds the next data or hole from an offset.
-    Seek {
-        file: StepPath,
-        offset: u64,
-        hole: bool,
-    },
+    Seek { file: StepPath, offset: u64, hole: bool },
     /// Through a mount: continues or starts a directory listing, reading `lines` entries with their
     /// attributes.
-    ListOn {
-        directory: StepPath,
-        lines: u32,
-    },
+    ListOn { directory: StepPath, lines: u32 },
     /// Waits until `ms` after the start of the run, so that steps of several mounts begin together.
-    WaitUntil {
-        ms: u32,
-    },
+    WaitUntil { ms: u32 },
     /// Ends the client's session and continues in a new one.
     Leave,
     /// As an operator: starts a spare metadata server, which asks to join the group.
-    AddServer {
-        server: u32,
-    },
+    AddServer { server: u32 },
     /// As an operator: removes a metadata server from its group if enough voters remain, and shuts it down
     /// permanently.
-    RemoveServer {
-        server: u32,
-    },
+    RemoveServer { server: u32 },
     /// Lists the whole directory, in pages of at most `page` entries.
-    ReadDir {
-        directory: StepPath,
-        page: u32,
-    },
+    ReadDir { directory: StepPath, page: u32 },
     /// Locks a byte range for one of the client's lock owners. With `waits`, blocks for a while on a
     /// conflict.
-    Lock {
-        file: StepPath,
-        lock: FileLock,
-        waits: bool,
-    },
-    Open {
-        inode: StepPath,
-    },
+    Lock { file: StepPath, lock: FileLock, waits: bool },
+    /// Opens an inode in the session, without access to its data.
+    Open { inode: StepPath },
     /// Closes the client's oldest open inode.
     Close,
     /// Queries every inode that the client has open, by inode number.
     LookAtOpen,
     /// Reports a read that happened `later` nanoseconds after the inode's current access time.
-    ReportRead {
-        inode: StepPath,
-        later: u32,
-    },
+    ReportRead { inode: StepPath, later: u32 },
 }
 
 /// A delay followed by an action.
