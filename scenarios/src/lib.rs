@@ -11,7 +11,7 @@ pub mod story;
 pub mod sweep;
 pub mod tally;
 
-use mooseng_sim::plan::{Budget, Plan, Weights};
+use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 
 /// The scenarios for which plans can be generated.
 ///
@@ -40,8 +40,8 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "cluster" => Plan::draw(seed, &Weights::cluster()),
         "mounts" => Plan::draw(seed, &Weights::mounts()),
         "races" => Plan::draw(seed, &Weights::races()),
-        "stripes" => Plan::stripes(seed, Budget::Within),
-        "cluster-beyond" => Plan::stripes(seed, Budget::Beyond),
+        "stripes" => Plan::stripes(seed, FaultBudget::Within),
+        "cluster-beyond" => Plan::stripes(seed, FaultBudget::Beyond),
         "failover" => Plan::draw(seed, &Weights::failover()),
         "flaps" => Plan::draw(seed, &Weights::flaps()),
         "stalls" => Plan::draw(seed, &Weights::stalls()),

@@ -16,13 +16,13 @@ pub enum CallInput {
 
 /// The request ID of a change. It stays the same across retries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Request {
+pub struct RequestId {
     pub session: SessionId,
     /// Starts at 1.
     pub sequence: u64,
 }
 
-impl fmt::Display for Request {
+impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.session, self.sequence)
     }
@@ -54,7 +54,7 @@ pub struct Operation {
     /// The credentials of the call.
     pub caller: Caller,
     /// Set once a change has been assigned a request ID.
-    pub request: Option<Request>,
+    pub request: Option<RequestId>,
     pub input: CallInput,
     pub called: Instant,
     pub ending: Ending,
@@ -125,7 +125,7 @@ impl fmt::Display for Operation {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    by_request: BTreeMap<Request, usize>,
+    by_request: BTreeMap<RequestId, usize>,
 }
 
 impl History {
@@ -149,7 +149,7 @@ impl History {
     /// Records the request ID of a call. The ID never changes: a change resubmitted under a new ID is a new
     /// call. If another call already has this ID, which is a bug, that call keeps it and its number is
     /// returned.
-    pub fn set_request(&mut self, number: usize, request: Request) -> Option<usize> {
+    pub fn set_request(&mut self, number: usize, request: RequestId) -> Option<usize> {
         let operation = &mut self.operations[number];
         assert!(operation.request.is_none_or(|before| before == request), "a call changed its request ID");
         operation.request = Some(request);
@@ -168,7 +168,7 @@ impl History {
         &self.operations
     }
 
-    pub fn of_request(&self, request: Request) -> Option<&Operation> {
+    pub fn of_request(&self, request: RequestId) -> Option<&Operation> {
         self.by_request.get(&request).map(|number| &self.operations[*number])
     }
 
@@ -186,7 +186,7 @@ pub struct Committed {
     pub term: u64,
     /// The change that took effect at this index. `None` for all other entries: an empty entry, a session
     /// open, a duplicate, or a change that its session was not entitled to make.
-    pub request: Option<Request>,
+    pub request: Option<RequestId>,
     /// The outcome that the replica reported, if known.
     pub outcome: Option<Outcome>,
 }
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(log.record(7, &entry(1)), Ok(()));
         assert_eq!(log.record(7, &entry(1)), Ok(()));
         assert_eq!(log.record(7, &entry(2)), Err(Box::new(entry(1))));
-        let request = Some(Request { session: SessionId(1), sequence: 1 });
+        let request = Some(RequestId { session: SessionId(1), sequence: 1 });
         assert_eq!(log.record(7, &Committed { request, ..entry(1) }), Err(Box::new(entry(1))));
     }
 

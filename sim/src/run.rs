@@ -4,7 +4,7 @@ use crate::cluster;
 use crate::history::History;
 use crate::machine::OperationCounts;
 use crate::oracle::Violation;
-use crate::plan::{Member, Plan};
+use crate::plan::{NodeName, Plan};
 use crate::timeline::Timeline;
 use crate::trace::Line;
 use mooseng_core::plant;
@@ -107,7 +107,7 @@ pub struct Reached {
 #[derive(Clone, Debug)]
 pub struct RunTrace {
     pub history: History,
-    pub members: Vec<Member>,
+    pub members: Vec<NodeName>,
     /// Ordered by the simulator's global time.
     pub lines: Vec<Line>,
     /// Every scheduler step, including tasks and timers. Used to compare two runs.

@@ -10,7 +10,7 @@ mod tests;
 
 use crate::history::History;
 use crate::oracle::Violation;
-use crate::plan::{Member, Plan};
+use crate::plan::{NodeName, Plan};
 use crate::trace::{self, Line};
 use mooseng_core::time::Instant;
 use scene::Scene;
@@ -27,7 +27,7 @@ pub struct Timeline {
     pub history: History,
     pub failure: Option<Violation>,
     /// Lanes from top to bottom.
-    pub members: Vec<Member>,
+    pub members: Vec<NodeName>,
     /// Sorted by simulated time.
     pub lines: Vec<Line>,
     pub end: Instant,

@@ -6,7 +6,7 @@
 use crate::history::{CallInput, Ending, History, Operation};
 use crate::machine::{Fault, MachineEvent, NodeId, SimEvent, TraceLine};
 use crate::oracle::Violation;
-use crate::plan::{Action, Member, StepPath};
+use crate::plan::{Action, NodeName, StepPath};
 use mooseng_core::event::Event;
 use mooseng_core::namespace::{Answer, FileExtent, FileLock, HeldRange, Op, Outcome, Query};
 use mooseng_core::time::Instant;
@@ -16,7 +16,7 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LineKind {
     /// An event of the machine or of the code under test.
-    Event(SimEvent<Member>),
+    Event(SimEvent<NodeName>),
     /// A client began the call with this number.
     Called { number: usize, text: String },
     /// The call with this number ended.
@@ -29,7 +29,7 @@ pub enum LineKind {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Line {
     pub at: Instant,
-    pub who: Option<Member>,
+    pub who: Option<NodeName>,
     pub what: LineKind,
 }
 
@@ -40,12 +40,12 @@ pub struct TraceRecorder {
 }
 
 impl TraceRecorder {
-    pub fn record(&mut self, at: Instant, who: Option<Member>, event: SimEvent<Member>) {
+    pub fn record(&mut self, at: Instant, who: Option<NodeName>, event: SimEvent<NodeName>) {
         self.lines.push(Line { at, who, what: LineKind::Event(event) });
     }
 
     /// Adds the machine's trace after the run, without polls and timers.
-    pub fn machine(&mut self, lines: &[TraceLine], member: impl Fn(NodeId) -> Member) {
+    pub fn machine(&mut self, lines: &[TraceLine], member: impl Fn(NodeId) -> NodeName) {
         for line in lines.iter().filter(|line| !matches!(line.what, SimEvent::Poll { .. } | SimEvent::Timer))
         {
             self.record(line.time, line.node.map(&member), line.what.clone().with_names(&member));
@@ -55,7 +55,7 @@ impl TraceRecorder {
     /// Adds the clients' calls and their results.
     pub fn history(&mut self, history: &History) {
         for operation in history.operations() {
-            let who = Some(Member::Client(operation.client as u32 + 1));
+            let who = Some(NodeName::Client(operation.client as u32 + 1));
             let number = operation.number;
             let called = LineKind::Called { number, text: describe_input(&operation.input) };
             self.lines.push(Line { at: operation.called, who, what: called });
@@ -295,7 +295,7 @@ mod tests {
         script.mkdir(0, "a");
         let mut recorder = TraceRecorder::default();
         recorder.history(&script.history);
-        let one = Some(Member::Server(1));
+        let one = Some(NodeName::Server(1));
         let at = Instant::from_nanos(1_000_000_000);
         let elected = Event::Elected { group: GROUP, replica: ReplicaId(1), term: 4 };
         recorder.record(at, one, SimEvent::Logic(elected));
@@ -304,7 +304,7 @@ mod tests {
         let applied = Event::Applied { group: GROUP, replica, index, term, hash, request, stamp: None };
         recorder.record(at, one, SimEvent::Logic(applied));
         let fault = Fault::Crash { node: "meta-2".to_owned(), restart_ms: Some(80) };
-        recorder.record(at, Some(Member::Server(2)), SimEvent::Machine(MachineEvent::Fault(fault)));
+        recorder.record(at, Some(NodeName::Server(2)), SimEvent::Machine(MachineEvent::Fault(fault)));
         let node = Some(NodeId(0));
         let line = |what| TraceLine { time: Instant::from_nanos(1_250_000), node, what, hash: 0 };
         let lines = [
@@ -312,7 +312,7 @@ mod tests {
             line(SimEvent::Sent { target: NodeId(1), serial: 3, bytes: 120 }),
             line(SimEvent::DiskBegun { what: "sync", path: "journal/1".to_owned(), offset: 0, bytes: 0 }),
         ];
-        recorder.machine(&lines, |node| Member::Server(node.0 + 1));
+        recorder.machine(&lines, |node| NodeName::Server(node.0 + 1));
         assert_eq!(
             render(&recorder.finish()),
             [

@@ -5,7 +5,7 @@ use super::compactors::Compactors;
 use super::servers::{CLUSTER, node_config, versions};
 use crate::machine::{NodeId, Sim, SimEnv};
 use crate::oracle::FinalChunkServer;
-use crate::plan::{Member, Plan, WIRE_VERSION};
+use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use futures::stream::{self, StreamExt};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf};
@@ -89,7 +89,7 @@ impl ChunkServers {
         for (config, number) in self.configs.iter().zip(1..) {
             let listing = list_parts(env.clone(), config.address.clone(), depth);
             if let Some(Some(parts)) = sim.run(node, INSPECT_MAX, listing) {
-                let node = Member::Chunk(number);
+                let node = NodeName::Chunk(number);
                 found.push(FinalChunkServer { node, server: config.server, parts });
             }
         }
@@ -141,7 +141,7 @@ pub(super) fn rack(plan: &Plan, number: u32) -> String {
 }
 
 fn name(number: u32) -> String {
-    Member::Chunk(number).to_string()
+    NodeName::Chunk(number).to_string()
 }
 
 fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig {

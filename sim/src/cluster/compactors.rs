@@ -3,8 +3,8 @@
 
 use super::files::DataConfig;
 use super::record::RunRecord;
-use super::workload::Call;
-use crate::history::{CallInput, Request};
+use super::workload::OpenCall;
+use crate::history::{CallInput, RequestId};
 use crate::lock;
 use crate::machine::SimEnv;
 use crate::plan::Plan;
@@ -117,7 +117,7 @@ impl FileService for CompactionWorker {
     fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move {
             let Some(record) = &self.shared.record else { return self.session.change(op).await };
-            let call = Call::begin(record, self.client, &Caller::ROOT, CallInput::Change(op.clone()));
+            let call = OpenCall::begin(record, self.client, &Caller::ROOT, CallInput::Change(op.clone()));
             let result = self.execute(op, &call).await;
             Ok(call.end(result)?.outcome?)
         })
@@ -133,12 +133,12 @@ impl FileService for CompactionWorker {
 }
 
 impl CompactionWorker {
-    async fn execute(&self, op: &Op, call: &Call<'_>) -> Result<Answered, ClientError> {
+    async fn execute(&self, op: &Op, call: &OpenCall<'_>) -> Result<Answered, ClientError> {
         // Without a session, nothing has been sent.
         let not_sent = |error: ClientError| ClientError::NotReached { last: error.to_string() };
         let session = self.session.current().await.map_err(not_sent)?;
         let mut change = session.begin().await?;
-        call.set_request(Request { session: session.id(), sequence: change.keep_sequence() });
+        call.set_request(RequestId { session: session.id(), sequence: change.keep_sequence() });
         change.execute(op).await
     }
 }

@@ -4,9 +4,9 @@
 use super::workload::{Client, StepError, StepRunner};
 use crate::lock;
 use crate::machine::SimEnv;
-use crate::model::contents::{Change, Origin, Read, Tick, bytes_of};
+use crate::model::contents::{DataChange, Origin, SeenRead, Tick, bytes_of};
 use crate::oracle::Fact;
-use crate::plan::{Action, Budget, Plan};
+use crate::plan::{Action, FaultBudget, Plan};
 use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
 use mooseng_client::file::{
     CommitLimits, Delegation, FileConfig, FileError, FileService, OpenFile, PendingAnswer,
@@ -73,7 +73,7 @@ impl DataConfig {
         };
         let atime = AtimeConfig { mode, delay: millis(data.atime_ms) };
         // Within the fault budget, no storage class loses more servers than it tolerates.
-        let damaged_max = if plan.budget == Budget::Within { 0 } else { plan.chunk_servers_damaged() };
+        let damaged_max = if plan.budget == FaultBudget::Within { 0 } else { plan.chunk_servers_damaged() };
         Self { store, file, atime, sync_streak_min: data.sync_streak_min, damaged_max }
     }
 
@@ -135,7 +135,7 @@ struct OpenedFile {
 }
 
 /// The open files of one client incarnation.
-pub(super) struct Files {
+pub(super) struct ClientFiles {
     client: Arc<Client>,
     env: SimEnv,
     files: mooseng_client::file::Files<SimEnv>,
@@ -143,7 +143,7 @@ pub(super) struct Files {
     damaged_max: usize,
 }
 
-impl Files {
+impl ClientFiles {
     pub(super) fn new(client: &Arc<Client>, env: &SimEnv, config: &DataConfig) -> Self {
         let proxy = || SessionProxy { client: client.clone(), env: env.clone() };
         let store = Store::new(env, config.store.clone(), proxy());
@@ -258,7 +258,7 @@ impl Files {
 
     async fn write(&self, open: &OpenedFile, offset: u64, length: u32) {
         let (file, record) = (open.file.inode(), &self.client.monitor.record);
-        let change = Change::Write { offset, length: u64::from(length) };
+        let change = DataChange::Write { offset, length: u64::from(length) };
         let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
         self.trace(|| format!("handle {}: change {id} writes {length} bytes at {offset}", open.handle));
         match open.file.write(offset, &bytes_of(id, offset, length as usize)).await {
@@ -285,7 +285,7 @@ impl Files {
 
     async fn truncate(&self, open: &OpenedFile, size: u64) {
         let (file, record) = (open.file.inode(), &self.client.monitor.record);
-        let change = Change::Truncate { size };
+        let change = DataChange::Truncate { size };
         let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
         self.trace(|| format!("handle {}: change {id} truncates to {size}", open.handle));
         match open.file.truncate(size).await {
@@ -300,7 +300,7 @@ impl Files {
     async fn copy(&self, source: &OpenedFile, from: u64, open: &OpenedFile, (offset, length): (u64, u64)) {
         let (file, record) = (open.file.inode(), &self.client.monitor.record);
         let origin = Origin { file: source.file.inode(), offset: from, opened: source.opened };
-        let change = Change::Copy { offset, length, origin };
+        let change = DataChange::Copy { offset, length, origin };
         let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
         let copied = match source.file.copy_range(from, (&open.file, offset), length).await {
             Ok(copied) => copied,
@@ -323,7 +323,8 @@ impl Files {
         match &result {
             Ok(bytes) => {
                 self.trace(|| format!("handle {}: reads {} bytes at {offset}", open.handle, bytes.len()));
-                let read = Read { file, client, opened: open.opened, began, ended, offset, wanted, bytes };
+                let read =
+                    SeenRead { file, client, opened: open.opened, began, ended, offset, wanted, bytes };
                 let at = record.now();
                 record.check(|judge| judge.read(at, &read, last));
             }

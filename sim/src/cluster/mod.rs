@@ -14,8 +14,8 @@ mod workload;
 
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::parts::find_mismatch;
-use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, Settings, Violation};
-use crate::plan::{Budget, Member, Plan, WIRE_VERSION};
+use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation};
+use crate::plan::{FaultBudget, NodeName, Plan, WIRE_VERSION};
 use crate::run::{Reached, Report, RunOptions, RunTrace, shortened};
 use crate::trace::TraceRecorder;
 use chunks::{ChunkServers, Depth};
@@ -25,11 +25,11 @@ use monitor::Monitor;
 use mooseng_core::id::InodeId;
 use mooseng_core::random;
 use mooseng_core::time::Instant;
-use mounts::Mounts;
+use mounts::SharedMounts;
 use operator::Operator;
 use record::RunRecord;
 use schedule::FaultSchedule;
-use servers::Servers;
+use servers::MetaServers;
 use std::sync::Arc;
 use std::time::Duration;
 use workload::Client;
@@ -61,16 +61,16 @@ const POLLS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a plan under one schedule.
 pub(crate) fn run(plan: &Plan, schedule: u64, options: &RunOptions) -> Report {
-    Run::new(plan, schedule, options).execute()
+    ClusterRun::new(plan, schedule, options).execute()
 }
 
-struct Run<'a> {
+struct ClusterRun<'a> {
     plan: &'a Plan,
     options: &'a RunOptions,
     sim: Sim,
     record: Arc<RunRecord>,
     monitor: Arc<Monitor>,
-    servers: Servers,
+    servers: MetaServers,
     operator: Arc<Operator>,
     chunk_servers: ChunkServers,
     compactors: Option<Arc<Compactors>>,
@@ -81,13 +81,13 @@ struct Run<'a> {
     polls_at: Instant,
 }
 
-impl<'a> Run<'a> {
+impl<'a> ClusterRun<'a> {
     fn new(plan: &'a Plan, schedule: u64, options: &'a RunOptions) -> Self {
         let mut sim = Sim::with_schedule(plan.seed, schedule, plan.machine.clone());
         if options.trace {
             sim.record();
         }
-        let servers = Servers::add(&mut sim, plan);
+        let servers = MetaServers::add(&mut sim, plan);
         // Format before observers and faults start: a plan begins with an existing cluster.
         servers.format(&mut sim, plan);
         let chunk_servers = ChunkServers::add(&mut sim, plan, &servers.addresses());
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
             chunk_servers.format(&mut sim);
         }
         drop(sim.take_stats());
-        let settings = Settings { progress_max: PROGRESS_MAX, ..Settings::of(plan) };
+        let settings = RunSettings { progress_max: PROGRESS_MAX, ..RunSettings::of(plan) };
         let record = Arc::new(RunRecord::new(sim.control().clone(), Judge::new(&settings)));
         let count = plan.topology.chunk_servers;
         let faults = FaultSchedule::new(&plan.faults);
@@ -109,7 +109,7 @@ impl<'a> Run<'a> {
         }));
         let operator = Arc::new(Operator::new(plan, sim.control().clone(), servers.handles()));
         let mounts =
-            plan.topology.mounts.then(|| Arc::new(Mounts::new(plan, settings.limits, monitor.clone())));
+            plan.topology.mounts.then(|| Arc::new(SharedMounts::new(plan, settings.limits, monitor.clone())));
         let clients = (0..plan.clients.len()).map(|number| {
             let node = sim.add_node(&format!("client-{}", number + 1), servers::node_config());
             let config = servers.session_config(plan, number);
@@ -406,7 +406,7 @@ impl<'a> Run<'a> {
     /// Permanently stops as many chunk servers as the data tolerates, then reads all files again.
     fn lose_servers(&mut self) {
         let mut names = self.chunk_servers.names();
-        if self.has_failed() || self.plan.budget == Budget::Beyond || names.is_empty() {
+        if self.has_failed() || self.plan.budget == FaultBudget::Beyond || names.is_empty() {
             return;
         }
         for number in 0..self.tolerated_losses() as u64 {
@@ -427,7 +427,7 @@ impl<'a> Run<'a> {
     fn judge(&mut self, replicas: &[FinalReplica], stored: &[FinalChunkServer]) -> Option<Violation> {
         self.record.violation().or_else(|| {
             let serving =
-                if self.plan.budget == Budget::Within { self.plan.topology.servers as usize } else { 0 };
+                if self.plan.budget == FaultBudget::Within { self.plan.topology.servers as usize } else { 0 };
             let at = self.sim.now();
             self.record.judge(|judge| judge.finish(at, replicas, stored, serving)).into_iter().next()
         })
@@ -468,9 +468,9 @@ impl<'a> Run<'a> {
         if let Some(failure) = failure {
             recorder.violation(failure);
         }
-        let servers = (1..=self.servers.names().len() as u32).map(Member::Server);
-        let chunk_servers = (1..=self.chunk_servers.names().len() as u32).map(Member::Chunk);
-        let clients = (1..=self.clients.len() as u32).map(Member::Client);
+        let servers = (1..=self.servers.names().len() as u32).map(NodeName::Server);
+        let chunk_servers = (1..=self.chunk_servers.names().len() as u32).map(NodeName::Chunk);
+        let clients = (1..=self.clients.len() as u32).map(NodeName::Client);
         RunTrace {
             history,
             members: servers.chain(chunk_servers).chain(clients).collect(),

@@ -3,11 +3,11 @@
 
 use super::record::RunRecord;
 use super::schedule::{Due, FaultSchedule, Roles};
-use crate::history::{Committed, Request};
+use crate::history::{Committed, RequestId};
 use crate::lock;
 use crate::machine::{Control, Fault, MachineEvent, NodeId, SimEvent, TimedEvent};
 use crate::oracle::{Down, Fact};
-use crate::plan::{Harm, Member, Milestone, harm};
+use crate::plan::{Harm, Milestone, NodeName, harm};
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
@@ -111,7 +111,7 @@ impl Monitor {
         self.on_milestone(Milestone::Answered, None, self.record.now());
     }
 
-    fn on_milestone(&self, milestone: Milestone, node: Option<Member>, now: Instant) {
+    fn on_milestone(&self, milestone: Milestone, node: Option<NodeName>, now: Instant) {
         let inner = &mut *self.lock();
         if inner.healed || !inner.schedule.awaits(milestone) {
             return;
@@ -134,20 +134,20 @@ impl Monitor {
     }
 
     /// Metadata servers were added to the machine first, then chunk servers, then clients.
-    pub(super) fn member(&self, node: NodeId) -> Member {
+    pub(super) fn member(&self, node: NodeId) -> NodeName {
         let inner = self.lock();
         let servers = inner.roles.servers.len() as u32;
         let before_clients = servers + inner.chunk_servers;
         match node.0 {
-            number if number < servers => Member::Server(number + 1),
-            number if number < before_clients => Member::Chunk(number - servers + 1),
-            number => Member::Client(number - before_clients + 1),
+            number if number < servers => NodeName::Server(number + 1),
+            number if number < before_clients => NodeName::Chunk(number - servers + 1),
+            number => NodeName::Client(number - before_clients + 1),
         }
     }
 
-    fn on_logic_event(&self, at: Instant, node: Member, event: &Event) {
+    fn on_logic_event(&self, at: Instant, node: NodeName, event: &Event) {
         if let Event::Applied { index, term, request, .. } = event {
-            let request = request.map(|(session, sequence)| Request { session, sequence });
+            let request = request.map(|(session, sequence)| RequestId { session, sequence });
             let entry = Committed { term: *term, request, outcome: None };
             self.record.check(|judge| judge.committed(at, *index, &entry));
         }
@@ -164,8 +164,8 @@ impl Monitor {
         }
     }
 
-    fn track_election(&self, node: Member, event: &Event) {
-        let (Event::Elected { term, .. }, Member::Server(number)) = (event, node) else { return };
+    fn track_election(&self, node: NodeName, event: &Event) {
+        let (Event::Elected { term, .. }, NodeName::Server(number)) = (event, node) else { return };
         let inner = &mut *self.lock();
         inner.elections += 1;
         if *term >= inner.term {
@@ -174,7 +174,7 @@ impl Monitor {
         }
     }
 
-    fn on_machine_event(&self, at: Instant, node: Option<Member>, event: &MachineEvent) {
+    fn on_machine_event(&self, at: Instant, node: Option<NodeName>, event: &MachineEvent) {
         let went_down = |how| node.map(|node| Fact::WentDown { node, how });
         let fact = match event {
             MachineEvent::Crashed | MachineEvent::Killed => went_down(Down::Crashed),
@@ -246,7 +246,7 @@ impl Monitor {
 enum FaultClass {
     /// The machine reports the node's new state in a separate event.
     Lifecycle,
-    CutOff(Member),
+    CutOff(NodeName),
     Other,
 }
 

@@ -4,7 +4,7 @@
 use super::servers::{GROUP, Handles, address, versions};
 use crate::lock;
 use crate::machine::{Control, Fault, SimEnv};
-use crate::plan::{Member, Plan, WIRE_VERSION};
+use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_meta::group::Members;
@@ -67,7 +67,7 @@ impl Operator {
     pub(super) fn add(&self, server: u32) {
         // Never restart a removed server: its disk would come back as another replica's.
         if !lock(&self.leaving).contains(&server) {
-            let node = Member::Server(server).to_string();
+            let node = NodeName::Server(server).to_string();
             self.control.apply(&Fault::Restart { node }).expect("the node was added");
         }
     }
@@ -137,7 +137,7 @@ impl Operator {
     }
 
     fn switch_off(&self, server: u32) {
-        let node = Member::Server(server).to_string();
+        let node = NodeName::Server(server).to_string();
         self.control.apply(&Fault::Crash { node, restart_ms: None }).expect("the node was added");
     }
 

@@ -2,12 +2,12 @@
 //! created, and the first violation.
 
 use super::workload::ending;
-use crate::history::{CallInput, Ending, Request};
+use crate::history::{CallInput, Ending, RequestId};
 use crate::lock;
 use crate::machine::Control;
-use crate::model::contents::{Change, ChangeId, ContentModel, Tick};
+use crate::model::contents::{ChangeId, ContentModel, DataChange, Tick};
 use crate::oracle::{Fact, Judge, Violation};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_client::{Answered, ClientError};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Caller, FileLock};
@@ -31,13 +31,13 @@ pub(super) struct RunRecord {
 }
 
 /// A wait for a lock. It ends when this is dropped.
-pub(super) struct LockWait<'a> {
+pub(super) struct LockWaitGuard<'a> {
     record: &'a RunRecord,
     /// Unique among all waits of the run.
     pub(super) number: u64,
 }
 
-impl Drop for LockWait<'_> {
+impl Drop for LockWaitGuard<'_> {
     fn drop(&mut self) {
         self.record.report(Fact::LockWaitEnded { number: self.number });
     }
@@ -100,7 +100,7 @@ impl RunRecord {
         number
     }
 
-    pub(super) fn set_request(&self, number: usize, request: Request) {
+    pub(super) fn set_request(&self, number: usize, request: RequestId) {
         let now = self.now();
         self.check(|judge| judge.set_request(now, number, request));
     }
@@ -130,17 +130,22 @@ impl RunRecord {
         self.map_denials.load(Ordering::Relaxed)
     }
 
-    pub(super) fn measured(&self, node: Member, loads: &[Load]) {
+    pub(super) fn measured(&self, node: NodeName, loads: &[Load]) {
         for Load { what, value, limit } in loads.iter().copied() {
             self.report(Fact::Measured { node, what, value, limit });
         }
     }
 
     /// Records a lock wait that lasts until the returned guard is dropped.
-    pub(super) fn waits_for_lock(&self, session: SessionId, inode: InodeId, lock: FileLock) -> LockWait<'_> {
+    pub(super) fn waits_for_lock(
+        &self,
+        session: SessionId,
+        inode: InodeId,
+        lock: FileLock,
+    ) -> LockWaitGuard<'_> {
         let number = self.lock_waits.fetch_add(1, Ordering::Relaxed) + 1;
         self.report(Fact::LockWaitBegan { number, session, inode, lock });
-        LockWait { record: self, number }
+        LockWaitGuard { record: self, number }
     }
 
     pub(super) fn acknowledged(&self) -> u64 {
@@ -180,7 +185,7 @@ impl RunRecord {
         file: InodeId,
         client: usize,
         handle: u64,
-        change: Change,
+        change: DataChange,
     ) -> (ChangeId, Tick) {
         let begun = self.tick();
         (self.contents(|contents| contents.begin(file, client, handle, change, begun)), begun)

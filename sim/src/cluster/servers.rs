@@ -4,9 +4,9 @@
 use super::record::RunRecord;
 use crate::lock;
 use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
-use crate::model::{Tree, TreeEntry};
+use crate::model::{TreeDump, TreeEntry};
 use crate::oracle::FinalReplica;
-use crate::plan::{Knobs, Member, Plan, WIRE_VERSION};
+use crate::plan::{Knobs, NodeName, Plan, WIRE_VERSION};
 use bytes::Bytes;
 use mooseng_client::SessionConfig;
 use mooseng_client::cache::CacheConfig;
@@ -39,7 +39,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Direct access to the state of each running server.
 pub(super) type Handles = Arc<Mutex<BTreeMap<NodeId, (FileServiceHandle, Admission)>>>;
 
-pub(super) struct Servers {
+pub(super) struct MetaServers {
     nodes: Vec<NodeId>,
     /// The number of initial voters.
     voters: usize,
@@ -47,7 +47,7 @@ pub(super) struct Servers {
     handles: Handles,
 }
 
-impl Servers {
+impl MetaServers {
     pub(super) fn add(sim: &mut Sim, plan: &Plan) -> Self {
         let count = plan.topology.servers + plan.topology.spares;
         let addresses: Vec<Address> = (1..=count).map(address).collect();
@@ -170,13 +170,13 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
         inode,
     });
     Some(FinalReplica {
-        node: Member::Server(number),
+        node: NodeName::Server(number),
         group: GROUP,
         replica,
         applied: view.applied,
         hash: state.hash(),
         serving: view.answer.health == ReplicaHealth::Serving && voter,
-        tree: Tree {
+        tree: TreeDump {
             inodes: state.attrs().collect(),
             entries: entries.collect(),
             extents: state.extents().collect(),
@@ -193,7 +193,7 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
 
 /// Periodically samples a server's use of bounded resources.
 async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
-    let member = Member::Server(node.0 + 1);
+    let member = NodeName::Server(node.0 + 1);
     loop {
         sleep(&env, SAMPLE_INTERVAL).await;
         let Some((handle, admission)) = lock(&handles).get(&node).cloned() else { continue };
@@ -222,7 +222,7 @@ async fn serve(env: SimEnv, mut config: ServerConfig) {
 }
 
 fn name(number: u32) -> String {
-    Member::Server(number).to_string()
+    NodeName::Server(number).to_string()
 }
 
 pub(super) fn address(number: u32) -> Address {
@@ -323,7 +323,7 @@ mod tests {
     fn snapshots_are_kept_when_all_journals_are_lost() {
         let plan = Plan::quiet("all journals are lost", 0);
         let mut sim = Sim::new(plan.seed, plan.machine.clone());
-        let servers = Servers::add(&mut sim, &plan);
+        let servers = MetaServers::add(&mut sim, &plan);
         servers.format(&mut sim, &plan);
         for (node, config) in servers.nodes.iter().zip(&servers.configs) {
             let emptied = sim.run_process(*node, FORMAT_MAX, |env| async move {

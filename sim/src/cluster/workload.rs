@@ -3,11 +3,11 @@
 
 mod runner;
 
-pub(super) use runner::{Call, StepRunner, ending};
+pub(super) use runner::{OpenCall, StepRunner, ending};
 
-use super::files::{DataConfig, Files};
+use super::files::{ClientFiles, DataConfig};
 use super::monitor::Monitor;
-use super::mounts::{MountClient, Mounts};
+use super::mounts::{MountClient, SharedMounts};
 use super::operator::Operator;
 use super::servers::versions;
 use crate::lock;
@@ -32,7 +32,7 @@ pub(super) struct Client {
     /// Set if the run has chunk servers.
     data: Option<DataConfig>,
     /// Set if the clients are mounts.
-    pub(super) mounts: Option<Arc<Mounts>>,
+    pub(super) mounts: Option<Arc<SharedMounts>>,
     /// How many steps run concurrently.
     workers: u32,
     progress: Mutex<ClientProgress>,
@@ -74,7 +74,7 @@ impl Client {
     pub(super) fn new(
         number: usize,
         plan: &Plan,
-        (config, data, mounts): (SessionConfig, Option<DataConfig>, Option<Arc<Mounts>>),
+        (config, data, mounts): (SessionConfig, Option<DataConfig>, Option<Arc<SharedMounts>>),
         monitor: Arc<Monitor>,
         operator: Arc<Operator>,
     ) -> Self {
@@ -143,14 +143,14 @@ impl Client {
             self.progress().idle = true;
             return;
         }
-        let files = data.as_ref().map(|data| Files::new(&self, &env, data));
+        let files = data.as_ref().map(|data| ClientFiles::new(&self, &env, data));
         let workers = (0..self.workers).map(|_| self.worker(&env, files.as_ref()));
         futures::future::join_all(workers).await;
         self.progress().idle = true;
     }
 
     /// Takes and runs steps until none are left.
-    async fn worker(&self, env: &SimEnv, files: Option<&Files>) {
+    async fn worker(&self, env: &SimEnv, files: Option<&ClientFiles>) {
         while let Some(step) = self.next_step() {
             if !step.wait.is_zero() {
                 sleep(env, step.wait).await;
@@ -167,7 +167,7 @@ impl Client {
         }
     }
 
-    async fn execute(&self, env: &SimEnv, files: Option<&Files>, step: &Step) {
+    async fn execute(&self, env: &SimEnv, files: Option<&ClientFiles>, step: &Step) {
         let Ok(runner) = self.runner(env, step.caller.clone()).await else { return };
         let act = async {
             match files {
@@ -229,7 +229,7 @@ impl Client {
         }
         for _ in 0..3 {
             let Ok(runner) = self.runner(&env, Caller::ROOT).await else { continue };
-            let files = Files::new(&self, &env, &data);
+            let files = ClientFiles::new(&self, &env, &data);
             match files.read_all(&runner).await {
                 Err(StepError::Failed(ClientError::SessionLost)) => self.forget_session(),
                 Err(_) => {}

@@ -1,7 +1,7 @@
 //! A node's clocks and timers. True time is the simulator's global time. A node sees only its own monotonic
 //! time, which drifts, and its wall time, which may change arbitrarily.
 
-use super::slab::{Key, Slab};
+use super::slab::{Slab, SlabKey};
 use std::task::Waker;
 
 /// Deadlines further ahead than this (about 36 years) never expire.
@@ -109,17 +109,17 @@ impl NodeClock {
 }
 
 /// A task waiting for a deadline on its node's clock.
-pub(crate) struct Timer {
+pub(crate) struct NodeTimer {
     pub(crate) node: u32,
     /// In the node's monotonic time.
     pub(crate) deadline: u64,
     pub(crate) waker: Waker,
 }
 
-pub(crate) type Timers = Slab<Timer>;
+pub(crate) type Timers = Slab<NodeTimer>;
 
 /// A node's timers, for rescheduling after its clock changes.
-pub(crate) fn timers_of(timers: &Timers, node: u32) -> Vec<(Key, u64)> {
+pub(crate) fn timers_of(timers: &Timers, node: u32) -> Vec<(SlabKey, u64)> {
     timers.iter().filter(|(_, timer)| timer.node == node).map(|(key, timer)| (key, timer.deadline)).collect()
 }
 

@@ -10,12 +10,12 @@ const SECOND: u64 = 1_000_000_000;
 
 /// An inclusive range to sample uniformly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Span {
+pub struct NanosRange {
     pub low: u64,
     pub high: u64,
 }
 
-impl Span {
+impl NanosRange {
     pub const fn new(low: u64, high: u64) -> Self {
         assert!(low <= high);
         Self { low, high }
@@ -29,12 +29,12 @@ impl Span {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NetworkConfig {
     /// Minimum latency of a link, drawn once per link and direction.
-    pub latency_base_ns: Span,
+    pub latency_base_ns: NanosRange,
     /// Max random latency added to each message.
     pub latency_jitter_ns: u64,
     /// Probability of a latency spike, per message.
     pub spike_ppm: u32,
-    pub spike_ns: Span,
+    pub spike_ns: NanosRange,
     pub bytes_per_second: u64,
     /// Max bytes in flight or unread in one direction of a connection.
     pub window_bytes: u64,
@@ -55,14 +55,14 @@ pub struct NetworkConfig {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DiskConfig {
-    pub read_ns: Span,
-    pub write_ns: Span,
-    pub sync_ns: Span,
+    pub read_ns: NanosRange,
+    pub write_ns: NanosRange,
+    pub sync_ns: NanosRange,
     /// Latency of metadata operations such as open, rename and list.
-    pub name_ns: Span,
+    pub name_ns: NanosRange,
     /// Probability that an operation starts a stall of `stall_ns`.
     pub stall_ppm: u32,
-    pub stall_ns: Span,
+    pub stall_ns: NanosRange,
     pub bytes_per_second: u64,
     pub capacity_bytes: u64,
     /// Probabilities that a write whose future was dropped is never applied, or is applied up to `late_ns`
@@ -81,7 +81,7 @@ pub struct ClockConfig {
     /// Bound on each node's randomly drawn clock drift.
     pub drift_ppm_max: u32,
     /// Monotonic clock value at the start of the run and after a power cut.
-    pub uptime_ns: Span,
+    pub uptime_ns: NanosRange,
     /// Wall time at the start of the run. Each node is off by up to `wall_error_ns`.
     pub wall_ns: i64,
     pub wall_error_ns: u64,
@@ -107,10 +107,10 @@ impl MachineConfig {
     pub fn calm() -> Self {
         Self {
             network: NetworkConfig {
-                latency_base_ns: Span::new(60 * MICRO, 140 * MICRO),
+                latency_base_ns: NanosRange::new(60 * MICRO, 140 * MICRO),
                 latency_jitter_ns: 40 * MICRO,
                 spike_ppm: 0,
-                spike_ns: Span::new(MILLI, 20 * MILLI),
+                spike_ns: NanosRange::new(MILLI, 20 * MILLI),
                 bytes_per_second: 1_250_000_000,
                 window_bytes: 1 << 20,
                 backlog: 128,
@@ -122,12 +122,12 @@ impl MachineConfig {
                 encode_one_in: 64,
             },
             disk: DiskConfig {
-                read_ns: Span::new(10 * MICRO, 90 * MICRO),
-                write_ns: Span::new(2 * MICRO, 12 * MICRO),
-                sync_ns: Span::new(70 * MICRO, 130 * MICRO),
-                name_ns: Span::new(5 * MICRO, 30 * MICRO),
+                read_ns: NanosRange::new(10 * MICRO, 90 * MICRO),
+                write_ns: NanosRange::new(2 * MICRO, 12 * MICRO),
+                sync_ns: NanosRange::new(70 * MICRO, 130 * MICRO),
+                name_ns: NanosRange::new(5 * MICRO, 30 * MICRO),
                 stall_ppm: 0,
-                stall_ns: Span::new(5 * MILLI, 200 * MILLI),
+                stall_ns: NanosRange::new(5 * MILLI, 200 * MILLI),
                 bytes_per_second: 1_000_000_000,
                 capacity_bytes: 1 << 40,
                 dropped_never_ppm: 250_000,
@@ -138,7 +138,7 @@ impl MachineConfig {
             },
             clock: ClockConfig {
                 drift_ppm_max: 100,
-                uptime_ns: Span::new(SECOND, 1_000 * SECOND),
+                uptime_ns: NanosRange::new(SECOND, 1_000 * SECOND),
                 wall_ns: 1_790_000_000 * SECOND as i64,
                 wall_error_ns: 20 * MILLI,
             },
@@ -159,7 +159,11 @@ impl MachineConfig {
         let clock = &mut config.clock;
         clock.drift_ppm_max = *rng.pick(&[0, 100, 1_000, 10_000, 10_000]);
         // Uptime of up to a second, up to a day, or close to the 63-bit limit in nanoseconds.
-        let uptimes = [Span::new(0, SECOND), Span::new(0, 86_400 * SECOND), Span::new(1 << 62, 1 << 62)];
+        let uptimes = [
+            NanosRange::new(0, SECOND),
+            NanosRange::new(0, 86_400 * SECOND),
+            NanosRange::new(1 << 62, 1 << 62),
+        ];
         clock.uptime_ns = *rng.pick(&uptimes);
         clock.wall_error_ns = *rng.pick(&[0, 20 * MILLI, 2 * SECOND, 3_600 * SECOND]);
         config.compute_ns = *rng.pick(&[0, 2 * MICRO, 50 * MICRO]);
@@ -172,15 +176,15 @@ impl MachineConfig {
 
 fn draw_network(network: &mut NetworkConfig, rng: &mut impl Rng) {
     let bases = [
-        Span::new(20 * MICRO, 60 * MICRO),
-        Span::new(60 * MICRO, 140 * MICRO),
-        Span::new(200 * MICRO, 2 * MILLI),
-        Span::new(MILLI, 15 * MILLI),
+        NanosRange::new(20 * MICRO, 60 * MICRO),
+        NanosRange::new(60 * MICRO, 140 * MICRO),
+        NanosRange::new(200 * MICRO, 2 * MILLI),
+        NanosRange::new(MILLI, 15 * MILLI),
     ];
     network.latency_base_ns = bases[rng.weighted(&[2, 4, 2, 1])];
     network.latency_jitter_ns = *rng.pick(&[0, 40 * MICRO, 500 * MICRO, 5 * MILLI]);
     network.spike_ppm = *rng.pick(&[0, 100, 1_000, 10_000]);
-    network.spike_ns = Span::new(MILLI, *rng.pick(&[10 * MILLI, 100 * MILLI, 400 * MILLI]));
+    network.spike_ns = NanosRange::new(MILLI, *rng.pick(&[10 * MILLI, 100 * MILLI, 400 * MILLI]));
     network.bytes_per_second = *rng.pick(&[12_500_000, 125_000_000, 1_250_000_000]);
     network.window_bytes = *rng.pick(&[4 << 10, 64 << 10, 256 << 10, 1 << 20]);
     network.backlog = *rng.pick(&[2, 16, 128]);
@@ -193,17 +197,19 @@ fn draw_network(network: &mut NetworkConfig, rng: &mut impl Rng) {
 
 fn draw_disk(disk: &mut DiskConfig, rng: &mut impl Rng) {
     let syncs = [
-        Span::new(20 * MICRO, 60 * MICRO),
-        Span::new(70 * MICRO, 130 * MICRO),
-        Span::new(500 * MICRO, 4 * MILLI),
-        Span::new(5 * MILLI, 25 * MILLI),
+        NanosRange::new(20 * MICRO, 60 * MICRO),
+        NanosRange::new(70 * MICRO, 130 * MICRO),
+        NanosRange::new(500 * MICRO, 4 * MILLI),
+        NanosRange::new(5 * MILLI, 25 * MILLI),
     ];
     disk.sync_ns = syncs[rng.weighted(&[2, 4, 2, 1])];
-    disk.write_ns = *rng.pick(&[Span::new(MICRO, 5 * MICRO), disk.write_ns, Span::new(MICRO, MILLI)]);
-    disk.read_ns = *rng.pick(&[Span::new(MICRO, 5 * MICRO), disk.read_ns, Span::new(MILLI, 12 * MILLI)]);
+    disk.write_ns =
+        *rng.pick(&[NanosRange::new(MICRO, 5 * MICRO), disk.write_ns, NanosRange::new(MICRO, MILLI)]);
+    disk.read_ns =
+        *rng.pick(&[NanosRange::new(MICRO, 5 * MICRO), disk.read_ns, NanosRange::new(MILLI, 12 * MILLI)]);
     disk.bytes_per_second = *rng.pick(&[50_000_000, 500_000_000, 3_000_000_000]);
     disk.stall_ppm = *rng.pick(&[0, 0, 50, 500]);
-    disk.stall_ns = Span::new(MILLI, *rng.pick(&[20 * MILLI, 200 * MILLI, 900 * MILLI]));
+    disk.stall_ns = NanosRange::new(MILLI, *rng.pick(&[20 * MILLI, 200 * MILLI, 900 * MILLI]));
     disk.dropped_never_ppm = *rng.pick(&[0, 250_000, 600_000]);
     disk.dropped_late_ppm = *rng.pick(&[100_000, 400_000]);
     disk.late_ns = *rng.pick(&[MILLI, 50 * MILLI, 2 * SECOND]);

@@ -1,10 +1,10 @@
 //! The simulated `Env`: one cheap handle that is a node's clock, disk and network. Once its process has
 //! stopped, the handle does nothing and its futures never complete.
 
-use super::clock::Timer;
+use super::clock::NodeTimer;
 use super::node::{NodeId, StopCause};
 use super::queue::Scheduled;
-use super::slab::Key;
+use super::slab::SlabKey;
 use super::world::{SharedWorld, SimWorld, Spawned};
 use futures::FutureExt;
 use mooseng_core::env::{Clock, Env};
@@ -124,17 +124,17 @@ impl Clock for SimEnv {
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        Sleep { env: self, deadline: deadline.as_nanos(), timer: None }
+        SimSleep { env: self, deadline: deadline.as_nanos(), timer: None }
     }
 }
 
-struct Sleep<'a> {
+struct SimSleep<'a> {
     env: &'a SimEnv,
     deadline: u64,
-    timer: Option<Key>,
+    timer: Option<SlabKey>,
 }
 
-impl Future for Sleep<'_> {
+impl Future for SimSleep<'_> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -159,7 +159,7 @@ impl Future for Sleep<'_> {
             return Poll::Pending;
         }
         let when = clock.when(world.now, self.deadline);
-        let timer = Timer { node: env.node.0, deadline: self.deadline, waker: context.waker().clone() };
+        let timer = NodeTimer { node: env.node.0, deadline: self.deadline, waker: context.waker().clone() };
         let key = world.timers.insert(timer);
         if let Some(when) = when {
             world.queue.push(when, Scheduled::Timer(key));
@@ -170,7 +170,7 @@ impl Future for Sleep<'_> {
     }
 }
 
-impl Drop for Sleep<'_> {
+impl Drop for SimSleep<'_> {
     fn drop(&mut self) {
         let Some(key) = self.timer else { return };
         let mut guard = self.env.shared.lock();

@@ -38,7 +38,7 @@ mod world;
 mod tests;
 
 pub use bench::{PingLoad, PingResult, bench};
-pub use config::{ClockConfig, DiskConfig, MachineConfig, NetworkConfig, Span};
+pub use config::{ClockConfig, DiskConfig, MachineConfig, NanosRange, NetworkConfig};
 pub use control::{Control, ResourceUsage};
 pub use disk::{SimExtent, SimFile};
 pub use env::SimEnv;

@@ -1,10 +1,10 @@
 //! The state of a node: one host with its process, clock and disk. The executor runs its tasks.
 
 use super::clock::NodeClock;
-use super::disk::Disk;
+use super::disk::NodeDisk;
 use super::env::SimEnv;
 use super::rng::TimedRng;
-use super::slab::Key;
+use super::slab::SlabKey;
 use super::trigger::OperationCounts;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) enum StopCause {
     Halt(String),
 }
 
-pub(crate) struct Node {
+pub(crate) struct SimNode {
     pub(crate) name: Arc<str>,
     pub(crate) config: NodeConfig,
     /// Handles with another epoch belong to a stopped process and do nothing.
@@ -46,11 +46,11 @@ pub(crate) struct Node {
     pub(crate) pauses: u32,
     pub(crate) suspensions: u32,
     pub(crate) clock: NodeClock,
-    pub(crate) disk: Disk,
+    pub(crate) disk: NodeDisk,
     /// The node that `disk` originally belonged to.
     pub(crate) disk_owner: NodeId,
     /// Disk operations that came due while the node was suspended.
-    pub(crate) held: Vec<Key>,
+    pub(crate) held: Vec<SlabKey>,
     pub(crate) cpu_factor: u32,
     pub(crate) counts: OperationCounts,
     /// Number of polls of its tasks, over all incarnations.
@@ -61,7 +61,7 @@ pub(crate) struct Node {
     pub(crate) rng: TimedRng,
 }
 
-impl Node {
+impl SimNode {
     /// Whether its tasks may be polled.
     pub(crate) fn runs(&self) -> bool {
         self.pauses == 0 && self.suspensions == 0

@@ -1,6 +1,6 @@
 //! The event queue, ordered by time, with ties broken by the seed. `world` handles the events.
 
-use super::slab::Key;
+use super::slab::SlabKey;
 use mooseng_core::random;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -9,25 +9,25 @@ use std::collections::BinaryHeap;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scheduled {
     /// A timer expires.
-    Timer(Key),
+    Timer(SlabKey),
     /// The first in-flight frame from `side` reaches the peer, if `delivery_id` is still current.
-    Deliver { connection: Key, side: u8, delivery_id: u16 },
+    Deliver { connection: SlabKey, side: u8, delivery_id: u16 },
     /// A connection request reaches the peer.
-    Syn(Key),
+    Syn(SlabKey),
     /// The reply to a connection request arrives.
-    SynAck { connection: Key, refused: bool },
+    SynAck { connection: SlabKey, refused: bool },
     /// A connection request times out.
-    ConnectTimeout(Key),
+    ConnectTimeout(SlabKey),
     /// A reset reaches the end on this side.
-    Reset { connection: Key, side: u8 },
+    Reset { connection: SlabKey, side: u8 },
     /// A window update reaches the sender on this side.
-    Credit { connection: Key, side: u8 },
+    Credit { connection: SlabKey, side: u8 },
     /// This side times out waiting for acknowledgements, if `timeout_id` is still current.
-    AckTimeout { connection: Key, side: u8, timeout_id: u16 },
+    AckTimeout { connection: SlabKey, side: u8, timeout_id: u16 },
     /// A disk operation completes.
-    Disk(Key),
+    Disk(SlabKey),
     /// A deferred action is due, such as the end of a fault, a restart or a trigger.
-    Deferred(Key),
+    Deferred(SlabKey),
 }
 
 impl Scheduled {
@@ -76,14 +76,14 @@ impl Ord for QueueEntry {
     }
 }
 
-pub(crate) struct Queue {
+pub(crate) struct EventQueue {
     heap: BinaryHeap<QueueEntry>,
     key: u64,
     /// Entries whose timer was cancelled.
     stale: usize,
 }
 
-impl Queue {
+impl EventQueue {
     pub(crate) fn new(seed: u64) -> Self {
         Self { heap: BinaryHeap::new(), key: random::once(seed, "ties", 0, 0), stale: 0 }
     }
@@ -105,7 +105,7 @@ impl Queue {
 
     /// Records a cancelled timer, and sweeps the queue once most entries are stale. Otherwise distant
     /// deadlines that are nearly always cancelled would slow down every push.
-    pub(crate) fn cancelled(&mut self, alive: impl Fn(Key) -> bool) {
+    pub(crate) fn cancelled(&mut self, alive: impl Fn(SlabKey) -> bool) {
         self.stale += 1;
         if self.stale > 256 && self.stale * 2 > self.heap.len() {
             self.heap.retain(|entry| match entry.event {
@@ -127,13 +127,13 @@ mod tests {
     use super::*;
 
     fn timer(index: u32) -> Scheduled {
-        Scheduled::Timer(Key { index, generation: 0 })
+        Scheduled::Timer(SlabKey { index, generation: 0 })
     }
 
     #[test]
     fn the_earliest_comes_first_and_the_seed_breaks_ties() {
         let order = |seed| {
-            let mut queue = Queue::new(seed);
+            let mut queue = EventQueue::new(seed);
             queue.push(9, timer(100));
             (0..8).for_each(|index| queue.push(7, timer(index)));
             std::iter::from_fn(|| queue.pop()).map(|(_, event)| event).collect::<Vec<_>>()
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn cancelled_timers_are_swept_out() {
-        let mut queue = Queue::new(1);
+        let mut queue = EventQueue::new(1);
         (0..1_000).for_each(|index| queue.push(7, timer(index)));
         (0..1_000).for_each(|_| queue.cancelled(|key| key.index == 3));
         let left = queue.heap.len();

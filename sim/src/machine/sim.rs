@@ -8,9 +8,9 @@ use super::fault::Fault;
 use super::node::{NodeConfig, NodeId};
 use super::observe::{MachineEvent, Observer, SimEvent};
 use super::rng::TimedRng;
-use super::slab::{Key, Slab};
+use super::slab::{Slab, SlabKey};
 use super::stats::Stats;
-use super::task::{Ready, Task};
+use super::task::{Ready, SimTask};
 use super::trace::{Tag, TraceLine};
 use super::world::{SharedWorld, SimWorld, Spawned};
 use crate::lock;
@@ -26,10 +26,10 @@ use std::time::Duration;
 /// A simulation of several nodes. Dereferences to [`Control`] for queries and fault injection.
 pub struct Sim {
     control: Control,
-    tasks: Slab<Task>,
+    tasks: Slab<SimTask>,
     ready: Arc<Ready>,
     /// Ready tasks of paused or suspended nodes.
-    parked: Vec<Key>,
+    parked: Vec<SlabKey>,
     /// Empty between turns; retained to reuse its allocation.
     wakes: Vec<Waker>,
     rng: TimedRng,
@@ -236,7 +236,7 @@ impl Sim {
     }
 
     fn add_task(&mut self, spawned: Spawned) {
-        self.tasks.insert_with(|key| Task::new(key, &self.ready, spawned));
+        self.tasks.insert_with(|key| SimTask::new(key, &self.ready, spawned));
     }
 
     fn turn(&mut self, until: u64) -> bool {
@@ -289,7 +289,7 @@ impl Sim {
         true
     }
 
-    fn poll(&mut self, key: Key) {
+    fn poll(&mut self, key: SlabKey) {
         self.polls_at_instant += 1;
         if self.polls_at_instant > self.polls_per_instant_max {
             self.panic_on_spin(key);
@@ -306,7 +306,7 @@ impl Sim {
     }
 
     /// Panics with the names of all ready tasks, at least one of which is spinning.
-    fn panic_on_spin(&self, next: Key) -> ! {
+    fn panic_on_spin(&self, next: SlabKey) -> ! {
         let world = self.shared.lock();
         let mut names: Vec<String> = self
             .ready

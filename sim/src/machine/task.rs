@@ -1,7 +1,7 @@
 //! Tasks and their wakers. A waker refers to its task by key, so waking a dropped task does nothing.
 
 use super::node::NodeId;
-use super::slab::Key;
+use super::slab::SlabKey;
 use super::world::Spawned;
 use crate::lock;
 use futures::future::BoxFuture;
@@ -11,16 +11,16 @@ use std::task::{Wake, Waker};
 
 /// The run queue.
 #[derive(Default)]
-pub(crate) struct Ready(Mutex<Vec<Key>>);
+pub(crate) struct Ready(Mutex<Vec<SlabKey>>);
 
 impl Ready {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<Key>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<SlabKey>> {
         lock(&self.0)
     }
 }
 
 pub(crate) struct TaskWaker {
-    key: Key,
+    key: SlabKey,
     queued: AtomicBool,
     ready: Arc<Ready>,
 }
@@ -44,7 +44,7 @@ impl Wake for TaskWaker {
     }
 }
 
-pub(crate) struct Task {
+pub(crate) struct SimTask {
     pub(crate) node: NodeId,
     pub(crate) epoch: u32,
     pub(crate) name: &'static str,
@@ -53,9 +53,9 @@ pub(crate) struct Task {
     pub(crate) waker: Waker,
 }
 
-impl Task {
+impl SimTask {
     /// Creates a task and queues it.
-    pub(crate) fn new(key: Key, ready: &Arc<Ready>, spawned: Spawned) -> Self {
+    pub(crate) fn new(key: SlabKey, ready: &Arc<Ready>, spawned: Spawned) -> Self {
         let Spawned { node, epoch, name, future } = spawned;
         let state = Arc::new(TaskWaker { key, queued: AtomicBool::new(true), ready: ready.clone() });
         ready.lock().push(key);

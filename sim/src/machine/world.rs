@@ -3,16 +3,16 @@
 //! `ExecutorActions`.
 
 use super::buggify::Points;
-use super::clock::{NodeClock, Timer, Timers, timers_of};
+use super::clock::{NodeClock, NodeTimer, Timers, timers_of};
 use super::config::MachineConfig;
-use super::disk::{Disk, DiskOperation};
+use super::disk::{DiskOperation, NodeDisk};
 use super::fault::Fault;
 use super::network::Network;
-use super::node::{Node, NodeConfig, NodeId, StopCause};
+use super::node::{NodeConfig, NodeId, SimNode, StopCause};
 use super::observe::{MachineEvent, Observer, SimEvent, TimedEvent};
-use super::queue::{Queue, Scheduled};
+use super::queue::{EventQueue, Scheduled};
 use super::rng::TimedRng;
-use super::slab::{Key, Slab};
+use super::slab::{Slab, SlabKey};
 use super::stats::Stats;
 use super::trace::{Tag, Trace, event_details, text_hash};
 use super::trigger::{OperationKind, Timing, Trigger, Triggers};
@@ -87,10 +87,10 @@ pub(crate) struct SimWorld {
     pub(crate) seed: u64,
     pub(crate) config: Arc<MachineConfig>,
     pub(crate) now: u64,
-    pub(crate) queue: Queue,
+    pub(crate) queue: EventQueue,
     pub(crate) timers: Timers,
     pub(crate) deferred: Slab<Deferred>,
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<SimNode>,
     pub(crate) names: BTreeMap<Arc<str>, NodeId>,
     pub(crate) network: Network,
     pub(crate) operations: Slab<DiskOperation>,
@@ -130,7 +130,7 @@ impl SimWorld {
         Self {
             seed,
             now: 0,
-            queue: Queue::new(seed),
+            queue: EventQueue::new(seed),
             timers: Slab::default(),
             deferred: Slab::default(),
             nodes: Vec::new(),
@@ -165,8 +165,8 @@ impl SimWorld {
         let uptime = clocks.uptime_ns.draw(&mut rng);
         let error = rng.below(clocks.wall_error_ns.saturating_mul(2).saturating_add(1)) as i64;
         let wall = clocks.wall_ns + error - clocks.wall_error_ns as i64;
-        self.nodes.push(Node {
-            disk: Disk::new(self.seed, &name, self.config.disk.capacity_bytes),
+        self.nodes.push(SimNode {
+            disk: NodeDisk::new(self.seed, &name, self.config.disk.capacity_bytes),
             disk_owner: id,
             name: name.clone(),
             config,
@@ -193,11 +193,11 @@ impl SimWorld {
         id
     }
 
-    pub(crate) fn node(&self, node: NodeId) -> &Node {
+    pub(crate) fn node(&self, node: NodeId) -> &SimNode {
         &self.nodes[node.0 as usize]
     }
 
-    pub(crate) fn node_mut(&mut self, node: NodeId) -> &mut Node {
+    pub(crate) fn node_mut(&mut self, node: NodeId) -> &mut SimNode {
         &mut self.nodes[node.0 as usize]
     }
 
@@ -239,14 +239,14 @@ impl SimWorld {
         true
     }
 
-    fn timer(&mut self, key: Key) {
+    fn timer(&mut self, key: SlabKey) {
         let Some(timer) = self.timers.get(key) else { return self.queue.popped_stale() };
         let clock = &self.nodes[timer.node as usize].clock;
         if clock.local(self.now) < timer.deadline {
             // The clock has slowed down, and that change rescheduled the timer.
             return;
         }
-        let Some(Timer { node, waker, .. }) = self.timers.remove(key) else { return };
+        let Some(NodeTimer { node, waker, .. }) = self.timers.remove(key) else { return };
         self.trace
             .absorb(Tag::Timer, self.now, Some(NodeId(node)), [u64::from(key.index), 0], || SimEvent::Timer);
         self.actions.wake(&mut Some(waker));
@@ -261,7 +261,7 @@ impl SimWorld {
         }
     }
 
-    pub(crate) fn deferred_due(&mut self, key: Key) {
+    pub(crate) fn deferred_due(&mut self, key: SlabKey) {
         let Some(what) = self.deferred.remove(key) else { return };
         match what {
             Deferred::Restart { node, epoch } => {

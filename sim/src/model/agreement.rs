@@ -1,7 +1,7 @@
 //! Differential tests of the model against the real `apply` on long random histories. They must agree on
 //! every reply and on the final tree.
 
-use super::{Limits, Model, Tree, TreeEntry};
+use super::{Model, ModelLimits, TreeDump, TreeEntry};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
@@ -22,7 +22,7 @@ use rand_chacha::ChaCha8Rng;
 const LINKS_MAX: u32 = 5;
 
 /// The real state machine, driven one operation at a time.
-pub(crate) struct Shard {
+pub(crate) struct RealShard {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) session: SessionId,
@@ -31,7 +31,7 @@ pub(crate) struct Shard {
     deleted_max: u32,
 }
 
-impl Shard {
+impl RealShard {
     pub(crate) fn new(config: StateConfig) -> Self {
         let (state, session) = (State::new(config), SessionId(0));
         let mut shard = Self { state, index: 0, session, sequence: 0, deleted_max: 2 };
@@ -74,8 +74,8 @@ impl Shard {
     }
 
     /// Returns the tree reachable from the root.
-    fn tree(&self) -> Tree {
-        let mut tree = Tree::default();
+    fn tree(&self) -> TreeDump {
+        let mut tree = TreeDump::default();
         let mut left = vec![InodeId::ROOT];
         while let Some(id) = left.pop() {
             if tree.inodes.iter().any(|attr| attr.inode == id) {
@@ -361,9 +361,11 @@ fn inline(rng: &mut impl Rng, generator: &OpGenerator, committed: &mut Vec<(Slic
 }
 
 fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
-    let mut shard = Shard::new(config);
-    let mut model =
-        Model::new(Limits { links_max: config.links_max, numbers_max: (1 << 44) - config.first_counter });
+    let mut shard = RealShard::new(config);
+    let mut model = Model::new(ModelLimits {
+        links_max: config.links_max,
+        numbers_max: (1 << 44) - config.first_counter,
+    });
     let mut generator = OpGenerator::new(random::stream(seed, "agreement", 0, 0));
     let mut read_rng = random::stream(seed, "agreement on reads", 0, 0);
     let mut inline_rng = random::stream(seed, "agreement on inline slices", 0, 0);
@@ -371,7 +373,7 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     let mut committed = Vec::new();
     let mut counts = [0, 0];
     // Applies an operation to both sides. Returns the system's outcome, which the model must accept.
-    let change = |shard: &mut Shard, model: &mut Model, caller: &Caller, key: u64, op: &Op| {
+    let change = |shard: &mut RealShard, model: &mut Model, caller: &Caller, key: u64, op: &Op| {
         let outcome = shard.change(caller, op);
         if let Err(why) = model.apply_as(Some(shard.session), caller, key, op, Some(&outcome)) {
             panic!("seed {seed}, {key}: {op:?} by {caller:?} gave {outcome:?}, not {why}");
@@ -433,7 +435,7 @@ fn the_model_and_the_system_agree() {
 
 /// Moves the parts of a slice, using both current and stale source locations.
 fn parts_moved(seed: u64) -> Result<(), String> {
-    let mut shard = Shard::new(StateConfig::default());
+    let mut shard = RealShard::new(StateConfig::default());
     let mut rng = random::stream(seed, "moves", 0, 0);
     let name = Name::new(&b"f"[..]).unwrap();
     let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, uid: 0, gid: 0 };

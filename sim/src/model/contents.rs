@@ -21,7 +21,7 @@ pub type ChangeId = u64;
 pub struct Tick(u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum DataChange {
     /// Writes a unique pattern at a fixed offset.
     Write { offset: u64, length: u64 },
     /// A write at the end of the file. Uses the pattern of a write at offset `base`.
@@ -45,10 +45,10 @@ pub struct Origin {
     pub opened: Tick,
 }
 
-impl Change {
+impl DataChange {
     /// Does it put bytes at `at`?
     fn covers(self, at: u64) -> bool {
-        let (Change::Write { offset, length } | Change::Copy { offset, length, .. }) = self else {
+        let (DataChange::Write { offset, length } | DataChange::Copy { offset, length, .. }) = self else {
             return false;
         };
         offset <= at && at < offset + length
@@ -61,20 +61,20 @@ impl Change {
 
     /// Does it truncate the file to `at` bytes or fewer?
     fn truncates(self, at: u64) -> bool {
-        matches!(self, Change::Truncate { size } if size <= at)
+        matches!(self, DataChange::Truncate { size } if size <= at)
     }
 
     fn punches(self, at: u64) -> bool {
-        matches!(self, Change::Punch { offset, length } if offset <= at && at < offset + length)
+        matches!(self, DataChange::Punch { offset, length } if offset <= at && at < offset + length)
     }
 
     /// Does it make the file longer than `at`?
     fn extends(self, at: u64) -> bool {
         match self {
-            Change::Write { offset, length } => offset + length > at,
-            Change::Copy { offset, length, .. } => length > 0 && offset + length > at,
-            Change::Truncate { size } | Change::Lengthen { size } => size > at,
-            Change::Append { .. } | Change::Punch { .. } => false,
+            DataChange::Write { offset, length } => offset + length > at,
+            DataChange::Copy { offset, length, .. } => length > 0 && offset + length > at,
+            DataChange::Truncate { size } | DataChange::Lengthen { size } => size > at,
+            DataChange::Append { .. } | DataChange::Punch { .. } => false,
         }
     }
 }
@@ -85,7 +85,7 @@ struct ChangeEntry {
     client: usize,
     /// The handle used for the change. Its fsync or close makes the change durable.
     handle: u64,
-    change: Change,
+    change: DataChange,
     /// Pattern offset of the first byte. Differs from the file offset for an append.
     base: u64,
     /// The offset at which an append landed, once it has returned.
@@ -99,7 +99,7 @@ struct ChangeEntry {
 
 impl ChangeEntry {
     /// A client sees its own changes through any handle. Other clients must reopen the file.
-    fn must_be_visible_to(&self, read: &Read<'_>) -> bool {
+    fn must_be_visible_to(&self, read: &SeenRead<'_>) -> bool {
         let since = if self.client == read.client { read.began } else { read.opened };
         self.durable_since.is_some_and(|durable| durable <= since)
     }
@@ -114,14 +114,14 @@ impl ChangeEntry {
 
     /// The data of this write, starting at file offset `at`.
     fn bytes(&self, at: u64, length: usize) -> Vec<u8> {
-        let offset = if let Change::Write { offset, .. } = self.change { offset } else { self.base };
+        let offset = if let DataChange::Write { offset, .. } = self.change { offset } else { self.base };
         bytes_of(self.id, at - offset + self.base, length)
     }
 }
 
 /// A read as its client saw it.
 #[derive(Clone, Debug)]
-pub struct Read<'a> {
+pub struct SeenRead<'a> {
     pub file: InodeId,
     pub client: usize,
     /// When the open of its handle began.
@@ -134,7 +134,7 @@ pub struct Read<'a> {
     pub bytes: &'a [u8],
 }
 
-impl<'a> Read<'a> {
+impl<'a> SeenRead<'a> {
     /// The data read in the file range `from..to`.
     fn between(&self, from: u64, to: u64) -> &'a [u8] {
         &self.bytes[(from - self.offset) as usize..(to - self.offset) as usize]
@@ -185,12 +185,12 @@ impl ContentModel {
         file: InodeId,
         client: usize,
         handle: u64,
-        change: Change,
+        change: DataChange,
         begun: Tick,
     ) -> ChangeId {
         self.last += 1;
         let base = match change {
-            Change::Write { offset: base, .. } | Change::Append { base, .. } => base,
+            DataChange::Write { offset: base, .. } | DataChange::Append { base, .. } => base,
             _ => 0,
         };
         let entry = ChangeEntry {
@@ -218,9 +218,9 @@ impl ContentModel {
     /// Records the offset at which an append landed.
     pub fn placed(&mut self, file: InodeId, id: ChangeId, offset: u64) {
         if let Some(entry) = self.entry(file, id)
-            && let Change::Append { length, .. } = entry.change
+            && let DataChange::Append { length, .. } = entry.change
         {
-            entry.change = Change::Write { offset, length };
+            entry.change = DataChange::Write { offset, length };
             entry.appended_at = Some(offset);
         }
     }
@@ -235,7 +235,7 @@ impl ContentModel {
     /// Records that `copied` bytes were copied and committed.
     pub fn copied(&mut self, file: InodeId, id: ChangeId, copied: u64, at: Tick) {
         if let Some(entry) = self.entry(file, id)
-            && let Change::Copy { length, .. } = &mut entry.change
+            && let DataChange::Copy { length, .. } = &mut entry.change
         {
             *length = copied;
         }
@@ -270,12 +270,12 @@ impl ContentModel {
         let (mut end, mut appended) = (0, 0);
         for entry in self.files.get(&file).into_iter().flatten() {
             match entry.change {
-                Change::Write { offset, length } | Change::Copy { offset, length, .. } => {
+                DataChange::Write { offset, length } | DataChange::Copy { offset, length, .. } => {
                     end = end.max(offset + length);
                 }
-                Change::Append { length, .. } => appended += length,
-                Change::Truncate { size } | Change::Lengthen { size } => end = end.max(size),
-                Change::Punch { .. } => {}
+                DataChange::Append { length, .. } => appended += length,
+                DataChange::Truncate { size } | DataChange::Lengthen { size } => end = end.max(size),
+                DataChange::Punch { .. } => {}
             }
         }
         end + appended + 1
@@ -309,7 +309,7 @@ impl ContentModel {
         Ok(())
     }
 
-    pub fn check_read(&self, read: &Read<'_>) -> ReadVerdict {
+    pub fn check_read(&self, read: &SeenRead<'_>) -> ReadVerdict {
         let changes = self.changes(read);
         for (from, to) in segments(&changes, read) {
             let observed = read.between(from, to);
@@ -328,7 +328,7 @@ impl ContentModel {
     }
 
     /// The changes that may be visible to a read.
-    fn changes(&self, read: &Read<'_>) -> Vec<&ChangeEntry> {
+    fn changes(&self, read: &SeenRead<'_>) -> Vec<&ChangeEntry> {
         let all = self.files.get(&read.file).into_iter().flatten();
         all.filter(|entry| entry.begun <= read.ended).collect()
     }
@@ -340,7 +340,7 @@ impl ContentModel {
         &self,
         segment: &ByteSegment<'_>,
         observed: &[u8],
-        read: &Read<'_>,
+        read: &SeenRead<'_>,
         through: &[ChangeId],
     ) -> Vec<bool> {
         let mut explained = segment.explain(observed);
@@ -348,8 +348,8 @@ impl ContentModel {
             if explained.iter().all(|explained| *explained) {
                 break;
             }
-            let Change::Copy { offset, origin, .. } = copy.change else { continue };
-            let source = Read {
+            let DataChange::Copy { offset, origin, .. } = copy.change else { continue };
+            let source = SeenRead {
                 file: origin.file,
                 client: copy.client,
                 opened: origin.opened,
@@ -365,7 +365,7 @@ impl ContentModel {
         explained
     }
 
-    fn explain_all(&self, read: &Read<'_>, through: &[ChangeId]) -> Vec<bool> {
+    fn explain_all(&self, read: &SeenRead<'_>, through: &[ChangeId]) -> Vec<bool> {
         let changes = self.changes(read);
         let explain = |(from, to)| {
             let (segment, observed) = (ByteSegment::new(&changes, from, read), read.between(from, to));
@@ -380,16 +380,16 @@ impl ContentModel {
 }
 
 /// Splits the read range into segments that each change affects fully or not at all.
-fn segments(changes: &[&ChangeEntry], read: &Read<'_>) -> Vec<(u64, u64)> {
+fn segments(changes: &[&ChangeEntry], read: &SeenRead<'_>) -> Vec<(u64, u64)> {
     let end = read.offset + read.bytes.len() as u64;
     let mut boundaries = BTreeSet::from([read.offset, end]);
     for entry in changes {
         let (from, to) = match entry.change {
-            Change::Write { offset, length }
-            | Change::Punch { offset, length }
-            | Change::Copy { offset, length, .. } => (offset, offset + length),
-            Change::Truncate { size } | Change::Lengthen { size } => (size, size),
-            Change::Append { .. } => continue,
+            DataChange::Write { offset, length }
+            | DataChange::Punch { offset, length }
+            | DataChange::Copy { offset, length, .. } => (offset, offset + length),
+            DataChange::Truncate { size } | DataChange::Lengthen { size } => (size, size),
+            DataChange::Append { .. } => continue,
         };
         boundaries.extend([from, to].into_iter().filter(|at| (read.offset..end).contains(at)));
     }
@@ -398,7 +398,7 @@ fn segments(changes: &[&ChangeEntry], read: &Read<'_>) -> Vec<(u64, u64)> {
 }
 
 /// Checks that the file may end at `at`.
-fn check_eof(changes: &[&ChangeEntry], at: u64, read: &Read<'_>) -> ReadVerdict {
+fn check_eof(changes: &[&ChangeEntry], at: u64, read: &SeenRead<'_>) -> ReadVerdict {
     let longer = || changes.iter().filter(|entry| entry.must_be_visible_to(read) && entry.change.extends(at));
     let truncations = changes.iter().filter(|entry| entry.change.truncates(at));
     let may_be_last = |truncate: &&ChangeEntry| !longer().any(|entry| truncate.precedes(entry));
@@ -430,7 +430,7 @@ struct ByteSegment<'a> {
 }
 
 impl<'a> ByteSegment<'a> {
-    fn new(changes: &[&'a ChangeEntry], at: u64, read: &Read<'_>) -> Self {
+    fn new(changes: &[&'a ChangeEntry], at: u64, read: &SeenRead<'_>) -> Self {
         let seen = |entry: &&&ChangeEntry| entry.must_be_visible_to(read);
         let replaces: Vec<&ChangeEntry> = changes
             .iter()
@@ -444,7 +444,7 @@ impl<'a> ByteSegment<'a> {
         let mut covering: Vec<_> = covering.map(|write| (write, replaced(write))).collect();
         covering.reverse();
         let (copies, writes): (Vec<_>, Vec<_>) =
-            covering.into_iter().partition(|(entry, _)| matches!(entry.change, Change::Copy { .. }));
+            covering.into_iter().partition(|(entry, _)| matches!(entry.change, DataChange::Copy { .. }));
         let copies = copies.into_iter().filter(|(_, by)| by.is_none()).map(|(copy, _)| copy).collect();
         let over: Vec<&ChangeEntry> = replaces.iter().filter(|by| by.change.covers(at)).copied().collect();
         let removals: Vec<&ChangeEntry> =
@@ -462,7 +462,7 @@ impl<'a> ByteSegment<'a> {
         };
         let inside = changes.iter().any(extends);
         let zeros = if empty && inside { Ok(()) } else { Err(over.first().copied()) };
-        let appends = changes.iter().filter(|entry| matches!(entry.change, Change::Append { .. }));
+        let appends = changes.iter().filter(|entry| matches!(entry.change, DataChange::Append { .. }));
         Self { at, writes, copies, appends: appends.copied().collect(), zeros }
     }
 
@@ -504,7 +504,7 @@ impl<'a> ByteSegment<'a> {
         let matching =
             |bytes: &[u8]| bytes.iter().zip(observed).take_while(|(one, other)| one == other).count();
         let run = |entry: &&ChangeEntry| {
-            let Change::Append { base, length } = entry.change else { return 0 };
+            let DataChange::Append { base, length } = entry.change else { return 0 };
             let bytes = entry.bytes(base, length as usize);
             let runs = (0..bytes.len()).map(|from| (matching(&bytes[from..]), bytes.len() - from));
             runs.filter(|(run, rest)| *run >= MATCH_BYTES_MIN.min(*rest).min(observed.len()))

@@ -1,7 +1,7 @@
 //! Model of extent maps. Each change adds a layer, either a slice range or a hole. The topmost layer that
 //! covers a byte defines it. Layers are never split.
 
-use super::{Expected, Model, NodeKey, SIZE_MAX, Tree, wrong};
+use super::{Expected, Model, NodeKey, SIZE_MAX, TreeDump, wrong};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
@@ -490,7 +490,7 @@ impl Model {
 
     /// Checks that the tree's extents match the model, and that its live slices are exactly those referenced
     /// by visible or hidden extents.
-    pub(super) fn compare_data(&self, tree: &Tree) -> Result<(), String> {
+    pub(super) fn compare_data(&self, tree: &TreeDump) -> Result<(), String> {
         let mut files: BTreeMap<InodeId, Vec<FileExtent>> = BTreeMap::new();
         tree.extents.iter().for_each(|(inode, extent)| files.entry(*inode).or_default().push(*extent));
         let mut used = BTreeSet::new();

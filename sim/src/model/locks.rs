@@ -16,11 +16,11 @@ struct Claim {
 
 /// The locks on all files.
 #[derive(Clone, Debug, Default)]
-pub struct Locks {
+pub struct LockModel {
     claims: Vec<Claim>,
 }
 
-impl Locks {
+impl LockModel {
     pub fn lock(&mut self, inode: InodeId, session: SessionId, lock: &FileLock) {
         let (range, exclusive) = (lock.held.range, Some(lock.held.exclusive));
         self.claims.push(Claim { inode, session, owner: lock.owner, range, exclusive });
@@ -97,11 +97,11 @@ mod tests {
 
     #[test]
     fn the_newest_claim_counts() {
-        let (mut locks, file) = (Locks::default(), InodeId::ROOT);
+        let (mut locks, file) = (LockModel::default(), InodeId::ROOT);
         locks.lock(file, ONE, &lock(0, 9, true));
         locks.lock(file, ONE, &lock(4, 5, false));
         locks.unlock(file, ONE, lock(0, 0, true).owner, LockRange::new(7, 7).unwrap());
-        let free = |locks: &Locks, lock| locks.conflicting_holder(file, TWO, &lock).is_none();
+        let free = |locks: &LockModel, lock| locks.conflicting_holder(file, TWO, &lock).is_none();
         assert!(free(&locks, lock(4, 5, false)) && !free(&locks, lock(4, 5, true)));
         assert!(free(&locks, lock(7, 7, true)) && !free(&locks, lock(6, 7, false)));
         assert!(free(&locks, lock(10, 20, true)));

@@ -31,7 +31,7 @@ pub(crate) mod agreement;
 #[cfg(test)]
 mod tests;
 
-pub use tree::{Tree, TreeEntry};
+pub use tree::{TreeDump, TreeEntry};
 
 use bytes::Bytes;
 use data::{Layer, Slices};
@@ -83,7 +83,7 @@ impl fmt::Display for Expected {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Entry {
+struct ModelEntry {
     child: NodeKey,
     cookie: Option<u64>,
 }
@@ -106,7 +106,7 @@ struct ModelNode {
     target: Option<Target>,
     observed: Observed,
     /// Directories only.
-    entries: BTreeMap<Name, Entry>,
+    entries: BTreeMap<Name, ModelEntry>,
     /// Regular files only, oldest first.
     layers: Vec<Layer>,
     xattrs: BTreeMap<XattrName, Bytes>,
@@ -118,7 +118,7 @@ pub struct Model {
     nodes: BTreeMap<NodeKey, ModelNode>,
     /// Every id observed so far, including those of deleted inodes.
     ids: BTreeMap<InodeId, NodeKey>,
-    limits: Limits,
+    limits: ModelLimits,
     /// Inode numbers allocated per slot, including those of deleted inodes.
     numbers: BTreeMap<Slot, u64>,
     slices: Slices,
@@ -126,7 +126,7 @@ pub struct Model {
 
 /// Resource limits of the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Limits {
+pub struct ModelLimits {
     /// Max link count of an inode.
     pub links_max: u32,
     /// Max inode numbers per slot.
@@ -134,7 +134,7 @@ pub struct Limits {
 }
 
 /// A link limit with unlimited inode numbers.
-impl From<u32> for Limits {
+impl From<u32> for ModelLimits {
     fn from(links_max: u32) -> Self {
         Self { links_max, numbers_max: u64::MAX }
     }
@@ -142,7 +142,7 @@ impl From<u32> for Limits {
 
 impl Model {
     /// Creates a file system with an empty root directory owned by root.
-    pub fn new(limits: impl Into<Limits>) -> Self {
+    pub fn new(limits: impl Into<ModelLimits>) -> Self {
         let (nodes, ids, numbers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut model = Self { nodes, ids, limits: limits.into(), numbers, slices: Slices::default() };
         model.nodes.insert(ROOT, ModelNode::new(FileKind::Directory, 0o755, 0, 0));

@@ -1,6 +1,6 @@
 //! POSIX namespace rules: `refusals` validates an operation and `change` applies it.
 
-use super::{Entry, Model, ModelNode, NodeKey, SIZE_MAX};
+use super::{Model, ModelEntry, ModelNode, NodeKey, SIZE_MAX};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, Name, NewTime, Op, Query, Refusal, RenameMode};
 
@@ -364,7 +364,7 @@ impl Model {
         self.insert_entry(target.parent, target_name, moved, cookie);
         self.node(moved).observed.attributes_may_change();
         match (mode, replaced) {
-            (RenameMode::Exchange, Some(Entry { child: existing, .. })) => {
+            (RenameMode::Exchange, Some(ModelEntry { child: existing, .. })) => {
                 self.insert_entry(source.parent, source_name, existing, from.cookie);
                 self.node(existing).observed.attributes_may_change();
             }
@@ -376,11 +376,11 @@ impl Model {
     fn insert_entry(&mut self, parent: NodeKey, name: &Name, child: NodeKey, cookie: Option<u64>) {
         let directory = self.node(parent);
         directory.observed.content_changes();
-        let before = directory.entries.insert(name.clone(), Entry { child, cookie });
+        let before = directory.entries.insert(name.clone(), ModelEntry { child, cookie });
         assert!(before.is_none(), "duplicate directory entry");
     }
 
-    fn remove_entry(&mut self, parent: NodeKey, name: &Name) -> Entry {
+    fn remove_entry(&mut self, parent: NodeKey, name: &Name) -> ModelEntry {
         let directory = self.node(parent);
         directory.observed.content_changes();
         directory.entries.remove(name).expect("a missing name is refused")

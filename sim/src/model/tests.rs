@@ -306,9 +306,9 @@ fn a_whole_tree_is_compared() {
         entry(ROOT_ID, "f", file(1)),
         entry(directory(2), "e", directory(3)),
     ];
-    let compare = |tree: &Tree| Case::populated().model.compare(tree);
+    let compare = |tree: &TreeDump| Case::populated().model.compare(tree);
     assert_eq!(compare(&tree), Ok(()));
-    let broken = |breaks: &dyn Fn(&mut Tree), words: &str| {
+    let broken = |breaks: &dyn Fn(&mut TreeDump), words: &str| {
         let mut tree = tree.clone();
         breaks(&mut tree);
         let why = compare(&tree).unwrap_err();
@@ -325,7 +325,7 @@ fn a_whole_tree_is_compared() {
 #[test]
 fn inode_numbers_run_out_exactly_at_the_limit() {
     let no_space = Err(Refusal::NoSpace);
-    let mut model = Model::new(Limits { links_max: 6, numbers_max: 2 });
+    let mut model = Model::new(ModelLimits { links_max: 6, numbers_max: 2 });
     assert!(model.clone().apply(1, &create_in(ROOT_ID, "a"), Some(&no_space)).is_err());
     assert_eq!(model.apply(1, &create_in(ROOT_ID, "a"), None), Ok(()));
     assert_eq!(model.apply(2, &create_in(ROOT_ID, "b"), None), Ok(()));

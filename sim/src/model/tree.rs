@@ -15,7 +15,7 @@ pub struct TreeEntry {
 
 /// The inodes, entries, extents, slices and sessions of a state, in any order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Tree {
+pub struct TreeDump {
     pub inodes: Vec<Attr>,
     pub entries: Vec<TreeEntry>,
     pub extents: Vec<(InodeId, FileExtent)>,
@@ -27,7 +27,7 @@ pub struct Tree {
     pub sessions: Vec<SessionId>,
 }
 
-impl Tree {
+impl TreeDump {
     /// Inodes without links, kept because a client may have them open.
     pub fn orphans(&self) -> impl Iterator<Item = InodeId> + '_ {
         let orphans = self.inodes.iter().filter(|attr| attr.links == 0 && attr.kind != FileKind::Directory);
@@ -38,7 +38,7 @@ impl Tree {
 impl Model {
     /// Checks that the tree equals the model, and learns any ids not yet observed. The error describes what
     /// the model expects.
-    pub fn compare(&mut self, tree: &Tree) -> Result<(), String> {
+    pub fn compare(&mut self, tree: &TreeDump) -> Result<(), String> {
         let inodes: BTreeMap<InodeId, &Attr> = tree.inodes.iter().map(|attr| (attr.inode, attr)).collect();
         let mut names: BTreeMap<InodeId, Vec<&TreeEntry>> = BTreeMap::new();
         for entry in &tree.entries {

@@ -23,13 +23,13 @@ impl Oracle for Bounded {
 mod tests {
     use super::super::testing::{Script, feed};
     use super::*;
-    use crate::plan::Member;
+    use crate::plan::NodeName;
 
     #[test]
     fn a_value_above_its_limit_is_found() {
         let script = Script::new();
         let measured =
-            |value| Fact::Measured { node: Member::Server(2), what: "queued bytes", value, limit: 100 };
+            |value| Fact::Measured { node: NodeName::Server(2), what: "queued bytes", value, limit: 100 };
         assert_eq!(feed(&mut Bounded, &script, measured(100)), Ok(()));
         let violation = feed(&mut Bounded, &script, measured(101)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("bounded", Promise(10)));

@@ -5,7 +5,7 @@
 //! session. No garbage remains once the cluster is healed and idle.
 
 use super::{FinalState, Oracle, Promise, Violation};
-use crate::model::Tree;
+use crate::model::TreeDump;
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::Attr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ impl Oracle for Data {
 }
 
 /// Checks the references between inodes, extents, slices and sessions. Returns the first inconsistency.
-pub fn check_references(tree: &Tree) -> Result<(), String> {
+pub fn check_references(tree: &TreeDump) -> Result<(), String> {
     let inodes: BTreeMap<InodeId, &Attr> = tree.inodes.iter().map(|attr| (attr.inode, attr)).collect();
     let live: BTreeSet<SliceId> = tree.live.iter().copied().collect();
     let mut used: BTreeSet<SliceId> = tree.hidden.iter().map(|(slice, _)| *slice).collect();
@@ -94,7 +94,7 @@ mod tests {
         (file(1), FileExtent { offset, length: 10, slice: slice(of), slice_offset: 0 })
     }
 
-    fn tree() -> Tree {
+    fn tree() -> TreeDump {
         let mut tree = root_tree();
         tree.inodes.push(Attr { size: 100, ..attr(file(1), 1, 1) });
         tree.extents = vec![extent(50, 2), extent(0, 1)];
@@ -105,7 +105,7 @@ mod tests {
         tree
     }
 
-    fn error_after(break_it: impl FnOnce(&mut Tree)) -> String {
+    fn error_after(break_it: impl FnOnce(&mut TreeDump)) -> String {
         let mut tree = tree();
         break_it(&mut tree);
         check_references(&tree).unwrap_err()

@@ -4,15 +4,15 @@
 
 use super::{FinalReplica, FinalState, Oracle, Promise, Violation};
 use crate::history::{CallInput, History};
-use crate::model::{Limits, Model};
+use crate::model::{Model, ModelLimits};
 use mooseng_core::namespace::{Caller, Outcome, Query};
 
 pub struct Durable {
-    limits: Limits,
+    limits: ModelLimits,
 }
 
 impl Durable {
-    pub fn new(limits: impl Into<Limits>) -> Self {
+    pub fn new(limits: impl Into<ModelLimits>) -> Self {
         Self { limits: limits.into() }
     }
 

@@ -1,14 +1,14 @@
 //! G7: a request takes effect once, however often it is sent.
 
 use super::{FinalState, Oracle, Promise, Violation};
-use crate::history::{Ending, Request};
+use crate::history::{Ending, RequestId};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
 pub struct ExactlyOnce;
 
 /// The violation for two calls with the same request ID: the second would get the cached reply of the first.
-pub(super) fn duplicate_request(at: Instant, request: Request, number: usize, other: usize) -> Violation {
+pub(super) fn duplicate_request(at: Instant, request: RequestId, number: usize, other: usize) -> Violation {
     let what = format!("operations {other} and {number} share the request ID {request}");
     ExactlyOnce.violation(at, what).of_operation(number)
 }
@@ -19,7 +19,7 @@ impl Oracle for ExactlyOnce {
     }
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
-        let mut first: BTreeMap<Request, u64> = BTreeMap::new();
+        let mut first: BTreeMap<RequestId, u64> = BTreeMap::new();
         for (index, entry) in end.log.iter() {
             let Some(request) = entry.request else { continue };
             let before = first.insert(request, index);

@@ -5,7 +5,7 @@
 
 use super::{Down, Fact, Observation, Oracle, Promise, Violation, seconds};
 use crate::lock;
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ impl FailoverTimes {
 struct Outage {
     since: Instant,
     how: Down,
-    leader: Member,
+    leader: NodeName,
     replaced: bool,
 }
 
@@ -48,8 +48,8 @@ pub struct Failover {
     /// `None` if the run's settings guarantee no limit. Failovers are still measured.
     limit: Option<Duration>,
     measured: FailoverTimes,
-    leader: Option<Member>,
-    down: BTreeMap<Member, Down>,
+    leader: Option<NodeName>,
+    down: BTreeMap<NodeName, Down>,
     /// When the last fault ended. `None` while a fault is active.
     healthy_since: Option<Instant>,
     /// Until when a client failure excuses a slow failover.
@@ -75,10 +75,10 @@ impl Failover {
         }
     }
 
-    fn went_down(&mut self, at: Instant, node: Member, how: Down) {
+    fn went_down(&mut self, at: Instant, node: NodeName, how: Down) {
         let healthy = at >= self.grace_until
             && self.healthy_since.is_some_and(|since| at.since(since) >= FAULT_FREE_MIN);
-        if let Member::Client(_) = node {
+        if let NodeName::Client(_) = node {
             self.outage = None;
             self.grace_until = at + CLIENT_GRACE;
             self.client_failed = true;
@@ -95,7 +95,7 @@ impl Failover {
         self.healthy_since = None;
     }
 
-    fn came_up(&mut self, at: Instant, node: Member) {
+    fn came_up(&mut self, at: Instant, node: NodeName) {
         if self.down.remove(&node).is_some() && self.down.is_empty() {
             self.healthy_since = Some(at);
         }
@@ -171,7 +171,7 @@ impl Oracle for Failover {
             Fact::Healed => {
                 // Healing ends all partitions. Crashed nodes are reported separately when they boot.
                 let back = self.down.iter().filter(|(_, how)| **how == Down::CutOff);
-                let back: Vec<Member> = back.map(|(node, _)| *node).collect();
+                let back: Vec<NodeName> = back.map(|(node, _)| *node).collect();
                 back.into_iter().for_each(|node| self.came_up(seen.at, node));
                 if self.down.is_empty() {
                     self.healthy_since = Some(seen.at);
@@ -196,8 +196,8 @@ mod tests {
     use super::super::testing::{Script, elected, feed};
     use super::*;
 
-    const ONE: Member = Member::Server(1);
-    const TWO: Member = Member::Server(2);
+    const ONE: NodeName = NodeName::Server(1);
+    const TWO: NodeName = NodeName::Server(2);
 
     fn oracle() -> (Failover, FailoverTimes) {
         let measured = FailoverTimes::default();

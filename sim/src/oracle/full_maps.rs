@@ -3,7 +3,7 @@
 //! Only the leader knows how well its extents pack, so it reports the memory in use. The limit is checked here.
 
 use super::{Fact, Observation};
-use crate::history::{History, Operation, Request};
+use crate::history::{History, Operation, RequestId};
 use mooseng_core::event::Event;
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
@@ -25,7 +25,7 @@ impl FullMaps {
         let Fact::Event { event: &Event::MapsFull { session, sequence, extents }, .. } = seen.fact else {
             return;
         };
-        let Some(operation) = seen.history.of_request(Request { session, sequence }) else { return };
+        let Some(operation) = seen.history.of_request(RequestId { session, sequence }) else { return };
         let added = extents_added(operation);
         // Up to an eighth is reserved for small changes.
         if added > 0 && extents + added > self.extents_max - self.extents_max / 8 {
@@ -56,8 +56,8 @@ impl FullMaps {
 /// Did `waiter` need the end of `blocker` to get a sequence number? A change in the history keeps its number through
 /// all retries, unlike that of a mount.
 fn blocks(blocker: &Operation, waiter: &Operation, history: &History, window: u64) -> bool {
-    let Some(Request { session, sequence }) = blocker.request else { return false };
-    let last = Request { session, sequence: sequence + window - 1 };
+    let Some(RequestId { session, sequence }) = blocker.request else { return false };
+    let last = RequestId { session, sequence: sequence + window - 1 };
     let is_outside = match waiter.request {
         Some(request) => request.session == session && request > last,
         None => {

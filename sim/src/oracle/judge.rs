@@ -6,10 +6,10 @@ use super::{
     live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, sessions, space,
     spin, steady, timestamps, tree,
 };
-use crate::history::{CallInput, CommitLog, Committed, Ending, History, Request};
-use crate::model::Limits;
-use crate::model::contents::{ContentModel, Read};
-use crate::plan::{Member, Plan};
+use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
+use crate::model::ModelLimits;
+use crate::model::contents::{ContentModel, SeenRead};
+use crate::plan::{NodeName, Plan};
 use mooseng_core::event::Event;
 use mooseng_core::namespace::{Caller, LINKS_MAX};
 use mooseng_core::time::Instant;
@@ -37,9 +37,9 @@ pub enum FaultLevel {
 
 /// The parameters of a run that the oracles depend on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct RunSettings {
     /// The limits on link counts and inode numbers.
-    pub limits: Limits,
+    pub limits: ModelLimits,
     /// How many extents the files of a group may have.
     pub extents_max: u64,
     /// Max changes in flight in one session. Both the client and the leader limit them.
@@ -65,7 +65,7 @@ pub struct Settings {
     pub clocks_within_bound: bool,
 }
 
-impl Settings {
+impl RunSettings {
     /// Derives the settings from a plan. Fast failover is guaranteed only with default settings, under normal
     /// conditions, and with enough servers to elect another leader.
     pub fn of(plan: &Plan) -> Self {
@@ -73,7 +73,7 @@ impl Settings {
         let fixed_members = plan.topology.spares == 0;
         let promised = plan.is_ordinary() && plan.topology.servers >= 3 && fixed_members;
         Self {
-            limits: Limits {
+            limits: ModelLimits {
                 links_max: plan.knobs.links_max,
                 numbers_max: (1 << 44) - plan.knobs.inode_start,
             },
@@ -93,7 +93,7 @@ impl Settings {
     }
 }
 
-impl Default for Settings {
+impl Default for RunSettings {
     fn default() -> Self {
         Self {
             limits: LINKS_MAX.into(),
@@ -121,12 +121,12 @@ pub struct Judge {
     log: CommitLog,
     contents: ContentModel,
     oracles: Vec<Box<dyn Oracle>>,
-    settings: Settings,
+    settings: RunSettings,
     failovers: failover::FailoverTimes,
 }
 
 impl Judge {
-    pub fn new(settings: &Settings) -> Self {
+    pub fn new(settings: &RunSettings) -> Self {
         let failovers = failover::FailoverTimes::default();
         let (history, log, contents) = Default::default();
         Self {
@@ -158,7 +158,7 @@ impl Judge {
     }
 
     /// Records the request ID that the call uses for all its retries.
-    pub fn set_request(&mut self, at: Instant, number: usize, request: Request) -> Result<(), Violation> {
+    pub fn set_request(&mut self, at: Instant, number: usize, request: RequestId) -> Result<(), Violation> {
         match self.history.set_request(number, request) {
             // If the entry that assigned a session ID was silently lost, the ID may be assigned again.
             Some(other) if self.settings.fault_level != FaultLevel::Undetectable => {
@@ -174,7 +174,7 @@ impl Judge {
     }
 
     /// Records a state change that a node reported.
-    pub fn event(&mut self, at: Instant, node: Member, event: &Event) -> Result<(), Violation> {
+    pub fn event(&mut self, at: Instant, node: NodeName, event: &Event) -> Result<(), Violation> {
         if matches!(event, Event::Cleared { vouched: false, .. })
             && self.settings.fault_level == FaultLevel::Detectable
         {
@@ -207,7 +207,7 @@ impl Judge {
     }
 
     /// Checks a client's read against the expected contents.
-    pub fn read(&mut self, at: Instant, read: &Read<'_>, last: bool) -> Result<(), Violation> {
+    pub fn read(&mut self, at: Instant, read: &SeenRead<'_>, last: bool) -> Result<(), Violation> {
         let verdict = self.contents.check_read(read);
         self.observe(at, Fact::Read { client: read.client, file: read.file, verdict: &verdict, last })
     }
@@ -234,7 +234,7 @@ impl Judge {
 }
 
 /// Creates the oracles that apply under these settings.
-fn oracles(settings: &Settings, failovers: &failover::FailoverTimes) -> Vec<Box<dyn Oracle>> {
+fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<Box<dyn Oracle>> {
     // The most specific oracle comes first, because one bug often trips several. A malformed tree also
     // differs from the committed log, and a lost change also breaks linearizability.
     let mut oracles: Vec<Box<dyn Oracle>> =
@@ -245,7 +245,7 @@ fn oracles(settings: &Settings, failovers: &failover::FailoverTimes) -> Vec<Box<
         oracles.push(Box::new(replicas::Replicas::default()));
         oracles.push(Box::new(timestamps::Timestamps::default()));
         oracles.push(Box::new(failover::Failover::new(settings.failover_max, failovers.clone())));
-        oracles.push(Box::new(sessions::Sessions::new(settings.clocks_within_bound)));
+        oracles.push(Box::new(sessions::SessionLeases::new(settings.clocks_within_bound)));
         oracles.push(Box::new(steady::Steady::new(settings.steady)));
         oracles.push(Box::new(exactly_once::ExactlyOnce));
         oracles.push(Box::new(space::FreeSpace::new(settings.extents_max)));
@@ -262,7 +262,7 @@ fn oracles(settings: &Settings, failovers: &failover::FailoverTimes) -> Vec<Box<
         oracles.push(Box::new(kept::WritesKept { timeout: settings.call_max }));
     }
     oracles.push(Box::new(tree::WellFormed));
-    oracles.push(Box::new(mounts::Mounts));
+    oracles.push(Box::new(mounts::MountReplies));
     if !settings.mounts {
         oracles.push(Box::new(invented::Invented));
     }
@@ -292,14 +292,14 @@ mod tests {
     #[test]
     fn an_unverified_recovery_relaxes_checks_only_beyond_the_budget() {
         for (fault_level, expected) in [(FaultLevel::Tolerated, true), (FaultLevel::Detectable, false)] {
-            let mut judge = Judge::new(&Settings { fault_level, ..Settings::default() });
+            let mut judge = Judge::new(&RunSettings { fault_level, ..RunSettings::default() });
             let cleared =
                 |vouched| Event::Cleared { group: GroupId(1), replica: ReplicaId(1), end: 7, vouched };
             let checks_durability =
                 |judge: &Judge| judge.oracles.iter().any(|oracle| oracle.identity().0 == "durable");
-            assert_eq!(judge.event(Instant::ZERO, Member::Server(1), &cleared(true)), Ok(()));
+            assert_eq!(judge.event(Instant::ZERO, NodeName::Server(1), &cleared(true)), Ok(()));
             assert!(checks_durability(&judge));
-            assert_eq!(judge.event(Instant::ZERO, Member::Server(1), &cleared(false)), Ok(()));
+            assert_eq!(judge.event(Instant::ZERO, NodeName::Server(1), &cleared(false)), Ok(()));
             assert_eq!(checks_durability(&judge), expected);
             assert!(judge.oracles.iter().any(|oracle| oracle.identity().0 == "tree"));
         }

@@ -34,7 +34,7 @@ impl Oracle for WritesKept {
 mod tests {
     use super::super::testing::{Script, feed};
     use super::*;
-    use crate::plan::Member;
+    use crate::plan::NodeName;
     use mooseng_core::id::InodeId;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ mod tests {
         feed(
             &mut WritesKept { timeout: TIMEOUT },
             &Script::new(),
-            Fact::Event { node: Member::Client(1), event },
+            Fact::Event { node: NodeName::Client(1), event },
         )
         .is_ok()
     }

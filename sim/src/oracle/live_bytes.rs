@@ -40,7 +40,7 @@ fn miscounted(replica: &FinalReplica) -> Option<String> {
 mod tests {
     use super::super::testing::{Script, file, root_tree, verdict};
     use super::*;
-    use crate::model::Tree;
+    use crate::model::TreeDump;
     use mooseng_core::namespace::FileExtent;
 
     #[test]
@@ -50,7 +50,7 @@ mod tests {
         let extent = |offset| FileExtent { offset, length: 10, slice, slice_offset: 0 };
         tree.extents = [0, 50].map(|offset| (file(1), extent(offset))).into();
         let script = Script::new();
-        let found = |tree: &Tree, counted| {
+        let found = |tree: &TreeDump, counted| {
             let replica =
                 FinalReplica { referred: vec![(slice, counted)], ..script.replica(1, tree.clone()) };
             verdict(LiveBytes, &script, &[replica]).map(|violation| violation.what)

@@ -4,7 +4,7 @@
 //! Replays the locks, unlocks and session ends of the committed log on the model in `sim/src/model/locks.rs`.
 
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
-use crate::model::locks::Locks;
+use crate::model::locks::LockModel;
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{FileLock, Op, Outcome, Refusal};
@@ -50,7 +50,7 @@ impl FileLocks {
     }
 
     /// Updates `free_since` of each wait after the locks changed. Returns a message if a wait was overdue.
-    fn update_waits(&self, waits: &mut [Wait], locks: &Locks, now: Instant) -> Option<String> {
+    fn update_waits(&self, waits: &mut [Wait], locks: &LockModel, now: Instant) -> Option<String> {
         for wait in waits {
             let is_free = locks.conflicting_holder(wait.inode, wait.session, &wait.lock).is_none();
             match (is_free, wait.free_since) {
@@ -69,7 +69,12 @@ impl FileLocks {
 }
 
 /// Applies a change to the model. Fails if a lock was wrongly granted or refused.
-fn apply(locks: &mut Locks, session: SessionId, op: &Op, outcome: Option<&Outcome>) -> Result<(), String> {
+fn apply(
+    locks: &mut LockModel,
+    session: SessionId,
+    op: &Op,
+    outcome: Option<&Outcome>,
+) -> Result<(), String> {
     match op {
         Op::Lock { inode, lock } => {
             let holder = locks.conflicting_holder(*inode, session, lock);
@@ -123,7 +128,7 @@ impl Oracle for FileLocks {
         if end.log.hole().is_some() {
             return Ok(()); // The order is unknown, which `linearizable` reports.
         }
-        let mut locks = Locks::default();
+        let mut locks = LockModel::default();
         let mut waits: Vec<Wait> = self.waits.values().cloned().collect();
         let mut now = Instant::ZERO;
         let overdue = |oracle: &Self, what| Err(oracle.violation(end.at, what));
@@ -162,7 +167,7 @@ impl Oracle for FileLocks {
 mod tests {
     use super::super::testing::{GROUP, Script, attr_reply, feed, file, verdict};
     use super::*;
-    use crate::plan::Member;
+    use crate::plan::NodeName;
     use mooseng_core::id::ReplicaId;
     use mooseng_core::namespace::{Answer, HeldRange, LockKind, LockOwner, LockRange};
 
@@ -199,7 +204,7 @@ mod tests {
         let mut oracle = FileLocks::new(MAX);
         let (session, replica) = (SessionId(1), ReplicaId(1));
         let event = Event::SessionEnded { group: GROUP, replica, index: index + 1, session };
-        let fact = Fact::Event { node: Member::Server(1), event: &event };
+        let fact = Fact::Event { node: NodeName::Server(1), event: &event };
         assert_eq!(feed(&mut oracle, &script, fact), Ok(()));
         let violation = verdict(oracle, &script, &[]).unwrap();
         assert!(violation.what.contains("no owner holds"), "{violation}");

@@ -37,12 +37,12 @@ mod judge;
 #[cfg(test)]
 pub(crate) mod testing;
 
-pub use judge::{FaultLevel, Judge, Settings};
+pub use judge::{FaultLevel, Judge, RunSettings};
 
 use crate::history::{CommitLog, History};
-use crate::model::Tree;
+use crate::model::TreeDump;
 use crate::model::contents::ReadVerdict;
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, InodeId, PartId, ReplicaId, ServerId, SessionId, SliceId};
@@ -119,7 +119,7 @@ pub enum Down {
 #[derive(Clone, Debug)]
 pub enum Fact<'a> {
     /// A node reported a state change.
-    Event { node: Member, event: &'a Event },
+    Event { node: NodeName, event: &'a Event },
     /// A call began. It is the last operation in the history.
     Called { number: usize },
     /// A call ended. Its result is in the history.
@@ -137,12 +137,12 @@ pub enum Fact<'a> {
     /// A session stopped waiting, with or without the lock.
     LockWaitEnded { number: u64 },
     /// A server is out of service from now on.
-    WentDown { node: Member, how: Down },
+    WentDown { node: NodeName, how: Down },
     /// A server runs again: restarted, resumed, or connected again.
-    CameUp { node: Member },
+    CameUp { node: NodeName },
     /// From now on, a fault may destroy data that this server has synced. If `silent` is set, the server
     /// cannot detect the loss.
-    DiskFault { node: Member, silent: bool },
+    DiskFault { node: NodeName, silent: bool },
     /// A fault other than a single server failure began, and may slow anything down. If `excuses` is set, it
     /// justifies a leader change.
     FaultBegan { excuses: bool },
@@ -151,7 +151,7 @@ pub enum Fact<'a> {
     /// The safety phase is over: all faults are healed and no more will be injected.
     Healed,
     /// The total number of task polls on the node so far.
-    Polled { node: Member, polls: u64 },
+    Polled { node: NodeName, polls: u64 },
     /// A client learned at `notified` that its session has ended. The session's lease was valid until
     /// `granted_until`. Both times are on the client's clock.
     SessionLost { client: usize, notified: Instant, granted_until: Instant },
@@ -163,7 +163,7 @@ pub enum Fact<'a> {
     /// A mount returned `what`. `expected` is set if the model requires a different result.
     MountReply { client: usize, what: &'a str, expected: Option<&'a str> },
     /// The current value of a quantity that must stay bounded.
-    Measured { node: Member, what: &'static str, value: u64, limit: u64 },
+    Measured { node: NodeName, what: &'static str, value: u64, limit: u64 },
 }
 
 /// A [`Fact`] with its simulated time and the history so far.
@@ -177,14 +177,14 @@ pub struct Observation<'a> {
 /// The state of a replica at the end of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FinalReplica {
-    pub node: Member,
+    pub node: NodeName,
     pub group: GroupId,
     pub replica: ReplicaId,
     pub applied: u64,
     pub hash: u128,
     /// Whether the replica is an active member. False for a learner that is still catching up.
     pub serving: bool,
-    pub tree: Tree,
+    pub tree: TreeDump,
     /// The locations of the parts of live slices, according to this replica.
     pub slices: Vec<SliceInfo>,
     /// The referenced bytes of each live slice, according to this replica's counters.
@@ -194,7 +194,7 @@ pub struct FinalReplica {
 /// The contents of a chunk server at the end of a run, from a full scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FinalChunkServer {
-    pub node: Member,
+    pub node: NodeName,
     pub server: ServerId,
     /// Each part, and whether its data matches its checksums.
     pub parts: Vec<(PartId, bool)>,

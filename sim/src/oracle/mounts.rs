@@ -4,9 +4,9 @@
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
 
-pub struct Mounts;
+pub struct MountReplies;
 
-impl Oracle for Mounts {
+impl Oracle for MountReplies {
     fn identity(&self) -> (&'static str, Promise) {
         ("mounts", Promise(5))
     }
@@ -31,8 +31,8 @@ mod tests {
     #[test]
     fn a_result_that_contradicts_the_model_is_found() {
         let answered = |expected| Fact::MountReply { client: 1, what: "a length of 9", expected };
-        assert_eq!(feed(&mut Mounts, &Script::new(), answered(None)), Ok(()));
-        let violation = feed(&mut Mounts, &Script::new(), answered(Some("a length of 8"))).unwrap_err();
+        assert_eq!(feed(&mut MountReplies, &Script::new(), answered(None)), Ok(()));
+        let violation = feed(&mut MountReplies, &Script::new(), answered(Some("a length of 8"))).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("mounts", Promise(5)));
         assert_eq!(violation.what, "the mount of client-2 returned a length of 9");
         assert_eq!(violation.expected.as_deref(), Some("a length of 8"));

@@ -65,7 +65,7 @@ fn missing(info: &SliceInfo, stored: &BTreeMap<(ServerId, PartId), bool>) -> Opt
 mod tests {
     use super::super::testing::{Script, root_tree, verdict_on};
     use super::*;
-    use crate::plan::Member;
+    use crate::plan::NodeName;
     use mooseng_core::class::StorageClass;
     use mooseng_core::id::{SessionId, Slot};
 
@@ -75,7 +75,7 @@ mod tests {
 
     fn server(number: u32, parts: &[(PartId, bool)]) -> FinalChunkServer {
         let server = ServerId(u64::from(number));
-        FinalChunkServer { node: Member::Chunk(number), server, parts: parts.to_vec() }
+        FinalChunkServer { node: NodeName::Chunk(number), server, parts: parts.to_vec() }
     }
 
     fn found(parts: [Option<u64>; 2], servers: &[FinalChunkServer]) -> Option<String> {

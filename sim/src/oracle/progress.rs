@@ -108,8 +108,8 @@ impl Oracle for Progress {
 mod tests {
     use super::super::testing::{Script, feed, verdict};
     use super::*;
-    use crate::history::{CallInput, Request};
-    use crate::plan::Member;
+    use crate::history::{CallInput, RequestId};
+    use crate::plan::NodeName;
     use mooseng_core::event::Event;
     use mooseng_core::id::InodeId;
     use mooseng_core::namespace::Op;
@@ -165,9 +165,9 @@ mod tests {
         let punch =
             script.call(0, CallInput::Change(Op::Punch { inode: InodeId::ROOT, offset: 1, length: 1 }));
         let next = script.call_mkdir(0, "a");
-        let Request { session, sequence } = script.history.operations()[punch].request.unwrap();
+        let RequestId { session, sequence } = script.history.operations()[punch].request.unwrap();
         let event = &Event::MapsFull { session, sequence, extents };
-        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: Member::Server(1), event }), Ok(()));
+        assert_eq!(feed(&mut oracle, &script, Fact::Event { node: NodeName::Server(1), event }), Ok(()));
         script.wait(wait);
         for number in [punch, next] {
             script.history.end(number, Ending::NotExecuted { at: script.now });

@@ -7,7 +7,7 @@
 //! - Disk losses that the server cannot detect are exempt.
 
 use super::{Down, Fact, Observation, Oracle, Promise, Violation};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,14 +42,14 @@ impl Promised {
 pub struct Promises {
     by_replica: BTreeMap<(GroupId, ReplicaId), Promised>,
     /// Servers that had a disk fault. `silently_faulty` holds those that cannot detect it.
-    faulty: BTreeSet<Member>,
-    silently_faulty: BTreeSet<Member>,
+    faulty: BTreeSet<NodeName>,
+    silently_faulty: BTreeSet<NodeName>,
     /// Servers whose replica has recovered in their current incarnation.
-    recovered: BTreeSet<Member>,
+    recovered: BTreeSet<NodeName>,
 }
 
 impl Promises {
-    fn check_event(&mut self, node: Member, event: &Event) -> Result<(), String> {
+    fn check_event(&mut self, node: NodeName, event: &Event) -> Result<(), String> {
         match event {
             Event::Voted { group, replica, term, candidate } => {
                 let promised = self.by_replica.entry((*group, *replica)).or_default();
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     const REPLICA: ReplicaId = ReplicaId(1);
-    const NODE: Member = Member::Server(1);
+    const NODE: NodeName = NodeName::Server(1);
 
     fn voted(term: u64, candidate: u64) -> Event {
         Event::Voted { group: GROUP, replica: REPLICA, term, candidate: ReplicaId(candidate) }

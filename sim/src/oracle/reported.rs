@@ -5,7 +5,7 @@
 
 use super::progress::Progress;
 use super::{Down, Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct Reported {
     call_max: Duration,
     /// `None` if losses may be undetectable, in which case servers cannot report them.
     progress: Option<Progress>,
-    reported_reason: BTreeSet<Member>,
+    reported_reason: BTreeSet<NodeName>,
     /// Whether a server reported slices with too few parts.
     reported_loss: bool,
 }
@@ -73,7 +73,7 @@ impl Oracle for Reported {
         self.every_call_ended(end)?;
         let Some(progress) = &mut self.progress else { return Ok(()) };
         let serves = |node| end.replicas.iter().any(|replica| replica.node == node && replica.serving);
-        let mut absent = (1..=self.servers).map(Member::Server).filter(|node| !serves(*node)).peekable();
+        let mut absent = (1..=self.servers).map(NodeName::Server).filter(|node| !serves(*node)).peekable();
         if absent.peek().is_none() {
             return progress.finish(end);
         }
@@ -107,7 +107,7 @@ mod tests {
 
         let mut oracle = oracle();
         let event = Event::Fenced { group: GROUP, replica: ReplicaId(1), reason: "it differs".to_owned() };
-        let fact = Fact::Event { node: Member::Server(1), event: &event };
+        let fact = Fact::Event { node: NodeName::Server(1), event: &event };
         assert_eq!(feed(&mut oracle, &script, fact), Ok(()));
         assert_eq!(verdict(oracle, &script, &[]), None);
     }
@@ -124,7 +124,7 @@ mod tests {
         let violation = feed(&mut oracle, &script, lost(true)).unwrap_err();
         assert!(violation.what.ends_with("an unreported loss"), "{violation}");
         let event = Event::Note("2 slices have too few parts to be read, 7 among them".to_owned());
-        let report = Fact::Event { node: Member::Server(1), event: &event };
+        let report = Fact::Event { node: NodeName::Server(1), event: &event };
         assert_eq!(feed(&mut oracle, &script, report), Ok(()));
         assert_eq!(feed(&mut oracle, &script, lost(true)), Ok(()));
     }

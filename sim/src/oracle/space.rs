@@ -5,7 +5,7 @@
 use super::full_maps::{FullMaps, extents_added};
 use super::{Fact, Observation, Oracle, Promise, Violation};
 use crate::history::{Ending, Operation};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 pub struct FreeSpace {
     maps: FullMaps,
     /// The servers that report a full disk, and since when.
-    short: BTreeMap<Member, Instant>,
+    short: BTreeMap<NodeName, Instant>,
     /// Whether any disk was ever full. A node that learned of it may not know yet that space is free again.
     ever_full: bool,
     /// The latest term. `leader` is its leader and the time of the election.
     term: u64,
-    leader: Option<(Member, Instant)>,
+    leader: Option<(NodeName, Instant)>,
 }
 
 /// Whether the operation grows the state. Duplicates [`Op::grows`] on purpose, because that function is under
@@ -72,7 +72,7 @@ impl FreeSpace {
         Ok(())
     }
 
-    fn event(&mut self, at: Instant, node: Member, event: &Event) {
+    fn event(&mut self, at: Instant, node: NodeName, event: &Event) {
         match event {
             Event::DiskSpace { short: true, .. } => {
                 self.ever_full = true;
@@ -124,7 +124,7 @@ mod tests {
     use mooseng_core::namespace::Name;
     use std::time::Duration;
 
-    const NODE: Member = Member::Server(1);
+    const NODE: NodeName = NodeName::Server(1);
 
     fn disk_space(short: bool) -> Event {
         Event::DiskSpace { group: GROUP, replica: ReplicaId(1), short, free_bytes: 7, reserved_bytes: 8 }

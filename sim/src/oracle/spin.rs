@@ -6,7 +6,7 @@
 //! violation.
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ struct Bucket {
 
 pub struct Spin {
     level_max: u64,
-    buckets: BTreeMap<Member, Bucket>,
+    buckets: BTreeMap<NodeName, Bucket>,
 }
 
 impl Spin {
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    const NODE: Member = Member::Server(2);
+    const NODE: NodeName = NodeName::Server(2);
 
     /// Reports `polls_each` polls every 100 ms for a minute. Returns the first violation and its time.
     fn found(polls_each: u64, operations: u64) -> Option<(Duration, Violation)> {

@@ -2,13 +2,13 @@
 //! first leader stays until a fault justifies an election. Load and brief disk stalls do not justify one.
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::event::Event;
 
 pub struct Steady {
     /// False if the run's settings do not guarantee a stable leader, or once an election is justified.
     promised: bool,
-    leader: Option<Member>,
+    leader: Option<NodeName>,
 }
 
 impl Steady {
@@ -47,7 +47,7 @@ mod tests {
 
     fn elect(oracle: &mut Steady, server: u32) -> Result<(), Violation> {
         let event = elected(server.into(), server.into());
-        feed(oracle, &Script::new(), Fact::Event { node: Member::Server(server), event: &event })
+        feed(oracle, &Script::new(), Fact::Event { node: NodeName::Server(server), event: &event })
     }
 
     #[test]
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_fault_excuses_an_election() {
-        let down = Fact::WentDown { node: Member::Server(1), how: Down::Paused };
+        let down = Fact::WentDown { node: NodeName::Server(1), how: Down::Paused };
         for excuse in [down, Fact::FaultBegan { excuses: true }, Fact::Healed] {
             let mut oracle = Steady::new(true);
             assert_eq!(elect(&mut oracle, 1), Ok(()));

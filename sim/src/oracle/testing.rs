@@ -1,10 +1,10 @@
 //! Helpers for the oracles' tests: build a correct history step by step, and inject errors into it.
 
 use super::{Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation};
-use crate::history::{CallInput, CommitLog, Committed, Ending, History, Request};
-use crate::model::contents::{Change, ChangeId, ContentModel, Read, ReadVerdict, Tick, bytes_of};
-use crate::model::{Tree, TreeEntry};
-use crate::plan::Member;
+use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
+use crate::model::contents::{ChangeId, ContentModel, DataChange, ReadVerdict, SeenRead, Tick, bytes_of};
+use crate::model::{TreeDump, TreeEntry};
+use crate::plan::NodeName;
 use mooseng_core::class::StorageClass;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SessionId, Slot};
@@ -55,8 +55,8 @@ pub(crate) fn entry(parent: InodeId, child: &str, inode: InodeId) -> TreeEntry {
     TreeEntry { parent, name: name(child), inode }
 }
 
-pub(crate) fn root_tree() -> Tree {
-    Tree { inodes: vec![attr(InodeId::ROOT, 2, 1)], ..Tree::default() }
+pub(crate) fn root_tree() -> TreeDump {
+    TreeDump { inodes: vec![attr(InodeId::ROOT, 2, 1)], ..TreeDump::default() }
 }
 
 pub(crate) fn rename(source: (InodeId, &str), target: (InodeId, &str), mode: RenameMode) -> Op {
@@ -105,7 +105,7 @@ pub(crate) struct CreatedDir {
 
 impl CreatedDir {
     /// A tree with only the root and this directory.
-    pub(crate) fn tree(&self) -> Tree {
+    pub(crate) fn tree(&self) -> TreeDump {
         let mut tree = root_tree();
         tree.inodes[0].links = 3;
         tree.inodes.push(attr(self.id, 2, 1));
@@ -128,7 +128,7 @@ impl Script {
         let number = self.history.call(client, Caller::ROOT, input, self.now);
         if self.history.operations()[number].change().is_some() {
             self.sequence += 1;
-            let request = Request { session: SessionId(client as u64 + 1), sequence: self.sequence };
+            let request = RequestId { session: SessionId(client as u64 + 1), sequence: self.sequence };
             assert_eq!(self.history.set_request(number, request), None);
         }
         self.wait(STEP);
@@ -214,9 +214,9 @@ impl Script {
     }
 
     /// A serving replica that has applied the whole log and holds this tree.
-    pub(crate) fn replica(&self, server: u32, tree: Tree) -> FinalReplica {
+    pub(crate) fn replica(&self, server: u32, tree: TreeDump) -> FinalReplica {
         FinalReplica {
-            node: Member::Server(server),
+            node: NodeName::Server(server),
             group: GROUP,
             replica: ReplicaId(u64::from(server)),
             applied: self.log.last(),
@@ -234,7 +234,7 @@ pub(crate) fn feed(oracle: &mut impl Oracle, script: &Script, fact: Fact<'_>) ->
 }
 
 pub(crate) fn observe(oracle: &mut impl Oracle, script: &Script, event: &Event) -> Result<(), Violation> {
-    feed(oracle, script, Fact::Event { node: Member::Server(1), event })
+    feed(oracle, script, Fact::Event { node: NodeName::Server(1), event })
 }
 
 /// Runs the oracle's final check, with one replica required to serve.
@@ -265,7 +265,7 @@ pub(crate) struct SyncedFile {
 impl SyncedFile {
     pub(crate) fn new(length: u64) -> Self {
         let (file, mut contents) = (file(1), ContentModel::default());
-        let change = Change::Write { offset: 0, length };
+        let change = DataChange::Write { offset: 0, length };
         let begun = contents.tick();
         let change_id = contents.begin(file, 0, 1, change, begun);
         contents.returned(file, change_id, begun);
@@ -283,7 +283,16 @@ impl SyncedFile {
     pub(crate) fn read(&self, bytes: &[u8]) -> ReadVerdict {
         let [opened, ended] = self.read_times;
         let (file, wanted, began) = (self.file, self.length, opened);
-        self.contents.check_read(&Read { file, client: 1, opened, began, ended, offset: 0, wanted, bytes })
+        self.contents.check_read(&SeenRead {
+            file,
+            client: 1,
+            opened,
+            began,
+            ended,
+            offset: 0,
+            wanted,
+            bytes,
+        })
     }
 
     pub(crate) fn fact<'a>(&self, verdict: &'a ReadVerdict, last: bool) -> Fact<'a> {

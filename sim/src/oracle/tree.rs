@@ -3,7 +3,7 @@
 //! Checks each replica's final state, independent of the history.
 
 use super::{FinalState, Oracle, Promise, Violation};
-use crate::model::{Tree, TreeEntry};
+use crate::model::{TreeDump, TreeEntry};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, FileKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ impl Oracle for WellFormed {
 }
 
 /// Checks that the namespace is a tree. Returns the first defect.
-pub fn well_formed(tree: &Tree) -> Result<(), String> {
+pub fn well_formed(tree: &TreeDump) -> Result<(), String> {
     let mut inodes: BTreeMap<InodeId, &Attr> = BTreeMap::new();
     for attr in &tree.inodes {
         if inodes.insert(attr.inode, attr).is_some() {
@@ -112,7 +112,7 @@ mod tests {
     use super::super::testing::{Script, attr, directory, entry, file, name, root_tree, verdict};
     use super::*;
 
-    fn tree() -> Tree {
+    fn tree() -> TreeDump {
         let mut tree = root_tree();
         tree.inodes[0].links = 3;
         tree.inodes.push(attr(directory(2), 2, 1));
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn each_kind_of_tree_defect_is_found() {
         assert_eq!(well_formed(&tree()), Ok(()));
-        let broken = |breaks: &dyn Fn(&mut Tree), words: &str| {
+        let broken = |breaks: &dyn Fn(&mut TreeDump), words: &str| {
             let mut tree = tree();
             breaks(&mut tree);
             let what = well_formed(&tree).unwrap_err();

@@ -4,7 +4,7 @@
 //! whole run. Other faults may hit all voters. Faults that no replica can detect are allowed only beyond the
 //! budget, where the cluster must report loss and never return wrong results.
 
-use super::{Action, Member, Plan, PlannedFault, StepPath};
+use super::{Action, NodeName, Plan, PlannedFault, StepPath};
 use crate::machine::Fault;
 use crate::oracle::FaultLevel;
 use mooseng_core::class::StorageClass;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Budget {
+pub enum FaultBudget {
     /// All data must survive.
     #[default]
     Within,
@@ -106,19 +106,19 @@ pub(super) fn damaged_voters(faults: &[PlannedFault]) -> usize {
     let damaging = faults.iter().filter(|planned| harm(&planned.fault) == Harm::Damaged);
     let by_role = damaging.flat_map(|planned| planned.fault.nodes()).filter(|node| member(node).is_none());
     let named = damaged_members(faults);
-    let servers = named.iter().filter(|member| matches!(member, Member::Server(_))).count();
+    let servers = named.iter().filter(|member| matches!(member, NodeName::Server(_))).count();
     // The server in that role may be running on another node's disk at the time.
     let swapped =
-        temporary_swaps(faults).flatten().any(|member| matches!(member, Some(Member::Server(_)) | None));
+        temporary_swaps(faults).flatten().any(|member| matches!(member, Some(NodeName::Server(_)) | None));
     servers + by_role.count() * if swapped { 2 } else { 1 }
 }
 
-fn member(node: &str) -> Option<Member> {
+fn member(node: &str) -> Option<NodeName> {
     node.parse().ok()
 }
 
 /// The pairs of nodes whose disks are swapped temporarily.
-fn temporary_swaps(faults: &[PlannedFault]) -> impl Iterator<Item = [Option<Member>; 2]> {
+fn temporary_swaps(faults: &[PlannedFault]) -> impl Iterator<Item = [Option<NodeName>; 2]> {
     faults.iter().filter_map(|planned| match &planned.fault {
         Fault::SwapDisks { left, right, for_ms: Some(_), .. } => Some([member(left), member(right)]),
         _ => None,
@@ -127,9 +127,9 @@ fn temporary_swaps(faults: &[PlannedFault]) -> impl Iterator<Item = [Option<Memb
 
 /// All explicitly named nodes whose disk may be damaged. During a temporary swap, a fault on one node damages
 /// the other's disk. It may also damage the node's own state, through what the node does with an empty disk.
-fn damaged_members(faults: &[PlannedFault]) -> BTreeSet<Member> {
+fn damaged_members(faults: &[PlannedFault]) -> BTreeSet<NodeName> {
     let damaging = faults.iter().filter(|planned| harm(&planned.fault) == Harm::Damaged);
-    let mut named: BTreeSet<Member> =
+    let mut named: BTreeSet<NodeName> =
         damaging.flat_map(|planned| planned.fault.nodes()).filter_map(member).collect();
     loop {
         let before = named.len();
@@ -146,7 +146,7 @@ fn damaged_members(faults: &[PlannedFault]) -> BTreeSet<Member> {
 
 /// The number of chunk servers that may lose synced parts.
 pub(super) fn damaged_chunk_servers(faults: &[PlannedFault]) -> usize {
-    damaged_members(faults).iter().filter(|member| matches!(member, Member::Chunk(_))).count()
+    damaged_members(faults).iter().filter(|member| matches!(member, NodeName::Chunk(_))).count()
 }
 
 impl Plan {
@@ -180,16 +180,16 @@ impl Plan {
     pub fn fault_level(&self) -> FaultLevel {
         let undetectable = self.faults.iter().any(|planned| harm(&planned.fault) == Harm::Undetectable);
         match self.budget {
-            Budget::Within => FaultLevel::Tolerated,
-            Budget::Beyond if undetectable => FaultLevel::Undetectable,
-            Budget::Beyond => FaultLevel::Detectable,
+            FaultBudget::Within => FaultLevel::Tolerated,
+            FaultBudget::Beyond if undetectable => FaultLevel::Undetectable,
+            FaultBudget::Beyond => FaultLevel::Detectable,
         }
     }
 }
 
 /// Checks the faults against the budget. The error names the first violation and its remedy.
 pub(super) fn check(plan: &Plan) -> Result<(), String> {
-    if plan.budget == Budget::Beyond {
+    if plan.budget == FaultBudget::Beyond {
         return Ok(());
     }
     for (number, planned) in plan.faults.iter().enumerate() {

@@ -11,7 +11,7 @@ mod spares;
 mod steps;
 mod stripes;
 
-use super::{Action, Budget, DataKnobs, Knobs, Plan, StepPath, Topology, Weights};
+use super::{Action, DataKnobs, FaultBudget, Knobs, Plan, StepPath, Topology, Weights};
 use crate::machine::MachineConfig;
 use mooseng_core::random::{self, Rng};
 
@@ -41,7 +41,7 @@ impl Plan {
         if !ordinary && !machine_rng.chance(weights.calm_machine) {
             plan.machine = MachineConfig::draw(&mut machine_rng);
         }
-        if weights.budget == Budget::Beyond {
+        if weights.budget == FaultBudget::Beyond {
             // Checkpoints are the states that a disk can be rolled back to.
             let every = [250_000_000, 1_000_000_000, 3_000_000_000];
             plan.machine.disk.checkpoint_every_ns = *rng("plan: checkpoints").pick(&every);

@@ -18,11 +18,11 @@ mod workload;
 mod tests;
 
 pub(crate) use budget::harm;
-pub use budget::{Budget, EXCLUDED, Exclusion, Harm};
+pub use budget::{EXCLUDED, Exclusion, FaultBudget, Harm};
 pub use data::DataKnobs;
 pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
-pub use member::Member;
+pub use member::NodeName;
 pub use path::{Base, StepPath};
 pub use text::BadPlan;
 pub use weights::Weights;
@@ -50,7 +50,7 @@ pub struct Plan {
     pub schedules: Vec<u64>,
     /// The planted bug that is switched on.
     pub planted: Option<String>,
-    pub budget: Budget,
+    pub budget: FaultBudget,
     pub topology: Topology,
     /// End of the safety phase, in true time from the start. Faults are injected until then, and ongoing ones
     /// are then healed.
@@ -72,7 +72,7 @@ impl Plan {
             seed,
             schedules: vec![0],
             planted: None,
-            budget: Budget::Within,
+            budget: FaultBudget::Within,
             topology: Topology::default(),
             faults_end: Duration::from_secs(10),
             end: Duration::from_secs(20),

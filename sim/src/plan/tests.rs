@@ -84,8 +84,8 @@ fn drawn_plans_are_valid_and_round_trip_through_text() {
         }
         round_trip(&Plan::draw(seed, &Weights::cluster()));
         round_trip(&Plan::draw(seed, &Weights::mounts()));
-        round_trip(&Plan::stripes(seed, Budget::Within));
-        round_trip(&Plan::stripes(seed, Budget::Beyond));
+        round_trip(&Plan::stripes(seed, FaultBudget::Within));
+        round_trip(&Plan::stripes(seed, FaultBudget::Beyond));
     }
     for kind in ["crash", "partition", "empty", "sync-lies", "rollback", "wall-step", "bit-rot", "disk-full"]
     {
@@ -147,9 +147,9 @@ fn faults_beyond_the_budget_are_refused_within_it() {
     assert_eq!(plan.check(), Ok(()));
     plan.faults = vec![empty("meta-1"), empty("leader")];
     assert!(plan.check().unwrap_err().to_string().contains("may damage 2 of 3 voters"));
-    plan.budget = Budget::Beyond;
+    plan.budget = FaultBudget::Beyond;
     assert_eq!(plan.check(), Ok(()));
-    plan.budget = Budget::Within;
+    plan.budget = FaultBudget::Within;
     let swap = |left: &str, right: &str, for_ms| PlannedFault {
         when: When::at(Duration::ZERO),
         fault: Fault::SwapDisks { left: left.to_owned(), right: right.to_owned(), restart_ms: None, for_ms },

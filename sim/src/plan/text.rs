@@ -1,10 +1,10 @@
 //! The plan file format: TOML with one line per fault and per step, and only the non-default knobs.
 
-use super::budget::{self, Budget};
+use super::budget::{self, FaultBudget};
 use super::fault::{Milestone, OperationTrigger, PlannedFault, When};
 use super::knobs::{Differences, Knobs, Topology, merge};
 use super::workload::{Action, Step, read_duration, write_duration};
-use super::{Member, Plan, VERSION};
+use super::{NodeName, Plan, VERSION};
 use crate::machine::{Fault, MachineConfig, OperationKind, Timing};
 use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::Op;
@@ -107,7 +107,7 @@ impl Plan {
             seed: read_u64("seed", &fields.take::<String>("seed", None)?)?,
             schedules: schedules.iter().map(|one| read_u64("schedules", one)).collect::<Result<_, _>>()?,
             planted: fields.take_optional("planted")?,
-            budget: fields.take("budget", Some(Budget::Within))?,
+            budget: fields.take("budget", Some(FaultBudget::Within))?,
             faults_end: fields.take_duration("faults_end")?,
             end: fields.take_duration("end")?,
             topology: merge("topology", &Topology::default(), &section(&mut fields, "topology")?)?,
@@ -177,7 +177,8 @@ impl Plan {
     fn check_steps(&self) -> Result<(), String> {
         for action in self.clients.iter().flatten().map(|step| &step.action) {
             let Some(server) = action.server() else { continue };
-            self.check_node(&Member::Server(server).to_string()).map_err(|line| format!("client: {line}"))?;
+            self.check_node(&NodeName::Server(server).to_string())
+                .map_err(|line| format!("client: {line}"))?;
             if matches!(action, Action::AddServer { .. }) && server <= self.topology.servers {
                 return Err(format!("client: `{action}`: already an initial voter: name a spare"));
             }
@@ -228,10 +229,10 @@ impl Plan {
         let fits = match (follower, name) {
             (_, "leader") => true,
             (Some(number), _) => number.is_ok_and(|number| (1..=followers).contains(&number)),
-            (None, _) => match name.parse::<Member>()? {
-                Member::Server(number) => number <= servers,
-                Member::Chunk(number) => number <= self.topology.chunk_servers,
-                Member::Client(number) => number as usize <= self.clients.len(),
+            (None, _) => match name.parse::<NodeName>()? {
+                NodeName::Server(number) => number <= servers,
+                NodeName::Chunk(number) => number <= self.topology.chunk_servers,
+                NodeName::Client(number) => number as usize <= self.clients.len(),
             },
         };
         match fits {

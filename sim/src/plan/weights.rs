@@ -1,7 +1,7 @@
 //! The ranges and probabilities used to draw plans. Each seed disables some kinds of operations and faults
 //! (swarm testing), which makes rare combinations of the others common.
 
-use super::Budget;
+use super::FaultBudget;
 use super::draw::kinds;
 use std::time::Duration;
 
@@ -163,7 +163,7 @@ const UNDETECTABLE_FAULTS: [(&str, u32); 3] = [("sync-lies", 6), ("rollback", 6)
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Weights {
     pub story: String,
-    pub budget: Budget,
+    pub budget: FaultBudget,
     /// Pairs of a metadata server count and its weight.
     pub servers: Vec<(u32, u32)>,
     /// Probability in ppm that there are spare servers and an operator who swaps them in, and max spares.
@@ -209,7 +209,7 @@ impl Weights {
     pub fn swarm() -> Self {
         Self {
             story: "swarm".to_owned(),
-            budget: Budget::Within,
+            budget: FaultBudget::Within,
             servers: vec![(3, 8), (5, 2), (1, 1)],
             spares_ppm: 150_000,
             spares_max: 2,
@@ -297,7 +297,7 @@ impl Weights {
         let faults = FAULTS.iter().chain(&UNDETECTABLE_FAULTS).copied().collect();
         Self {
             story: "beyond".to_owned(),
-            budget: Budget::Beyond,
+            budget: FaultBudget::Beyond,
             spares_ppm: 0,
             faults_min: 1,
             faults,

@@ -1,7 +1,7 @@
 //! Pure functions that turn a plan into a smaller or simpler one. The shrinker checks whether the result
 //! still fails.
 
-use crate::plan::{Action, Member, Milestone, OperationTrigger, Plan, Step, When};
+use crate::plan::{Action, Milestone, NodeName, OperationTrigger, Plan, Step, When};
 use crate::run::Reached;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,8 @@ pub(super) fn without_client(plan: &Plan, client: usize) -> Plan {
     plan.clients.remove(client);
     let removed = client as u32 + 1;
     rename(&mut plan, |member| match member {
-        Member::Client(number) if number == removed => None,
-        Member::Client(number) if number > removed => Some(Member::Client(number - 1)),
+        NodeName::Client(number) if number == removed => None,
+        NodeName::Client(number) if number > removed => Some(NodeName::Client(number - 1)),
         other => Some(other),
     });
     plan
@@ -29,8 +29,8 @@ pub(super) fn with_servers(plan: &Plan, servers: u32) -> Plan {
     let mut plan = plan.clone();
     let before = std::mem::replace(&mut plan.topology.servers, servers);
     rename(&mut plan, |member| match member {
-        Member::Server(number) if number > before => Some(Member::Server(number - before + servers)),
-        Member::Server(number) if number > servers => None,
+        NodeName::Server(number) if number > before => Some(NodeName::Server(number - before + servers)),
+        NodeName::Server(number) if number > servers => None,
         other => Some(other),
     });
     plan
@@ -42,7 +42,7 @@ pub(super) fn with_spares(plan: &Plan, spares: u32) -> Plan {
     plan.topology.spares = spares;
     let last = plan.topology.servers + spares;
     rename(&mut plan, |member| match member {
-        Member::Server(number) if number > last => None,
+        NodeName::Server(number) if number > last => None,
         other => Some(other),
     });
     plan
@@ -53,16 +53,16 @@ pub(super) fn without_chunk_server(plan: &Plan, removed: u32) -> Plan {
     let mut plan = plan.clone();
     plan.topology.chunk_servers -= 1;
     rename(&mut plan, |member| match member {
-        Member::Chunk(number) if number == removed => None,
-        Member::Chunk(number) if number > removed => Some(Member::Chunk(number - 1)),
+        NodeName::Chunk(number) if number == removed => None,
+        NodeName::Chunk(number) if number > removed => Some(NodeName::Chunk(number - 1)),
         other => Some(other),
     });
     plan
 }
 
 /// Renames nodes and drops events whose node maps to `None`. Roles (`leader`, `follower-1`) are unchanged.
-fn rename(plan: &mut Plan, new: impl Fn(Member) -> Option<Member>) {
-    let rename = |name: &str| match name.parse::<Member>() {
+fn rename(plan: &mut Plan, new: impl Fn(NodeName) -> Option<NodeName>) {
+    let rename = |name: &str| match name.parse::<NodeName>() {
         Ok(member) => new(member).map(|member| member.to_string()),
         Err(_) => Some(name.to_owned()),
     };
@@ -70,8 +70,8 @@ fn rename(plan: &mut Plan, new: impl Fn(Member) -> Option<Member>) {
     for steps in &mut plan.clients {
         steps.retain_mut(|step| match &mut step.action {
             Action::AddServer { server } | Action::RemoveServer { server } => {
-                match new(Member::Server(*server)) {
-                    Some(Member::Server(number)) => *server = number,
+                match new(NodeName::Server(*server)) {
+                    Some(NodeName::Server(number)) => *server = number,
                     _ => return false,
                 }
                 true

@@ -3,7 +3,7 @@
 use super::Timeline;
 use crate::history::Ending;
 use crate::machine::{Fault, MachineEvent, SimEvent};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use crate::trace::{Line, LineKind, describe_ending, describe_fault, describe_input};
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
@@ -76,17 +76,17 @@ fn micros(at: Instant) -> u64 {
 /// Builds bands, marks and arrows from trace lines.
 #[derive(Default)]
 struct SceneBuilder<'a> {
-    members: &'a [Member],
+    members: &'a [NodeName],
     end: u64,
     open: BTreeMap<(&'static str, String), Band>,
     bands: Vec<Band>,
     marks: Vec<Mark>,
     arrows: Vec<Arrow>,
-    in_flight: BTreeMap<(Member, Member, u64), usize>,
+    in_flight: BTreeMap<(NodeName, NodeName, u64), usize>,
 }
 
 impl SceneBuilder<'_> {
-    fn lane(&self, member: Member) -> Option<usize> {
+    fn lane(&self, member: NodeName) -> Option<usize> {
         self.members.iter().position(|other| *other == member)
     }
 
@@ -99,7 +99,7 @@ impl SceneBuilder<'_> {
         self.bands.extend(self.open.remove(&(kind, key)).map(|band| Band { to: at, ..band }));
     }
 
-    fn machine(&mut self, at: u64, who: Option<Member>, event: &MachineEvent) {
+    fn machine(&mut self, at: u64, who: Option<NodeName>, event: &MachineEvent) {
         let lane = who.and_then(|who| self.lane(who));
         let lanes: Vec<usize> = lane.into_iter().collect();
         let key = format!("{who:?}");
@@ -148,7 +148,7 @@ impl SceneBuilder<'_> {
         }
     }
 
-    fn event(&mut self, at: u64, who: Member, event: &Event) {
+    fn event(&mut self, at: u64, who: NodeName, event: &Event) {
         let Some(lane) = self.lane(who) else { return };
         let key = format!("{:?}", Some(who));
         let kind = match event {
@@ -195,7 +195,7 @@ impl Scene {
         let mut builder = SceneBuilder { members: &timeline.members, end, ..SceneBuilder::default() };
         timeline.lines.iter().for_each(|line| builder.line(line));
         let operations = bars(timeline, &builder, end);
-        let servers = timeline.members.iter().filter(|one| !matches!(one, Member::Client(_))).count();
+        let servers = timeline.members.iter().filter(|one| !matches!(one, NodeName::Client(_))).count();
         let SceneBuilder { open, mut bands, marks, mut arrows, .. } = builder;
         bands.extend(open.into_values());
         arrows.drain(..arrows.len().saturating_sub(ARROWS_MAX));
@@ -207,7 +207,7 @@ impl Scene {
         let first_arrow = if arrows.len() == ARROWS_MAX { arrows[0].sent } else { 0 };
         let first_line = if lines.len() == LINES_MAX { lines[0].0 } else { 0 };
         Self {
-            lanes: timeline.members.iter().map(Member::to_string).collect(),
+            lanes: timeline.members.iter().map(NodeName::to_string).collect(),
             servers,
             end,
             failed_at: timeline.failure.as_ref().map(|failure| micros(failure.at)),
@@ -234,7 +234,7 @@ fn bars(timeline: &Timeline, builder: &SceneBuilder<'_>, end: u64) -> Vec<Bar> {
             Ending::Never | Ending::NotExecuted { .. } | Ending::Unknown { .. } => "unknown",
         };
         Some(Bar {
-            lane: builder.lane(Member::Client(operation.client as u32 + 1))?,
+            lane: builder.lane(NodeName::Client(operation.client as u32 + 1))?,
             number: operation.number,
             from: micros(operation.called),
             to: operation.ended().map_or(end, micros),

@@ -14,7 +14,7 @@ pub(crate) fn example() -> Timeline {
     let mut recorder = TraceRecorder::default();
     let mut rng = random::stream(1, "timeline", 0, 0);
     let millis = |millis: u64| Instant::from_nanos(millis * 1_000_000);
-    let (one, two) = (Some(Member::Server(1)), Some(Member::Server(2)));
+    let (one, two) = (Some(NodeName::Server(1)), Some(NodeName::Server(2)));
     let mut lines = Vec::new();
     for serial in 0..300 {
         let (at, ends) = (serial * 6_000_000 + rng.below(1_000_000), [(0, 1), (1, 0), (2, 0), (0, 2)]);
@@ -31,7 +31,8 @@ pub(crate) fn example() -> Timeline {
             lines.push(line(late, target, SimEvent::Delivered { source: NodeId(source), serial }));
         }
     }
-    recorder.machine(&lines, |node| if node.0 < 2 { Member::Server(node.0 + 1) } else { Member::Client(1) });
+    recorder
+        .machine(&lines, |node| if node.0 < 2 { NodeName::Server(node.0 + 1) } else { NodeName::Client(1) });
     recorder.record(millis(20), one, SimEvent::Logic(elected(1, 1)));
     let cut = Fault::Cut { source: "meta-1".to_owned(), target: "meta-2".to_owned(), for_ms: Some(300) };
     recorder.record(millis(600), None, SimEvent::Machine(MachineEvent::Fault(cut.clone())));
@@ -62,7 +63,7 @@ pub(crate) fn example() -> Timeline {
         plan,
         history: script.history,
         failure: Some(failure),
-        members: vec![Member::Server(1), Member::Server(2), Member::Client(1)],
+        members: vec![NodeName::Server(1), NodeName::Server(2), NodeName::Client(1)],
         lines: recorder.finish(),
         end: millis(1_800),
     }

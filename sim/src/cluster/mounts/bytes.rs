@@ -7,7 +7,7 @@ use super::pages::PageCache;
 use super::{Generation, InFlight, MountClient, ROOT, is_uncertain};
 use crate::lock;
 use crate::model::Expected;
-use crate::model::contents::{Change, ChangeId, Origin, Read, Tick, bytes_of};
+use crate::model::contents::{ChangeId, DataChange, Origin, SeenRead, Tick, bytes_of};
 use crate::oracle::Fact;
 use crate::plan::Action;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
@@ -193,8 +193,8 @@ impl MountClient {
         let open = self.ensure_open(inode).await?;
         let record = self.record();
         let change = match append {
-            true => Change::Append { base: offset, length: u64::from(length) },
-            false => Change::Write { offset, length: u64::from(length) },
+            true => DataChange::Append { base: offset, length: u64::from(length) },
+            false => DataChange::Write { offset, length: u64::from(length) },
         };
         let (id, _) = record.begin_change(inode, self.number, open.number, change);
         let bytes = bytes_of(id, offset, length as usize);
@@ -230,10 +230,10 @@ impl MountClient {
     }
 
     pub(super) fn begin_truncate(&self, inode: InodeId, size: u64) -> ChangeId {
-        self.begin_resize(inode, Change::Truncate { size })
+        self.begin_resize(inode, DataChange::Truncate { size })
     }
 
-    fn begin_resize(&self, inode: InodeId, change: Change) -> ChangeId {
+    fn begin_resize(&self, inode: InodeId, change: DataChange) -> ChangeId {
         let number = self.open_of(inode).map_or_else(|| self.record().handle(), |open| open.number);
         self.record().begin_change(inode, self.number, number, change).0
     }
@@ -248,7 +248,7 @@ impl MountClient {
         let open = self.ensure_open(inode).await?;
         let record = self.record();
         let (id, begun) =
-            record.begin_change(inode, self.number, open.number, Change::Punch { offset, length });
+            record.begin_change(inode, self.number, open.number, DataChange::Punch { offset, length });
         let in_flight = self.begin_io(inode);
         if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Punch).await {
             return Err(self.close_failed(inode, "punch", &error).await);
@@ -279,7 +279,7 @@ impl MountClient {
         let (record, begun) = (self.record(), self.record().tick());
         // Like a read, a copy sees all earlier commits, regardless of when the source was opened.
         let origin = Origin { file: source, offset: from, opened: begun };
-        let change = Change::Copy { offset, length, origin };
+        let change = DataChange::Copy { offset, length, origin };
         let id = record.contents(|contents| contents.begin(inode, self.number, open.number, change, begun));
         let in_flight = self.begin_io(inode);
         let (source_at, target_at) = ((read.handle, from), (open.handle, offset));
@@ -311,7 +311,7 @@ impl MountClient {
         let before = self.getattr(inode).await?;
         // Another mount may truncate the file concurrently.
         let grows = before < end || self.mounts.model.is_none();
-        let id = grows.then(|| self.begin_resize(inode, Change::Lengthen { size: end }));
+        let id = grows.then(|| self.begin_resize(inode, DataChange::Lengthen { size: end }));
         let in_flight = self.begin_io(inode);
         if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Grow).await {
             return Err(self.close_failed(inode, "reserve", &error).await);
@@ -417,7 +417,7 @@ impl MountClient {
     ) -> Result<(), StepError> {
         let (record, ended) = (self.record(), self.record().tick());
         let (at, client, opened) = (record.now(), self.number, began);
-        let read = Read { file: inode, client, opened, began, ended, offset, wanted, bytes };
+        let read = SeenRead { file: inode, client, opened, began, ended, offset, wanted, bytes };
         record.check(|judge| judge.read(at, &read, last));
         let verdict =
             self.mounts.model(|model| model.read(self.number, inode, generation, (offset, wanted), bytes));

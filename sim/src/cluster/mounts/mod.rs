@@ -16,7 +16,7 @@ use super::workload::{Client, StepError};
 use crate::lock;
 use crate::machine::SimEnv;
 use crate::model::multi_mount::{Generation, MountModel};
-use crate::model::{Expected, Limits};
+use crate::model::{Expected, ModelLimits};
 use crate::oracle::Fact;
 use crate::plan::{Knobs, Plan, Step};
 use bytes::OpenHandle;
@@ -44,7 +44,7 @@ const MOUNT_PAUSE: Duration = Duration::from_millis(100);
 const CHECKER: usize = 1_000;
 
 /// State shared by all mounts of a run.
-pub(super) struct Mounts {
+pub(super) struct SharedMounts {
     /// Held during each step if the mounts take turns.
     turn: Arc<futures::lock::Mutex<()>>,
     /// The sequential model. `None` if the mounts run concurrently.
@@ -60,8 +60,8 @@ pub(super) struct Mounts {
     monitor: Arc<Monitor>,
 }
 
-impl Mounts {
-    pub(super) fn new(plan: &Plan, limits: Limits, monitor: Arc<Monitor>) -> Self {
+impl SharedMounts {
+    pub(super) fn new(plan: &Plan, limits: ModelLimits, monitor: Arc<Monitor>) -> Self {
         let (turn, clients) = (Arc::default(), Mutex::default());
         let model = (!plan.topology.concurrent).then(|| Mutex::new(MountModel::new(limits)));
         let calm = plan.topology.concurrent && plan.is_calm();
@@ -98,7 +98,7 @@ impl Mounts {
 pub(super) struct MountClient {
     /// Held during each step. Shared by all mounts if they take turns, else private to this one.
     turn: Arc<futures::lock::Mutex<()>>,
-    mounts: Arc<Mounts>,
+    mounts: Arc<SharedMounts>,
     env: SimEnv,
     /// The client number, or `CHECKER` for the final check.
     number: usize,
@@ -116,7 +116,7 @@ pub(super) struct MountClient {
 
 /// An operation in flight. Dropping it without `finish` marks its outcome as uncertain.
 struct InFlight<'a> {
-    mounts: &'a Mounts,
+    mounts: &'a SharedMounts,
     op: Option<Op>,
     file: Option<InodeId>,
 }
@@ -156,7 +156,7 @@ fn keeps_data(op: &Op) -> bool {
 
 impl MountClient {
     async fn mount(
-        mounts: &Arc<Mounts>,
+        mounts: &Arc<SharedMounts>,
         env: &SimEnv,
         number: usize,
         (session, data): (&SessionConfig, &DataConfig),

@@ -2,7 +2,7 @@
 
 use super::super::record::RunRecord;
 use super::{Client, StepError};
-use crate::history::{CallInput, Ending, Request};
+use crate::history::{CallInput, Ending, RequestId};
 use crate::machine::SimEnv;
 use crate::oracle::Fact;
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
@@ -285,8 +285,8 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    fn call(&self, input: CallInput) -> Call<'_> {
-        Call::begin(&self.client.monitor.record, self.client.number, &self.caller, input)
+    fn call(&self, input: CallInput) -> OpenCall<'_> {
+        OpenCall::begin(&self.client.monitor.record, self.client.number, &self.caller, input)
     }
 
     pub(crate) async fn query(&self, query: Query) -> Result<Answered, ClientError> {
@@ -301,7 +301,7 @@ impl StepRunner<'_> {
             Err(error) => return call.end(Err(error)),
         };
         let sequence = change.keep_sequence();
-        call.set_request(Request { session: self.session.id(), sequence });
+        call.set_request(RequestId { session: self.session.id(), sequence });
         let opens = matches!(op, Op::Create { .. }) && sequence.is_multiple_of(OPENED_EVERY);
         let result = if opens {
             let created = change.create_open_as(&self.caller, &op).await;
@@ -324,18 +324,18 @@ impl StepRunner<'_> {
 }
 
 /// A call in flight. If it is interrupted or its client crashes, dropping it records an unknown outcome.
-pub(crate) struct Call<'a> {
+pub(crate) struct OpenCall<'a> {
     record: &'a RunRecord,
     number: usize,
     ended: bool,
 }
 
-impl<'a> Call<'a> {
+impl<'a> OpenCall<'a> {
     pub(crate) fn begin(record: &'a RunRecord, client: usize, caller: &Caller, input: CallInput) -> Self {
         Self { record, number: record.call(client, caller, input), ended: false }
     }
 
-    pub(crate) fn set_request(&self, request: Request) {
+    pub(crate) fn set_request(&self, request: RequestId) {
         self.record.set_request(self.number, request);
     }
 
@@ -347,7 +347,7 @@ impl<'a> Call<'a> {
     }
 }
 
-impl Drop for Call<'_> {
+impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         if !self.ended {
             self.record.interrupted(self.number);

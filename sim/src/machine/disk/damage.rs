@@ -2,8 +2,8 @@
 
 use super::super::fault::Spot;
 use super::image::{PAGE_BYTES, SECTOR_BYTES, Sectors};
-use super::{Disk, FileNode};
-use crate::machine::slab::Key;
+use super::{FileNode, NodeDisk};
+use crate::machine::slab::SlabKey;
 use mooseng_core::random::Rng;
 
 /// A disk's active and pending faults.
@@ -53,7 +53,7 @@ fn contains(sectors: &Sectors, offset: u64) -> bool {
     sectors.get(offset / PAGE_BYTES).is_some_and(|mask| mask & sector != 0)
 }
 
-impl Disk {
+impl NodeDisk {
     /// Limits the free space to `bytes`.
     pub(crate) fn limit_free(&mut self, bytes: u64) {
         self.sweep();
@@ -61,12 +61,12 @@ impl Disk {
     }
 
     /// Picks up to `count` random durable, non-zero sectors within `spot`.
-    fn draw_sectors(&mut self, spot: &Spot, count: u32, now: u64) -> Vec<(Key, u64)> {
+    fn draw_sectors(&mut self, spot: &Spot, count: u32, now: u64) -> Vec<(SlabKey, u64)> {
         let (from, to) = (spot.from.unwrap_or(0), spot.to.unwrap_or(u64::MAX));
         let targeted = |file: &FileNode| file.path.starts_with(spot.prefix.as_str());
         let latest =
             self.files.iter().filter(|(_, file)| targeted(file)).map(|(_, file)| file.newest.0).max();
-        let mut found: Vec<(Key, u64)> = self
+        let mut found: Vec<(SlabKey, u64)> = self
             .files
             .iter()
             .filter(|(_, file)| targeted(file) && (!spot.newest || Some(file.newest.0) == latest))
@@ -118,7 +118,7 @@ impl Disk {
 
     /// Picks the offset of a misdirected operation: another page, within the file if possible. Favors the
     /// last page, so that long operations run past the end of the file.
-    pub(super) fn misdirect(&mut self, key: Key, offset: u64, now: u64) -> u64 {
+    pub(super) fn misdirect(&mut self, key: SlabKey, offset: u64, now: u64) -> u64 {
         let rng = self.rng.at(now);
         let Some(file) = self.files.get(key) else { return offset };
         let pages = file.live.length().div_ceil(PAGE_BYTES).max(2);

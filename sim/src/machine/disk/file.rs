@@ -1,7 +1,7 @@
 //! The `Disk`, `File` and `Extent` implementations that tasks use.
 
 use super::super::env::SimEnv;
-use super::super::slab::Key;
+use super::super::slab::SlabKey;
 use super::operation::{DiskFuture, DiskOp, DiskReply};
 use bytes::Bytes;
 use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
@@ -13,7 +13,7 @@ pub struct SimFile(Arc<FileHandleState>);
 
 struct FileHandleState {
     env: SimEnv,
-    key: Key,
+    key: SlabKey,
     path: Arc<str>,
     pin: Arc<()>,
 }
@@ -27,7 +27,7 @@ pub struct SimExtent {
 }
 
 impl SimExtent {
-    pub(crate) fn location(&self) -> (&SimEnv, Key, &Arc<str>) {
+    pub(crate) fn location(&self) -> (&SimEnv, SlabKey, &Arc<str>) {
         (&self.handle.0.env, self.handle.0.key, &self.handle.0.path)
     }
 }
@@ -94,7 +94,7 @@ impl Disk for SimEnv {
 }
 
 impl SimFile {
-    fn submit(&self, work: impl FnOnce(Key) -> DiskOp) -> DiskFuture {
+    fn submit(&self, work: impl FnOnce(SlabKey) -> DiskOp) -> DiskFuture {
         DiskFuture::new(self.0.env.clone(), self.0.path.clone(), work(self.0.key))
     }
 }

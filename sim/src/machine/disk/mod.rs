@@ -14,12 +14,12 @@ pub use file::{SimExtent, SimFile};
 pub(crate) use operation::DiskOperation;
 
 use super::rng::TimedRng;
-use super::slab::{Key, Slab};
+use super::slab::{Slab, SlabKey};
 use damage::DiskDamage;
 use image::{DiskImage, PAGE_BYTES, Sectors};
 use mooseng_core::env::{DiskError, DiskSpace};
 use mooseng_core::random::Rng;
-use names::{DurableNames, Entry, NameTree, not_found};
+use names::{DurableNames, NameTarget, NameTree, not_found};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -61,27 +61,27 @@ impl FileNode {
 
 /// A copy of the durable state, to which the disk can be rolled back.
 #[derive(Clone)]
-struct Checkpoint {
-    root: Key,
+struct DiskCheckpoint {
+    root: SlabKey,
     names: DurableNames,
-    files: Vec<(Key, String, DiskImage)>,
+    files: Vec<(SlabKey, String, DiskImage)>,
 }
 
-pub(crate) struct Disk {
+pub(crate) struct NodeDisk {
     files: Slab<FileNode>,
     tree: NameTree,
     /// Unlinked files that may still be open.
-    unlinked: BTreeSet<Key>,
+    unlinked: BTreeSet<SlabKey>,
     capacity_pages: u64,
     used_pages: u64,
     /// How many syncs made something durable.
     syncs: u64,
     pub(crate) damage: DiskDamage,
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<DiskCheckpoint>,
     rng: TimedRng,
 }
 
-impl Disk {
+impl NodeDisk {
     pub(crate) fn new(seed: u64, node: &str, capacity_bytes: u64) -> Self {
         Self {
             files: Slab::default(),
@@ -96,15 +96,15 @@ impl Disk {
         }
     }
 
-    fn file(&self, key: Key, path: &str) -> Result<&FileNode, DiskError> {
+    fn file(&self, key: SlabKey, path: &str) -> Result<&FileNode, DiskError> {
         self.files.get(key).ok_or_else(|| not_found(path))
     }
 
-    fn open(&mut self, path: &str, new: bool) -> Result<(Key, Arc<()>), DiskError> {
+    fn open(&mut self, path: &str, new: bool) -> Result<(SlabKey, Arc<()>), DiskError> {
         let key = match self.tree.find(path)? {
             Some(_) if new => return Err(DiskError::Exists { path: path.into() }),
-            Some(Entry::Directory(_)) => return Err(names::io(path, "it is a directory")),
-            Some(Entry::File(key)) => key,
+            Some(NameTarget::Directory(_)) => return Err(names::io(path, "it is a directory")),
+            Some(NameTarget::File(key)) => key,
             None if !new => return Err(not_found(path)),
             None => {
                 let key = self.files.insert(FileNode::new(path));
@@ -184,7 +184,7 @@ impl Disk {
     }
 
     /// Applies a write. Overwriting allocated pages succeeds even on a full disk.
-    fn write(&mut self, key: Key, path: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+    fn write(&mut self, key: SlabKey, path: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > FILE_BYTES_MAX) {
             return Err(names::io(path, TOO_LARGE));
         }
@@ -205,7 +205,7 @@ impl Disk {
         Ok(())
     }
 
-    fn read(&self, key: Key, path: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
+    fn read(&self, key: SlabKey, path: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
         let file = self.file(key, path)?;
         if !file.unreadable.is_empty() {
             let end = offset.saturating_add(len as u64).div_ceil(image::SECTOR_BYTES);
@@ -216,7 +216,7 @@ impl Disk {
         Ok(file.live.read(offset, len))
     }
 
-    fn set_length(&mut self, key: Key, path: &str, length: u64) -> Result<(), DiskError> {
+    fn set_length(&mut self, key: SlabKey, path: &str, length: u64) -> Result<(), DiskError> {
         if length > FILE_BYTES_MAX {
             return Err(names::io(path, TOO_LARGE));
         }
@@ -231,7 +231,7 @@ impl Disk {
     }
 
     /// Starts a sync. Later writes belong to the next one.
-    fn begin_sync(&mut self, key: Key) {
+    fn begin_sync(&mut self, key: SlabKey) {
         let Some(file) = self.files.get_mut(key) else { return };
         if file.syncing.is_empty() {
             file.syncing = std::mem::take(&mut file.dirty);
@@ -241,7 +241,7 @@ impl Disk {
     }
 
     /// Completes a sync: the sectors that it covers become durable, with their current contents.
-    fn end_sync(&mut self, key: Key, path: &str) -> Result<(), DiskError> {
+    fn end_sync(&mut self, key: SlabKey, path: &str) -> Result<(), DiskError> {
         let Some(file) = self.files.get_mut(key) else { return Err(not_found(path)) };
         let synced = std::mem::take(&mut file.syncing);
         for (page, mask) in synced.iter() {
@@ -264,13 +264,13 @@ impl Disk {
     }
 
     /// Ends a sync without effect: its sectors become dirty again.
-    fn cancel_sync(&mut self, key: Key) {
+    fn cancel_sync(&mut self, key: SlabKey) {
         let Some(file) = self.files.get_mut(key) else { return };
         merge(&mut file.dirty, std::mem::take(&mut file.syncing));
     }
 
     /// Fails a sync. Some of its sectors become durable. The rest are marked clean and never will.
-    fn fail_sync(&mut self, key: Key, now: u64) {
+    fn fail_sync(&mut self, key: SlabKey, now: u64) {
         let rng = self.rng.at(now);
         let Some(file) = self.files.get_mut(key) else { return };
         let keep_none = rng.below(2) == 0;
@@ -285,7 +285,7 @@ impl Disk {
     }
 
     /// Background write-back: makes a random subset of a file's dirty sectors durable.
-    fn write_back(&mut self, key: Key, now: u64) {
+    fn write_back(&mut self, key: SlabKey, now: u64) {
         let rng = self.rng.at(now);
         let Some(file) = self.files.get_mut(key) else { return };
         for (page, mask) in file.dirty.iter() {
@@ -333,7 +333,7 @@ impl Disk {
     pub(crate) fn checkpoint(&mut self) {
         let files = self.files.iter().map(|(key, file)| (key, file.path.clone(), file.durable.clone()));
         self.checkpoint =
-            Some(Checkpoint { root: self.tree.root, names: self.tree.durable(), files: files.collect() });
+            Some(DiskCheckpoint { root: self.tree.root, names: self.tree.durable(), files: files.collect() });
     }
 
     /// Restores the last checkpoint. Returns false if there is none.

@@ -1,18 +1,18 @@
 //! The directory tree: current entries, durable entries, and the ordered unsynced changes between the two.
 //! Files are opaque keys here.
 
-use super::super::slab::{Key, Slab};
+use super::super::slab::{Slab, SlabKey};
 use mooseng_core::env::DiskError;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The target of a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Entry {
-    File(Key),
-    Directory(Key),
+pub(crate) enum NameTarget {
+    File(SlabKey),
+    Directory(SlabKey),
 }
 
-type Names = BTreeMap<String, Entry>;
+type Names = BTreeMap<String, NameTarget>;
 
 #[derive(Clone, Default)]
 pub(crate) struct DirNode {
@@ -21,27 +21,27 @@ pub(crate) struct DirNode {
 }
 
 /// A name in a directory.
-type Location = (Key, String);
+type Location = (SlabKey, String);
 
 /// An unsynced change. Its entries become durable atomically.
 #[derive(Clone)]
-struct Change(Vec<(Location, Option<Entry>)>);
+struct NameChange(Vec<(Location, Option<NameTarget>)>);
 
-impl Change {
-    fn touches(&self, directory: Key) -> bool {
+impl NameChange {
+    fn touches(&self, directory: SlabKey) -> bool {
         self.0.iter().any(|((of, _), _)| *of == directory)
     }
 }
 
 pub(crate) struct NameTree {
     directories: Slab<DirNode>,
-    pub(super) root: Key,
-    pending: Vec<Change>,
+    pub(super) root: SlabKey,
+    pending: Vec<NameChange>,
 }
 
 /// A copy of the durable entries, for rollback.
 #[derive(Clone)]
-pub(crate) struct DurableNames(Vec<(Key, Names)>);
+pub(crate) struct DurableNames(Vec<(SlabKey, Names)>);
 
 pub(crate) fn not_found(path: &str) -> DiskError {
     DiskError::NotFound { path: path.into() }
@@ -60,20 +60,20 @@ impl Default for NameTree {
 }
 
 impl NameTree {
-    fn directory(&self, key: Key) -> &DirNode {
+    fn directory(&self, key: SlabKey) -> &DirNode {
         self.directories.get(key).expect("a directory with an entry is never dropped")
     }
 
-    fn directory_mut(&mut self, key: Key) -> &mut DirNode {
+    fn directory_mut(&mut self, key: SlabKey) -> &mut DirNode {
         self.directories.get_mut(key).expect("a directory with an entry is never dropped")
     }
 
-    pub(crate) fn find_directory(&self, path: &str) -> Result<Key, DiskError> {
+    pub(crate) fn find_directory(&self, path: &str) -> Result<SlabKey, DiskError> {
         let mut at = self.root;
         for name in components(path)? {
             at = match self.directory(at).live.get(name) {
-                Some(Entry::Directory(key)) => *key,
-                Some(Entry::File(_)) => return Err(io(path, "not a directory")),
+                Some(NameTarget::Directory(key)) => *key,
+                Some(NameTarget::File(_)) => return Err(io(path, "not a directory")),
                 None => return Err(not_found(path)),
             };
         }
@@ -91,15 +91,15 @@ impl NameTree {
         Ok((parent, name.to_string()))
     }
 
-    fn get(&self, location: &Location) -> Option<Entry> {
+    fn get(&self, location: &Location) -> Option<NameTarget> {
         self.directory(location.0).live.get(&location.1).copied()
     }
 
-    pub(crate) fn find(&self, path: &str) -> Result<Option<Entry>, DiskError> {
+    pub(crate) fn find(&self, path: &str) -> Result<Option<NameTarget>, DiskError> {
         Ok(self.get(&self.location(path)?))
     }
 
-    fn change(&mut self, change: Vec<(Location, Option<Entry>)>) {
+    fn change(&mut self, change: Vec<(Location, Option<NameTarget>)>) {
         for ((directory, name), entry) in &change {
             let live = &mut self.directory_mut(*directory).live;
             match entry {
@@ -107,46 +107,50 @@ impl NameTree {
                 None => drop(live.remove(name)),
             }
         }
-        self.pending.push(Change(change));
+        self.pending.push(NameChange(change));
     }
 
-    pub(crate) fn add_file(&mut self, path: &str, file: Key) -> Result<(), DiskError> {
+    pub(crate) fn add_file(&mut self, path: &str, file: SlabKey) -> Result<(), DiskError> {
         let location = self.location(path)?;
         assert!(self.get(&location).is_none(), "{path} already exists");
-        self.change(vec![(location, Some(Entry::File(file)))]);
+        self.change(vec![(location, Some(NameTarget::File(file)))]);
         Ok(())
     }
 
     /// Returns the unlinked file.
-    pub(crate) fn remove(&mut self, path: &str) -> Result<Key, DiskError> {
+    pub(crate) fn remove(&mut self, path: &str) -> Result<SlabKey, DiskError> {
         let location = self.location(path)?;
         match self.get(&location) {
-            Some(Entry::File(file)) => {
+            Some(NameTarget::File(file)) => {
                 self.change(vec![(location, None)]);
                 Ok(file)
             }
-            Some(Entry::Directory(_)) => Err(io(path, "it is a directory")),
+            Some(NameTarget::Directory(_)) => Err(io(path, "it is a directory")),
             None => Err(not_found(path)),
         }
     }
 
     /// Returns the moved file and the file that it replaced, if any.
-    pub(crate) fn rename(&mut self, source: &str, target: &str) -> Result<(Key, Option<Key>), DiskError> {
+    pub(crate) fn rename(
+        &mut self,
+        source: &str,
+        target: &str,
+    ) -> Result<(SlabKey, Option<SlabKey>), DiskError> {
         let (from, to) = (self.location(source)?, self.location(target)?);
         let moved = match self.get(&from) {
-            Some(Entry::File(file)) => file,
-            Some(Entry::Directory(_)) => return Err(io(source, "it is a directory")),
+            Some(NameTarget::File(file)) => file,
+            Some(NameTarget::Directory(_)) => return Err(io(source, "it is a directory")),
             None => return Err(not_found(source)),
         };
         let replaced = match self.get(&to) {
-            Some(Entry::Directory(_)) => return Err(io(target, "it is a directory")),
-            Some(Entry::File(file)) => Some(file),
+            Some(NameTarget::Directory(_)) => return Err(io(target, "it is a directory")),
+            Some(NameTarget::File(file)) => Some(file),
             None => None,
         };
         if from == to {
             return Ok((moved, None));
         }
-        self.change(vec![(from, None), (to, Some(Entry::File(moved)))]);
+        self.change(vec![(from, None), (to, Some(NameTarget::File(moved)))]);
         Ok((moved, replaced))
     }
 
@@ -154,11 +158,11 @@ impl NameTree {
         let mut at = self.root;
         for name in components(path)? {
             at = match self.directory(at).live.get(name) {
-                Some(Entry::Directory(key)) => *key,
-                Some(Entry::File(_)) => return Err(io(path, "not a directory")),
+                Some(NameTarget::Directory(key)) => *key,
+                Some(NameTarget::File(_)) => return Err(io(path, "not a directory")),
                 None => {
                     let key = self.directories.insert(DirNode::default());
-                    self.change(vec![((at, name.to_string()), Some(Entry::Directory(key)))]);
+                    self.change(vec![((at, name.to_string()), Some(NameTarget::Directory(key)))]);
                     key
                 }
             };
@@ -171,14 +175,14 @@ impl NameTree {
     }
 
     /// Makes the changes that touch a directory durable, along with the earlier changes that they depend on.
-    pub(crate) fn sync(&mut self, directory: Key) {
+    pub(crate) fn sync(&mut self, directory: SlabKey) {
         for change in self.take_pending(directory) {
             self.make_durable(change);
         }
     }
 
     /// Like [`NameTree::sync`], but only the changes that `keeps` selects become durable. The others never will.
-    pub(crate) fn fail_sync(&mut self, directory: Key, mut keeps: impl FnMut() -> bool) {
+    pub(crate) fn fail_sync(&mut self, directory: SlabKey, mut keeps: impl FnMut() -> bool) {
         for change in self.take_pending(directory) {
             if keeps() {
                 self.make_durable(change);
@@ -186,7 +190,7 @@ impl NameTree {
         }
     }
 
-    fn take_pending(&mut self, directory: Key) -> Vec<Change> {
+    fn take_pending(&mut self, directory: SlabKey) -> Vec<NameChange> {
         let mut needed: BTreeSet<Location> = BTreeSet::new();
         let mut keep = vec![false; self.pending.len()];
         for (index, change) in self.pending.iter().enumerate().rev() {
@@ -202,7 +206,7 @@ impl NameTree {
         taken
     }
 
-    fn make_durable(&mut self, change: Change) {
+    fn make_durable(&mut self, change: NameChange) {
         for ((directory, name), entry) in change.0 {
             let durable = &mut self.directory_mut(directory).durable;
             match entry {
@@ -240,14 +244,14 @@ impl NameTree {
     }
 
     /// The files and directories reachable through the entries that `names` selects.
-    fn reachable(&self, names: impl Fn(&DirNode) -> &Names) -> (BTreeSet<Key>, BTreeSet<Key>) {
+    fn reachable(&self, names: impl Fn(&DirNode) -> &Names) -> (BTreeSet<SlabKey>, BTreeSet<SlabKey>) {
         let (mut files, mut directories) = (BTreeSet::new(), BTreeSet::from([self.root]));
         let mut left = vec![self.root];
         while let Some(key) = left.pop() {
             for entry in names(self.directory(key)).values() {
                 match entry {
-                    Entry::File(file) => drop(files.insert(*file)),
-                    Entry::Directory(directory) => {
+                    NameTarget::File(file) => drop(files.insert(*file)),
+                    NameTarget::Directory(directory) => {
                         if directories.insert(*directory) {
                             left.push(*directory);
                         }
@@ -259,10 +263,10 @@ impl NameTree {
     }
 
     /// Every file that a live entry, a durable entry or an unsynced change refers to.
-    pub(crate) fn files_needed(&self) -> BTreeSet<Key> {
+    pub(crate) fn files_needed(&self) -> BTreeSet<SlabKey> {
         let mut files = BTreeSet::new();
-        let mut add = |entry: &Entry| {
-            if let Entry::File(file) = entry {
+        let mut add = |entry: &NameTarget| {
+            if let NameTarget::File(file) = entry {
                 files.insert(*file);
             }
         };
@@ -284,9 +288,9 @@ impl NameTree {
 
 impl DurableNames {
     /// Rebuilds the tree. `file` maps old file keys to new ones.
-    pub(crate) fn restore(&self, root: Key, mut file: impl FnMut(Key) -> Key) -> NameTree {
+    pub(crate) fn restore(&self, root: SlabKey, mut file: impl FnMut(SlabKey) -> SlabKey) -> NameTree {
         let mut tree = NameTree::default();
-        let mut keys: BTreeMap<Key, Key> = BTreeMap::from([(root, tree.root)]);
+        let mut keys: BTreeMap<SlabKey, SlabKey> = BTreeMap::from([(root, tree.root)]);
         for (key, _) in self.0.iter().filter(|(key, _)| *key != root) {
             keys.insert(*key, tree.directories.insert(DirNode::default()));
         }
@@ -295,8 +299,8 @@ impl DurableNames {
                 .iter()
                 .filter_map(|(name, entry)| {
                     let entry = match entry {
-                        Entry::File(key) => Entry::File(file(*key)),
-                        Entry::Directory(key) => Entry::Directory(*keys.get(key)?),
+                        NameTarget::File(key) => NameTarget::File(file(*key)),
+                        NameTarget::Directory(key) => NameTarget::Directory(*keys.get(key)?),
                     };
                     Some((name.clone(), entry))
                 })
@@ -328,8 +332,8 @@ fn check_path(path: &str) -> Result<(), DiskError> {
 mod tests {
     use super::*;
 
-    fn key(index: u32) -> Key {
-        Key { index, generation: 0 }
+    fn key(index: u32) -> SlabKey {
+        SlabKey { index, generation: 0 }
     }
 
     /// Replaces a file twice by create and rename. Whichever changes survive the crash, the name refers to
@@ -352,7 +356,7 @@ mod tests {
             let names = tree.list("").unwrap();
             assert!(names.contains(&"final".to_string()), "{choice:b}: {names:?}");
             // The name refers to the file of the last surviving rename.
-            let Some(Entry::File(at)) = tree.find("final").unwrap() else { unreachable!() };
+            let Some(NameTarget::File(at)) = tree.find("final").unwrap() else { unreachable!() };
             let kept = (0..4).take_while(|bit| choice & (1 << bit) != 0).count();
             let expected = [1, 1, 2, 2, 3][kept];
             assert_eq!(at, key(expected), "{choice:b}");

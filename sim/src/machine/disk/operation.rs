@@ -1,12 +1,12 @@
 //! In-flight disk operations. A task starts one and it completes later. It may complete even if the task
 //! drops its future, because disk I/O cannot be cancelled.
 
-use super::super::config::Span;
+use super::super::config::NanosRange;
 use super::super::env::SimEnv;
 use super::super::node::NodeId;
 use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
-use super::super::slab::Key;
+use super::super::slab::SlabKey;
 use super::super::trace::Tag;
 use super::super::trigger::{OperationKind, Trigger};
 use super::super::world::SimWorld;
@@ -32,17 +32,17 @@ pub(crate) enum DiskOp {
     List,
     SyncDirectory,
     Space,
-    Read { file: Key, offset: u64, len: usize },
-    Write { file: Key, offset: u64, bytes: Bytes },
-    Sync { file: Key },
-    Length { file: Key },
-    SetLength { file: Key, length: u64 },
+    Read { file: SlabKey, offset: u64, len: usize },
+    Write { file: SlabKey, offset: u64, bytes: Bytes },
+    Sync { file: SlabKey },
+    Length { file: SlabKey },
+    SetLength { file: SlabKey, length: u64 },
 }
 
 /// The result of a successful request.
 pub(crate) enum DiskReply {
     Done,
-    Opened(Key, Arc<()>),
+    Opened(SlabKey, Arc<()>),
     Names(Vec<String>),
     Space(DiskSpace),
     Bytes(Bytes),
@@ -105,7 +105,13 @@ pub(crate) struct DiskOperation {
 
 impl SimWorld {
     /// Starts an operation. Returns `None` if it fired a trigger that stopped the node.
-    fn begin_operation(&mut self, node: NodeId, path: Arc<str>, op: DiskOp, waker: &Waker) -> Option<Key> {
+    fn begin_operation(
+        &mut self,
+        node: NodeId,
+        path: Arc<str>,
+        op: DiskOp,
+        waker: &Waker,
+    ) -> Option<SlabKey> {
         let now = self.now;
         let latency = self.operation_latency(node, &op);
         let after = match op.kind() {
@@ -141,7 +147,7 @@ impl SimWorld {
     fn operation_latency(&mut self, node: NodeId, op: &DiskOp) -> u64 {
         let now = self.now;
         let config = &self.config.disk;
-        let span: Span = match op {
+        let span: NanosRange = match op {
             DiskOp::Read { .. } => config.read_ns,
             DiskOp::Write { .. } => config.write_ns,
             DiskOp::Sync { .. } | DiskOp::SyncDirectory => config.sync_ns,
@@ -157,7 +163,7 @@ impl SimWorld {
         latency.max(disk.damage.stalled_until.saturating_sub(now))
     }
 
-    pub(crate) fn disk_done(&mut self, key: Key) {
+    pub(crate) fn disk_done(&mut self, key: SlabKey) {
         let Some(operation) = self.operations.get_mut(key) else { return };
         let node = operation.node;
         if operation.result.is_some() {
@@ -226,7 +232,7 @@ impl SimWorld {
         &mut self,
         node: NodeId,
         path: &str,
-        file: Key,
+        file: SlabKey,
         offset: u64,
         bytes: &[u8],
     ) -> Result<DiskReply, DiskError> {
@@ -249,7 +255,7 @@ impl SimWorld {
         written.map(|()| DiskReply::Done)
     }
 
-    fn perform_sync(&mut self, node: NodeId, path: &str, file: Key) -> Result<DiskReply, DiskError> {
+    fn perform_sync(&mut self, node: NodeId, path: &str, file: SlabKey) -> Result<DiskReply, DiskError> {
         let now = self.now;
         let disk = &mut self.nodes[node.0 as usize].disk;
         if take_matching(&mut disk.damage.failing_syncs, path) {
@@ -281,7 +287,7 @@ impl SimWorld {
     }
 
     /// Handles a dropped future. A write is then applied on time, late or never, at random.
-    fn abandon_operation(&mut self, key: Key) -> Option<DiskOperation> {
+    fn abandon_operation(&mut self, key: SlabKey) -> Option<DiskOperation> {
         let now = self.now;
         let operation = self.operations.get_mut(key)?;
         let read_only = matches!(
@@ -361,7 +367,7 @@ pub(super) struct DiskFuture {
 
 enum FutureState {
     Idle(Arc<str>, DiskOp),
-    Waiting(Key),
+    Waiting(SlabKey),
     /// The result was collected, or the node stopped.
     Finished,
 }

@@ -3,10 +3,10 @@
 use super::super::env::SimEnv;
 use super::super::node::NodeId;
 use super::super::queue::Scheduled;
-use super::super::slab::Key;
+use super::super::slab::SlabKey;
 use super::super::trigger::OperationKind;
 use super::super::world::SimWorld;
-use super::connection::{Connection, Endpoint, Pipe, Stage};
+use super::connection::{Endpoint, Stage, TcpConnection, TcpPipe};
 use super::stream::SimConn;
 use super::{EPHEMERAL_PORT_FIRST, Listening};
 use crate::machine::disk::SimExtent;
@@ -73,7 +73,7 @@ impl Net for SimEnv {
 struct Connecting<'a> {
     env: &'a SimEnv,
     address: &'a Address,
-    key: Option<Key>,
+    key: Option<SlabKey>,
 }
 
 impl Connecting<'_> {
@@ -125,14 +125,20 @@ impl Drop for Connecting<'_> {
 }
 
 impl SimWorld {
-    fn begin_connecting(&mut self, env: &SimEnv, target: NodeId, port: u16, waker: &Waker) -> Option<Key> {
+    fn begin_connecting(
+        &mut self,
+        env: &SimEnv,
+        target: NodeId,
+        port: u16,
+        waker: &Waker,
+    ) -> Option<SlabKey> {
         let after = self.on_peer_operation(env.node, OperationKind::Connect, target)?;
         let local_port = self.network.free_port(env.node).unwrap_or(EPHEMERAL_PORT_FIRST);
         let end =
             |node, alive| Endpoint { node, alive, sender_held: alive, receiver_held: alive, failure: None };
-        let key = self.network.connections.insert(Connection {
+        let key = self.network.connections.insert(TcpConnection {
             ends: [end(env.node, true), end(target, false)],
-            pipes: [Pipe::default(), Pipe::default()],
+            pipes: [TcpPipe::default(), TcpPipe::default()],
             stage: Stage::Connecting,
             silent: false,
             port,
@@ -148,7 +154,7 @@ impl SimWorld {
     }
 
     /// Handles a SYN reaching its target, which may be down.
-    pub(crate) fn syn(&mut self, key: Key) {
+    pub(crate) fn syn(&mut self, key: SlabKey) {
         let backlog = self.config.network.backlog as usize;
         let retry = self.now + self.config.network.connect_retry_ns;
         let Some(connection) = self.network.connections.get(key) else { return };
@@ -184,7 +190,7 @@ impl SimWorld {
         self.queue.push(arrival, Scheduled::SynAck { connection: key, refused });
     }
 
-    pub(crate) fn syn_ack(&mut self, key: Key, refused: bool) {
+    pub(crate) fn syn_ack(&mut self, key: SlabKey, refused: bool) {
         let retry = self.now + self.config.network.connect_retry_ns;
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let (source, target) = (connection.ends[0].node, connection.ends[1].node);
@@ -214,7 +220,7 @@ impl SimWorld {
         self.trace_connection(source, target, "handshake done", key);
     }
 
-    pub(crate) fn connect_timeout(&mut self, key: Key) {
+    pub(crate) fn connect_timeout(&mut self, key: SlabKey) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         if matches!(connection.stage, Stage::Connecting | Stage::SynReceived) {
             connection.stage = Stage::Refused("timed out");

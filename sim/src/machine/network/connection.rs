@@ -5,7 +5,7 @@
 use super::super::node::NodeId;
 use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
-use super::super::slab::Key;
+use super::super::slab::SlabKey;
 use super::super::trace::{Tag, text_hash};
 use super::super::world::SimWorld;
 use super::packet::{Packet, PacketPayload};
@@ -27,7 +27,7 @@ pub(super) struct Endpoint {
 
 /// The ordered packets of one direction.
 #[derive(Default)]
-pub(super) struct Pipe {
+pub(super) struct TcpPipe {
     /// The first `arrived` packets are ready to be received. The rest are in flight.
     pub(super) packets: VecDeque<Packet>,
     pub(super) arrived: usize,
@@ -55,10 +55,10 @@ pub(super) enum Stage {
     Refused(&'static str),
 }
 
-pub(crate) struct Connection {
+pub(crate) struct TcpConnection {
     pub(super) ends: [Endpoint; 2],
     /// Indexed by the sending side.
-    pub(super) pipes: [Pipe; 2],
+    pub(super) pipes: [TcpPipe; 2],
     pub(super) stage: Stage,
     /// If set, an endpoint that lost the connection drops packets without sending a reset.
     pub(super) silent: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Connection {
     pub(super) connector: Option<Waker>,
 }
 
-impl Connection {
+impl TcpConnection {
     fn path(&self, side: u8) -> (NodeId, NodeId) {
         (self.ends[side as usize].node, self.ends[1 - side as usize].node)
     }
@@ -79,7 +79,7 @@ impl Connection {
 }
 
 impl SimWorld {
-    pub(super) fn trace_connection(&mut self, node: NodeId, peer: NodeId, what: &'static str, key: Key) {
+    pub(super) fn trace_connection(&mut self, node: NodeId, peer: NodeId, what: &'static str, key: SlabKey) {
         let details = [u64::from(key.index) << 32 | u64::from(peer.0), text_hash(format_args!("{what}"))];
         let line = || SimEvent::Connection { what, peer };
         self.trace.absorb(Tag::Connection, self.now, Some(node), details, line);
@@ -92,7 +92,7 @@ impl SimWorld {
     }
 
     /// Schedules a pipe's next delivery, unless there is none or it is already scheduled.
-    pub(super) fn schedule_delivery(&mut self, key: Key, side: u8, not_before: u64) {
+    pub(super) fn schedule_delivery(&mut self, key: SlabKey, side: u8, not_before: u64) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let pipe = &mut connection.pipes[side as usize];
         if pipe.scheduled {
@@ -105,7 +105,7 @@ impl SimWorld {
         self.queue.push(time, Scheduled::Deliver { connection: key, side, delivery_id });
     }
 
-    pub(crate) fn deliver(&mut self, key: Key, side: u8, delivery_id: u16) {
+    pub(crate) fn deliver(&mut self, key: SlabKey, side: u8, delivery_id: u16) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let (source, target) = connection.path(side);
         let pipe = &mut connection.pipes[side as usize];
@@ -149,7 +149,7 @@ impl SimWorld {
     }
 
     /// Starts the timeout after which `side` aborts the connection for lack of acknowledgements.
-    fn start_ack_timeout(&mut self, key: Key, side: u8) {
+    fn start_ack_timeout(&mut self, key: SlabKey, side: u8) {
         let timeout = self.config.network.silence_timeout_ns;
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let pipe = &mut connection.pipes[side as usize];
@@ -162,7 +162,7 @@ impl SimWorld {
         self.queue.push(self.now + timeout, Scheduled::AckTimeout { connection: key, side, timeout_id });
     }
 
-    pub(crate) fn ack_timeout(&mut self, key: Key, side: u8, timeout_id: u16) {
+    pub(crate) fn ack_timeout(&mut self, key: SlabKey, side: u8, timeout_id: u16) {
         let Some(connection) = self.network.connections.get(key) else { return };
         let pipe = &connection.pipes[side as usize];
         if pipe.unacked && pipe.timeout_id == timeout_id {
@@ -171,7 +171,7 @@ impl SimWorld {
     }
 
     /// Replies with a reset, if possible, to a packet for a connection that the peer no longer has.
-    fn reply_with_reset(&mut self, key: Key, side: u8) {
+    fn reply_with_reset(&mut self, key: SlabKey, side: u8) {
         let Some(connection) = self.network.connections.get(key) else { return };
         let (source, target) = connection.path(side);
         if connection.silent || !self.network.link(target, source).is_open() {
@@ -182,7 +182,7 @@ impl SimWorld {
     }
 
     /// Sends a reset to `side` from the other endpoint.
-    pub(super) fn send_reset(&mut self, key: Key, side: u8) {
+    pub(super) fn send_reset(&mut self, key: SlabKey, side: u8) {
         let Some(connection) = self.network.connections.get(key) else { return };
         let (source, target) = connection.path(1 - side);
         if self.network.link(source, target).is_open() {
@@ -191,7 +191,7 @@ impl SimWorld {
         }
     }
 
-    pub(crate) fn reset_arrives(&mut self, key: Key, side: u8) {
+    pub(crate) fn reset_arrives(&mut self, key: SlabKey, side: u8) {
         let Some(connection) = self.network.connections.get(key) else { return };
         if connection.ends[side as usize].alive {
             self.fail_end(key, side, "reset by peer");
@@ -199,7 +199,7 @@ impl SimWorld {
     }
 
     /// Fails the connection on one side. Packets that already arrived can still be received.
-    pub(super) fn fail_end(&mut self, key: Key, side: u8, why: &'static str) {
+    pub(super) fn fail_end(&mut self, key: SlabKey, side: u8, why: &'static str) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let end = &mut connection.ends[side as usize];
         end.alive = false;
@@ -219,7 +219,7 @@ impl SimWorld {
     }
 
     /// Removes a connection that neither kernel nor process uses any more.
-    pub(super) fn remove_if_unused(&mut self, key: Key) {
+    pub(super) fn remove_if_unused(&mut self, key: SlabKey) {
         let Some(connection) = self.network.connections.get(key) else { return };
         let idle = |end: &Endpoint| !end.alive && !end.sender_held && !end.receiver_held;
         if !connection.ends.iter().all(idle) || connection.connector.is_some() {
@@ -232,7 +232,7 @@ impl SimWorld {
         }
     }
 
-    pub(crate) fn credit(&mut self, key: Key, side: u8) {
+    pub(crate) fn credit(&mut self, key: SlabKey, side: u8) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let (source, target) = connection.path(side);
         if self.network.links[target.0 as usize][source.0 as usize].is_open() {
@@ -242,7 +242,7 @@ impl SimWorld {
     }
 
     /// Sends a window update to a blocked sender after the peer has read a packet.
-    pub(super) fn give_credit(&mut self, key: Key, side: u8) {
+    pub(super) fn give_credit(&mut self, key: SlabKey, side: u8) {
         let Some(connection) = self.network.connections.get(key) else { return };
         if connection.pipes[side as usize].sender.is_some() {
             let (source, target) = connection.path(side);
@@ -252,7 +252,7 @@ impl SimWorld {
     }
 
     /// Closes an endpoint if both its halves were dropped. Unread data causes a reset.
-    pub(super) fn close_if_unheld(&mut self, key: Key, side: u8) {
+    pub(super) fn close_if_unheld(&mut self, key: SlabKey, side: u8) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let end = &mut connection.ends[side as usize];
         if end.sender_held || end.receiver_held || !end.alive {
@@ -288,7 +288,7 @@ impl SimWorld {
         }
     }
 
-    fn stop_end(&mut self, key: Key, side: u8, power: bool) {
+    fn stop_end(&mut self, key: SlabKey, side: u8, power: bool) {
         let now = self.now;
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let (source, target) = connection.path(side);
@@ -328,7 +328,7 @@ impl SimWorld {
         self.resume_connections(|connection| connection.ends.iter().any(|end| end.node == node));
     }
 
-    fn resume_connections(&mut self, which: impl Fn(&Connection) -> bool) {
+    fn resume_connections(&mut self, which: impl Fn(&TcpConnection) -> bool) {
         let now = self.now;
         for key in self.network.connections.keys_where(which) {
             for side in 0..2_u8 {
@@ -347,7 +347,7 @@ impl SimWorld {
         }
     }
 
-    fn between(&self, one: NodeId, other: NodeId) -> Vec<Key> {
+    fn between(&self, one: NodeId, other: NodeId) -> Vec<SlabKey> {
         self.network
             .connections
             .keys_where(|connection| connection.is_between(one, other) && connection.stage == Stage::Open)

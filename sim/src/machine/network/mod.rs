@@ -13,8 +13,8 @@ pub use stream::{SimConn, SimReceiver, SimSender};
 
 use super::config::NetworkConfig;
 use super::node::NodeId;
-use super::slab::{Key, Slab};
-use connection::Connection;
+use super::slab::{Slab, SlabKey};
+use connection::TcpConnection;
 pub(crate) use link::Link;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(crate) struct Listening {
     /// Distinguishes this listener from earlier ones on the same port.
     serial: u64,
     /// Connections that came in and wait to be accepted.
-    waiting: VecDeque<Key>,
+    waiting: VecDeque<SlabKey>,
     waker: Option<Waker>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Network {
     seed: u64,
     /// By source, then by target.
     links: Vec<Vec<Link>>,
-    connections: Slab<Connection>,
+    connections: Slab<TcpConnection>,
     listeners: BTreeMap<(NodeId, u16), Listening>,
     /// Counts listeners.
     serial: u64,

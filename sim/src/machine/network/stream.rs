@@ -5,7 +5,7 @@ use super::super::env::SimEnv;
 use super::super::node::NodeId;
 use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
-use super::super::slab::Key;
+use super::super::slab::SlabKey;
 use super::super::trace::Tag;
 use super::super::trigger::OperationKind;
 use super::super::world::SimWorld;
@@ -24,7 +24,7 @@ use std::task::{Context, Poll, Waker};
 #[derive(Clone)]
 struct Socket {
     env: SimEnv,
-    key: Key,
+    key: SlabKey,
     side: u8,
 }
 
@@ -42,7 +42,7 @@ fn closed(what: &str) -> NetError {
 }
 
 impl SimConn {
-    pub(super) fn new(env: &SimEnv, key: Key, side: u8) -> Self {
+    pub(super) fn new(env: &SimEnv, key: SlabKey, side: u8) -> Self {
         let socket = Socket { env: env.clone(), key, side };
         Self { sender: SimSender(socket.clone()), receiver: SimReceiver(socket) }
     }
@@ -183,7 +183,7 @@ impl SimWorld {
         Ok(())
     }
 
-    fn push_packet(&mut self, key: Key, side: u8, mut packet: Packet) {
+    fn push_packet(&mut self, key: SlabKey, side: u8, mut packet: Packet) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let pipe = &mut connection.pipes[side as usize];
         packet.arrival = packet.arrival.max(pipe.last_arrival + 1);
@@ -311,7 +311,7 @@ impl SimReceiver {
 }
 
 impl SimWorld {
-    fn take_packet(&mut self, key: Key, side: u8) -> Option<Packet> {
+    fn take_packet(&mut self, key: SlabKey, side: u8) -> Option<Packet> {
         let connection = self.network.connections.get_mut(key)?;
         let pipe = &mut connection.pipes[side as usize];
         let packet = if pipe.arrived > 0 { pipe.packets.pop_front() } else { None }?;

@@ -94,7 +94,7 @@ fn healing_brings_a_clock_back_within_its_bound() {
 #[test]
 fn a_power_cut_restarts_the_clock_and_a_kill_does_not() {
     let mut config = MachineConfig::calm();
-    config.clock.uptime_ns = super::super::Span::new(0, 1_000_000_000);
+    config.clock.uptime_ns = super::super::NanosRange::new(0, 1_000_000_000);
     let (mut sim, nodes) = super::world_of(1, config, &["a"]);
     sim.run_for(100 * SECOND);
     let before = sim.env(nodes[0]).clock().now();

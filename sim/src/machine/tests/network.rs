@@ -1,6 +1,6 @@
 //! How network faults affect connections, and when each side notices.
 
-use super::super::{Fault, MachineConfig, NodeId, Sim, SimConn, SimEnv, SimReceiver, SimSender, Span};
+use super::super::{Fault, MachineConfig, NanosRange, NodeId, Sim, SimConn, SimEnv, SimReceiver, SimSender};
 use super::disk::create_durable;
 use super::{LIMIT, frame, millis, run_on, world, world_of};
 use bytes::Bytes;
@@ -470,7 +470,7 @@ fn a_suspended_node_receives_its_frames_when_it_wakes() {
 fn a_random_reset_closes_the_connection() {
     let mut config = MachineConfig::calm();
     config.network.reset_ppm = 20_000;
-    config.network.latency_base_ns = Span::new(1_000, 1_000);
+    config.network.latency_base_ns = NanosRange::new(1_000, 1_000);
     let Pair { mut sim, nodes, mut a, mut b } = pair_of(3, config);
     sim.spawn(nodes[1], "b", async move { while let Ok(Some(_)) = b.1.recv().await {} });
     let env = sim.env(nodes[0]);

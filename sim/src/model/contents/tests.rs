@@ -12,7 +12,7 @@ fn at(tick: u64) -> Tick {
 }
 
 fn put(model: &mut ContentModel, client: usize, tick: u64, offset: u64, length: u64) -> ChangeId {
-    let change = Change::Write { offset, length };
+    let change = DataChange::Write { offset, length };
     let id = model.begin(file(), client, client as u64, change, at(tick));
     model.returned(file(), id, at(tick));
     id
@@ -29,7 +29,7 @@ fn with_synced_write(length: u64) -> (ContentModel, ChangeId) {
 /// Checks a late read through a handle opened at `opened`.
 fn read(model: &ContentModel, opened: u64, offset: u64, wanted: u64, bytes: &[u8]) -> ReadVerdict {
     let (opened, began) = (at(opened), at(999));
-    let read = Read { file: file(), client: 7, opened, began, ended: at(1_000), offset, wanted, bytes };
+    let read = SeenRead { file: file(), client: 7, opened, began, ended: at(1_000), offset, wanted, bytes };
     model.check_read(&read)
 }
 
@@ -86,11 +86,11 @@ fn an_append_replaces_nothing() {
     let is_valid = |appends: [(u64, u64); 2], truncate: Option<u64>| {
         let mut contents = ContentModel::default();
         if let Some(begun) = truncate {
-            let id = contents.begin(file(), 2, 2, Change::Truncate { size: 0 }, at(begun));
+            let id = contents.begin(file(), 2, 2, DataChange::Truncate { size: 0 }, at(begun));
             contents.committed(file(), id, at(begun + 5));
         }
         for (client, (begun, offset)) in appends.into_iter().enumerate() {
-            let (handle, change) = (client as u64, Change::Append { base: 0, length: 30 });
+            let (handle, change) = (client as u64, DataChange::Append { base: 0, length: 30 });
             let id = contents.begin(file(), client, handle, change, at(begun));
             contents.placed(file(), id, offset);
             contents.returned(file(), id, at(begun + 5));
@@ -110,7 +110,7 @@ fn an_append_replaces_nothing() {
 fn appended_bytes_may_be_anywhere_until_their_offset_is_known() {
     let mut model = ContentModel::default();
     let first = put(&mut model, 0, 10, 0, 50);
-    let change = Change::Append { base: 0, length: 30 };
+    let change = DataChange::Append { base: 0, length: 30 };
     let appended = model.begin(file(), 1, 1, change, at(20));
     let (old, new) = (bytes_of(first, 0, 50), bytes_of(appended, 0, 30));
     let whole = [&old[..], &new].concat();
@@ -147,12 +147,21 @@ fn corrupt_misplaced_or_future_bytes_are_foreign() {
 #[test]
 fn a_client_sees_its_own_changes_through_any_handle() {
     let (mut model, id) = with_synced_write(100);
-    let truncate = model.begin(file(), 0, 0, Change::Truncate { size: 0 }, at(20));
+    let truncate = model.begin(file(), 0, 0, DataChange::Truncate { size: 0 }, at(20));
     model.committed(file(), truncate, at(22));
     let bytes = bytes_of(id, 0, 100);
     let by = |client, began| {
         let (file, opened, began, ended) = (file(), at(15), at(began), at(99));
-        model.check_read(&Read { file, client, opened, began, ended, offset: 0, wanted: 100, bytes: &bytes })
+        model.check_read(&SeenRead {
+            file,
+            client,
+            opened,
+            began,
+            ended,
+            offset: 0,
+            wanted: 100,
+            bytes: &bytes,
+        })
     };
     assert_eq!((by(1, 30), by(0, 21)), (ReadVerdict::Valid, ReadVerdict::Valid));
     assert!(is_stale(&by(0, 22)));
@@ -177,7 +186,7 @@ fn concurrent_writes_may_take_effect_in_any_order() {
 #[test]
 fn truncated_range_reads_as_zeros_after_the_file_grows() {
     let (mut model, first) = with_synced_write(100);
-    let truncate = model.begin(file(), 0, 0, Change::Truncate { size: 40 }, at(20));
+    let truncate = model.begin(file(), 0, 0, DataChange::Truncate { size: 40 }, at(20));
     model.committed(file(), truncate, at(22));
     let head = bytes_of(first, 0, 40);
     assert_eq!(read(&model, 30, 0, 100, &head), ReadVerdict::Valid);
@@ -194,7 +203,7 @@ fn truncated_range_reads_as_zeros_after_the_file_grows() {
 fn lengthen_preserves_data() {
     let (mut model, written) = with_synced_write(100);
     for (tick, size) in [(20, 40), (30, 120)] {
-        let longer = model.begin(file(), 1, 1, Change::Lengthen { size }, at(tick));
+        let longer = model.begin(file(), 1, 1, DataChange::Lengthen { size }, at(tick));
         model.committed(file(), longer, at(tick + 2));
     }
     let bytes = bytes_of(written, 0, 100);
@@ -209,7 +218,7 @@ fn truncate_during_a_long_write_may_leave_its_tail() {
     let long = put(&mut model, 0, 10, 0, 100);
     let torn = [&[0; 60][..], &bytes_of(long, 60, 40)].concat();
     assert!(is_foreign(&read(&model, 50, 0, 100, &torn)), "never truncated");
-    let truncate = model.begin(file(), 1, 1, Change::Truncate { size: 0 }, at(11));
+    let truncate = model.begin(file(), 1, 1, DataChange::Truncate { size: 0 }, at(11));
     model.committed(file(), truncate, at(12));
     model.synced(file(), 0, at(13), at(20));
     assert_eq!(read(&model, 50, 0, 100, &torn), ReadVerdict::Valid);
@@ -231,7 +240,7 @@ fn close_syncs_only_earlier_writes_of_its_handle() {
 #[test]
 fn a_hole_reads_as_zeros_and_leaves_the_length() {
     let (mut model, first) = with_synced_write(100);
-    let hole = model.begin(file(), 1, 1, Change::Punch { offset: 20, length: 30 }, at(20));
+    let hole = model.begin(file(), 1, 1, DataChange::Punch { offset: 20, length: 30 }, at(20));
     let bytes = bytes_of(first, 0, 100);
     let punched = [&bytes[..20], &[0; 30], &bytes[50..]].concat();
     assert_eq!(read(&model, 15, 0, 200, &punched), ReadVerdict::Valid, "it may have taken effect");
@@ -251,7 +260,7 @@ fn copy_matches_the_source_at_copy_time() {
     let mut model = ContentModel::default();
     let source = InodeId::new(0, IdKind::File, Slot::default(), 8).unwrap();
     let mut write = |tick: u64, file: InodeId, offset: u64, length: u64| {
-        let id = model.begin(file, 0, 5, Change::Write { offset, length }, at(tick));
+        let id = model.begin(file, 0, 5, DataChange::Write { offset, length }, at(tick));
         model.returned(file, id, at(tick));
         model.synced(file, 5, at(tick), at(tick + 1));
         id
@@ -259,11 +268,11 @@ fn copy_matches_the_source_at_copy_time() {
     let (old, new) = (write(10, file(), 0, 100), write(20, source, 0, 40));
     let later = write(22, source, 60, 40);
     let origin = Origin { file: source, offset: 10, opened: at(30) };
-    let copy = model.begin(file(), 0, 5, Change::Copy { offset: 0, length: 500, origin }, at(30));
+    let copy = model.begin(file(), 0, 5, DataChange::Copy { offset: 0, length: 500, origin }, at(30));
     let before = bytes_of(old, 0, 100);
     assert_eq!(read(&model, 31, 0, 200, &before), ReadVerdict::Valid, "it may not have taken effect yet");
     model.copied(file(), copy, 90, at(32));
-    let truncate = model.begin(source, 0, 5, Change::Truncate { size: 0 }, at(40));
+    let truncate = model.begin(source, 0, 5, DataChange::Truncate { size: 0 }, at(40));
     model.committed(source, truncate, at(41));
     let copied = [&bytes_of(new, 10, 30)[..], &[0; 20], &bytes_of(later, 60, 40), &before[90..]].concat();
     assert_eq!(read(&model, 50, 0, 200, &copied), ReadVerdict::Valid);

@@ -1,7 +1,7 @@
 //! The possible states of the namespace: one model, or several if changes are uncertain. An uncertain change
 //! takes effect at most once, at any time.
 
-use super::super::{Expected, Limits, Model, NodeKey};
+use super::super::{Expected, Model, ModelLimits, NodeKey};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, FileKind, Name, Op, Outcome};
 use std::collections::BTreeSet;
@@ -51,7 +51,7 @@ pub(super) struct Candidates {
 }
 
 impl Candidates {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: ModelLimits) -> Self {
         Self { all: vec![PossibleState { model: Model::new(limits), in_flight: Vec::new() }], last_key: 0 }
     }
 

@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 pub type Generation = u64;
 
 #[derive(Clone, Debug, Default)]
-struct Image {
+struct FileBytes {
     bytes: Option<Vec<u8>>,
     /// When each mount last changed or committed the file.
     touched: BTreeMap<usize, Generation>,
 }
 
 #[derive(Default)]
-pub(super) struct Images {
-    files: BTreeMap<InodeId, Image>,
+pub(super) struct ExactContents {
+    files: BTreeMap<InodeId, FileBytes>,
     generation: Generation,
 }
 
@@ -29,14 +29,16 @@ fn overwrite(bytes: &mut Vec<u8>, offset: u64, new: &[u8]) {
     bytes[from..to].copy_from_slice(new);
 }
 
-impl Images {
+impl ExactContents {
     /// The current generation. A file opened now reflects all commits up to it.
     pub(super) fn generation(&self) -> Generation {
         self.generation
     }
 
-    fn file(&mut self, file: InodeId) -> &mut Image {
-        self.files.entry(file).or_insert_with(|| Image { bytes: Some(Vec::new()), ..Image::default() })
+    fn file(&mut self, file: InodeId) -> &mut FileBytes {
+        self.files
+            .entry(file)
+            .or_insert_with(|| FileBytes { bytes: Some(Vec::new()), ..FileBytes::default() })
     }
 
     pub(super) fn touch(&mut self, mount: usize, file: InodeId) {

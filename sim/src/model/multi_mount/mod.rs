@@ -18,9 +18,9 @@ mod tests;
 pub use images::Generation;
 pub use lengths::Span;
 
-use super::{Expected, Limits, Model};
+use super::{Expected, Model, ModelLimits};
 use candidates::{Candidates, Names};
-use images::Images;
+use images::ExactContents;
 use lengths::Lengths;
 use listings::Listings;
 use mooseng_core::id::InodeId;
@@ -28,14 +28,14 @@ use mooseng_core::namespace::{
     Access, Answer, Attr, AttrChange, Caller, FileKind, Name, NewTime, Op, Outcome, Query, Refusal,
 };
 use mooseng_core::time::WallTime;
-use reads::Reads;
+use reads::AtimeModel;
 
 /// The expected view of each mount. Mounts are identified by number.
 pub struct MountModel {
     candidates: Candidates,
     lengths: Lengths,
-    images: Images,
-    reads: Reads,
+    images: ExactContents,
+    reads: AtimeModel,
     listings: Listings,
 }
 
@@ -46,7 +46,7 @@ fn strip_attr(attr: &Attr) -> Attr {
 }
 
 impl MountModel {
-    pub fn new(limits: impl Into<Limits>) -> Self {
+    pub fn new(limits: impl Into<ModelLimits>) -> Self {
         let (lengths, images, reads, listings) = Default::default();
         Self { candidates: Candidates::new(limits.into()), lengths, images, reads, listings }
     }

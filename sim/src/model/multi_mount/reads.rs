@@ -23,9 +23,9 @@ impl Accessed {
 }
 
 #[derive(Default)]
-pub(super) struct Reads(BTreeMap<InodeId, Accessed>);
+pub(super) struct AtimeModel(BTreeMap<InodeId, Accessed>);
 
-impl Reads {
+impl AtimeModel {
     fn of(&mut self, inode: InodeId) -> &mut Accessed {
         self.0.entry(inode).or_default()
     }

@@ -18,18 +18,18 @@ mod tests;
 pub use search::{SearchResult, search};
 
 use super::{FinalState, Oracle, Promise, Violation};
-use crate::model::Limits;
+use crate::model::ModelLimits;
 
 /// How many steps a search may take before it gives up without a verdict.
 const SEARCH_STEPS_MAX: usize = 20_000;
 
 pub struct Linearizable {
-    limits: Limits,
+    limits: ModelLimits,
     search_max: usize,
 }
 
 impl Linearizable {
-    pub fn new(limits: impl Into<Limits>, search_max: usize) -> Self {
+    pub fn new(limits: impl Into<ModelLimits>, search_max: usize) -> Self {
         Self { limits: limits.into(), search_max }
     }
 }

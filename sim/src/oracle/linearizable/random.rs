@@ -4,8 +4,8 @@
 use super::partition::{Partition, partition};
 use super::search::search_partition;
 use super::{SearchResult, search, witness};
-use crate::history::{CallInput, CommitLog, Committed, Ending, History, Operation, Request};
-use crate::model::agreement::{OpGenerator, Shard};
+use crate::history::{CallInput, CommitLog, Committed, Ending, History, Operation, RequestId};
+use crate::model::agreement::{OpGenerator, RealShard};
 use mooseng_core::namespace::{Answer, Caller, Outcome, Refusal};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
@@ -25,7 +25,7 @@ enum CallStage {
 struct RandomRun {
     history: History,
     log: CommitLog,
-    shard: Shard,
+    shard: RealShard,
     generator: OpGenerator,
     stages: [Option<CallStage>; CLIENTS],
     now: u64,
@@ -37,7 +37,7 @@ impl RandomRun {
         let generator = OpGenerator::new(random::stream(seed, "concurrent", 0, 0));
         let stages = [const { None }; CLIENTS];
         let (history, log) = (History::default(), CommitLog::default());
-        let mut run = Self { history, log, shard: Shard::new(config), generator, stages, now: 0 };
+        let mut run = Self { history, log, shard: RealShard::new(config), generator, stages, now: 0 };
         while run.history.operations().len() < operations || run.stages.iter().any(Option::is_some) {
             let client = run.generator.rng.below(CLIENTS as u64) as usize;
             run.now += 1;
@@ -79,7 +79,7 @@ impl RandomRun {
         let number = self.history.call(client, caller, input, at);
         if change {
             // All clients share the shard's single session.
-            let request = Request { session: self.shard.session, sequence: number as u64 + 1 };
+            let request = RequestId { session: self.shard.session, sequence: number as u64 + 1 };
             assert_eq!(self.history.set_request(number, request), None);
         }
         CallStage::Called(number)

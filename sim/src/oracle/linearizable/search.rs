@@ -4,7 +4,7 @@
 
 use super::partition::{Partition, partition};
 use crate::history::{CallInput, Ending, History, Operation};
-use crate::model::{Limits, Model};
+use crate::model::{Model, ModelLimits};
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub enum SearchResult {
 }
 
 /// Searches each partition for an order that explains its replies.
-pub fn search(history: &History, limits: Limits, steps_max: usize) -> SearchResult {
+pub fn search(history: &History, limits: ModelLimits, steps_max: usize) -> SearchResult {
     let mut steps = steps_max;
     let mut verdict = SearchResult::Explained;
     for part in partition(history) {
@@ -67,7 +67,7 @@ fn candidates<'a>(part: &Partition<'a>) -> Vec<SearchCandidate<'a>> {
     candidates
 }
 
-pub(super) fn search_partition(part: &Partition<'_>, limits: Limits, steps: &mut usize) -> SearchResult {
+pub(super) fn search_partition(part: &Partition<'_>, limits: ModelLimits, steps: &mut usize) -> SearchResult {
     let candidates = candidates(part);
     let mut model = Model::new(limits);
     for (model_key, operation, outcome) in &part.initial {

@@ -3,7 +3,7 @@
 //! since.
 
 use crate::history::{CallInput, CommitLog, History, Operation};
-use crate::model::{Expected, Limits, Model};
+use crate::model::{Expected, Model, ModelLimits};
 use mooseng_core::time::Instant;
 
 /// The position of an operation in the order. A query sorts after the change with the same index.
@@ -43,7 +43,7 @@ impl WitnessError {
     }
 }
 
-pub(super) fn check(history: &History, log: &CommitLog, limits: Limits) -> Result<(), WitnessError> {
+pub(super) fn check(history: &History, log: &CommitLog, limits: ModelLimits) -> Result<(), WitnessError> {
     if let Some(hole) = log.hole() {
         let what = format!("no replica reported the entry at index {hole}: the order is unknown");
         return Err(WitnessError { at: None, what, operation: None, expected: None });
@@ -137,7 +137,7 @@ fn check_real_time_order(placed: &[Placed<'_>]) -> Result<(), WitnessError> {
     Ok(())
 }
 
-fn replay(placed: &[Placed<'_>], log: &CommitLog, limits: Limits) -> Result<(), WitnessError> {
+fn replay(placed: &[Placed<'_>], log: &CommitLog, limits: ModelLimits) -> Result<(), WitnessError> {
     let mut model = Model::new(limits);
     for one in placed {
         let operation = one.operation;

@@ -3,7 +3,9 @@
 mod promises;
 
 use super::super::budget::{CHUNK_SERVERS_DAMAGED_MAX, damaged_chunk_servers, damaged_voters};
-use super::super::{Budget, Knobs, Member, Milestone, Plan, PlannedFault, WIRE_VERSION, Weights, When};
+use super::super::{
+    FaultBudget, Knobs, Milestone, NodeName, Plan, PlannedFault, WIRE_VERSION, Weights, When,
+};
 use super::random_subset;
 use crate::machine::{Fault, OperationKind, Spot, Timing};
 use mooseng_core::random::{self, Rng};
@@ -29,7 +31,7 @@ pub(super) fn draw(seed: u64, weights: &Weights, plan: &Plan) -> Vec<PlannedFaul
             faults.push(planned);
             let too_many = damaged_voters(&faults) > plan.topology.minority() as usize
                 || damaged_chunk_servers(&faults) > CHUNK_SERVERS_DAMAGED_MAX;
-            if too_many && weights.budget == Budget::Within {
+            if too_many && weights.budget == FaultBudget::Within {
                 faults.pop();
             }
         }
@@ -107,9 +109,9 @@ impl FaultDraw<'_> {
     /// A random node of the targeted kind.
     pub(super) fn node(&mut self) -> String {
         let member = match self.node_kind {
-            NodeKind::Metadata => Member::Server(self.number(self.servers + self.spares)),
-            NodeKind::Chunks => Member::Chunk(self.number(self.chunk_servers)),
-            NodeKind::Clients => Member::Client(self.number(self.clients)),
+            NodeKind::Metadata => NodeName::Server(self.number(self.servers + self.spares)),
+            NodeKind::Chunks => NodeName::Chunk(self.number(self.chunk_servers)),
+            NodeKind::Clients => NodeName::Client(self.number(self.clients)),
         };
         member.to_string()
     }
@@ -131,37 +133,37 @@ impl FaultDraw<'_> {
             NodeKind::Clients => return self.client_pair(),
         }
         let one = self.number(self.servers);
-        let client = Member::Client(1).to_string();
+        let client = NodeName::Client(1).to_string();
         if self.servers == 1 || self.rng.chance(250_000) {
-            let server = Member::Server(one).to_string();
+            let server = NodeName::Server(one).to_string();
             return if self.rng.chance(500_000) { (server, client) } else { (client, server) };
         }
         let other = (one - 1 + self.rng.between(1, u64::from(self.servers) - 1) as u32) % self.servers + 1;
-        (Member::Server(one).to_string(), Member::Server(other).to_string())
+        (NodeName::Server(one).to_string(), NodeName::Server(other).to_string())
     }
 
     /// A chunk server and one of its peers.
     fn chunk_server_pair(&mut self, count: u32) -> (String, String) {
         let one = self.number(count);
         let other = match self.rng.below(3) {
-            0 => Member::Server(self.number(self.servers)),
+            0 => NodeName::Server(self.number(self.servers)),
             1 if count > 1 => {
                 let ahead = self.rng.between(1, u64::from(count) - 1) as u32;
-                Member::Chunk((one - 1 + ahead) % count + 1)
+                NodeName::Chunk((one - 1 + ahead) % count + 1)
             }
-            _ => Member::Client(self.number(self.clients)),
+            _ => NodeName::Client(self.number(self.clients)),
         };
-        let (one, other) = (Member::Chunk(one).to_string(), other.to_string());
+        let (one, other) = (NodeName::Chunk(one).to_string(), other.to_string());
         if self.rng.chance(500_000) { (one, other) } else { (other, one) }
     }
 
     /// A client and a server.
     fn client_pair(&mut self) -> (String, String) {
         let server = match self.chunk_servers {
-            count if count > 0 && self.rng.chance(500_000) => Member::Chunk(self.number(count)),
-            _ => Member::Server(self.number(self.servers)),
+            count if count > 0 && self.rng.chance(500_000) => NodeName::Chunk(self.number(count)),
+            _ => NodeName::Server(self.number(self.servers)),
         };
-        let (one, other) = (Member::Client(self.number(self.clients)).to_string(), server.to_string());
+        let (one, other) = (NodeName::Client(self.number(self.clients)).to_string(), server.to_string());
         if self.rng.chance(500_000) { (one, other) } else { (other, one) }
     }
 
@@ -184,10 +186,10 @@ impl FaultDraw<'_> {
         let restart_ms = for_ms;
         match kind {
             "crash-all" => {
-                let (count, member): (u32, fn(u32) -> Member) = match self.node_kind {
-                    NodeKind::Metadata => (self.servers, Member::Server),
-                    NodeKind::Chunks => (self.chunk_servers, Member::Chunk),
-                    NodeKind::Clients => (self.clients, Member::Client),
+                let (count, member): (u32, fn(u32) -> NodeName) = match self.node_kind {
+                    NodeKind::Metadata => (self.servers, NodeName::Server),
+                    NodeKind::Chunks => (self.chunk_servers, NodeName::Chunk),
+                    NodeKind::Clients => (self.clients, NodeName::Client),
                 };
                 (1..=count)
                     .map(|number| {
@@ -273,7 +275,7 @@ impl FaultDraw<'_> {
                 self.rng.shuffle(&mut servers);
                 let cut = self.rng.below(u64::from(self.servers)) as usize;
                 let names =
-                    |servers: &[u32]| servers.iter().map(|one| Member::Server(*one).to_string()).collect();
+                    |servers: &[u32]| servers.iter().map(|one| NodeName::Server(*one).to_string()).collect();
                 Fault::Partition { left: names(&servers[cut..]), right: names(&servers[..cut]), for_ms }
             }
             _ => return None,
@@ -285,7 +287,7 @@ impl FaultDraw<'_> {
         let damages =
             ["latent-error", "bit-rot", "misdirected-write", "misdirected-read", "empty"].contains(&kind);
         if damages && self.node_kind == NodeKind::Chunks {
-            node = Member::Chunk(self.damaged).to_string();
+            node = NodeName::Chunk(self.damaged).to_string();
         }
         let prefix = self.prefix();
         let spot = Spot { prefix: prefix.clone(), ..Spot::default() };

@@ -3,7 +3,7 @@
 
 use super::faults::FaultDraw;
 use crate::machine::{Fault, OperationKind, Spot, Timing};
-use crate::plan::{Knobs, Member, Milestone, PlannedFault, When};
+use crate::plan::{Knobs, Milestone, NodeName, PlannedFault, When};
 use mooseng_core::random::Rng;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ impl FaultDraw<'_> {
     /// A client dies permanently. After its leases have expired, the leader crashes. The new leader must not
     /// wait for that client.
     fn expired_client(&mut self) -> Vec<PlannedFault> {
-        let first = Member::Client(1).to_string();
+        let first = NodeName::Client(1).to_string();
         let gone = When::at(Duration::from_millis(self.rng.between(1_600, 2_000)));
         let then = When::at(Duration::from_millis(self.rng.between(9_200, 9_900)));
         let restart_ms = Some(self.millis());
@@ -50,7 +50,7 @@ impl FaultDraw<'_> {
     }
 
     fn client(&mut self) -> String {
-        Member::Client(self.rng.between(1, u64::from(self.clients)) as u32).to_string()
+        NodeName::Client(self.rng.between(1, u64::from(self.clients)) as u32).to_string()
     }
 
     /// A client is absent for slightly longer than its session lifetime, if that is short. It returns unaware
@@ -141,7 +141,7 @@ impl FaultDraw<'_> {
         let factor = *self.rng.pick(&[20, 100]);
         let for_ms = Some(self.rng.between(500, 4_000));
         let mut scene = Vec::new();
-        for node in (1..=count).map(|number| Member::Chunk(number).to_string()) {
+        for node in (1..=count).map(|number| NodeName::Chunk(number).to_string()) {
             let slow = Fault::DiskSlow { node: node.clone(), factor, for_ms };
             scene.push(PlannedFault { when: When { after: None, then: None, ..when.clone() }, fault: slow });
             let crash = Fault::Crash { node, restart_ms: Some(self.rng.between(1, 500)) };

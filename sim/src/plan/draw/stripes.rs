@@ -1,10 +1,10 @@
 //! Draws plans that write files of any storage class without faults, then lose or damage chunk servers.
 //! Within the budget, at most as many fail as the weakest class tolerates; beyond it, more.
 
-use super::super::{Action, Budget, DataKnobs, Plan, PlannedFault, Step, StepPath, Topology, When};
+use super::super::{Action, DataKnobs, FaultBudget, Plan, PlannedFault, Step, StepPath, Topology, When};
 use super::fsync_or_close;
 use crate::machine::{Fault, MachineConfig, Spot};
-use crate::plan::Member;
+use crate::plan::NodeName;
 use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::Op;
 use mooseng_core::random::{self, Rng};
@@ -21,7 +21,7 @@ const READS: u64 = 24;
 
 impl Plan {
     /// Draws a plan that writes files of two storage classes, then damages chunk servers while reading them.
-    pub fn stripes(seed: u64, budget: Budget) -> Self {
+    pub fn stripes(seed: u64, budget: FaultBudget) -> Self {
         let mut rng = random::stream(seed, "plan: stripes", 0, 0);
         // A slice committed with missing parts tolerates fewer losses. On a calm machine no part is missing;
         // on any other, `strict` forbids it.
@@ -35,7 +35,7 @@ impl Plan {
         let parts = classes.map(|class| u64::from(class.parts()));
         let chunk_servers = (parts[0].max(parts[1]) + rng.below(3)) as u32;
         let racks = *rng.pick(&[1, 2, 4, chunk_servers]);
-        let story = if budget == Budget::Within { "stripes" } else { "cluster-beyond" };
+        let story = if budget == FaultBudget::Within { "stripes" } else { "cluster-beyond" };
         let mut plan = Self {
             budget,
             topology: Topology { chunk_servers, racks, ..Topology::default() },
@@ -95,14 +95,14 @@ fn faults(plan: &Plan, classes: [StorageClass; 2], rng: &mut ChaCha8Rng) -> Vec<
     let (min, max) = (parity[0].min(parity[1]), parity[0].max(parity[1]));
     let all = u64::from(plan.topology.chunk_servers);
     let count = match plan.budget {
-        Budget::Within => rng.between(1, min),
-        Budget::Beyond => (*rng.pick(&[min + 1, min + 1, max + 1, all])).min(all),
+        FaultBudget::Within => rng.between(1, min),
+        FaultBudget::Beyond => (*rng.pick(&[min + 1, min + 1, max + 1, all])).min(all),
     };
     let mut servers: Vec<u32> = (1..=plan.topology.chunk_servers).collect();
     rng.shuffle(&mut servers);
     let mut faults = Vec::new();
     for server in &servers[..count as usize] {
-        let node = Member::Chunk(*server).to_string();
+        let node = NodeName::Chunk(*server).to_string();
         for _ in 0..rng.between(1, 2) {
             let when = When::at(Duration::from_millis(rng.between(WRITTEN_MS, LAST_FAULT_MS)));
             faults.push(PlannedFault { when, fault: fault(node.clone(), plan, rng) });

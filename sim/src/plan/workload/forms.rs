@@ -2,8 +2,8 @@
 
 use super::super::path::StepPath;
 use super::syntax::{
-    Attributes, Bits, Count, Hidden, Is, Last, Lock, Mode, Number, Owner, Parent, Path, Range, Server,
-    Switch, Syntax, Word, Words,
+    Attributes, Bits, Count, FullPath, Hidden, Is, Last, LockSyntax, Number, OctalMode, Owner, Parent, Range,
+    ServerName, Switch, Syntax, Word, Words,
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
 use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
@@ -51,15 +51,15 @@ macro_rules! forms {
 const OFFSET: Number<u64> = Number("offset", 0);
 
 forms! { Op<StepPath> {
-    "mkdir" => Mkdir { parent: Parent, name: Last, mode: Mode(MODE_DIRECTORY), uid: Hidden, gid: Hidden }
-    "create" => Create { parent: Parent, name: Last, mode: Mode(MODE_FILE), uid: Hidden, gid: Hidden }
+    "mkdir" => Mkdir { parent: Parent, name: Last, mode: OctalMode(MODE_DIRECTORY), uid: Hidden, gid: Hidden }
+    "create" => Create { parent: Parent, name: Last, mode: OctalMode(MODE_FILE), uid: Hidden, gid: Hidden }
     "symlink" => Symlink { parent: Parent, name: Last, target: Word, uid: Hidden, gid: Hidden }
     "mkfifo" => Mknod {
-        parent: Parent, name: Last, kind: Is(FileKind::Fifo), mode: Mode(MODE_FILE),
+        parent: Parent, name: Last, kind: Is(FileKind::Fifo), mode: OctalMode(MODE_FILE),
         rdev: Hidden, uid: Hidden, gid: Hidden,
     }
     "mknod" => Mknod {
-        parent: Parent, name: Last, kind: Is(FileKind::CharDevice), mode: Mode(MODE_FILE),
+        parent: Parent, name: Last, kind: Is(FileKind::CharDevice), mode: OctalMode(MODE_FILE),
         rdev: Number("rdev", 0), uid: Hidden, gid: Hidden,
     }
     "unlink" => Unlink { parent: Parent, name: Last }
@@ -76,58 +76,59 @@ forms! { Op<StepPath> {
         source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
         mode: Is(RenameMode::Exchange),
     }
-    "link" => Link { inode: Path, parent: Parent, name: Last }
-    "setattr" => SetAttr { inode: Path, change: Attributes }
-    "punch" => Punch { inode: Path, offset: OFFSET, length: Number("length", 1) }
+    "link" => Link { inode: FullPath, parent: Parent, name: Last }
+    "setattr" => SetAttr { inode: FullPath, change: Attributes }
+    "punch" => Punch { inode: FullPath, offset: OFFSET, length: Number("length", 1) }
     "copy" => CopyRange {
-        source: Path, inode: Path, source_offset: Number("from", 0), offset: OFFSET, length: Number("length", 1),
+        source: FullPath, inode: FullPath,
+        source_offset: Number("from", 0), offset: OFFSET, length: Number("length", 1),
     }
-    "set-class" => SetClass { inode: Path, class: Word }
-    "set-xattr" => SetXattr { inode: Path, name: Word, value: Word, mode: Is(XattrMode::Set) }
-    "create-xattr" => SetXattr { inode: Path, name: Word, value: Word, mode: Is(XattrMode::Create) }
-    "replace-xattr" => SetXattr { inode: Path, name: Word, value: Word, mode: Is(XattrMode::Replace) }
-    "remove-xattr" => RemoveXattr { inode: Path, name: Word }
-    "set-flags" => SetFlags { inode: Path, flags: Bits }
-    "unlock" => Unlock { inode: Path, owner: Owner, range: Range }
+    "set-class" => SetClass { inode: FullPath, class: Word }
+    "set-xattr" => SetXattr { inode: FullPath, name: Word, value: Word, mode: Is(XattrMode::Set) }
+    "create-xattr" => SetXattr { inode: FullPath, name: Word, value: Word, mode: Is(XattrMode::Create) }
+    "replace-xattr" => SetXattr { inode: FullPath, name: Word, value: Word, mode: Is(XattrMode::Replace) }
+    "remove-xattr" => RemoveXattr { inode: FullPath, name: Word }
+    "set-flags" => SetFlags { inode: FullPath, flags: Bits }
+    "unlock" => Unlock { inode: FullPath, owner: Owner, range: Range }
 }}
 
 forms! { Query<StepPath> {
     "lookup" => Lookup { parent: Parent, name: Last }
-    "getattr" => GetAttr { inode: Path }
-    "readlink" => ReadLink { inode: Path }
-    "parent" => Parent { directory: Path }
-    "access" => Access { inode: Path, access: Bits }
-    "get-xattr" => GetXattr { inode: Path, name: Word }
-    "list-xattr" => ListXattr { inode: Path }
-    "map" => Map { inode: Path, offset: OFFSET, length: Number("length", 1) }
+    "getattr" => GetAttr { inode: FullPath }
+    "readlink" => ReadLink { inode: FullPath }
+    "parent" => Parent { directory: FullPath }
+    "access" => Access { inode: FullPath, access: Bits }
+    "get-xattr" => GetXattr { inode: FullPath, name: Word }
+    "list-xattr" => ListXattr { inode: FullPath }
+    "map" => Map { inode: FullPath, offset: OFFSET, length: Number("length", 1) }
 }}
 
 forms! { Action {
-    "readdir" => ReadDir { directory: Path, page: Count("page", 64) }
-    "write" => Write { file: Path, offset: OFFSET, length: Number("length", 1) }
-    "compact" => Compact { file: Path }
-    "lock" => Lock { file: Path, lock: Lock, waits: Switch("wait") }
-    "open" => Open { inode: Path }
+    "readdir" => ReadDir { directory: FullPath, page: Count("page", 64) }
+    "write" => Write { file: FullPath, offset: OFFSET, length: Number("length", 1) }
+    "compact" => Compact { file: FullPath }
+    "lock" => Lock { file: FullPath, lock: LockSyntax, waits: Switch("wait") }
+    "open" => Open { inode: FullPath }
     "close" => Close {}
     "look-at-open" => LookAtOpen {}
-    "report-read" => ReportRead { inode: Path, later: Number("later", 1) }
-    "open-file" => OpenFile { file: Path }
-    "put" => Put { file: Path, offset: OFFSET, length: Number("length", 1) }
-    "get" => Get { file: Path, offset: OFFSET, length: Number("length", 1) }
-    "follow" => Follow { file: Path }
-    "fsync" => Fsync { file: Path }
-    "close-file" => CloseFile { file: Path }
-    "cut" => Cut { file: Path, size: Number("size", 0) }
-    "append" => Append { file: Path, length: Number("length", 1) }
-    "flush" => Flush { file: Path }
-    "reserve" => Reserve { file: Path, offset: OFFSET, length: Number("length", 1) }
-    "seek-data" => Seek { file: Path, offset: OFFSET, hole: Is(false) }
-    "seek-hole" => Seek { file: Path, offset: OFFSET, hole: Is(true) }
-    "list-on" => ListOn { directory: Path, lines: Count("lines", 64) }
+    "report-read" => ReportRead { inode: FullPath, later: Number("later", 1) }
+    "open-file" => OpenFile { file: FullPath }
+    "put" => Put { file: FullPath, offset: OFFSET, length: Number("length", 1) }
+    "get" => Get { file: FullPath, offset: OFFSET, length: Number("length", 1) }
+    "follow" => Follow { file: FullPath }
+    "fsync" => Fsync { file: FullPath }
+    "close-file" => CloseFile { file: FullPath }
+    "cut" => Cut { file: FullPath, size: Number("size", 0) }
+    "append" => Append { file: FullPath, length: Number("length", 1) }
+    "flush" => Flush { file: FullPath }
+    "reserve" => Reserve { file: FullPath, offset: OFFSET, length: Number("length", 1) }
+    "seek-data" => Seek { file: FullPath, offset: OFFSET, hole: Is(false) }
+    "seek-hole" => Seek { file: FullPath, offset: OFFSET, hole: Is(true) }
+    "list-on" => ListOn { directory: FullPath, lines: Count("lines", 64) }
     "wait-until" => WaitUntil { ms: Number("ms", 0) }
     "leave" => Leave {}
-    "add-server" => AddServer { server: Server }
-    "remove-server" => RemoveServer { server: Server }
+    "add-server" => AddServer { server: ServerName }
+    "remove-server" => RemoveServer { server: ServerName }
 }}
 
 impl fmt::Display for Action {

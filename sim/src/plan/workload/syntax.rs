@@ -1,6 +1,6 @@
 //! The kinds of arguments in a step's line. Each both prints and parses its words.
 
-use super::super::member::Member;
+use super::super::member::NodeName;
 use super::super::path::{Base, StepPath};
 use bytes::Bytes;
 use mooseng_core::class::{ParseClassError, StorageClass};
@@ -112,9 +112,9 @@ impl Syntax<u32> for Hidden {
 }
 
 /// `/a/b` or `@7/b`.
-pub(super) struct Path;
+pub(super) struct FullPath;
 
-impl Syntax<StepPath> for Path {
+impl Syntax<StepPath> for FullPath {
     fn write(&self, path: &StepPath, line: &mut String) {
         push(line, path);
     }
@@ -133,7 +133,7 @@ impl Syntax<StepPath> for Parent {
     }
 
     fn read(&self, words: &mut Words<'_>) -> Result<StepPath, String> {
-        let mut path = Path.read(words)?;
+        let mut path = FullPath.read(words)?;
         words.name = path.names.pop();
         match words.name {
             Some(_) => Ok(path),
@@ -202,9 +202,9 @@ impl Syntax<bool> for Switch {
 }
 
 /// `mode=700`, omitted if it equals the default.
-pub(super) struct Mode(pub(super) u16);
+pub(super) struct OctalMode(pub(super) u16);
 
-impl Syntax<u16> for Mode {
+impl Syntax<u16> for OctalMode {
     fn write(&self, mode: &u16, line: &mut String) {
         push_value(line, "mode", (*mode != self.0).then(|| format!("{mode:o}")));
     }
@@ -240,16 +240,16 @@ impl Syntax<InodeFlags> for Bits {
 }
 
 /// `meta-4`.
-pub(super) struct Server;
+pub(super) struct ServerName;
 
-impl Syntax<u32> for Server {
+impl Syntax<u32> for ServerName {
     fn write(&self, server: &u32, line: &mut String) {
-        push(line, Member::Server(*server));
+        push(line, NodeName::Server(*server));
     }
 
     fn read(&self, words: &mut Words<'_>) -> Result<u32, String> {
         match words.next("a metadata server, such as `meta-4`")?.parse()? {
-            Member::Server(number) => Ok(number),
+            NodeName::Server(number) => Ok(number),
             other => Err(format!("`{other}` is not a metadata server: write `meta-4`")),
         }
     }
@@ -382,9 +382,9 @@ impl Syntax<LockRange> for Range {
 }
 
 /// An owner, a range, and `exclusive=1` unless the lock is shared.
-pub(super) struct Lock;
+pub(super) struct LockSyntax;
 
-impl Syntax<FileLock> for Lock {
+impl Syntax<FileLock> for LockSyntax {
     fn write(&self, lock: &FileLock, line: &mut String) {
         Owner.write(&lock.owner, line);
         Range.write(&lock.held.range, line);

@@ -3,7 +3,7 @@
 
 use super::FaultDraw;
 use crate::machine::{Fault, OperationKind, Spot, Timing};
-use crate::plan::{Member, Milestone, PlannedFault, When};
+use crate::plan::{Milestone, NodeName, PlannedFault, When};
 use mooseng_core::random::Rng;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ impl FaultDraw<'_> {
             when = when.then("there", OperationKind::Sync, self.rng.between(1, 3) as u32, Timing::After);
             return vec![PlannedFault { when, fault: Fault::Crash { node: "there".to_owned(), restart_ms } }];
         }
-        let all = (1..=self.servers).map(|server| Member::Server(server).to_string());
+        let all = (1..=self.servers).map(|server| NodeName::Server(server).to_string());
         let nodes: Vec<String> =
             if self.rng.chance(250_000) { all.collect() } else { vec!["there".to_owned()] };
         let crash = |node| Fault::Crash { node, restart_ms };
