@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const DEFERRED_MAX: usize = OPENS_MAX / 2;
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenCount {
     count: u32,
     /// At least one open was for writing.
     writes: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Released {
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
     /// An open counts from before its request is sent.
-    open: BTreeMap<InodeId, Open>,
+    open: BTreeMap<InodeId, OpenCount>,
     /// The entries of `open` whose last close is deferred.
     deferred: BTreeSet<InodeId>,
     /// Closed files that the leader may still consider open.

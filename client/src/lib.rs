@@ -14,4 +14,4 @@ mod session;
 mod window;
 
 pub use error::ClientError;
-pub use session::{Answered, Change, Hold, Session, SessionConfig, SessionLoss, WITHOUT_LIMIT};
+pub use session::{Answered, Hold, NumberedChange, Session, SessionConfig, SessionLoss, WITHOUT_LIMIT};

@@ -115,14 +115,14 @@ struct SessionShared<E: Env> {
     env: E,
     config: SessionConfig,
     id: SessionId,
-    inner: Mutex<Inner<E>>,
+    inner: Mutex<SessionInner<E>>,
     /// The open files. Locked after `inner`, never before it.
     holds: Arc<Mutex<Holds>>,
     /// Locked after all others.
     cache_owner: Option<CacheOwner>,
 }
 
-struct Inner<E: Env> {
+struct SessionInner<E: Env> {
     route: Route,
     /// Waiters to wake when the route switches to another server.
     rerouted: Vec<oneshot::Sender<()>>,
@@ -140,7 +140,7 @@ struct Inner<E: Env> {
     lost: Option<SessionLoss>,
 }
 
-impl<E: Env> Inner<E> {
+impl<E: Env> SessionInner<E> {
     fn granted(&mut self, sent_at: Instant, lifetime: Duration) {
         self.granted_until = self.granted_until.max(sent_at + lifetime);
     }
@@ -178,7 +178,7 @@ impl<E: Env> Session<E> {
         let nonce: Vec<u8> = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
         let mut route = Route::new(config.servers.clone(), rng.word());
         route.learn(&config.members);
-        let inner = Inner {
+        let inner = SessionInner {
             route,
             window: Window::new(config.window),
             rerouted: Vec::new(),
@@ -248,10 +248,16 @@ impl<E: Env> Session<E> {
 
     /// Allocates the next change's sequence number, waiting while the window is full. The wait counts toward
     /// the change's timeout.
-    pub async fn begin(&self) -> Result<Change<E>, ClientError> {
+    pub async fn begin(&self) -> Result<NumberedChange<E>, ClientError> {
         let end = self.shared.end();
         let sequence = self.shared.take_number(end).await?;
-        Ok(Change { shared: self.shared.clone(), sequence, keeps_number: false, uncertain: false, end })
+        Ok(NumberedChange {
+            shared: self.shared.clone(),
+            sequence,
+            keeps_number: false,
+            uncertain: false,
+            end,
+        })
     }
 
     /// Runs a linearizable query as root.
@@ -323,7 +329,7 @@ impl<E: Env> Session<E> {
 
 /// A change with an allocated sequence number. Dropping it releases the number; a request already sent then
 /// takes effect at most once.
-pub struct Change<E: Env> {
+pub struct NumberedChange<E: Env> {
     shared: Arc<SessionShared<E>>,
     sequence: u64,
     keeps_number: bool,
@@ -333,7 +339,7 @@ pub struct Change<E: Env> {
     end: Instant,
 }
 
-impl<E: Env> Change<E> {
+impl<E: Env> NumberedChange<E> {
     /// Returns the sequence number and pins it, even if the change is refused and retried.
     pub fn keep_sequence(&mut self) -> u64 {
         self.keeps_number = true;
@@ -475,7 +481,7 @@ impl<E: Env> Change<E> {
     }
 }
 
-impl<E: Env> Drop for Change<E> {
+impl<E: Env> Drop for NumberedChange<E> {
     fn drop(&mut self) {
         self.release_number();
     }
@@ -619,7 +625,7 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
 }
 
 impl<E: Env> SessionShared<E> {
-    fn lock(&self) -> MutexGuard<'_, Inner<E>> {
+    fn lock(&self) -> MutexGuard<'_, SessionInner<E>> {
         // No code panics under this lock, and the maps would remain consistent if it did.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -689,7 +695,7 @@ impl<E: Env> SessionShared<E> {
         }
     }
 
-    fn reroute(&self, missed: impl FnOnce(&mut Inner<E>) -> Duration) -> Duration {
+    fn reroute(&self, missed: impl FnOnce(&mut SessionInner<E>) -> Duration) -> Duration {
         let inner = &mut *self.lock();
         let before = inner.route.current().clone();
         let wait = missed(inner);

@@ -416,17 +416,9 @@ fn format_rejects_invalid_server_settings() {
 
 /// Creates a cluster of one metadata server.
 fn format_single(path: &str, address: &str) {
-    stdout(run(&[
-        "format",
-        "--data",
-        path,
-        "--server",
-        "1",
-        "--listen",
-        address,
-        "--journal-segment",
-        "1MiB",
-    ]));
+    let format =
+        ["format", "--data", path, "--server", "1", "--listen", address, "--journal-segment", "1MiB"];
+    stdout(run(&format));
 }
 
 /// Spawns that server. As the only voter, it soon becomes leader.

@@ -25,30 +25,33 @@ use std::time::{Duration, SystemTime};
 const TTL: Duration = Duration::ZERO;
 const GENERATION: Generation = Generation(0);
 
-struct Memory(Mutex<Tree>);
+struct Memory(Mutex<MemoryTree>);
 
-struct Tree {
+struct MemoryTree {
     entries: BTreeMap<(u64, OsString), u64>,
-    files: BTreeMap<u64, File>,
+    files: BTreeMap<u64, MemoryFile>,
 }
 
-struct File {
+struct MemoryFile {
     attr: FileAttr,
     bytes: Vec<u8>,
 }
 
 impl Memory {
     fn new() -> Self {
-        let root = File { attr: attr(INodeNo::ROOT.0, FileType::Directory, 0o755), bytes: Vec::new() };
-        Self(Mutex::new(Tree { entries: BTreeMap::new(), files: BTreeMap::from([(INodeNo::ROOT.0, root)]) }))
+        let root = MemoryFile { attr: attr(INodeNo::ROOT.0, FileType::Directory, 0o755), bytes: Vec::new() };
+        Self(Mutex::new(MemoryTree {
+            entries: BTreeMap::new(),
+            files: BTreeMap::from([(INodeNo::ROOT.0, root)]),
+        }))
     }
 
-    fn tree(&self) -> MutexGuard<'_, Tree> {
+    fn tree(&self) -> MutexGuard<'_, MemoryTree> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Tree {
+impl MemoryTree {
     fn find(&self, parent: INodeNo, name: &OsStr) -> Option<u64> {
         self.entries.get(&(parent.0, name.to_owned())).copied()
     }
@@ -57,7 +60,7 @@ impl Tree {
         let last = self.files.last_key_value().map_or(INodeNo::ROOT.0, |(last, _)| *last);
         let attr = attr(last + 1, kind, mode as u16);
         self.entries.insert((parent.0, name.to_owned()), last + 1);
-        self.files.insert(last + 1, File { attr, bytes: Vec::new() });
+        self.files.insert(last + 1, MemoryFile { attr, bytes: Vec::new() });
         attr
     }
 
@@ -75,7 +78,7 @@ impl Tree {
     }
 }
 
-impl File {
+impl MemoryFile {
     fn resize(&mut self, bytes: u64) {
         self.bytes.resize(bytes as usize, 0);
         self.attr.size = bytes;

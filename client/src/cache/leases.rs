@@ -60,7 +60,7 @@ pub(super) enum PollEffect {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Leases {
+pub(super) struct HeldLeases {
     /// Epoch of the held leases; 0 if there are none.
     epoch: u64,
     acknowledged: u64,
@@ -77,7 +77,7 @@ pub(super) struct Leases {
     changing: BTreeMap<InodeId, u32>,
 }
 
-impl Leases {
+impl HeldLeases {
     pub(super) fn epoch(&self) -> u64 {
         self.epoch
     }

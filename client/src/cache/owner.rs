@@ -30,10 +30,10 @@ pub trait CacheListener: Send + Sync + 'static {
 /// A handle; clones share the cache.
 #[derive(Clone)]
 pub struct Cache {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<CacheState>>,
 }
 
-struct Inner {
+struct CacheState {
     table: CacheTable,
     /// Identifies the session that owns the cache.
     owner_id: u64,
@@ -44,11 +44,11 @@ struct Inner {
 
 impl Cache {
     pub(crate) fn new(config: CacheConfig) -> Self {
-        let inner = Inner { table: CacheTable::new(config), owner_id: 0, kernel: None, files: None };
+        let inner = CacheState { table: CacheTable::new(config), owner_id: 0, kernel: None, files: None };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, CacheState> {
         // No code panics under this lock, and the table would remain consistent if it did.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -140,7 +140,7 @@ impl CacheOwner {
     }
 
     /// `None` if another session owns the cache.
-    fn lock(&self) -> Option<MutexGuard<'_, Inner>> {
+    fn lock(&self) -> Option<MutexGuard<'_, CacheState>> {
         Some(self.cache.lock()).filter(|inner| inner.owner_id == self.owner_id)
     }
 
@@ -167,7 +167,7 @@ impl CacheOwner {
     /// next session, which waits for this future.
     #[must_use]
     pub(crate) fn lost(&self) -> BoxFuture<'static, ()> {
-        let reset = |mut inner: MutexGuard<'_, Inner>| (inner.table.reset(), inner.kernel.clone());
+        let reset = |mut inner: MutexGuard<'_, CacheState>| (inner.table.reset(), inner.kernel.clone());
         match self.lock().map(reset) {
             Some((dropped, Some(kernel))) => kernel.invalidate(dropped),
             _ => ready(()).boxed(),
@@ -177,7 +177,7 @@ impl CacheOwner {
     /// Invalidates the kernel's caches, once, if the leases have expired.
     #[must_use]
     pub(crate) fn check_expiry(&self, now: Instant) -> BoxFuture<'static, ()> {
-        let expired = |mut inner: MutexGuard<'_, Inner>| {
+        let expired = |mut inner: MutexGuard<'_, CacheState>| {
             inner.table.take_expiry(now).then(|| inner.kernel.clone()).flatten()
         };
         let Some(kernel) = self.lock().and_then(expired) else { return ready(()).boxed() };

@@ -9,7 +9,7 @@
 use super::CacheConfig;
 use super::cached_inode::CachedInode;
 use super::directory::NameState;
-use super::leases::{Granted, Leases, PollEffect, PollReply, Ticket};
+use super::leases::{Granted, HeldLeases, PollEffect, PollReply, Ticket};
 use crate::Answered;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
@@ -65,7 +65,7 @@ struct Claims {
 }
 
 #[derive(Debug)]
-struct Slot {
+struct CacheSlot {
     cached: CachedInode,
     bytes: usize,
     stamp: u64,
@@ -78,8 +78,8 @@ pub struct CacheTable {
     config: CacheConfig,
     /// Time of the last query or poll reply.
     now: Instant,
-    leases: Leases,
-    slots: BTreeMap<InodeId, Slot>,
+    leases: HeldLeases,
+    slots: BTreeMap<InodeId, CacheSlot>,
     /// Open files that may be cached and written back later while their lease lasts: no other client has them
     /// open for writing. See [`Self::delegated_at`].
     delegated: BTreeMap<InodeId, u64>,
@@ -655,7 +655,7 @@ impl CacheTable {
         self.slots.entry(inode).or_insert_with(|| {
             self.stamp += 1;
             self.oldest.insert(self.stamp, inode);
-            Slot { cached: CachedInode::default(), bytes: 0, stamp: self.stamp, used: false }
+            CacheSlot { cached: CachedInode::default(), bytes: 0, stamp: self.stamp, used: false }
         });
         self.change(inode, |cached| {
             edit(cached);

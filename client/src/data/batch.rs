@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The reads of one call.
-pub(super) struct Batch {
+pub(super) struct ReadBatch {
     pub(super) server: ServerId,
     reads: Vec<BatchedRead>,
 }
@@ -32,7 +32,7 @@ struct BatchedRead {
 }
 
 /// Plans batches of two or more ranges. `parts` lists the parts of a slice on healthy servers, the best first.
-pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<u8>) -> Vec<Batch> {
+pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<u8>) -> Vec<ReadBatch> {
     let mut by_server: BTreeMap<ServerId, Vec<BatchedRead>> = BTreeMap::new();
     for (index, range) in ranges.iter().enumerate().filter(|(_, range)| super::is_stored(range.info)) {
         if let Some((server, read)) = BatchedRead::plan(index, range, &parts(range.info)) {
@@ -42,7 +42,7 @@ pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<
     let mut batches = Vec::new();
     for (server, reads) in by_server {
         let calls = reads.chunks(READ_MANY_RANGES_MAX).filter(|reads| reads.len() > 1);
-        batches.extend(calls.map(|reads| Batch { server, reads: reads.to_vec() }));
+        batches.extend(calls.map(|reads| ReadBatch { server, reads: reads.to_vec() }));
     }
     batches
 }
@@ -71,7 +71,7 @@ impl BatchedRead {
     }
 }
 
-impl Batch {
+impl ReadBatch {
     pub(super) fn request(&self) -> ReadManyRequest {
         let range = |BatchedRead { part, leaves, .. }: &BatchedRead| ReadPartRequest {
             slice: part.slice.raw(),

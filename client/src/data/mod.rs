@@ -15,7 +15,7 @@ mod table;
 mod upload;
 
 pub use error::DataError;
-pub use table::ChunkServer;
+pub use table::ListedServer;
 
 use crate::error::ClientError;
 use bytes::Bytes;
@@ -31,20 +31,20 @@ use mooseng_core::id::{ServerId, SliceId};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::backoff::BackoffConfig;
 use rectangle::{Rectangle, Strip, join, split};
-use servers::Servers;
+use servers::ServerChannels;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use upload::{Upload, UploadStatus};
+use upload::{SliceUpload, UploadStatus};
 
 /// Provides the list of chunk servers.
 pub trait ServerSource: Send + Sync + 'static {
-    fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ChunkServer>, ClientError>> + Send;
+    fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send;
 }
 
 #[derive(Clone, Debug)]
-pub struct StoreConfig {
+pub struct SliceStoreConfig {
     /// The rack this client is in: copies there are read first.
     pub rack: Arc<str>,
     pub channel: ChannelConfig,
@@ -67,7 +67,7 @@ pub struct StoreConfig {
     pub table_age: Duration,
 }
 
-impl Default for StoreConfig {
+impl Default for SliceStoreConfig {
     fn default() -> Self {
         Self {
             rack: "".into(),
@@ -95,26 +95,26 @@ pub struct SliceRange<'a> {
 }
 
 /// Reads and writes slices. Clones share the channels and the server table.
-pub struct Store<E: Env> {
-    servers: Arc<Servers<E>>,
+pub struct SliceStore<E: Env> {
+    servers: Arc<ServerChannels<E>>,
 }
 
-impl<E: Env> Clone for Store<E> {
+impl<E: Env> Clone for SliceStore<E> {
     fn clone(&self) -> Self {
         Self { servers: self.servers.clone() }
     }
 }
 
-impl<E: Env> Store<E> {
+impl<E: Env> SliceStore<E> {
     /// Refreshes the server table from `source` now, then periodically until the last clone is dropped.
     /// Connects to servers on first use.
-    pub fn new(env: &E, config: StoreConfig, source: impl ServerSource) -> Self {
+    pub fn new(env: &E, config: SliceStoreConfig, source: impl ServerSource) -> Self {
         assert!(
             config.put_bytes_max > 0 && config.put_bytes_max.is_multiple_of(4_096),
             "put_bytes_max must be a positive multiple of 4096"
         );
         let (refresh, refreshes) = mpsc::channel(0);
-        let servers = Arc::new(Servers::new(env, config, refresh));
+        let servers = Arc::new(ServerChannels::new(env, config, refresh));
         env.spawn("table of chunk servers", refresh_table(Arc::downgrade(&servers), source, refreshes));
         Self { servers }
     }
@@ -144,7 +144,7 @@ impl<E: Env> Store<E> {
         let candidates =
             || servers.with_table(|table, now| (table.candidates(parts.len(), now), table.full()));
         let deadline = servers.now() + servers.config.write_max;
-        let mut upload = Upload::new(slice, class, candidates());
+        let mut upload = SliceUpload::new(slice, class, candidates());
         let mut sends = FuturesUnordered::new();
         let mut rounds = 0;
         loop {
@@ -194,7 +194,7 @@ impl<E: Env> Store<E> {
         if let [range] = ranges {
             return Ok(vec![self.read(range.info, range.offset, range.length).await?]);
         }
-        let StoreConfig { rack, reads_max, .. } = &self.servers.config;
+        let SliceStoreConfig { rack, reads_max, .. } = &self.servers.config;
         let batches = self.servers.with_table(|table, now| {
             batch::plan(ranges, |info| {
                 let mut parts = table.order(info.slice, &info.parts, rack, self.servers.salt, now);
@@ -303,7 +303,7 @@ fn read_inline(info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, Data
 
 /// Refreshes the server table until the store is dropped: periodically, and on request at a limited rate.
 async fn refresh_table<E: Env>(
-    store: Weak<Servers<E>>,
+    store: Weak<ServerChannels<E>>,
     source: impl ServerSource,
     mut refreshes: mpsc::Receiver<()>,
 ) {

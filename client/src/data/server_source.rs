@@ -1,6 +1,6 @@
 //! Fetches the list of chunk servers from the metadata service through a session.
 
-use super::{ChunkServer, ServerSource};
+use super::{ListedServer, ServerSource};
 use crate::Session;
 use crate::error::ClientError;
 use mooseng_core::env::{Address, Env};
@@ -8,21 +8,21 @@ use mooseng_core::id::ServerId;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus, ChunkServersReply};
 
 impl<E: Env> ServerSource for Session<E> {
-    async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
+    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         let reply = Session::chunk_servers(self).await?;
         Ok(addressable(reply))
     }
 }
 
 /// The servers in the reply that have an id and an address.
-pub(crate) fn addressable(reply: ChunkServersReply) -> Vec<ChunkServer> {
+pub(crate) fn addressable(reply: ChunkServersReply) -> Vec<ListedServer> {
     reply.servers.into_iter().filter_map(chunk_server).collect()
 }
 
 /// `None` if the server has no id or no address.
-fn chunk_server(status: ChunkServerStatus) -> Option<ChunkServer> {
+fn chunk_server(status: ChunkServerStatus) -> Option<ListedServer> {
     let alive = status.liveness() == ChunkServerLiveness::Alive;
-    (status.server != 0 && !status.address.is_empty()).then(|| ChunkServer {
+    (status.server != 0 && !status.address.is_empty()).then(|| ListedServer {
         server: ServerId(status.server),
         address: Address::new(status.address),
         rack: status.rack.into(),

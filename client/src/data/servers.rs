@@ -1,11 +1,11 @@
 //! RPCs to chunk servers, over one channel per server. Translates replies into the types of [`super::fetch`]
 //! and [`super::upload`].
 
-use super::StoreConfig;
-use super::batch::Batch;
+use super::SliceStoreConfig;
+use super::batch::ReadBatch;
 use super::encode::Encoded;
 use super::fetch::{PartData, PartRead, ReadFailure};
-use super::table::{ChunkServer, ServerTable};
+use super::table::{ListedServer, ServerTable};
 use super::upload::PutFailure;
 use bytes::Bytes;
 use futures::channel::mpsc;
@@ -33,9 +33,9 @@ const PUTS_MAX: usize = 4;
 /// A part is resent to the same server once if the server lost some of it or the connection broke.
 const TRIES_MAX: u32 = 2;
 
-pub(super) struct Servers<E: Env> {
+pub(super) struct ServerChannels<E: Env> {
     pub(super) env: E,
-    pub(super) config: StoreConfig,
+    pub(super) config: SliceStoreConfig,
     /// Spreads clients over equal copies.
     pub(super) salt: u64,
     inner: Mutex<ServersState<E>>,
@@ -52,8 +52,8 @@ struct ServersState<E: Env> {
     rng: ChaCha8Rng,
 }
 
-impl<E: Env> Servers<E> {
-    pub(super) fn new(env: &E, config: StoreConfig, refresh: mpsc::Sender<()>) -> Self {
+impl<E: Env> ServerChannels<E> {
+    pub(super) fn new(env: &E, config: SliceStoreConfig, refresh: mpsc::Sender<()>) -> Self {
         let mut rng = env.rng("data store", env.clock().now().as_nanos());
         let salt = rng.word();
         let (table, channels, reported, lost) = Default::default();
@@ -61,7 +61,7 @@ impl<E: Env> Servers<E> {
         Self { env: env.clone(), config, salt, inner, refresh }
     }
 
-    pub(super) fn update(&self, servers: Vec<ChunkServer>) {
+    pub(super) fn update(&self, servers: Vec<ListedServer>) {
         let mut inner = self.lock();
         inner.table.update(servers);
         let ServersState { table, channels, .. } = &mut *inner;
@@ -172,7 +172,7 @@ impl<E: Env> Servers<E> {
     }
 
     /// Reads a batch. Returns the ranges that arrived intact, each with its index.
-    pub(super) async fn get_batch(&self, batch: &Batch) -> Vec<(usize, Bytes)> {
+    pub(super) async fn get_batch(&self, batch: &ReadBatch) -> Vec<(usize, Bytes)> {
         let Ok(client) = self.client(batch.server) else { return Vec::new() };
         // The ordinary reads that follow avoid a slow server, so it gets no more time than before a hedged read.
         match client.read_many(&batch.request(), self.now() + self.config.hedge_max).await {

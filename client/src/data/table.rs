@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A chunk server as the metadata service sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ChunkServer {
+pub struct ListedServer {
     pub server: ServerId,
     pub address: Address,
     pub rack: Arc<str>,
@@ -24,7 +24,7 @@ pub struct ChunkServer {
     pub alive: bool,
 }
 
-impl ChunkServer {
+impl ListedServer {
     fn has_space(&self) -> bool {
         self.total == 0 || self.free >= FREE_BYTES_MIN
     }
@@ -48,12 +48,12 @@ struct ServerHealth {
 
 #[derive(Debug, Default)]
 pub(super) struct ServerTable {
-    servers: BTreeMap<ServerId, ChunkServer>,
+    servers: BTreeMap<ServerId, ListedServer>,
     health: BTreeMap<ServerId, ServerHealth>,
 }
 
 impl ServerTable {
-    pub(super) fn update(&mut self, servers: Vec<ChunkServer>) {
+    pub(super) fn update(&mut self, servers: Vec<ListedServer>) {
         self.servers = servers.into_iter().map(|server| (server.server, server)).collect();
         self.health.retain(|server, _| self.servers.contains_key(server));
     }
@@ -66,7 +66,7 @@ impl ServerTable {
     pub(super) fn candidates(&self, parts: usize, now: Instant) -> Vec<Candidate> {
         // Unknown capacity counts as the largest.
         let heaviest = self.servers.values().map(|info| info.total).max().unwrap_or(0).max(1);
-        let candidate = |info: &ChunkServer| Candidate {
+        let candidate = |info: &ListedServer| Candidate {
             server: info.server,
             rack: info.rack.clone(),
             weight: if info.total == 0 { heaviest } else { info.total },
@@ -152,8 +152,8 @@ mod tests {
     use super::*;
     use mooseng_core::id::Slot;
 
-    fn server(number: u64) -> ChunkServer {
-        ChunkServer {
+    fn server(number: u64) -> ListedServer {
+        ListedServer {
             server: ServerId(number),
             address: Address::new(format!("chunk-{number}:9422")),
             rack: format!("rack {number}").into(),
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_full_server_is_not_usable() {
-        let mut servers: Vec<ChunkServer> = (1..=3).map(server).collect();
+        let mut servers: Vec<ListedServer> = (1..=3).map(server).collect();
         servers[0].free = FREE_BYTES_MIN - 1;
         let mut table = ServerTable::default();
         table.update(servers);
@@ -204,7 +204,7 @@ mod tests {
     /// A new leader has no disk usage reports yet.
     #[test]
     fn a_server_of_unknown_capacity_is_usable() {
-        let mut servers: Vec<ChunkServer> = (1..=3).map(server).collect();
+        let mut servers: Vec<ListedServer> = (1..=3).map(server).collect();
         (servers[2].total, servers[2].free) = (0, 0);
         let mut table = ServerTable::default();
         table.update(servers);

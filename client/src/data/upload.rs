@@ -33,7 +33,7 @@ enum PartPlacement {
     Durable(ServerId),
 }
 
-pub(super) struct Upload {
+pub(super) struct SliceUpload {
     slice: SliceId,
     class: StorageClass,
     candidates: Vec<Candidate>,
@@ -43,7 +43,7 @@ pub(super) struct Upload {
     failed: Vec<(ServerId, PutFailure)>,
 }
 
-impl Upload {
+impl SliceUpload {
     pub(super) fn new(
         slice: SliceId,
         class: StorageClass,
@@ -96,7 +96,7 @@ impl Upload {
         assert_eq!(before, PartPlacement::InFlight(server), "part {index} was sent there");
     }
 
-    /// Only valid once [`Upload::sends`] has returned all puts.
+    /// Only valid once [`SliceUpload::sends`] has returned all puts.
     pub(super) fn status(&self, timed_out: bool) -> UploadStatus {
         if self.placements.iter().any(|place| matches!(place, PartPlacement::InFlight(_))) {
             return UploadStatus::Waiting;
@@ -156,7 +156,7 @@ mod tests {
     use mooseng_core::id::Slot;
     use std::collections::BTreeSet;
 
-    fn upload(class: &str, servers: u64) -> Upload {
+    fn upload(class: &str, servers: u64) -> SliceUpload {
         let candidate = |server| Candidate {
             server: ServerId(server),
             rack: format!("rack {}", server % 3).into(),
@@ -164,7 +164,7 @@ mod tests {
             usable: true,
         };
         let slice = SliceId::new(0, Slot::default(), 9).unwrap();
-        Upload::new(slice, class.parse().unwrap(), ((1..=servers).map(candidate).collect(), 0))
+        SliceUpload::new(slice, class.parse().unwrap(), ((1..=servers).map(candidate).collect(), 0))
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct MemoryBudget {
     inner: Mutex<BudgetState>,
 }
 
@@ -17,21 +17,21 @@ struct BudgetState {
 
 /// Bytes reserved from a budget. Dropping the permit releases them.
 #[derive(Debug)]
-pub(super) struct Permit {
-    budget: Arc<Budget>,
+pub(super) struct MemoryPermit {
+    budget: Arc<MemoryBudget>,
     bytes: usize,
 }
 
-impl Budget {
+impl MemoryBudget {
     pub(super) fn new(bytes: usize) -> Arc<Self> {
         Arc::new(Self { inner: Mutex::new(BudgetState { available: bytes, waiting: VecDeque::new() }) })
     }
 
     /// Reserves `bytes` if they are available.
-    pub(super) fn try_acquire(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
+    pub(super) fn try_acquire(self: &Arc<Self>, bytes: usize) -> Option<MemoryPermit> {
         let mut inner = self.lock();
         inner.available = inner.available.checked_sub(bytes)?;
-        Some(Permit { budget: self.clone(), bytes })
+        Some(MemoryPermit { budget: self.clone(), bytes })
     }
 
     pub(super) fn available(&self) -> usize {
@@ -61,7 +61,7 @@ impl Budget {
     }
 }
 
-impl Permit {
+impl MemoryPermit {
     /// Releases all but `bytes`.
     pub(super) fn shrink(&mut self, bytes: usize) {
         let excess = self.bytes.saturating_sub(bytes);
@@ -70,15 +70,15 @@ impl Permit {
     }
 
     /// Merges another permit into this one.
-    pub(super) fn join(&mut self, mut other: Permit) {
+    pub(super) fn join(&mut self, mut other: MemoryPermit) {
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
     /// Moves up to `bytes` into a new permit.
-    pub(super) fn split(&mut self, bytes: usize) -> Permit {
+    pub(super) fn split(&mut self, bytes: usize) -> MemoryPermit {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        Permit { budget: self.budget.clone(), bytes }
+        MemoryPermit { budget: self.budget.clone(), bytes }
     }
 
     fn release(&self, bytes: usize) {
@@ -90,7 +90,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for MemoryPermit {
     fn drop(&mut self) {
         self.release(self.bytes);
     }
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn split_and_joined_permits_release_all_their_bytes() {
-        let budget = Budget::new(100);
+        let budget = MemoryBudget::new(100);
         let mut permit = budget.try_acquire(80).unwrap();
         assert!(budget.try_acquire(21).is_none());
         let receiver = budget.released();

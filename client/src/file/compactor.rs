@@ -13,8 +13,8 @@ use super::dirty::Run;
 use super::error::FileError;
 use super::pack::{Packed, pack};
 use super::service::FileService;
-use super::spans::{Span, spans};
-use crate::data::Store;
+use super::spans::{SliceSpan, spans};
+use crate::data::SliceStore;
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt};
@@ -86,7 +86,7 @@ fn dead_permille(bytes: u64, dead: u64) -> u64 {
 }
 
 /// Runs jobs until the future is dropped.
-pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Store<E>, leader: L) {
+pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: SliceStore<E>, leader: L) {
     let worker = Worker { config, store, leader: &leader };
     let (mut finished, mut failures) = (0, 0);
     loop {
@@ -119,7 +119,7 @@ pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Stor
 
 struct Worker<'a, E: Env> {
     config: CompactorConfig,
-    store: Store<E>,
+    store: SliceStore<E>,
     leader: &'a dyn FileService,
 }
 
@@ -179,7 +179,7 @@ impl<E: Env> Worker<'_, E> {
         read
     }
 
-    async fn read_span(&self, job: &CompactionJob, span: &Span) -> Vec<(FileExtent, Bytes)> {
+    async fn read_span(&self, job: &CompactionJob, span: &SliceSpan) -> Vec<(FileExtent, Bytes)> {
         let Some(info) = job.slices.iter().find(|info| info.slice == span.slice) else { return Vec::new() };
         let length = span.to - span.from;
         let Ok(bytes) = self.store.read(info, span.from, length).await else { return Vec::new() };

@@ -16,13 +16,13 @@ const SLOTS_MAX: usize = 64;
 const BATCH_MAX: u32 = 64;
 
 #[derive(Debug, Default)]
-struct Pool {
+struct GrantPool {
     slices: VecDeque<SliceId>,
     /// Minimum size of the next grant.
     batch: u32,
 }
 
-type Pools = BTreeMap<Slot, Pool>;
+type Pools = BTreeMap<Slot, GrantPool>;
 
 #[derive(Debug, Default)]
 pub(super) struct Grants {
@@ -86,7 +86,7 @@ impl Grants {
 }
 
 /// Best effort: ids that are not released are freed when the session ends.
-async fn release(service: &dyn FileService, pools: impl IntoIterator<Item = (Slot, Pool)>) {
+async fn release(service: &dyn FileService, pools: impl IntoIterator<Item = (Slot, GrantPool)>) {
     for (_, pool) in pools {
         for slices in Vec::from(pool.slices).chunks(GRANT_MAX as usize) {
             if let Err(FileError::TimedOut { .. }) = service.abandon(slices.to_vec()).await {

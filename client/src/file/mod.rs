@@ -28,8 +28,8 @@ pub use open::OpenFile;
 pub use service::{Delegation, FileService, PendingAnswer, Size};
 pub use state::CommitLimits;
 
-use crate::data::Store;
-use budget::Budget;
+use crate::data::SliceStore;
+use budget::MemoryBudget;
 use futures::future::join_all;
 use grants::Grants;
 use mooseng_core::class::StorageClass;
@@ -110,7 +110,7 @@ impl Default for FileConfig {
 /// be older than that version.
 const CLOSED_MAX: usize = 16_384;
 
-struct Entry<E: Env> {
+struct FileEntry<E: Env> {
     file: Weak<SharedFile<E>>,
     committed: CommittedSize,
     /// The flags, and the version that had them. They include flags that this mount is about to set.
@@ -118,7 +118,7 @@ struct Entry<E: Env> {
 }
 
 struct FileTable<E: Env> {
-    entries: BTreeMap<InodeId, Entry<E>>,
+    entries: BTreeMap<InodeId, FileEntry<E>>,
     /// Closed files are removed when there are this many entries.
     prune_at: usize,
 }
@@ -150,37 +150,37 @@ impl<E: Env> FileTable<E> {
         let file = Arc::new(SharedFile::new(mount.clone(), inode, class, size));
         let committed = file.with(|state| state.committed());
         self.entries
-            .insert(inode, Entry { file: Arc::downgrade(&file), committed, flags: Default::default() });
+            .insert(inode, FileEntry { file: Arc::downgrade(&file), committed, flags: Default::default() });
         file
     }
 }
 
 /// The open files of a mount. Clones share them.
-pub struct Files<E: Env> {
+pub struct OpenFileSet<E: Env> {
     mount: Arc<MountContext<E>>,
     open: Arc<Mutex<FileTable<E>>>,
 }
 
-/// A weak reference to [`Files`].
-pub struct WeakFiles<E: Env> {
+/// A weak reference to [`OpenFileSet`].
+pub struct WeakOpenFileSet<E: Env> {
     mount: Weak<MountContext<E>>,
     open: Weak<Mutex<FileTable<E>>>,
 }
 
-impl<E: Env> WeakFiles<E> {
-    pub fn upgrade(&self) -> Option<Files<E>> {
-        Some(Files { mount: self.mount.upgrade()?, open: self.open.upgrade()? })
+impl<E: Env> WeakOpenFileSet<E> {
+    pub fn upgrade(&self) -> Option<OpenFileSet<E>> {
+        Some(OpenFileSet { mount: self.mount.upgrade()?, open: self.open.upgrade()? })
     }
 }
 
-impl<E: Env> Clone for Files<E> {
+impl<E: Env> Clone for OpenFileSet<E> {
     fn clone(&self) -> Self {
         Self { mount: self.mount.clone(), open: self.open.clone() }
     }
 }
 
-impl<E: Env> Files<E> {
-    pub fn new(env: &E, config: FileConfig, store: Store<E>, service: Arc<dyn FileService>) -> Self {
+impl<E: Env> OpenFileSet<E> {
+    pub fn new(env: &E, config: FileConfig, store: SliceStore<E>, service: Arc<dyn FileService>) -> Self {
         assert!(
             config.flush_bytes <= config.file_unwritten_max.min(config.unwritten_max),
             "flush_bytes must not exceed file_unwritten_max or unwritten_max"
@@ -194,8 +194,8 @@ impl<E: Env> Files<E> {
             store,
             service,
             grants: Grants::default(),
-            unwritten: Budget::new(config.unwritten_max),
-            ahead: Budget::new(config.ahead_max),
+            unwritten: MemoryBudget::new(config.unwritten_max),
+            ahead: MemoryBudget::new(config.ahead_max),
             inline_backoff: Mutex::default(),
             config,
         };
@@ -324,8 +324,8 @@ impl<E: Env> Files<E> {
         self.table().entries.values().filter_map(|entry| entry.file.upgrade()).collect()
     }
 
-    pub fn downgrade(&self) -> WeakFiles<E> {
-        WeakFiles { mount: Arc::downgrade(&self.mount), open: Arc::downgrade(&self.open) }
+    pub fn downgrade(&self) -> WeakOpenFileSet<E> {
+        WeakOpenFileSet { mount: Arc::downgrade(&self.mount), open: Arc::downgrade(&self.open) }
     }
 
     fn table(&self) -> MutexGuard<'_, FileTable<E>> {

@@ -1,12 +1,12 @@
 //! A handle through which an application reads and writes an open file.
 
-use super::Files;
-use super::budget::Permit;
+use super::OpenFileSet;
+use super::budget::MemoryPermit;
 use super::dirty::{Run, gaps};
 use super::error::FileError;
 use super::read_ahead::ReadAhead;
 use super::service::Size;
-use super::shared::{Accepted, Blocked, MountContext, Piece, SharedFile};
+use super::shared::{AcceptedPiece, Blocked, MountContext, SharedFile, WritePiece};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
@@ -29,7 +29,7 @@ const READS_MAX: u32 = 8;
 const IDLE: Duration = Duration::from_secs(1);
 
 pub struct OpenFile<E: Env> {
-    files: Files<E>,
+    files: OpenFileSet<E>,
     file: Arc<SharedFile<E>>,
     /// The file's error count at open. Earlier errors do not affect this handle.
     errors_seen: u64,
@@ -56,7 +56,7 @@ struct Block {
     requested: Instant,
     bytes: SharedFuture<BoxFuture<'static, Result<Bytes, FileError>>>,
     /// Reserves memory for as long as the bytes may be held.
-    _permit: Arc<Permit>,
+    _permit: Arc<MemoryPermit>,
 }
 
 fn is_current(block: &Block, generation: u64) -> bool {
@@ -64,7 +64,7 @@ fn is_current(block: &Block, generation: u64) -> bool {
 }
 
 impl<E: Env> OpenFile<E> {
-    pub(super) fn new(files: Files<E>, file: Arc<SharedFile<E>>) -> Self {
+    pub(super) fn new(files: OpenFileSet<E>, file: Arc<SharedFile<E>>) -> Self {
         let errors_seen = file.with(|state| state.errors());
         Self { files, file, errors_seen, stream: Arc::default() }
     }
@@ -260,7 +260,7 @@ impl<E: Env> OpenFile<E> {
             // Each piece lies within one chunk, so that it is one run.
             let to_boundary = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
             let (bytes, tail) = rest.split_at(rest.len().min(step).min(to_boundary));
-            let piece = Piece {
+            let piece = WritePiece {
                 offset,
                 bytes,
                 clear_set_id,
@@ -289,7 +289,8 @@ impl<E: Env> OpenFile<E> {
         let (mut start, mut last_set, mut rest) = (None, None, bytes);
         while !rest.is_empty() {
             let bytes = &rest[..rest.len().min(step)];
-            let piece = Piece { offset: 0, bytes, clear_set_id, continues: last_set.take(), append: true };
+            let piece =
+                WritePiece { offset: 0, bytes, clear_set_id, continues: last_set.take(), append: true };
             let (offset, accepted) = match self.write_piece(piece).await? {
                 Some(accepted) => {
                     last_set = Some(accepted.set);
@@ -298,7 +299,7 @@ impl<E: Env> OpenFile<E> {
                 None => {
                     // The bytes are committed contiguously, so they must fit one slice.
                     let bytes = &bytes[..bytes.len().min(self.file.mount.config.slice_bytes_max)];
-                    let end = self.file.append(Piece { bytes, continues: None, ..piece }).await?;
+                    let end = self.file.append(WritePiece { bytes, continues: None, ..piece }).await?;
                     (end.saturating_sub(bytes.len() as u64), bytes.len())
                 }
             };
@@ -320,7 +321,7 @@ impl<E: Env> OpenFile<E> {
 
     /// Buffers a piece, waiting for memory if needed. `None` for an append if only the metadata service knows
     /// where the file ends.
-    async fn write_piece(&self, piece: Piece<'_>) -> Result<Option<Accepted>, FileError> {
+    async fn write_piece(&self, piece: WritePiece<'_>) -> Result<Option<AcceptedPiece>, FileError> {
         let mut released = None;
         loop {
             match self.file.try_write(piece) {

@@ -6,7 +6,7 @@ use super::map::{CachedMap, by_chunk};
 use super::pieces::Pieces;
 use super::service::RangeMap;
 use super::shared::SharedFile;
-use super::spans::{Span, spans};
+use super::spans::{SliceSpan, spans};
 use crate::data::{DataError, SliceRange};
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -179,7 +179,7 @@ impl<E: Env> SharedFile<E> {
     }
 }
 
-fn range_of<'a>(map: &'a CachedMap, span: &Span) -> Result<SliceRange<'a>, DataError> {
+fn range_of<'a>(map: &'a CachedMap, span: &SliceSpan) -> Result<SliceRange<'a>, DataError> {
     let lost = |what: String| DataError::Lost { slice: span.slice, what };
     let info =
         map.slices.get(&span.slice).ok_or_else(|| lost("the map has no location for it".to_owned()))?;

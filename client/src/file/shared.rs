@@ -2,13 +2,13 @@
 //! they are committed.
 
 use super::FileConfig;
-use super::budget::{Budget, Permit};
+use super::budget::{MemoryBudget, MemoryPermit};
 use super::dirty::Run;
 use super::error::FileError;
 use super::grants::Grants;
 use super::service::{FileService, Size};
 use super::state::FileState;
-use crate::data::Store;
+use crate::data::SliceStore;
 use futures::channel::oneshot;
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Clock, Env, sleep};
@@ -27,11 +27,11 @@ const GROUP_COMMIT_UPLOADS: usize = 2;
 pub(super) struct MountContext<E: Env> {
     pub(super) env: E,
     pub(super) config: FileConfig,
-    pub(super) store: Store<E>,
+    pub(super) store: SliceStore<E>,
     pub(super) service: Arc<dyn FileService>,
     pub(super) grants: Grants,
-    pub(super) unwritten: Arc<Budget>,
-    pub(super) ahead: Arc<Budget>,
+    pub(super) unwritten: Arc<MemoryBudget>,
+    pub(super) ahead: Arc<MemoryBudget>,
     /// Per storage class: until when inline writes are suspended after the metadata service refused one.
     pub(super) inline_backoff: Mutex<BTreeMap<StorageClass, Instant>>,
 }
@@ -39,20 +39,20 @@ pub(super) struct MountContext<E: Env> {
 pub(super) struct SharedFile<E: Env> {
     pub(super) mount: Arc<MountContext<E>>,
     pub(super) inode: InodeId,
-    inner: Mutex<Inner>,
+    inner: Mutex<SharedFileState>,
 }
 
-struct Inner {
+struct SharedFileState {
     state: FileState,
     class: StorageClass,
     /// Memory of the open write set, and of each sealed one.
-    permit: Option<Permit>,
-    permits: BTreeMap<u64, Permit>,
+    permit: Option<MemoryPermit>,
+    permits: BTreeMap<u64, MemoryPermit>,
     /// A timer task will seal the open set after `dirty_age`.
     timer: bool,
 }
 
-impl Inner {
+impl SharedFileState {
     fn seal(&mut self) {
         let Some((number, bytes)) = self.state.seal() else { return };
         if let Some(permit) = &mut self.permit {
@@ -64,7 +64,7 @@ impl Inner {
 
 /// Some bytes of a write call.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece<'a> {
+pub(super) struct WritePiece<'a> {
     pub(super) offset: u64,
     pub(super) bytes: &'a [u8],
     /// The writer is unprivileged: set-user-id and set-group-id bits are cleared.
@@ -76,7 +76,7 @@ pub(super) struct Piece<'a> {
 }
 
 /// The range of a piece that was added to a write set.
-pub(super) struct Accepted {
+pub(super) struct AcceptedPiece {
     pub(super) offset: u64,
     pub(super) bytes: usize,
     /// The number of that write set.
@@ -99,14 +99,14 @@ impl<E: Env> SharedFile<E> {
     pub(super) fn new(mount: Arc<MountContext<E>>, inode: InodeId, class: StorageClass, size: Size) -> Self {
         let state = FileState::new(size);
         let (permit, permits, timer) = (None, BTreeMap::new(), false);
-        Self { mount, inode, inner: Mutex::new(Inner { state, class, permit, permits, timer }) }
+        Self { mount, inode, inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }) }
     }
 
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut FileState) -> T) -> T {
         f(&mut self.lock().state)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, SharedFileState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -139,7 +139,7 @@ impl<E: Env> SharedFile<E> {
 
     /// Buffers a piece of a write if memory is available. An append stops at a chunk boundary, so that it is
     /// one run.
-    pub(super) fn try_write(self: &Arc<Self>, mut piece: Piece<'_>) -> Result<Accepted, Blocked> {
+    pub(super) fn try_write(self: &Arc<Self>, mut piece: WritePiece<'_>) -> Result<AcceptedPiece, Blocked> {
         let MountContext { config, service, .. } = &*self.mount;
         let mut guard = self.lock();
         let inner = &mut *guard;
@@ -198,7 +198,7 @@ impl<E: Env> SharedFile<E> {
         if wants_timer {
             self.seal_later();
         }
-        Ok(Accepted { offset: piece.offset, bytes, set, delegated: delegation.is_some() })
+        Ok(AcceptedPiece { offset: piece.offset, bytes, set, delegated: delegation.is_some() })
     }
 
     fn seal_later(self: &Arc<Self>) {
@@ -300,7 +300,7 @@ impl<E: Env> SharedFile<E> {
 
     /// Appends bytes contiguously at the end of the file as of their commit. Returns the size after the
     /// append.
-    pub(super) async fn append(self: &Arc<Self>, piece: Piece<'_>) -> Result<u64, FileError> {
+    pub(super) async fn append(self: &Arc<Self>, piece: WritePiece<'_>) -> Result<u64, FileError> {
         let (report, reported) = oneshot::channel();
         {
             let mut inner = self.lock();

@@ -7,14 +7,14 @@ use std::ops::Range;
 
 /// Bytes of a slice from `from` up to `to`, and the extents in them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Span {
+pub(super) struct SliceSpan {
     pub(super) slice: SliceId,
     pub(super) from: u32,
     pub(super) to: u32,
     pub(super) extents: Vec<FileExtent>,
 }
 
-impl Span {
+impl SliceSpan {
     /// The position of one of the span's extents within its bytes.
     pub(super) fn range_of(&self, extent: &FileExtent) -> Range<usize> {
         let start = (extent.slice_offset - self.from) as usize;
@@ -23,10 +23,10 @@ impl Span {
 }
 
 /// The spans that hold these extents. None has a gap of more than `gap_max` between two extents.
-pub(super) fn spans(extents: &[FileExtent], gap_max: u32) -> Vec<Span> {
+pub(super) fn spans(extents: &[FileExtent], gap_max: u32) -> Vec<SliceSpan> {
     let mut sorted = extents.to_vec();
     sorted.sort_unstable_by_key(|extent| (extent.slice, extent.slice_offset));
-    let mut spans: Vec<Span> = Vec::new();
+    let mut spans: Vec<SliceSpan> = Vec::new();
     for extent in sorted {
         let (from, to) = (extent.slice_offset, extent.slice_offset.saturating_add(extent.length));
         match spans.last_mut() {
@@ -34,7 +34,7 @@ pub(super) fn spans(extents: &[FileExtent], gap_max: u32) -> Vec<Span> {
                 span.to = span.to.max(to);
                 span.extents.push(extent);
             }
-            _ => spans.push(Span { slice: extent.slice, from, to, extents: vec![extent] }),
+            _ => spans.push(SliceSpan { slice: extent.slice, from, to, extents: vec![extent] }),
         }
     }
     spans
@@ -60,7 +60,7 @@ mod tests {
             extent(30, 10, 1, 20),
             extent(40, 5, 1, 22),
         ];
-        let span = |number, from, to, extents: &[FileExtent]| Span {
+        let span = |number, from, to, extents: &[FileExtent]| SliceSpan {
             slice: slice(number),
             from,
             to,

@@ -16,7 +16,7 @@ use super::dirty::{Dirty, Run};
 use super::error::FileError;
 use super::map::MapCache;
 use super::service::{Delegation, Size};
-use super::shared::Piece;
+use super::shared::WritePiece;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
@@ -52,7 +52,7 @@ impl CommitLimits {
 
 /// An entry in a file's queue of changes: a sealed write set, or a size change.
 #[derive(Debug)]
-struct Change {
+struct QueuedChange {
     number: u64,
     /// Empty unless this is a write set.
     runs: Vec<Run>,
@@ -73,7 +73,7 @@ struct Change {
     append: Option<Append>,
 }
 
-impl Change {
+impl QueuedChange {
     /// Is it a write set whose writes return only when it is committed?
     fn is_write_through(&self) -> bool {
         self.truncate_to.is_none() && self.delegation.is_none()
@@ -116,9 +116,9 @@ pub(super) struct FileState {
     open_delegation: Option<Delegation>,
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
-    /// See [`Change::continues`].
+    /// See [`QueuedChange::continues`].
     open_continues: Option<u64>,
-    changes: VecDeque<Change>,
+    changes: VecDeque<QueuedChange>,
     change_next: u64,
     /// A caller waits for all changes with lower numbers.
     awaited: u64,
@@ -222,12 +222,12 @@ impl FileState {
     }
 
     /// Must this piece begin a set? It does if another write has come between it and its previous piece.
-    pub(super) fn needs_own_set(&self, piece: Piece<'_>) -> bool {
+    pub(super) fn needs_own_set(&self, piece: WritePiece<'_>) -> bool {
         piece.continues.is_some_and(|set| set != self.change_next)
     }
 
     /// Adds a write to the open set. Returns how many bytes the set grew by.
-    pub(super) fn write(&mut self, piece: Piece<'_>, delegation: Option<Delegation>) -> usize {
+    pub(super) fn write(&mut self, piece: WritePiece<'_>, delegation: Option<Delegation>) -> usize {
         self.set_base();
         let before = self.open.bytes();
         if before == 0 {
@@ -353,7 +353,7 @@ impl FileState {
         let bytes = runs.iter().map(|run| run.bytes.len()).sum();
         let is_set = truncate_to.is_none();
         let is_lost = is_set && self.is_open_set_lost();
-        self.changes.push_back(Change {
+        self.changes.push_back(QueuedChange {
             number,
             runs,
             bytes,
@@ -370,7 +370,7 @@ impl FileState {
     }
 
     /// Queues an append after all earlier writes.
-    pub(super) fn queue_append(&mut self, piece: Piece<'_>, report: AppendSender) {
+    pub(super) fn queue_append(&mut self, piece: WritePiece<'_>, report: AppendSender) {
         assert!(self.open.is_empty(), "seal the open set first");
         self.set_base();
         self.open_clears_set_id |= piece.clear_set_id;
@@ -511,7 +511,7 @@ impl FileState {
     pub(super) fn finished(&mut self, number: u64, mut outcome: Result<Option<Size>, FileError>) {
         let first = self.changes.pop_front();
         assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes finish in order");
-        let is_write_through = first.as_ref().is_some_and(Change::is_write_through);
+        let is_write_through = first.as_ref().is_some_and(QueuedChange::is_write_through);
         let (truncate_to, append) = first.map_or((None, None), |first| (first.truncate_to, first.append));
         if let Some(size) = truncate_to {
             outcome = self.truncated(size, outcome);

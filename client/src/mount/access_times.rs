@@ -9,7 +9,7 @@
 //!              └─────── shown to programs ──────┘
 //! ```
 
-use super::sessions::Sessions;
+use super::sessions::MountSessions;
 use futures::channel::oneshot;
 use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::InodeId;
@@ -160,14 +160,14 @@ impl PendingTimes {
 pub(super) struct AccessTimes<E: Env> {
     env: E,
     config: AtimeConfig,
-    sessions: Arc<Sessions<E>>,
+    sessions: Arc<MountSessions<E>>,
     pending: Mutex<PendingTimes>,
     /// Held while a report is in flight.
     reporting: futures::lock::Mutex<()>,
 }
 
 impl<E: Env> AccessTimes<E> {
-    pub(super) fn new(env: &E, config: AtimeConfig, sessions: Arc<Sessions<E>>) -> Arc<Self> {
+    pub(super) fn new(env: &E, config: AtimeConfig, sessions: Arc<MountSessions<E>>) -> Arc<Self> {
         let (pending, reporting) = (Mutex::default(), futures::lock::Mutex::default());
         Arc::new(Self { env: env.clone(), config, sessions, pending, reporting })
     }

@@ -1,6 +1,6 @@
 //! Open directories.
 
-use super::listing::{ListEntry, Listing, Step, shows_parent};
+use super::listing::{ListEntry, ListStep, Listing, shows_parent};
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use futures::future::join;
 use futures::lock::Mutex;
@@ -100,19 +100,19 @@ impl<E: Env> Mount<E> {
         loop {
             let cookie = match listing.step(offset, entries_max) {
                 // Given only the dots, the kernel would conclude that the reader does not need attributes.
-                Step::Entries(dots)
+                ListStep::Entries(dots)
                     if dots.last().is_some_and(ListEntry::is_dot) && dots.len() < entries_max =>
                 {
                     offset = dots.last().map_or(offset, |last| last.offset);
                     listed = dots;
                     continue;
                 }
-                Step::Entries(mut batch) => {
+                ListStep::Entries(mut batch) => {
                     batch.truncate(entries_max.saturating_sub(listed.len()).max(1));
                     listed.extend(batch);
                     return Ok(listed);
                 }
-                Step::Fetch { cookie } => cookie,
+                ListStep::Fetch { cookie } => cookie,
             };
             let query = Query::ReadDir { directory: listing.directory(), cookie, limit: PAGE_ENTRIES };
             let answer = match attributes {

@@ -24,7 +24,7 @@ pub(super) const READ_TRIES: u32 = 8;
 
 /// The access mode of an open file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct OpenMode {
+pub struct AccessMode {
     pub read: bool,
     pub write: bool,
     pub execute: bool,
@@ -34,7 +34,7 @@ pub struct OpenMode {
     pub keeps_atime: bool,
 }
 
-impl OpenMode {
+impl AccessMode {
     /// The kernel does not know the flags, so it lets a program clear O_APPEND or map an append-only file.
     pub(super) fn flags_against_overwrite(self) -> InodeFlags {
         if self.append { InodeFlags::APPEND_ONLY } else { InodeFlags::NONE }
@@ -49,7 +49,7 @@ impl OpenMode {
 
 /// The result of opening a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Opened {
+pub struct OpenResult {
     pub handle: HandleId,
     /// The caller's cached pages of the file are still valid.
     pub keep_cache: bool,
@@ -68,8 +68,8 @@ pub struct WriteMode {
     pub sync: bool,
 }
 
-pub(super) struct File<E: Env> {
-    pub(super) mode: OpenMode,
+pub(super) struct MountFile<E: Env> {
+    pub(super) mode: AccessMode,
     pub(super) open: OpenFile<E>,
     /// The leader's attributes as of the open or the last lease request.
     pub(super) committed: Mutex<Attr>,
@@ -85,8 +85,8 @@ impl<E: Env> Mount<E> {
         &self,
         caller: &Caller,
         inode: InodeId,
-        mode: OpenMode,
-    ) -> Result<Opened, FsError> {
+        mode: AccessMode,
+    ) -> Result<OpenResult, FsError> {
         let (last_request, at) = (self.lease_request(), self.env.clock().wall());
         let (attr, hold) = self.hold(caller, inode, mode).await?;
         if mode.write && !mode.append && attr.flags.contains(InodeFlags::APPEND_ONLY) {
@@ -100,14 +100,14 @@ impl<E: Env> Mount<E> {
         if keep_cache && (mode.read || mode.execute) && !mode.keeps_atime {
             self.record_read(attr, at);
         }
-        Ok(Opened { handle, keep_cache, has_other_writer })
+        Ok(OpenResult { handle, keep_cache, has_other_writer })
     }
 
     pub(super) async fn hold(
         &self,
         caller: &Caller,
         inode: InodeId,
-        mode: OpenMode,
+        mode: AccessMode,
     ) -> Result<(Attr, Hold<E>), FsError> {
         let on_attr = |attr: &Attr| self.open_files.update(attr);
         let (answer, hold) = self.sessions.hold(caller, inode, (mode.access(), mode.write), on_attr).await?;
@@ -131,7 +131,7 @@ impl<E: Env> Mount<E> {
             return Ok(Some((created, hold)));
         }
         // The creator gets the requested access regardless of the file's permissions.
-        let mode = OpenMode { write: writes, ..OpenMode::default() };
+        let mode = AccessMode { write: writes, ..AccessMode::default() };
         match self.hold(&Caller::ROOT, created.inode, mode).await {
             Ok(held) => Ok(Some(held)),
             Err(FsError::Refused(Refusal::Stale)) => Ok(None),
@@ -143,7 +143,7 @@ impl<E: Env> Mount<E> {
     fn add_file(
         &self,
         attr: &Attr,
-        mode: OpenMode,
+        mode: AccessMode,
         hold: Hold<E>,
         mut last_request: LeaseRequest,
     ) -> Result<HandleId, FsError> {
@@ -156,7 +156,7 @@ impl<E: Env> Mount<E> {
         let (committed, last_request, hold) =
             (Mutex::new(*attr), Mutex::new(last_request), Mutex::new(Some(hold)));
         let (lockers, sync_pattern) = (Lockers::default(), Mutex::default());
-        self.files.add(File { mode, open, committed, last_request, hold, lockers, sync_pattern })
+        self.files.add(MountFile { mode, open, committed, last_request, hold, lockers, sync_pattern })
     }
 
     /// Creates and opens a file. If the name exists, fails when `exclusive` is set, and otherwise opens the
@@ -166,7 +166,7 @@ impl<E: Env> Mount<E> {
         caller: &Caller,
         (parent, name): (InodeId, Name),
         permissions: u16,
-        mode: OpenMode,
+        mode: AccessMode,
         exclusive: bool,
     ) -> Result<(Attr, HandleId), FsError> {
         let Caller { uid, gid, .. } = *caller;
@@ -210,14 +210,14 @@ impl<E: Env> Mount<E> {
     }
 
     /// Updates the access time, unless the file was opened with O_NOATIME.
-    pub(super) fn record_file_read(&self, file: &File<E>, at: WallTime) {
+    pub(super) fn record_file_read(&self, file: &MountFile<E>, at: WallTime) {
         if !file.mode.keeps_atime {
             let committed = *file.committed.lock().unwrap_or_else(PoisonError::into_inner);
             self.record_read(committed, at);
         }
     }
 
-    async fn read_file(&self, file: &File<E>, offset: u64, length: usize) -> Result<Bytes, FsError> {
+    async fn read_file(&self, file: &MountFile<E>, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let inode = file.open.inode();
         self.check_locks(inode, &file.lockers)?;
         self.sessions.pages().read_begins(inode);
@@ -300,7 +300,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Invalidates the cached pages and size if a flush failed, because they no longer match the file.
-    fn check_flush(&self, file: &File<E>, flushed: Result<(), FileError>) -> Result<(), FsError> {
+    fn check_flush(&self, file: &MountFile<E>, flushed: Result<(), FileError>) -> Result<(), FsError> {
         if flushed.is_err() {
             self.sessions.on_data_dropped(file.open.inode());
         }

@@ -64,7 +64,7 @@ pub(super) struct Listing {
 
 /// The next step of a readdir.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) enum Step {
+pub(super) enum ListStep {
     /// Return these entries.
     Entries(Vec<ListEntry>),
     /// Fetch the page after this cookie, then try again.
@@ -81,13 +81,13 @@ impl Listing {
     }
 
     /// Returns up to `entries_max` entries after `offset`. An empty result marks the end.
-    pub(super) fn step(&mut self, offset: u64, entries_max: usize) -> Step {
+    pub(super) fn step(&mut self, offset: u64, entries_max: usize) -> ListStep {
         let Some(cookie) = cookie_after(offset) else {
             // A rewind must show the current contents.
             *self = Self::new(self.directory);
             let dots = [(AFTER_SELF, &b"."[..]), (AFTER_PARENT, b"..")];
             let due = dots.into_iter().filter(|(after, _)| *after > offset);
-            return Step::Entries(due.map(|(after, name)| self.dot(after, name)).collect());
+            return ListStep::Entries(due.map(|(after, name)| self.dot(after, name)).collect());
         };
         while self.at != cookie
             && let Some(passed) = self.entries.pop_front()
@@ -95,9 +95,9 @@ impl Listing {
             self.at = passed.cookie;
         }
         if self.at == cookie && (self.end || !self.entries.is_empty()) {
-            return Step::Entries(self.entries.iter().take(entries_max).map(list_entry).collect());
+            return ListStep::Entries(self.entries.iter().take(entries_max).map(list_entry).collect());
         }
-        Step::Fetch { cookie }
+        ListStep::Fetch { cookie }
     }
 
     /// Stores the page fetched for `cookie`.
@@ -147,12 +147,12 @@ mod tests {
         let mut names = Vec::new();
         loop {
             match listing.step(offset, entries_max) {
-                Step::Entries(batch) if batch.is_empty() => return names,
-                Step::Entries(batch) => {
+                ListStep::Entries(batch) if batch.is_empty() => return names,
+                ListStep::Entries(batch) => {
                     offset = batch.last().unwrap().offset;
                     names.extend(batch.iter().map(|entry| String::from_utf8_lossy(&entry.name).into_owned()));
                 }
-                Step::Fetch { cookie } => {
+                ListStep::Fetch { cookie } => {
                     let (entries, end) = page(cookie);
                     listing.set_page(cookie, entries, end);
                 }
@@ -186,8 +186,8 @@ mod tests {
     #[test]
     fn a_page_without_entries_is_the_end() {
         let mut listing = Listing::new(InodeId::ROOT);
-        assert_eq!(listing.step(AFTER_PARENT, 9), Step::Fetch { cookie: 0 });
+        assert_eq!(listing.step(AFTER_PARENT, 9), ListStep::Fetch { cookie: 0 });
         listing.set_page(0, Vec::new(), false);
-        assert_eq!(listing.step(AFTER_PARENT, 9), Step::Entries(Vec::new()));
+        assert_eq!(listing.step(AFTER_PARENT, 9), ListStep::Entries(Vec::new()));
     }
 }

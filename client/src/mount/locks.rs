@@ -6,9 +6,9 @@
 //! Writes under a lock are committed before it is released. A grant returns the file's current attributes, so
 //! the new owner sees the previous owner's writes.
 
-use super::sessions::Sessions;
+use super::sessions::MountSessions;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
-use crate::file::{FileError, Files};
+use crate::file::{FileError, OpenFileSet};
 use crate::{ClientError, Session};
 use futures::channel::oneshot;
 use mooseng_core::env::{Env, timeout};
@@ -56,14 +56,14 @@ impl<E: Env> OwnerLocks<E> {
 
 /// A lock or unlock request. `to` is the range's new state; `None` unlocks it.
 #[derive(Clone, Copy)]
-struct LockChange {
+struct RangeChange {
     inode: InodeId,
     owner: LockOwner,
     range: LockRange,
     to: Option<HeldRange>,
 }
 
-impl LockChange {
+impl RangeChange {
     fn op(&self) -> Op {
         let Self { inode, owner, range, to } = *self;
         match to {
@@ -113,16 +113,16 @@ impl<E: Env> LockTable<E> {
 }
 
 /// The locks of a mount.
-pub(super) struct Locks<E: Env> {
+pub(super) struct MountLocks<E: Env> {
     env: E,
-    sessions: Arc<Sessions<E>>,
-    files: Files<E>,
+    sessions: Arc<MountSessions<E>>,
+    files: OpenFileSet<E>,
     /// The last number assigned to a lock wait.
     wait_last: AtomicU64,
 }
 
-impl<E: Env> Locks<E> {
-    pub(super) fn new(env: &E, sessions: Arc<Sessions<E>>, files: Files<E>) -> Arc<Self> {
+impl<E: Env> MountLocks<E> {
+    pub(super) fn new(env: &E, sessions: Arc<MountSessions<E>>, files: OpenFileSet<E>) -> Arc<Self> {
         Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0) })
     }
 
@@ -161,7 +161,7 @@ impl<E: Env> Locks<E> {
     /// released.
     fn change(
         self: &Arc<Self>,
-        change: LockChange,
+        change: RangeChange,
     ) -> impl Future<Output = Result<Option<Attr>, FsError>> + use<E> {
         let (result_sender, result) = oneshot::channel();
         let (ack_sender, ack) = oneshot::channel();
@@ -198,16 +198,16 @@ impl<E: Env> Locks<E> {
         }
     }
 
-    async fn undo(&self, held: &OwnerLocks<E>, change: LockChange, before: &[HeldRange]) {
+    async fn undo(&self, held: &OwnerLocks<E>, change: RangeChange, before: &[HeldRange]) {
         for (range, to) in held_in(before, change.range) {
             // A downgrade from exclusive to shared is never refused.
-            let _ = self.execute(held, LockChange { range, to, ..change }).await;
+            let _ = self.execute(held, RangeChange { range, to, ..change }).await;
         }
     }
 
     /// Retries until a reply arrives or the session is lost.
-    async fn execute(&self, held: &OwnerLocks<E>, change: LockChange) -> Result<Option<Attr>, FsError> {
-        let LockChange { range, to, .. } = change;
+    async fn execute(&self, held: &OwnerLocks<E>, change: RangeChange) -> Result<Option<Attr>, FsError> {
+        let RangeChange { range, to, .. } = change;
         if held.is_lost() {
             if to.is_some() {
                 return Err(FsError::SessionLost);
@@ -284,7 +284,7 @@ impl<E: Env> Mount<E> {
     pub async fn lock(&self, handle: HandleId, lock: FileLock, waits: bool) -> Result<bool, FsError> {
         let file = self.files.get(handle)?;
         let (inode, owner) = (file.open.inode(), lock.owner);
-        let change = LockChange { inode, owner, range: lock.held.range, to: Some(lock.held) };
+        let change = RangeChange { inode, owner, range: lock.held.range, to: Some(lock.held) };
         file.lockers.add(owner);
         let number = self.locks.wait_last.fetch_add(1, Ordering::Relaxed) + 1;
         let attr = loop {
@@ -295,7 +295,7 @@ impl<E: Env> Mount<E> {
             // flock(2) releases the old lock before taking the new one. Otherwise two owners upgrading a
             // shared lock would deadlock.
             if owner.kind == LockKind::Flock && self.locks.holds((inode, owner)) {
-                let unlock = LockChange { range: LockRange::ALL, to: None, ..change };
+                let unlock = RangeChange { range: LockRange::ALL, to: None, ..change };
                 self.with_timeout(waits, self.locks.change(unlock)).await?;
             }
             if !waits {
@@ -330,7 +330,7 @@ impl<E: Env> Mount<E> {
         if !self.locks.holds((inode, owner)) {
             return Ok(());
         }
-        self.await_unlock(self.locks.change(LockChange { inode, owner, range, to: None })).await
+        self.await_unlock(self.locks.change(RangeChange { inode, owner, range, to: None })).await
     }
 
     /// Waits for an unlock in flight.
@@ -374,7 +374,7 @@ impl<E: Env> Mount<E> {
         plant!("late-release-drops-new-lock", file.lockers.owners().remove(&owner), false);
         let holds = plant!("close-keeps-fcntl-lock", self.locks.holds((inode, owner)), false);
         // The unlock starts first, and flushes by itself: this call is dropped soon if the process is killed.
-        let unlock = LockChange { inode, owner, range: LockRange::ALL, to: None };
+        let unlock = RangeChange { inode, owner, range: LockRange::ALL, to: None };
         let unlock = holds.then(|| self.locks.change(unlock));
         let flushed = self.flush(handle).await;
         if let Some(unlock) = unlock {

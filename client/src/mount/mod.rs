@@ -26,7 +26,7 @@ mod xattrs;
 
 pub use access_times::{AtimeConfig, AtimeMode};
 pub use error::FsError;
-pub use files::{OpenMode, Opened, WriteMode};
+pub use files::{AccessMode, OpenResult, WriteMode};
 pub use handles::HandleId;
 pub use listing::ListEntry;
 pub use ranges::{Reserve, Seek};
@@ -34,20 +34,20 @@ pub use space::{FsSpace, Inodes, MountStats};
 pub use xattrs::xattr_lookup_name;
 
 use crate::cache::{Cache, CacheConfig};
-use crate::data::{Store, StoreConfig};
-use crate::file::{FileConfig, Files};
+use crate::data::{SliceStore, SliceStoreConfig};
+use crate::file::{FileConfig, OpenFileSet};
 use crate::{ClientError, SessionConfig};
 use access_times::AccessTimes;
 use directories::OpenDir;
-use files::File;
+use files::MountFile;
 use handles::Handles;
-use locks::Locks;
+use locks::MountLocks;
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use sessions::Sessions;
+use sessions::MountSessions;
 use std::sync::Arc;
 use std::time::Duration;
 use write_back::WriteBack;
@@ -64,7 +64,7 @@ const REPORT_MAX: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub struct MountConfig {
     pub session: SessionConfig,
-    pub store: StoreConfig,
+    pub store: SliceStoreConfig,
     pub file: FileConfig,
     pub atime: AtimeConfig,
     /// How many files, and how many directories, may be open at a time.
@@ -78,9 +78,9 @@ impl MountConfig {
         let operation_timeout = session.operation_timeout;
         let session = SessionConfig { cache: Some(CacheConfig::default()), ..session };
         let file = FileConfig { operation_timeout, ..FileConfig::default() };
-        let store = StoreConfig::default();
+        let store = SliceStoreConfig::default();
         // Write-back retries, so each attempt must report its error within the timeout.
-        let store = StoreConfig { write_max: store.write_max.min(operation_timeout), ..store };
+        let store = SliceStoreConfig { write_max: store.write_max.min(operation_timeout), ..store };
         Self {
             session,
             store,
@@ -95,12 +95,12 @@ impl MountConfig {
 /// A file system as one machine sees it.
 pub struct Mount<E: Env> {
     env: E,
-    sessions: Arc<Sessions<E>>,
+    sessions: Arc<MountSessions<E>>,
     /// Per-inode state, shared by all handles of a file.
-    open_files: Files<E>,
-    files: Handles<File<E>>,
+    open_files: OpenFileSet<E>,
+    files: Handles<MountFile<E>>,
     directories: Handles<OpenDir>,
-    locks: Arc<Locks<E>>,
+    locks: Arc<MountLocks<E>>,
     access_times: Arc<AccessTimes<E>>,
     operation_timeout: Duration,
     sync_streak_min: u8,
@@ -109,15 +109,15 @@ pub struct Mount<E: Env> {
 impl<E: Env> Mount<E> {
     pub async fn open(env: &E, config: MountConfig) -> Result<Self, ClientError> {
         let operation_timeout = config.session.operation_timeout;
-        let sessions = Arc::new(Sessions::open(env, config.session).await?);
-        let store = Store::new(env, config.store, sessions.clone());
-        let open_files = Files::new(env, config.file, store, sessions.clone());
+        let sessions = Arc::new(MountSessions::open(env, config.session).await?);
+        let store = SliceStore::new(env, config.store, sessions.clone());
+        let open_files = OpenFileSet::new(env, config.file, store, sessions.clone());
         if let Some(cache) = sessions.cache() {
             cache.write_back_through(Arc::new(WriteBack(open_files.downgrade())));
         }
         Ok(Self {
             env: env.clone(),
-            locks: Locks::new(env, sessions.clone(), open_files.clone()),
+            locks: MountLocks::new(env, sessions.clone(), open_files.clone()),
             operation_timeout,
             sync_streak_min: config.sync_streak_min,
             access_times: AccessTimes::new(env, config.atime, sessions.clone()),

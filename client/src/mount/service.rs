@@ -1,7 +1,7 @@
 //! Connects open files to the metadata service through the mount's current session.
 
-use super::sessions::Sessions;
-use crate::data::{ChunkServer, ServerSource};
+use super::sessions::MountSessions;
+use crate::data::{ListedServer, ServerSource};
 use crate::error::ClientError;
 use crate::file::{Delegation, FileService, PendingAnswer};
 use mooseng_core::env::{Clock, Env};
@@ -9,13 +9,13 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
 use std::sync::Arc;
 
-impl<E: Env> ServerSource for Arc<Sessions<E>> {
-    async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
+impl<E: Env> ServerSource for Arc<MountSessions<E>> {
+    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         ServerSource::chunk_servers(&self.current().await?).await
     }
 }
 
-impl<E: Env> FileService for Sessions<E> {
+impl<E: Env> FileService for MountSessions<E> {
     fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move { Ok(self.mutate(&Caller::ROOT, op, false).await?.0?) })
     }

@@ -34,7 +34,7 @@ struct Current<E: Env> {
     takeover_queries: Vec<Query>,
 }
 
-pub(super) struct Sessions<E: Env> {
+pub(super) struct MountSessions<E: Env> {
     pub(super) env: E,
     current: Mutex<Current<E>>,
     /// How many sessions were lost so far.
@@ -47,7 +47,7 @@ pub(super) struct Sessions<E: Env> {
     pub(super) locks: LockTable<E>,
 }
 
-impl<E: Env> Sessions<E> {
+impl<E: Env> MountSessions<E> {
     pub(super) async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
         let session = Session::open(env, config).await?;
         let (cache, pages) = (session.cache().cloned(), std::sync::Mutex::new(PageVersions::new(PAGES_MAX)));

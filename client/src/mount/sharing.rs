@@ -8,8 +8,8 @@
 //!
 //! The mount asks by opening the file once more. The leader first recalls the leases that conflict.
 
-use super::files::File;
-use super::{FsError, HandleId, Mount, OpenMode};
+use super::files::MountFile;
+use super::{AccessMode, FsError, HandleId, Mount};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller};
@@ -62,7 +62,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Asks for a lease if the next read or write needs one, or could get a delegation.
-    pub(super) async fn prepare_access(&self, file: &File<E>) -> Result<(), FsError> {
+    pub(super) async fn prepare_access(&self, file: &MountFile<E>) -> Result<(), FsError> {
         if file.open.is_delegated() {
             return Ok(());
         }
@@ -86,7 +86,7 @@ impl<E: Env> Mount<E> {
         }
     }
 
-    async fn request_lease(&self, file: &File<E>) -> Result<(), FsError> {
+    async fn request_lease(&self, file: &MountFile<E>) -> Result<(), FsError> {
         let request = self.lease_request();
         let (attr, met_other_writer) = self.open_again(file.open.inode()).await?;
         *file.committed.lock().unwrap_or_else(PoisonError::into_inner) = attr;
@@ -97,7 +97,7 @@ impl<E: Env> Mount<E> {
 
     /// Returns the attributes after other clients have flushed, and whether one of those may write.
     pub(super) async fn open_again(&self, inode: InodeId) -> Result<(Attr, bool), FsError> {
-        let (attr, hold) = self.hold(&Caller::ROOT, inode, OpenMode::default()).await?;
+        let (attr, hold) = self.hold(&Caller::ROOT, inode, AccessMode::default()).await?;
         let has_other_writer = hold.has_other_writer;
         if has_other_writer && self.may_cache(inode) {
             probe!("a read lease is granted beside a writer");

@@ -1,7 +1,7 @@
 //! Capacity, free space and mount statistics.
 
 use super::{FsError, Mount};
-use crate::data::{ChunkServer, server_source};
+use crate::data::{ListedServer, server_source};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
@@ -62,7 +62,7 @@ impl<E: Env> Mount<E> {
 }
 
 /// Converts disk bytes to file bytes by the class's ratio of data parts to all parts.
-fn space(servers: &[ChunkServer], class: StorageClass) -> FsSpace {
+fn space(servers: &[ListedServer], class: StorageClass) -> FsSpace {
     let disks = disks(servers);
     let sum = |bytes: fn(&FsSpace) -> u64| {
         let disks: u128 = disks.iter().map(|disk| u128::from(bytes(disk))).sum();
@@ -73,16 +73,16 @@ fn space(servers: &[ChunkServer], class: StorageClass) -> FsSpace {
 }
 
 /// Free file bytes if every chunk server were alive. `None` if one has not reported its capacity.
-fn free_at_most(servers: &[ChunkServer], class: StorageClass) -> Option<u64> {
+fn free_at_most(servers: &[ListedServer], class: StorageClass) -> Option<u64> {
     let all_known = !servers.is_empty() && servers.iter().all(|server| server.total > 0);
     let all_alive: Vec<_> =
-        servers.iter().map(|server| ChunkServer { alive: true, ..server.clone() }).collect();
+        servers.iter().map(|server| ListedServer { alive: true, ..server.clone() }).collect();
     all_known.then(|| space(&all_alive, class).free)
 }
 
 /// The disks of the live servers, counting a shared disk once. Its servers measure at different times and may
 /// reserve different amounts, so the lowest values count.
-fn disks(servers: &[ChunkServer]) -> Vec<FsSpace> {
+fn disks(servers: &[ListedServer]) -> Vec<FsSpace> {
     let (mut unshared, mut shared) = (Vec::new(), BTreeMap::new());
     for server in servers.iter().filter(|server| server.alive && server.total > 0) {
         let reported = FsSpace { total: server.total, free: server.free };
@@ -103,14 +103,14 @@ mod tests {
     use mooseng_core::env::Address;
     use mooseng_core::id::ServerId;
 
-    fn server(number: u64, disk: u64, total: u64, free: u64) -> ChunkServer {
+    fn server(number: u64, disk: u64, total: u64, free: u64) -> ListedServer {
         let (server, address) = (ServerId(number), Address::new("c:1"));
-        ChunkServer { server, address, rack: "a".into(), total, free, disk, alive: true }
+        ListedServer { server, address, rack: "a".into(), total, free, disk, alive: true }
     }
 
     #[test]
     fn space_is_counted_in_file_bytes() {
-        let offline = ChunkServer { alive: false, ..server(3, 0, 9_000, 9_000) };
+        let offline = ListedServer { alive: false, ..server(3, 0, 9_000, 9_000) };
         let servers = [server(1, 0, 900, 600), server(2, 0, 600, 300), offline];
         let of = |class: &str| space(&servers, class.parse().unwrap());
         assert_eq!(of("copies=1"), FsSpace { total: 1_500, free: 900 });
@@ -130,11 +130,11 @@ mod tests {
             [server(1, 7, 900, 600), server(2, 7, 900, 590), server(3, 8, 90, 60), server(4, 0, 90, 60)];
         let once = StorageClass::copies(1).unwrap();
         assert_eq!(space(&servers, once), FsSpace { total: 900 + 90 + 90, free: 590 + 60 + 60 });
-        let offline = ChunkServer { alive: false, free: 0, ..server(5, 7, 900, 0) };
+        let offline = ListedServer { alive: false, free: 0, ..server(5, 7, 900, 0) };
         assert_eq!(space(&[servers[0].clone(), offline], once), FsSpace { total: 900, free: 600 });
-        let offline = ChunkServer { alive: false, ..server(6, 9, 90, 60) };
+        let offline = ListedServer { alive: false, ..server(6, 9, 90, 60) };
         assert_eq!(free_at_most(&[servers[0].clone(), offline.clone()], once), Some(660));
-        let unknown = ChunkServer { total: 0, free: 0, ..offline };
+        let unknown = ListedServer { total: 0, free: 0, ..offline };
         assert_eq!(free_at_most(&[servers[0].clone(), unknown], once), None);
         assert_eq!(free_at_most(&[], once), None);
     }

@@ -1,13 +1,13 @@
 //! Writes back dirty data of open files before the mount returns their delegations.
 
 use crate::cache::{CacheListener, Invalidation};
-use crate::file::WeakFiles;
+use crate::file::WeakOpenFileSet;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 
-pub(super) struct WriteBack<E: Env>(pub(super) WeakFiles<E>);
+pub(super) struct WriteBack<E: Env>(pub(super) WeakOpenFileSet<E>);
 
 impl<E: Env> CacheListener for WriteBack<E> {
     /// Nothing to do: a local change has already flushed the writes that must precede it.

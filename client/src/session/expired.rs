@@ -1,12 +1,12 @@
 //! Finds the outcome of a change whose session expired before the reply arrived.
 
-use super::{Answered, Change, Session, answered};
+use super::{Answered, NumberedChange, Session, answered};
 use crate::error::ClientError;
 use mooseng_core::env::Env;
 use mooseng_core::namespace::RequestFate;
 use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
 
-impl<E: Env> Change<E> {
+impl<E: Env> NumberedChange<E> {
     /// Ends a change that failed with [`ClientError::SessionLost`]. `None`: it certainly was not applied.
     pub(crate) fn unanswered(self) -> Option<FindAnswerRequest> {
         self.uncertain.then_some(FindAnswerRequest { session: self.shared.id.0, sequence: self.sequence })

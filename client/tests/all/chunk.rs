@@ -3,7 +3,7 @@
 use crate::cluster::add_idle_node;
 use bytes::Bytes;
 use mooseng_client::ClientError;
-use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
+use mooseng_client::data::{ListedServer, ServerSource, SliceStore, SliceStoreConfig};
 use mooseng_core::checksum;
 use mooseng_core::env::{Address, Body, Env, Net};
 use mooseng_core::id::{PartId, ServerId, SliceId};
@@ -173,13 +173,13 @@ impl Chunk<SimEnv> for Server {
 
 /// A fixed list of chunk servers that replaces the metadata service.
 #[derive(Clone)]
-pub(crate) struct FixedServers(pub(crate) Vec<ChunkServer>);
+pub(crate) struct FixedServers(pub(crate) Vec<ListedServer>);
 
 /// A live and half empty chunk server, as the metadata service lists it.
-pub(crate) fn listing(number: u64) -> ChunkServer {
+pub(crate) fn listing(number: u64) -> ListedServer {
     let (address, rack) =
         (Address::new(format!("chunk-{number}:9422")), format!("rack {}", number % 3).into());
-    ChunkServer {
+    ListedServer {
         server: ServerId(number),
         address,
         rack,
@@ -191,7 +191,7 @@ pub(crate) fn listing(number: u64) -> ChunkServer {
 }
 
 impl ServerSource for FixedServers {
-    fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ChunkServer>, ClientError>> + Send {
+    fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send {
         std::future::ready(Ok(self.0.clone()))
     }
 }
@@ -201,16 +201,16 @@ pub(crate) struct ChunkWorld {
     pub(crate) sim: Sim,
     pub(crate) servers: BTreeMap<u64, Server>,
     pub(crate) client: NodeId,
-    pub(crate) store: Store<SimEnv>,
+    pub(crate) store: SliceStore<SimEnv>,
     pub(crate) server_source: FixedServers,
 }
 
 impl ChunkWorld {
     pub(crate) fn new(seed: u64, count: u64) -> Self {
-        Self::with(seed, count, StoreConfig::default())
+        Self::with(seed, count, SliceStoreConfig::default())
     }
 
-    pub(crate) fn with(seed: u64, count: u64, config: StoreConfig) -> Self {
+    pub(crate) fn with(seed: u64, count: u64, config: SliceStoreConfig) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         let mut servers = BTreeMap::new();
         let listed: Vec<_> = (1..=count).map(listing).collect();
@@ -223,12 +223,12 @@ impl ChunkWorld {
             servers.insert(number, server);
         }
         let client = add_idle_node(&mut sim, "client");
-        let store = Store::new(&sim.env(client), config, FixedServers(listed.clone()));
+        let store = SliceStore::new(&sim.env(client), config, FixedServers(listed.clone()));
         Self { sim, servers, client, store, server_source: FixedServers(listed) }
     }
 
     /// Runs a task on the client to completion.
-    pub(crate) fn run<T, F>(&mut self, task: impl FnOnce(Store<SimEnv>) -> F) -> T
+    pub(crate) fn run<T, F>(&mut self, task: impl FnOnce(SliceStore<SimEnv>) -> F) -> T
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,

@@ -5,8 +5,8 @@ use crate::chunk::{FixedServers, listing};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_chunk::ChunkServerConfig;
-use mooseng_client::data::{ChunkServer, Store, StoreConfig};
-use mooseng_client::file::{FileConfig, FileService, Files, OpenFile, Size};
+use mooseng_client::data::{ListedServer, SliceStore, SliceStoreConfig};
+use mooseng_client::file::{FileConfig, FileService, OpenFile, OpenFileSet, Size};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::env::{Address, Body, Clock, Env, sleep};
@@ -88,7 +88,7 @@ pub(crate) fn add_metadata_servers(sim: &mut Sim) {
 }
 
 /// Adds chunk servers that send heartbeats to `metadata`, which may be empty.
-pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<ChunkServer> {
+pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<ListedServer> {
     let add = |number: u64| {
         let mut config = ChunkServerConfig::new(ServerId(number), listing(number).address);
         (config.cluster, config.metadata) = (Some(CLUSTER), metadata.to_vec());
@@ -105,15 +105,15 @@ pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<Chun
 /// The session and file layer of a mount, without its namespace layer.
 struct Mount {
     session: Session<SimEnv>,
-    files: Files<SimEnv>,
+    files: OpenFileSet<SimEnv>,
 }
 
 impl Mount {
-    async fn new(env: SimEnv, servers: Vec<ChunkServer>) -> Self {
+    async fn new(env: SimEnv, servers: Vec<ListedServer>) -> Self {
         let session = Session::open(&env, SessionConfig::new(metadata_addresses())).await.unwrap();
-        let store = Store::new(&env, StoreConfig::default(), FixedServers(servers));
+        let store = SliceStore::new(&env, SliceStoreConfig::default(), FixedServers(servers));
         let config = FileConfig { flush_bytes: 600_000, slice_bytes_max: 600_000, ..FileConfig::default() };
-        Self { files: Files::new(&env, config, store, Arc::new(session.clone())), session }
+        Self { files: OpenFileSet::new(&env, config, store, Arc::new(session.clone())), session }
     }
 
     async fn mutate(&self, op: Op) -> Attr {
@@ -182,7 +182,7 @@ async fn write(env: SimEnv, mount: Arc<Mount>, number: u64) -> Vec<u8> {
     model
 }
 
-fn client(sim: &mut Sim, name: &str, servers: &[ChunkServer]) -> (NodeId, Arc<Mount>) {
+fn client(sim: &mut Sim, name: &str, servers: &[ListedServer]) -> (NodeId, Arc<Mount>) {
     let node = add_idle_node(sim, name);
     let mount = Mount::new(sim.env(node), servers.to_vec());
     (node, Arc::new(sim.run(node, Duration::from_secs(60), mount).expect("a session opens")))
@@ -239,7 +239,7 @@ fn files_survive_faults_that_their_class_tolerates() {
 }
 
 /// Returns a chunk server's parts and the data of the first one.
-async fn stored_parts(env: &SimEnv, server: &ChunkServer) -> (Vec<PartEntry>, Bytes) {
+async fn stored_parts(env: &SimEnv, server: &ListedServer) -> (Vec<PartEntry>, Bytes) {
     let chunk = ChunkClient::new(Channel::new(env, server.address.clone(), ChannelConfig::default()));
     let deadline = env.clock().now() + Duration::from_secs(5);
     let parts = chunk.inventory(&InventoryRequest::default(), deadline).await.unwrap().parts;

@@ -3,7 +3,7 @@
 use crate::chunk::{ChunkWorld, FixedServers};
 use crate::cluster::{add_chunk_servers, add_idle_node, fault_after};
 use bytes::Bytes;
-use mooseng_client::data::{DataError, Store, StoreConfig};
+use mooseng_client::data::{DataError, SliceStore, SliceStoreConfig};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::extent::NewSlice;
@@ -97,7 +97,7 @@ fn a_server_that_fails_during_an_upload_is_replaced() {
 
 #[test]
 fn too_few_servers_cause_under_replication_or_no_space() {
-    let config = StoreConfig { write_max: Duration::from_secs(5), ..StoreConfig::default() };
+    let config = SliceStoreConfig { write_max: Duration::from_secs(5), ..SliceStoreConfig::default() };
     let mut world = ChunkWorld::with(3, 5, config);
     let data = bytes(1 << 20);
     let info = write(&mut world, 1, "ec=4+2", &data).unwrap();
@@ -113,7 +113,7 @@ fn too_few_servers_cause_under_replication_or_no_space() {
 
 #[test]
 fn calls_to_dead_servers_time_out() {
-    let config = StoreConfig { write_max: Duration::from_secs(6), ..StoreConfig::default() };
+    let config = SliceStoreConfig { write_max: Duration::from_secs(6), ..SliceStoreConfig::default() };
     let mut world = ChunkWorld::with(4, 3, config);
     let data = bytes(10_000);
     let info = write(&mut world, 1, "copies=2", &data).unwrap();
@@ -158,7 +158,7 @@ fn a_part_with_an_unreadable_sector_is_reported() {
     let client = add_idle_node(&mut sim, "client");
     sim.run_for(Duration::from_secs(1));
     let env = sim.env(client);
-    let store = Store::new(&env, StoreConfig::default(), FixedServers(servers));
+    let store = SliceStore::new(&env, SliceStoreConfig::default(), FixedServers(servers));
     let (data, writer) = (bytes(600_000), store.clone());
     let write = async move { writer.write_slice(slice(1), "copies=1".parse().unwrap(), data).await };
     let info = sim.run(client, Duration::from_secs(60), write).unwrap().unwrap();

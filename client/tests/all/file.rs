@@ -5,8 +5,8 @@ use crate::chunk::{ChunkWorld, Server};
 use crate::cluster::{add_idle_node, fault_after};
 use crate::meta::{FakeMeta, MetaState};
 use bytes::Bytes;
-use mooseng_client::data::{Store, StoreConfig};
-use mooseng_client::file::{CommitLimits, FileConfig, FileError, Files, OpenFile, Size};
+use mooseng_client::data::{SliceStore, SliceStoreConfig};
+use mooseng_client::file::{CommitLimits, FileConfig, FileError, OpenFile, OpenFileSet, Size};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, Slot};
 use mooseng_core::namespace::Refusal;
@@ -28,7 +28,7 @@ pub(crate) struct Cluster {
 #[derive(Clone)]
 pub(crate) struct Mount {
     node: NodeId,
-    files: Files<SimEnv>,
+    files: OpenFileSet<SimEnv>,
     pub(crate) metadata: Arc<Mutex<MetaState>>,
 }
 
@@ -69,12 +69,12 @@ fn small_config() -> FileConfig {
 
 impl Cluster {
     pub(crate) fn new(seed: u64, servers: u64, config: FileConfig) -> Self {
-        let store = StoreConfig { write_max: Duration::from_secs(4), ..StoreConfig::default() };
+        let store = SliceStoreConfig { write_max: Duration::from_secs(4), ..SliceStoreConfig::default() };
         let world = ChunkWorld::with(seed, servers, store);
         let metadata = Arc::<Mutex<MetaState>>::default();
         let env = world.sim.env(world.client);
         let meta = FakeMeta::new(env.clone(), metadata.clone(), world.servers.clone());
-        let files = Files::new(&env, config, world.store.clone(), Arc::new(meta));
+        let files = OpenFileSet::new(&env, config, world.store.clone(), Arc::new(meta));
         let mount = Mount { node: world.client, files, metadata: metadata.clone() };
         Self { world, metadata, mount }
     }
@@ -83,9 +83,9 @@ impl Cluster {
     fn add_client(&mut self, name: &str, config: FileConfig) -> Mount {
         let node = add_idle_node(&mut self.world.sim, name);
         let env = self.world.sim.env(node);
-        let store = Store::new(&env, StoreConfig::default(), self.world.server_source.clone());
+        let store = SliceStore::new(&env, SliceStoreConfig::default(), self.world.server_source.clone());
         let meta = FakeMeta::new(env.clone(), self.metadata.clone(), self.world.servers.clone());
-        let files = Files::new(&env, config, store, Arc::new(meta));
+        let files = OpenFileSet::new(&env, config, store, Arc::new(meta));
         Mount { node, files, metadata: self.metadata.clone() }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::{METADATA_SERVERS, add_idle_node, add_metadata_servers, metadata_addresses};
 use crate::partition::open;
-use mooseng_client::mount::{FsError, HandleId, Mount, MountConfig, OpenMode, WriteMode};
+use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::InodeId;
@@ -14,8 +14,8 @@ use mooseng_sim::machine::{Fault, MachineConfig, NodeId, Sim, SimEnv};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const READ_AND_WRITE: OpenMode =
-    OpenMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
+pub(crate) const READ_AND_WRITE: AccessMode =
+    AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
 const LONG: Duration = Duration::from_secs(300);
 const LOCKED: Result<bool, FsError> = Err(FsError::Refused(Refusal::Locked));
 
@@ -223,7 +223,7 @@ fn a_close_releases_the_locks_of_the_process() -> bool {
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
         hosts[0].lock(0, flock(8), false).await.unwrap();
         let file = hosts[0].lookup("0").await;
-        let reader = OpenMode { read: true, ..OpenMode::default() };
+        let reader = AccessMode { read: true, ..AccessMode::default() };
         let other = mount.open_file(&Caller::ROOT, file.inode, reader).await.unwrap().handle;
         mount.close_descriptor(other, 9).await.unwrap();
         other

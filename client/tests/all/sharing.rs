@@ -5,7 +5,7 @@ use crate::partition::open;
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::mount::{HandleId, OpenMode};
+use mooseng_client::mount::{AccessMode, HandleId};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 async fn open_log_to_read(host: &Host) -> HandleId {
     let log = host.lookup("log").await;
-    let mode = OpenMode { read: true, ..OpenMode::default() };
+    let mode = AccessMode { read: true, ..AccessMode::default() };
     host.mount.open_file(&Caller::ROOT, log.inode, mode).await.unwrap().handle
 }
 
@@ -158,8 +158,9 @@ fn concurrent_opens_both_learn_of_another_writer() {
     world.run(1, |hosts| async move {
         let (mount, root) = (&hosts[1].mount, Caller::ROOT);
         let log = hosts[1].lookup("log").await;
-        let open =
-            |write| mount.open_file(&root, log.inode, OpenMode { read: true, write, ..OpenMode::default() });
+        let open = |write| {
+            mount.open_file(&root, log.inode, AccessMode { read: true, write, ..AccessMode::default() })
+        };
         let (writer, reader) = futures::future::try_join(open(true), open(false)).await.unwrap();
         assert!(writer.has_other_writer && reader.has_other_writer);
     });
@@ -235,8 +236,10 @@ fn with_a_deferred_close() -> (MountWorld, InodeId) {
 pub(crate) fn a_local_open_checks_permissions() -> bool {
     let (mut world, inode) = with_a_deferred_close();
     world.run(1, |hosts| async move {
-        let (user, mode) =
-            (Caller { uid: 7, gid: 7, groups: Vec::new() }, OpenMode { read: true, ..OpenMode::default() });
+        let (user, mode) = (
+            Caller { uid: 7, gid: 7, groups: Vec::new() },
+            AccessMode { read: true, ..AccessMode::default() },
+        );
         hosts[1].mount.open_file(&user, inode, mode).await.is_err()
     })
 }

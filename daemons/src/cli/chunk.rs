@@ -3,7 +3,7 @@
 mod compaction;
 mod health;
 
-use super::failure::Failure;
+use super::failure::CliError;
 use super::members_file;
 use super::process::{
     create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main,
@@ -12,7 +12,7 @@ use super::process::{
 use super::settings;
 use crate::http;
 use crate::machine::RealEnv;
-use crate::settings::{ByteSize, Section, Settings, key};
+use crate::settings::{ByteSize, RoleSettings, Section, key};
 use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
@@ -54,7 +54,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(Command::new("chunk").about("Run a chunk server").arg(parent_argument()))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings)?;
@@ -90,7 +90,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     })
 }
 
-fn server_config(settings: &Settings) -> Result<ChunkServerConfig, Failure> {
+fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError> {
     let mut config = ChunkServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.metadata = settings.get("metadata")?;
     config.cluster = settings.find("cluster")?;

@@ -1,8 +1,8 @@
 //! `mooseng class`: gets or sets the storage class of a file or directory.
 
 use super::client::{parse_subcommand, with_subcommands};
-use super::failure::Failure;
-use super::ns::path::Path;
+use super::failure::CliError;
+use super::ns::path::NsPath;
 use super::ns::{Namespace, with_namespace};
 use super::output::print_line;
 use clap::{ArgMatches, Command, Subcommand};
@@ -14,13 +14,13 @@ use serde_json::json;
 enum ClassCommand {
     /// Show the storage class for new data
     Get {
-        path: Path,
+        path: NsPath,
         #[arg(long)]
         json: bool,
     },
     /// Set the storage class for new data; new files and subdirectories inherit a directory's class
     Set {
-        path: Path,
+        path: NsPath,
         /// copies=N or ec=K+M; append `,strict` to refuse writes that cannot store every part
         class: StorageClass,
         #[arg(long)]
@@ -32,12 +32,12 @@ pub(super) fn command() -> Command {
     with_subcommands::<ClassCommand>("class", "Get or set a storage class (replication or erasure coding)")
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     with_namespace(settings, async |namespace| execute(namespace, subcommand).await)
 }
 
-async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), Failure> {
+async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), CliError> {
     let (path, json) = match subcommand {
         ClassCommand::Get { path, json } => (path, json),
         ClassCommand::Set { path, class, json } => {
@@ -57,12 +57,12 @@ async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), 
 }
 
 /// Checks that there is a separate server for each part.
-fn check_width(class: StorageClass, servers: usize) -> Result<(), Failure> {
+fn check_width(class: StorageClass, servers: usize) -> Result<(), CliError> {
     let parts = usize::from(class.parts());
     if parts <= servers {
         return Ok(());
     }
-    Err(Failure::Other(format!(
+    Err(CliError::Other(format!(
         "class: {class} has {parts} parts on separate servers, but there are {servers} chunk servers; \
          use a class with at most {servers} parts, or add servers"
     )))

@@ -1,6 +1,6 @@
 //! Shared code for the subcommands that act as clients of a cluster.
 
-use super::failure::Failure;
+use super::failure::CliError;
 use super::settings;
 use crate::machine::RealEnv;
 use crate::settings::{Section, key};
@@ -29,7 +29,7 @@ pub(super) struct ClientSettings {
 }
 
 impl ClientSettings {
-    pub(super) fn read(matches: &ArgMatches) -> Result<Self, Failure> {
+    pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
         let settings = settings(&SECTION, matches)?;
         Ok(Self {
             servers: settings.get("servers")?,
@@ -46,9 +46,9 @@ pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'stati
 /// Parses the client settings and the chosen subcommand.
 pub(super) fn parse_subcommand<V: FromArgMatches>(
     matches: &ArgMatches,
-) -> Result<(ClientSettings, V), Failure> {
+) -> Result<(ClientSettings, V), CliError> {
     let settings = ClientSettings::read(matches)?;
-    let subcommand = V::from_arg_matches(matches).map_err(|error| Failure::Other(error.to_string()))?;
+    let subcommand = V::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
     Ok((settings, subcommand))
 }
 
@@ -63,9 +63,9 @@ pub(super) fn liveness_name(liveness: ChunkServerLiveness) -> &'static str {
 
 /// Runs a subcommand in a diskless environment.
 pub(super) fn run_client(
-    subcommand: impl AsyncFnOnce(RealEnv) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    subcommand: impl AsyncFnOnce(RealEnv) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::Other(format!("cannot start the runtime: {error}")))?;
+    let runtime = runtime.map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async { subcommand(RealEnv::without_disk()?).await })
 }

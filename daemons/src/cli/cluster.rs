@@ -1,7 +1,7 @@
 //! Discovers the cluster ID of the configured metadata servers. With it, a client rejects servers of another
 //! cluster that later listen at the same addresses.
 
-use super::failure::Failure;
+use super::failure::CliError;
 use super::members_file;
 use crate::machine::RealEnv;
 use crate::stderr;
@@ -21,7 +21,7 @@ pub(super) async fn discover(
     servers: &[Address],
     expected: Option<ClusterId>,
     timeout: Duration,
-) -> Result<ClusterId, Failure> {
+) -> Result<ClusterId, CliError> {
     let (address, found) = ask(env, servers, ChannelConfig::default(), timeout).await?;
     check(&address, found, expected)
 }
@@ -31,13 +31,13 @@ async fn ask(
     servers: &[Address],
     config: ChannelConfig,
     timeout: Duration,
-) -> Result<(Address, ClusterId), Failure> {
+) -> Result<(Address, ClusterId), CliError> {
     let connect = |address: &Address| Channel::new(env, address.clone(), config);
     let channels: Vec<_> = servers.iter().map(connect).collect();
     let on_wait = |last: &str| stderr::log(format_args!("waiting for a metadata server; {last}"));
     match ask_cluster_within(env, &channels, timeout, on_wait).await {
         Ok(found) => Ok(found),
-        Err(DiscoveryError { last, wrong_kind: true }) => Err(Failure::Other(last)),
+        Err(DiscoveryError { last, wrong_kind: true }) => Err(CliError::Other(last)),
         Err(DiscoveryError { last, wrong_kind: false }) => Err(ClientError::NotReached { last }.into()),
     }
 }
@@ -50,7 +50,7 @@ pub(super) async fn rediscover(
     path: &Path,
     expected: Option<ClusterId>,
     timeout: Duration,
-) -> Result<(ClusterId, MemberList), Failure> {
+) -> Result<(ClusterId, MemberList), CliError> {
     let saved =
         members_file::load(path).filter(|(cluster, _)| expected.is_none_or(|expected| expected == *cluster));
     let Some((cluster, members)) = saved else {
@@ -75,9 +75,9 @@ pub(super) async fn rediscover(
     Ok((found, MemberList::default()))
 }
 
-fn check(address: &Address, found: ClusterId, expected: Option<ClusterId>) -> Result<ClusterId, Failure> {
+fn check(address: &Address, found: ClusterId, expected: Option<ClusterId>) -> Result<ClusterId, CliError> {
     match expected {
-        Some(expected) if expected != found => Err(Failure::Other(format!(
+        Some(expected) if expected != found => Err(CliError::Other(format!(
             "cluster: {address} belongs to {found}, expected {expected}; specify that cluster's servers"
         ))),
         _ => Ok(found),

@@ -7,7 +7,7 @@ use mooseng_client::ClientError;
 use mooseng_core::namespace::Refusal;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum CliError {
     #[error(transparent)]
     Settings(#[from] SettingsError),
     #[error(transparent)]
@@ -26,10 +26,10 @@ pub(super) enum Failure {
     Other(String),
 }
 
-impl Failure {
+impl CliError {
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            Failure::Settings(_) | Failure::Option(_) => 2,
+            CliError::Settings(_) | CliError::Option(_) => 2,
             _ => 1,
         }
     }

@@ -1,8 +1,8 @@
 //! `mooseng file info`: shows a file's layout and where its parts are stored.
 
 use super::client::{liveness_name, parse_subcommand, with_subcommands};
-use super::failure::Failure;
-use super::ns::path::Path;
+use super::failure::CliError;
+use super::ns::path::NsPath;
 use super::ns::{Namespace, unexpected_reply, with_namespace};
 use super::output::{count, escaped, print_line};
 use clap::{ArgMatches, Command, Subcommand};
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 enum FileCommand {
     /// Show a file's chunks, slices and parts, and which parts are available
     Info {
-        path: Path,
+        path: NsPath,
         #[arg(long)]
         json: bool,
     },
@@ -28,7 +28,7 @@ pub(super) fn command() -> Command {
     with_subcommands::<FileCommand>("file", "Inspect a file's layout")
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, FileCommand::Info { path, json }) = parse_subcommand(matches)?;
     with_namespace(settings, async |namespace| {
         let info = FileInfo::fetch(namespace, &path).await?;
@@ -60,11 +60,11 @@ struct FileInfo {
 }
 
 impl FileInfo {
-    async fn fetch(namespace: &Namespace, path: &Path) -> Result<Self, Failure> {
+    async fn fetch(namespace: &Namespace, path: &NsPath) -> Result<Self, CliError> {
         let attr = namespace.find(path).await?;
         if attr.kind != FileKind::Regular {
             let kind = kind_name(attr.kind);
-            return Err(Failure::Other(format!("{path} is {kind}; specify a regular file")));
+            return Err(CliError::Other(format!("{path} is {kind}; specify a regular file")));
         }
         let servers = namespace.session.chunk_servers().await?.servers.into_iter();
         let servers = servers.map(|status| (ServerId(status.server), status)).collect();

@@ -2,7 +2,7 @@
 
 mod health;
 
-use super::failure::Failure;
+use super::failure::CliError;
 use super::output::print_line;
 use super::process::{
     create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main,
@@ -12,7 +12,7 @@ use super::settings;
 use crate::grpc;
 use crate::http;
 use crate::machine::RealEnv;
-use crate::settings::{ByteSize, Key, SWITCH, Section, Settings, SettingsError, key};
+use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, SettingsError, key};
 use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_core::env::{Address, Env};
@@ -70,7 +70,7 @@ pub(super) static SECTION: Section = Section {
 };
 
 /// Also accepted by `mooseng up`, which passes it to the metadata servers.
-pub(super) const LOST_AFTER: Key = key(
+pub(super) const LOST_AFTER: SettingKey = key(
     "lost-after",
     "TIME",
     Some("60s"),
@@ -98,7 +98,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings)?;
@@ -126,7 +126,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     })
 }
 
-fn server_config(settings: &Settings) -> Result<ServerConfig, Failure> {
+fn server_config(settings: &RoleSettings) -> Result<ServerConfig, CliError> {
     let mut config = ServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.advertise = settings.find("advertise")?;
     if let Some(advertise) = &config.advertise
@@ -151,11 +151,11 @@ fn server_config(settings: &Settings) -> Result<ServerConfig, Failure> {
 }
 
 /// Reads `lost-after`. It must be at least `silent_after`: a server is marked silent before it is lost.
-pub(super) fn lost_after(settings: &Settings) -> Result<Duration, SettingsError> {
+pub(super) fn lost_after(settings: &RoleSettings) -> Result<Duration, SettingsError> {
     settings.at_least(LOST_AFTER.name, RegistryConfig::default().silent_after)
 }
 
-fn journal_config(settings: &Settings) -> Result<JournalConfig, Failure> {
+fn journal_config(settings: &RoleSettings) -> Result<JournalConfig, CliError> {
     let mut config = JournalConfig::default();
     let ByteSize(bytes) = settings.get("journal-segment")?;
     let sector = u64::from(config.sector_bytes);
@@ -175,13 +175,13 @@ pub(super) fn format_command() -> Command {
 
 /// Creates a cluster with a random ID and one voter. So no command can make a server a voter of an existing
 /// cluster: with an emptied disk, that voter would have forgotten its votes and acknowledgements.
-pub(super) fn run_format(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run_format(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let ServerConfig { server, address, advertise, journal, .. } = check_before_format(&settings)?;
     let address = advertise.unwrap_or(address);
     let voters = vec![Peer { server, address: address.clone() }];
-    let cluster = runtime()?.block_on(Format { cluster: None, server, voters, journal }.execute(&data))?;
+    let cluster = runtime()?.block_on(FormatJob { cluster: None, server, voters, journal }.execute(&data))?;
     let (data, number) = (data.display(), cluster.0);
     print_line(format_args!(
         "{data}: {server} of the new {cluster}; do not format the other metadata servers, but start them with \
@@ -190,7 +190,7 @@ pub(super) fn run_format(matches: &ArgMatches) -> Result<(), Failure> {
 }
 
 /// Rejects settings that the server would refuse at startup, or that belong to an existing cluster.
-fn check_before_format(settings: &Settings) -> Result<ServerConfig, Failure> {
+fn check_before_format(settings: &RoleSettings) -> Result<ServerConfig, CliError> {
     let config = server_config(settings)?;
     for key in ["http", "grpc"] {
         settings.find::<Address>(key)?;
@@ -217,16 +217,16 @@ pub(super) struct Peer {
 }
 
 /// Parameters for formatting a data directory.
-pub(super) struct Format {
+pub(super) struct FormatJob {
     pub(super) cluster: Option<ClusterId>,
     pub(super) server: ServerId,
     pub(super) voters: Vec<Peer>,
     pub(super) journal: JournalConfig,
 }
 
-impl Format {
+impl FormatJob {
     /// Formats `data`. The initial replicas are numbered from 1.
-    pub(super) async fn execute(self, data: &Path) -> Result<ClusterId, Failure> {
+    pub(super) async fn execute(self, data: &Path) -> Result<ClusterId, CliError> {
         create_data_dir(data)?;
         let env = RealEnv::start(data)?;
         let cluster = self.cluster.unwrap_or_else(|| ClusterId(env.rng("cluster", 0).between(1, u64::MAX)));
@@ -240,7 +240,7 @@ impl Format {
             journal: self.journal,
         };
         let result = server::format(env, config).await;
-        result.map_err(|error| Failure::Other(format!("{}: {error}", data.display())))?;
+        result.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))?;
         Ok(cluster)
     }
 }

@@ -19,11 +19,11 @@ mod process;
 mod status;
 mod up;
 
-use crate::settings::{Section, Settings, SettingsError};
+use crate::settings::{RoleSettings, Section, SettingsError};
 use crate::stderr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command};
-use failure::Failure;
+use failure::CliError;
 use mount::fstab;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -32,7 +32,7 @@ use std::process::ExitCode;
 const SECTIONS: [&Section; 5] =
     [&meta::SECTION, &chunk::SECTION, &mount::SECTION, &client::SECTION, &up::SECTION];
 
-type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), Failure>);
+type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
 
 const SUBCOMMANDS: [Subcommand; 9] = [
     (up::command, up::run),
@@ -73,7 +73,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::BrokenPipe) => ExitCode::FAILURE,
+        Err(CliError::BrokenPipe) => ExitCode::FAILURE,
         Err(failure) => {
             stderr::log(&failure);
             ExitCode::from(failure.exit_code())
@@ -122,8 +122,8 @@ fn one_line(message: &str) -> String {
 }
 
 /// Resolves a section's settings from flags, environment, configuration file and defaults.
-fn settings(section: &'static Section, matches: &ArgMatches) -> Result<Settings, SettingsError> {
-    Settings::resolve(section, &SECTIONS, matches, |name| std::env::var(name).ok())
+fn settings(section: &'static Section, matches: &ArgMatches) -> Result<RoleSettings, SettingsError> {
+    RoleSettings::resolve(section, &SECTIONS, matches, |name| std::env::var(name).ok())
 }
 
 #[cfg(test)]

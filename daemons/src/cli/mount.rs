@@ -5,7 +5,7 @@ pub(super) mod fstab;
 mod health;
 
 use super::cluster;
-use super::failure::Failure;
+use super::failure::CliError;
 use super::members_file;
 use super::output::announce;
 use super::process::{
@@ -15,7 +15,7 @@ use super::settings;
 use crate::fuse::{KernelOptions, MountPoint, Mounted};
 use crate::http;
 use crate::machine::RealEnv;
-use crate::settings::{SWITCH, Section, Settings, key};
+use crate::settings::{RoleSettings, SWITCH, Section, key};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::{Either, select};
 use health::MountRole;
@@ -87,7 +87,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(command.args([point, background, detached, parent_argument()]))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let mut config = mount_config(&settings)?;
     let timeout = settings.at_least("timeo", TIMEO_MIN)?;
@@ -129,7 +129,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
             tokio::spawn(members_file::keep(path, cluster, members.clone(), servers.clone()));
             config.session.channel.cluster = cluster;
             config.store.channel.cluster = cluster;
-            Ok::<_, Failure>(Mount::open(&env, config).await?)
+            Ok::<_, CliError>(Mount::open(&env, config).await?)
         };
         let mount = match select(pin!(open), &mut stop).await {
             Either::Left((mount, _)) => Arc::new(mount?),
@@ -152,12 +152,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         let _ = tokio::time::timeout(Duration::from_secs(1), mount.close()).await;
         match lost.len() {
             0 => Ok(()),
-            files => Err(Failure::Other(format!("files with lost data: {files}; write them again"))),
+            files => Err(CliError::Other(format!("files with lost data: {files}; write them again"))),
         }
     })
 }
 
-fn mount_config(settings: &Settings) -> Result<MountConfig, Failure> {
+fn mount_config(settings: &RoleSettings) -> Result<MountConfig, CliError> {
     let timeout = settings.at_least("timeo", TIMEO_MIN)?;
     let operation_timeout = if settings.get("soft")? { timeout } else { WITHOUT_LIMIT };
     let session = SessionConfig { operation_timeout, ..SessionConfig::new(settings.get("meta")?) };

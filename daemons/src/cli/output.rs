@@ -1,14 +1,14 @@
 //! Output of subcommands. If the reader closes the pipe, as in `mooseng ns ls / | head -1`, the subcommand
 //! exits silently.
 
-use super::failure::Failure;
+use super::failure::CliError;
 use std::fmt::Display;
 use std::io::{self, Write};
 
-pub(super) fn print_line(line: impl Display) -> Result<(), Failure> {
+pub(super) fn print_line(line: impl Display) -> Result<(), CliError> {
     writeln!(io::stdout().lock(), "{line}").map_err(|error| match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure::BrokenPipe,
-        _ => Failure::Other(format!("standard output: {error}")),
+        io::ErrorKind::BrokenPipe => CliError::BrokenPipe,
+        _ => CliError::Other(format!("standard output: {error}")),
     })
 }
 

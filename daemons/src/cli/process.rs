@@ -1,9 +1,9 @@
 //! Shared code for long-running subcommands.
 
-use super::failure::Failure;
+use super::failure::CliError;
 use crate::http;
 use crate::machine::describe_listen_error;
-use crate::settings::Settings;
+use crate::settings::RoleSettings;
 use clap::{Arg, ArgMatches, value_parser};
 use futures::future::{Either, select};
 use mooseng_core::env::Address;
@@ -22,17 +22,17 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Builds a runtime on half of the CPUs, leaving the rest for disk I/O and the kernel. Requests are cheap, so
 /// moving one between threads costs more than queueing it.
-pub(super) fn runtime() -> Result<Runtime, Failure> {
+pub(super) fn runtime() -> Result<Runtime, CliError> {
     let processors = available_parallelism().map_or(1, NonZero::get);
     Builder::new_multi_thread()
         .worker_threads(processors.div_ceil(2))
         .enable_all()
         .build()
-        .map_err(|error| Failure::Other(format!("cannot start the runtime: {error}")))
+        .map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))
 }
 
 /// Runs the main task of a process. Does not wait for other tasks, which may hang in a system call.
-pub(super) fn run_main(main: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+pub(super) fn run_main(main: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
     let runtime = runtime()?;
     let result = runtime.block_on(main);
     runtime.shutdown_background();
@@ -48,8 +48,8 @@ pub(super) fn raise_open_files_limit() {
 }
 
 /// Resolves on SIGINT or SIGTERM.
-pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
-    let listen = |kind| signal(kind).map_err(|error| Failure::Other(format!("signal handler: {error}")));
+pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, CliError> {
+    let listen = |kind| signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     Ok(async move {
         select(pin!(interrupt.recv()), pin!(terminate.recv())).await;
@@ -60,9 +60,9 @@ pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
 /// is nothing to flush.
 pub(super) async fn run_until_signal<X: Display>(
     work: impl Future<Output = Result<(), X>>,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     match select(pin!(work), pin!(stop_signal()?)).await {
-        Either::Left((result, _)) => result.map_err(|error| Failure::Other(error.to_string())),
+        Either::Left((result, _)) => result.map_err(|error| CliError::Other(error.to_string())),
         Either::Right(((), _)) => Ok(()),
     }
 }
@@ -73,9 +73,9 @@ pub(super) fn parent_argument() -> Arg {
 }
 
 /// If `--parent` is given, has the kernel send `signal` to this process when the parent exits.
-pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<(), Failure> {
+pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<(), CliError> {
     let Some(parent) = matches.get_one::<i32>("parent") else { return Ok(()) };
-    let failed = |problem: String| Failure::Other(format!("--parent: {problem}"));
+    let failed = |problem: String| CliError::Other(format!("--parent: {problem}"));
     set_parent_process_death_signal(Some(signal)).map_err(|error| failed(error.to_string()))?;
     if getppid() != Pid::from_raw(*parent) {
         return Err(failed(format!("process {parent} is not the parent, or has exited")));
@@ -84,7 +84,7 @@ pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<(
 }
 
 /// Creates the data directory if it is missing.
-pub(super) fn create_data_dir(path: &Path) -> Result<(), Failure> {
+pub(super) fn create_data_dir(path: &Path) -> Result<(), CliError> {
     std::fs::create_dir_all(path).map_err(|error| {
         let why = match error.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
@@ -92,15 +92,18 @@ pub(super) fn create_data_dir(path: &Path) -> Result<(), Failure> {
             }
             _ => format!("{error}; specify a directory that this user can create and write to"),
         };
-        Failure::Other(format!("data: {}: {why}", path.display()))
+        CliError::Other(format!("data: {}: {why}", path.display()))
     })
 }
 
 /// Listens at the address of this key, if it is set.
-pub(super) async fn listen(settings: &Settings, key: &'static str) -> Result<Option<TcpListener>, Failure> {
+pub(super) async fn listen(
+    settings: &RoleSettings,
+    key: &'static str,
+) -> Result<Option<TcpListener>, CliError> {
     let Some(address) = settings.find::<Address>(key)? else { return Ok(None) };
     let listener = http::listen(&address).await;
     listener.map(Some).map_err(|error| {
-        Failure::Other(format!("{key}: {address}: cannot listen: {}", describe_listen_error(&error)))
+        CliError::Other(format!("{key}: {address}: cannot listen: {}", describe_listen_error(&error)))
     })
 }

@@ -3,7 +3,7 @@
 mod chunks;
 
 use super::client::{self, ClientSettings, run_client};
-use super::failure::Failure;
+use super::failure::CliError;
 use super::output::{count, escaped, human_size, print_line};
 use crate::machine::RealEnv;
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -27,7 +27,7 @@ pub(super) fn command() -> Command {
 
 type StatusResult = Result<StatusReply, CallError>;
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = ClientSettings::read(matches)?;
     run_client(async |env| {
         let results = join_all(settings.servers.iter().map(|server| fetch(&env, server, &settings))).await;
@@ -44,7 +44,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         }
         match results.iter().any(|(_, result)| result.is_ok()) {
             true => Ok(()),
-            false => Err(Failure::Other("no metadata server is responding".to_owned())),
+            false => Err(CliError::Other("no metadata server is responding".to_owned())),
         }
     })
 }

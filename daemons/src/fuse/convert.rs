@@ -1,7 +1,7 @@
 //! Conversions between FUSE types and MooseNG types.
 
 use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
-use mooseng_client::mount::{OpenMode, Reserve, Seek};
+use mooseng_client::mount::{AccessMode, Reserve, Seek};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, XattrMode};
 use mooseng_core::time::WallTime;
@@ -79,7 +79,7 @@ pub(super) fn permissions(mode: u32) -> u16 {
     (mode & 0o7_777) as u16
 }
 
-pub(super) fn open_mode(flags: i32) -> OpenMode {
+pub(super) fn open_mode(flags: i32) -> AccessMode {
     const ACCESS: i32 = 3;
     const WRITE_ONLY: i32 = 1;
     const READ_WRITE: i32 = 2;
@@ -89,7 +89,7 @@ pub(super) fn open_mode(flags: i32) -> OpenMode {
     const NO_ATIME: i32 = 0o1_000_000;
     let access = flags & ACCESS;
     let execute = flags & EXECUTE != 0;
-    OpenMode {
+    AccessMode {
         read: access != WRITE_ONLY && !execute,
         write: access == WRITE_ONLY || access == READ_WRITE,
         execute,
@@ -244,12 +244,12 @@ mod tests {
     #[test]
     fn decodes_open_flags() {
         let (read, write) = (true, true);
-        let none = OpenMode::default();
-        assert_eq!(open_mode(0o100_000), OpenMode { read, ..none });
-        assert_eq!(open_mode(0o2_001), OpenMode { write, append: true, ..none });
-        assert_eq!(open_mode(2), OpenMode { read, write, ..none });
-        assert_eq!(open_mode(0o40), OpenMode { execute: true, ..none });
-        assert_eq!(open_mode(0o1_000_000), OpenMode { read, keeps_atime: true, ..none });
+        let none = AccessMode::default();
+        assert_eq!(open_mode(0o100_000), AccessMode { read, ..none });
+        assert_eq!(open_mode(0o2_001), AccessMode { write, append: true, ..none });
+        assert_eq!(open_mode(2), AccessMode { read, write, ..none });
+        assert_eq!(open_mode(0o40), AccessMode { execute: true, ..none });
+        assert_eq!(open_mode(0o1_000_000), AccessMode { read, keeps_atime: true, ..none });
     }
 
     #[test]

@@ -7,7 +7,7 @@ mod connections;
 mod raw;
 mod status;
 
-use crate::http::Role;
+use crate::http::Monitored;
 use crate::machine::RealEnv;
 use calls::{CALL_TIMEOUT, GrpcCall, Proxy};
 use connections::connections;
@@ -40,7 +40,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Serves gRPC until the future is dropped.
-pub async fn serve(listener: TcpListener, channel: Channel<RealEnv>, env: RealEnv, role: Arc<dyn Role>) {
+pub async fn serve(listener: TcpListener, channel: Channel<RealEnv>, env: RealEnv, role: Arc<dyn Monitored>) {
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(report_health(role, reporter));
     let builder = || {
@@ -61,7 +61,7 @@ pub async fn serve(listener: TcpListener, channel: Channel<RealEnv>, env: RealEn
 }
 
 /// Periodically publishes the server's readiness as the health of each service.
-async fn report_health(role: Arc<dyn Role>, reporter: HealthReporter) {
+async fn report_health(role: Arc<dyn Monitored>, reporter: HealthReporter) {
     loop {
         let status = match role.ready().await {
             Ok(()) => ServingStatus::Serving,

@@ -1,5 +1,5 @@
 //! The HTTP monitoring endpoint: `/health`, `/ready` and `/metrics`. Serves one request per connection. The
-//! [`Role`] supplies the contents.
+//! [`Monitored`] supplies the contents.
 
 mod metrics;
 mod request;
@@ -24,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Readiness and metrics of a metadata server, chunk server or mount.
-pub trait Role: Send + Sync + 'static {
+pub trait Monitored: Send + Sync + 'static {
     /// `Ok` if the process can serve requests now, otherwise the reason.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>>;
 
@@ -37,7 +37,7 @@ pub async fn listen(address: &Address) -> io::Result<TcpListener> {
 }
 
 /// Serves HTTP until the future is dropped.
-pub async fn serve(listener: TcpListener, role: Arc<dyn Role>) {
+pub async fn serve(listener: TcpListener, role: Arc<dyn Monitored>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let (stream, permit) = accept(&listener, &permits).await;
@@ -64,7 +64,7 @@ pub(crate) async fn accept(
     }
 }
 
-async fn respond(mut stream: TcpStream, role: &dyn Role) -> io::Result<()> {
+async fn respond(mut stream: TcpStream, role: &dyn Monitored) -> io::Result<()> {
     let mut header = Vec::new();
     let parsed = loop {
         if let Some(parsed) = parse(&header) {
@@ -101,7 +101,7 @@ mod tests {
 
     struct NotReady;
 
-    impl Role for NotReady {
+    impl Monitored for NotReady {
         fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
             Box::pin(async { Err("no leader is known".to_owned()) })
         }

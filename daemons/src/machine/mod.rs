@@ -22,7 +22,7 @@ use crate::stderr;
 use log::Log;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use pool::Pool;
+use pool::ThreadPool;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -56,7 +56,7 @@ struct RealEnvState {
     disk: RealDisk,
     net: TcpNet<Tcp>,
     runtime: Handle,
-    compute: Pool,
+    compute: ThreadPool,
     log: Log,
     halt: Halt,
 }
@@ -91,7 +91,7 @@ impl RealEnv {
             disk,
             net: TcpNet::new(Tcp),
             runtime: Handle::current(),
-            compute: Pool::new(threads),
+            compute: ThreadPool::new(threads),
             log: Log::start(),
             halt,
         })))

@@ -18,9 +18,9 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// Starts threads on demand, and queues jobs when all of them are busy.
 #[derive(Clone)]
-pub(super) struct Pool(Arc<PoolCloseGuard>);
+pub(super) struct ThreadPool(Arc<PoolCloseGuard>);
 
-/// Stops the threads when the last `Pool` clone is dropped.
+/// Stops the threads when the last `ThreadPool` clone is dropped.
 struct PoolCloseGuard(Arc<PoolShared>);
 
 struct PoolShared {
@@ -43,7 +43,7 @@ struct PoolWorker {
     job: Mutex<Option<Job>>,
 }
 
-impl Pool {
+impl ThreadPool {
     pub(super) fn new(threads_max: usize) -> Self {
         assert!(threads_max > 0, "a pool needs at least one thread");
         Self(Arc::new(PoolCloseGuard(Arc::new(PoolShared { threads_max, state: Mutex::default() }))))
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn runs_all_jobs_within_the_thread_limit() {
-        let pool = Pool::new(3);
+        let pool = ThreadPool::new(3);
         let (busy, peak) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
         let until = Instant::now() + WAIT_MAX;
         let work = (0..200).map(|number| {
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn cancelling_skips_queued_jobs_but_finishes_running_ones() {
-        let pool = Pool::new(1);
+        let pool = ThreadPool::new(1);
         let (second_events, events) = mpsc::channel();
         let (resume, resumed) = mpsc::channel::<()>();
         let first_events = second_events.clone();
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn panic_reaches_the_caller_and_the_thread_survives() {
-        let pool = Pool::new(1);
+        let pool = ThreadPool::new(1);
         let failed = catch_unwind(AssertUnwindSafe(|| block_on(pool.run(|| panic!("a bug")))));
         assert_eq!(failed.unwrap_err().downcast_ref(), Some(&"a bug"));
         assert_eq!(block_on(pool.run(|| 5)), 5);
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn threads_end_with_their_pool() {
-        let pool = Pool::new(4);
+        let pool = ThreadPool::new(4);
         let shared = pool.0.0.clone();
         block_on(join_all((0..4).map(|_| pool.run(|| thread::sleep(Duration::from_millis(5))))));
         drop(pool);

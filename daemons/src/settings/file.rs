@@ -7,12 +7,12 @@ use std::path::Path;
 use toml::{Table, Value};
 
 #[derive(Debug, Default)]
-pub(super) struct File {
+pub(super) struct ConfigFile {
     path: String,
     values: BTreeMap<(String, String), String>,
 }
 
-impl File {
+impl ConfigFile {
     #[allow(clippy::disallowed_methods, reason = "the configuration is read before an `Env` exists")]
     pub(super) fn read(path: &Path, sections: &[&'static Section]) -> Result<Self, SettingsError> {
         let name = path.display().to_string();

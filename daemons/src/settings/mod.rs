@@ -13,14 +13,14 @@ mod value;
 pub use value::{ByteSize, FromText};
 
 use clap::{Arg, ArgMatches, Command};
-use file::File;
+use file::ConfigFile;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
 /// The definition of a setting.
 #[derive(Clone, Copy, Debug)]
-pub struct Key {
+pub struct SettingKey {
     /// The name in the file and in the flag, in kebab-case.
     pub name: &'static str,
     pub alias: Option<&'static str>,
@@ -39,11 +39,11 @@ pub const fn key(
     value_name: &'static str,
     default: Option<&'static str>,
     help: &'static str,
-) -> Key {
-    Key { name, alias: None, value_name, default, help }
+) -> SettingKey {
+    SettingKey { name, alias: None, value_name, default, help }
 }
 
-impl Key {
+impl SettingKey {
     pub const fn with_alias(self, alias: &'static str) -> Self {
         Self { alias: Some(alias), ..self }
     }
@@ -57,7 +57,7 @@ impl Key {
 #[derive(Clone, Copy, Debug)]
 pub struct Section {
     pub name: &'static str,
-    pub keys: &'static [Key],
+    pub keys: &'static [SettingKey],
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,7 +92,7 @@ pub enum SettingsError {
 
 /// The resolved values of one section.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct RoleSettings {
     section: &'static Section,
     values: BTreeMap<&'static str, (String, Source)>,
 }
@@ -124,7 +124,7 @@ impl Section {
     }
 }
 
-impl Settings {
+impl RoleSettings {
     /// Merges flags, environment, file and defaults. `sections` lists every valid section, so that typos in
     /// another role's section are found too.
     pub fn resolve(
@@ -134,8 +134,8 @@ impl Settings {
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, SettingsError> {
         let file = match flags.get_one::<String>("config") {
-            Some(path) => File::read(Path::new(path), sections)?,
-            None => File::default(),
+            Some(path) => ConfigFile::read(Path::new(path), sections)?,
+            None => ConfigFile::default(),
         };
         let mut values = BTreeMap::new();
         for key in section.keys {

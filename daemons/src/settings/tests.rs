@@ -24,7 +24,7 @@ fn flags(arguments: &[&str]) -> ArgMatches {
     command.try_get_matches_from(arguments).unwrap()
 }
 
-fn settings(arguments: &[&str], variables: &[(&str, &str)], file: &str) -> Settings {
+fn settings(arguments: &[&str], variables: &[(&str, &str)], file: &str) -> RoleSettings {
     let directory = TempDir::fresh();
     let path = directory.path().join("settings");
     std::fs::write(&path, file).unwrap();
@@ -32,7 +32,7 @@ fn settings(arguments: &[&str], variables: &[(&str, &str)], file: &str) -> Setti
     let arguments = [&["--config", &path_text], arguments].concat();
     let variable =
         |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-    Settings::resolve(&SECTION, &[&SECTION, &OTHER], &flags(&arguments), variable).unwrap()
+    RoleSettings::resolve(&SECTION, &[&SECTION, &OTHER], &flags(&arguments), variable).unwrap()
 }
 
 #[test]
@@ -92,11 +92,11 @@ fn a_bad_file_is_refused_in_one_line() {
         ("[meta]\npeers = \"a:1\"\nmembers = \"a:1\"\n", "F: `peers` in [meta] is set twice, once as `"),
         ("[meta]\n\nlisten = = 2\n", "F: line 3: "),
     ] {
-        let error = File::parse("F".to_owned(), text, &[&SECTION, &OTHER]).unwrap_err().to_string();
+        let error = ConfigFile::parse("F".to_owned(), text, &[&SECTION, &OTHER]).unwrap_err().to_string();
         assert!(error.starts_with(expected), "{text:?}: {error}");
         assert!(!error.contains('\n'), "{text:?}: {error:?}");
     }
-    let missing = File::read(Path::new("/nowhere/at/all"), &[&SECTION]).unwrap_err().to_string();
+    let missing = ConfigFile::read(Path::new("/nowhere/at/all"), &[&SECTION]).unwrap_err().to_string();
     assert!(missing.starts_with("/nowhere/at/all: "), "{missing}");
 }
 

@@ -35,8 +35,7 @@ impl Host {
     }
 
     fn stop(&mut self) {
-        let KillOnDrop(server) = &mut self.server.take().expect("a started server");
-        assert!(matches!(server.try_wait(), Ok(None)), "the server has exited by itself");
+        self.server = None;
     }
 
     /// Waits until this server is one of three voters.

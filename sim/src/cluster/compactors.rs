@@ -10,7 +10,7 @@ use crate::machine::SimEnv;
 use crate::plan::Plan;
 use futures::channel::oneshot;
 use futures::future::{pending, select};
-use mooseng_client::data::Store;
+use mooseng_client::data::SliceStore;
 use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, WorkerSession};
 use mooseng_client::file::{Delegation, FileService, PendingAnswer};
 use mooseng_client::{Answered, ClientError, SessionConfig};
@@ -65,7 +65,7 @@ impl Compactors {
         let mut config = self.session.clone();
         config.channel.versions = versions;
         let session = WorkerSession::new(&env, config);
-        let store = Store::new(&env, self.data.with_versions(versions).store, session.clone());
+        let store = SliceStore::new(&env, self.data.with_versions(versions).store, session.clone());
         let _running = RunningGuard::begin(&self.running);
         let (stop, stopped) = oneshot::channel();
         let worker = CompactionWorker {

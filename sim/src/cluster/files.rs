@@ -7,7 +7,7 @@ use crate::machine::SimEnv;
 use crate::model::contents::{DataChange, Origin, SeenRead, Tick, bytes_of};
 use crate::oracle::Fact;
 use crate::plan::{Action, FaultBudget, Plan};
-use mooseng_client::data::{ChunkServer, ServerSource, Store, StoreConfig};
+use mooseng_client::data::{ListedServer, ServerSource, SliceStore, SliceStoreConfig};
 use mooseng_client::file::{
     CommitLimits, Delegation, FileConfig, FileError, FileService, OpenFile, PendingAnswer,
 };
@@ -26,7 +26,7 @@ use std::time::Duration;
 /// A client's data path configuration.
 #[derive(Clone)]
 pub(super) struct DataConfig {
-    pub(super) store: StoreConfig,
+    pub(super) store: SliceStoreConfig,
     pub(super) file: FileConfig,
     pub(super) atime: AtimeConfig,
     pub(super) sync_streak_min: u8,
@@ -39,13 +39,13 @@ impl DataConfig {
         let data = &plan.knobs.data;
         let millis = Duration::from_millis;
         let deadline = millis(plan.knobs.deadline_ms);
-        let mut store = StoreConfig {
+        let mut store = SliceStoreConfig {
             rack: rack.into(),
             put_bytes_max: data.put_bytes_max as usize,
             put_timeout: millis(data.put_timeout_ms),
             read_timeout: millis(data.read_timeout_ms),
             write_max: deadline,
-            ..StoreConfig::default()
+            ..SliceStoreConfig::default()
         };
         (store.channel.versions, store.channel.cluster) = (channel.versions, channel.cluster);
         let (extents_max, slices_max) = (data.commit_extents_max as usize, data.commit_slices_max as usize);
@@ -119,7 +119,7 @@ impl FileService for SessionProxy {
 }
 
 impl ServerSource for SessionProxy {
-    async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
+    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         ServerSource::chunk_servers(&self.runner().await?.session).await
     }
 }
@@ -138,7 +138,7 @@ struct OpenedFile {
 pub(super) struct ClientFiles {
     client: Arc<Client>,
     env: SimEnv,
-    files: mooseng_client::file::Files<SimEnv>,
+    files: mooseng_client::file::OpenFileSet<SimEnv>,
     open: Mutex<BTreeMap<InodeId, Arc<OpenedFile>>>,
     damaged_max: usize,
 }
@@ -146,8 +146,9 @@ pub(super) struct ClientFiles {
 impl ClientFiles {
     pub(super) fn new(client: &Arc<Client>, env: &SimEnv, config: &DataConfig) -> Self {
         let proxy = || SessionProxy { client: client.clone(), env: env.clone() };
-        let store = Store::new(env, config.store.clone(), proxy());
-        let files = mooseng_client::file::Files::new(env, config.file.clone(), store, Arc::new(proxy()));
+        let store = SliceStore::new(env, config.store.clone(), proxy());
+        let files =
+            mooseng_client::file::OpenFileSet::new(env, config.file.clone(), store, Arc::new(proxy()));
         let damaged_max = config.damaged_max;
         Self { client: client.clone(), env: env.clone(), files, open: Mutex::default(), damaged_max }
     }

@@ -1,7 +1,7 @@
 //! The compaction worker's interface to the leader, over a session that reopens when lost.
 
 use super::super::service::{Delegation, FileService, PendingAnswer};
-use crate::data::{ChunkServer, ServerSource};
+use crate::data::{ListedServer, ServerSource};
 use crate::{ClientError, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::Env;
@@ -71,7 +71,7 @@ impl<E: Env> WorkerSession<E> {
 }
 
 impl<E: Env> ServerSource for WorkerSession<E> {
-    async fn chunk_servers(&self) -> Result<Vec<ChunkServer>, ClientError> {
+    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         ServerSource::chunk_servers(&self.current().await?).await
     }
 }

@@ -25,11 +25,11 @@ fn write(state: &mut FileState, offset: u64, bytes: &[u8], delegated_at: u64) {
 }
 
 fn write_as(state: &mut FileState, offset: u64, bytes: &[u8], delegation: Option<Delegation>) {
-    state.write(Piece { bytes, ..piece(offset, None) }, delegation);
+    state.write(WritePiece { bytes, ..piece(offset, None) }, delegation);
 }
 
-fn piece(offset: u64, continues: Option<u64>) -> Piece<'static> {
-    Piece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }
+fn piece(offset: u64, continues: Option<u64>) -> WritePiece<'static> {
+    WritePiece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }
 }
 
 fn sealed(state: &mut FileState) -> u64 {
@@ -184,7 +184,8 @@ fn an_append_is_dropped_after_a_failed_write() {
         write(&mut state, 0, b"abc", 0);
         let set = sealed(&mut state);
         let (report, _reported) = oneshot::channel();
-        let piece = Piece { offset: 0, bytes: b"def", clear_set_id: false, continues: None, append: true };
+        let piece =
+            WritePiece { offset: 0, bytes: b"def", clear_set_id: false, continues: None, append: true };
         state.queue_append(piece, report);
         state.finished(set, if fails { Err(FileError::TooLarge) } else { Ok(Some(size(3, 2))) });
         assert_eq!(state.reason_to_drop(set + 1).is_some(), fails);

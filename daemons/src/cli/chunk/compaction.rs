@@ -5,7 +5,7 @@ use crate::machine::RealEnv;
 use crate::stderr;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::SessionConfig;
-use mooseng_client::data::{Store, StoreConfig};
+use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::file::compactor::{CompactorConfig, WorkerSession, run};
 use mooseng_core::env::{Env, sleep};
 use mooseng_storage::{Identity, Role, StorageError};
@@ -43,10 +43,13 @@ async fn work(env: RealEnv, server: ChunkServerConfig, busy_permille_max: u32) {
     };
     let mut session = SessionConfig { members: server.members, ..SessionConfig::new(server.metadata) };
     session.channel.cluster = Some(cluster);
-    let store =
-        StoreConfig { rack: server.rack.as_str().into(), channel: session.channel, ..StoreConfig::default() };
+    let store = SliceStoreConfig {
+        rack: server.rack.as_str().into(),
+        channel: session.channel,
+        ..SliceStoreConfig::default()
+    };
     let leader = WorkerSession::new(&env, session);
-    let store = Store::new(&env, store, leader.clone());
+    let store = SliceStore::new(&env, store, leader.clone());
     let defaults = CompactorConfig::default();
     let busy_permille_min = defaults.busy_permille_min.min(busy_permille_max);
     run(env, CompactorConfig { busy_permille_min, busy_permille_max, ..defaults }, store, leader).await;

@@ -1,7 +1,7 @@
 //! Readiness and metrics of a chunk server. Both call `Status` on the server's RPC port, so they reflect what
 //! clients see.
 
-use crate::http::{Metrics, Role};
+use crate::http::{Metrics, Monitored};
 use crate::machine::RealEnv;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -28,7 +28,7 @@ impl ChunkRole {
     }
 }
 
-impl Role for ChunkRole {
+impl Monitored for ChunkRole {
     /// Ready once the server has opened its store and responds.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
         async {

@@ -2,7 +2,7 @@
 //! what clients see.
 
 use crate::cli::status::space_warning;
-use crate::http::{Metrics, Role};
+use crate::http::{Metrics, Monitored};
 use crate::machine::RealEnv;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -29,7 +29,7 @@ impl MetaRole {
     }
 }
 
-impl Role for MetaRole {
+impl Monitored for MetaRole {
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
             match self.status().await {

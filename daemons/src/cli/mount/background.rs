@@ -1,6 +1,6 @@
 //! Background mounts. `--background` returns once the file system is mounted, or reports the error.
 
-use super::super::failure::Failure;
+use super::super::failure::CliError;
 use crate::fuse::MountPoint;
 use rustix::process::{set_parent_process_death_signal, setsid};
 use std::ffi::OsString;
@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 pub(super) fn start(
     arguments: impl IntoIterator<Item = OsString>,
     place: &MountPoint,
-) -> Result<(), Failure> {
-    let failed = |error: io::Error| Failure::Other(format!("cannot start the mount process: {error}"));
+) -> Result<(), CliError> {
+    let failed = |error: io::Error| CliError::Other(format!("cannot start the mount process: {error}"));
     let mut process = Command::new(std::env::current_exe().map_err(failed)?)
         .args(arguments)
         .args(["--detached", "--parent", &std::process::id().to_string()])
@@ -31,7 +31,7 @@ pub(super) fn start(
     }
     let status = process.wait().map_err(failed)?;
     let line = output.lines().last().map(|line| line.trim_start_matches("mooseng: ").to_owned());
-    Err(Failure::Other(line.unwrap_or_else(|| format!("the mount process exited: {status}"))))
+    Err(CliError::Other(line.unwrap_or_else(|| format!("the mount process exited: {status}"))))
 }
 
 /// Detaches the child that `start` spawned from its parent's terminal.
@@ -41,8 +41,8 @@ pub(super) fn detach_terminal() {
 }
 
 /// Lets the waiting parent exit, and redirects log lines to syslog.
-pub(super) fn release_parent() -> Result<(), Failure> {
-    let failed = |error: io::Error| Failure::Other(format!("cannot go to the background: {error}"));
+pub(super) fn release_parent() -> Result<(), CliError> {
+    let failed = |error: io::Error| CliError::Other(format!("cannot go to the background: {error}"));
     set_parent_process_death_signal(None).map_err(|error| failed(error.into()))?;
     let logger = Command::new("logger")
         .args(["--tag", "mooseng"])

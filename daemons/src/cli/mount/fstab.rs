@@ -1,7 +1,7 @@
 //! The mount(8) helper, used for /etc/fstab entries and `mount -t`. mount(8) runs
 //! `mooseng SOURCE MOUNTPOINT -o OPTIONS`, possibly under the name `mount.fuse.mooseng`.
 
-use super::super::failure::Failure;
+use super::super::failure::CliError;
 use super::{SECTION, background};
 use crate::fuse::{KernelOptions, MountPoint};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -45,7 +45,7 @@ pub(in super::super) fn command() -> Command {
         .args([("fake", 'f'), ("no-mtab", 'n'), ("sloppy", 's'), ("verbose", 'v')].map(flag))
 }
 
-pub(in super::super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(in super::super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let source: &String = matches.get_one("source").expect("a required argument");
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let options = matches.get_many::<String>("options").into_iter().flatten();
@@ -74,7 +74,7 @@ struct FstabOptions {
 }
 
 impl FstabOptions {
-    fn read<'a>(options: impl Iterator<Item = &'a str>) -> Result<Self, Failure> {
+    fn read<'a>(options: impl Iterator<Item = &'a str>) -> Result<Self, CliError> {
         let mut read = Self::default();
         for option in options.filter(|option| !option.is_empty()) {
             let (name, ignored) = match option.split_once('=') {
@@ -89,7 +89,7 @@ impl FstabOptions {
                 _ if SECTION.keys.iter().any(|key| key.name == name) => {
                     read.flags.push(format!("--{option}"))
                 }
-                _ => return Err(Failure::Option(name.to_owned())),
+                _ => return Err(CliError::Option(name.to_owned())),
             }
         }
         Ok(read)

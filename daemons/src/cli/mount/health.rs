@@ -1,7 +1,7 @@
 //! Readiness and metrics of a mount.
 
 use crate::fuse::MountPoint;
-use crate::http::{Metrics, Role};
+use crate::http::{Metrics, Monitored};
 use crate::machine::RealEnv;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -39,7 +39,7 @@ impl MountRole {
     }
 }
 
-impl Role for MountRole {
+impl Monitored for MountRole {
     /// Ready if the file system is mounted and the metadata service responds.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
         async {

@@ -4,7 +4,7 @@ pub(super) mod path;
 mod show;
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
-use super::failure::Failure;
+use super::failure::CliError;
 use super::output::print_line;
 use crate::machine::RealEnv;
 use clap::{ArgMatches, Args, Command, Subcommand};
@@ -13,7 +13,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, Attr, AttrChange, DirEntry, FileKind, Name, Op, Query, Refusal, RenameMode, Target,
 };
-use path::Path;
+use path::NsPath;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
@@ -24,7 +24,7 @@ const PAGE: u32 = 1_000;
 enum NsCommand {
     /// List a directory
     Ls {
-        path: Path,
+        path: NsPath,
         /// Show attributes
         #[arg(short, long)]
         long: bool,
@@ -33,13 +33,13 @@ enum NsCommand {
     },
     /// Show the attributes of a file or directory
     Stat {
-        path: Path,
+        path: NsPath,
         #[arg(long)]
         json: bool,
     },
     /// Create a directory
     Mkdir {
-        path: Path,
+        path: NsPath,
         /// Create missing parents; no error if the directory exists
         #[arg(short, long)]
         parents: bool,
@@ -48,32 +48,32 @@ enum NsCommand {
     },
     /// Create an empty file
     Create {
-        path: Path,
+        path: NsPath,
         #[arg(short, long, value_parser = path::mode, default_value = "0644")]
         mode: u16,
     },
     /// Unlink a file
-    Rm { path: Path },
+    Rm { path: NsPath },
     /// Remove an empty directory
-    Rmdir { path: Path },
+    Rmdir { path: NsPath },
     /// Rename, replacing the target if it exists
     Mv {
-        source: Path,
-        target: Path,
+        source: NsPath,
+        target: NsPath,
         #[command(flatten)]
         mode: MoveMode,
     },
     /// Create a hard link
-    Ln { file: Path, path: Path },
+    Ln { file: NsPath, path: NsPath },
     /// Create a symbolic link to TARGET
-    Symlink { target: OsString, path: Path },
+    Symlink { target: OsString, path: NsPath },
     /// Print the target of a symbolic link
-    Readlink { path: Path },
+    Readlink { path: NsPath },
     /// Change permission bits
     Chmod {
         #[arg(value_parser = path::mode)]
         mode: u16,
-        path: Path,
+        path: NsPath,
     },
 }
 
@@ -92,7 +92,7 @@ pub(super) fn command() -> Command {
     with_subcommands::<NsCommand>("ns", "Inspect and modify the namespace without a mount")
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     with_namespace(settings, async |namespace| namespace.execute(subcommand).await)
 }
@@ -100,8 +100,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
 /// Runs a subcommand in a new session.
 pub(super) fn with_namespace(
     settings: ClientSettings,
-    subcommand: impl AsyncFnOnce(&Namespace) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    subcommand: impl AsyncFnOnce(&Namespace) -> Result<(), CliError>,
+) -> Result<(), CliError> {
     run_client(async |env| {
         let config =
             SessionConfig { operation_timeout: settings.timeout, ..SessionConfig::new(settings.servers) };
@@ -119,7 +119,7 @@ pub(super) struct Namespace {
 }
 
 impl Namespace {
-    async fn execute(&self, subcommand: NsCommand) -> Result<(), Failure> {
+    async fn execute(&self, subcommand: NsCommand) -> Result<(), CliError> {
         match subcommand {
             NsCommand::Ls { path, long, json } => return self.list(&path, long, json).await,
             NsCommand::Stat { path, json } => {
@@ -129,7 +129,7 @@ impl Namespace {
             NsCommand::Mkdir { path, parents: true, mode } => {
                 for path in path.prefixes() {
                     match self.create(&path, mode, FileKind::Directory).await {
-                        Err(Failure::Refused { refusal: Refusal::Exists, .. }) => {}
+                        Err(CliError::Refused { refusal: Refusal::Exists, .. }) => {}
                         other => other?,
                     }
                 }
@@ -173,7 +173,7 @@ impl Namespace {
         Ok(())
     }
 
-    async fn create(&self, path: &Path, mode: u16, kind: FileKind) -> Result<(), Failure> {
+    async fn create(&self, path: &NsPath, mode: u16, kind: FileKind) -> Result<(), CliError> {
         let (parent, name) = self.find_parent(path).await?;
         let (uid, gid) = uid_and_gid();
         let op = match kind {
@@ -183,7 +183,7 @@ impl Namespace {
         self.change(path, op).await
     }
 
-    async fn rename(&self, source: &Path, target: &Path, mode: &MoveMode) -> Result<(), Failure> {
+    async fn rename(&self, source: &NsPath, target: &NsPath, mode: &MoveMode) -> Result<(), CliError> {
         let (source_parent, source_name) = self.find_parent(source).await?;
         let (target_parent, target_name) = self.find_parent(target).await?;
         let mode = match mode {
@@ -195,7 +195,7 @@ impl Namespace {
         self.change(source, op).await
     }
 
-    async fn list(&self, path: &Path, long: bool, json: bool) -> Result<(), Failure> {
+    async fn list(&self, path: &NsPath, long: bool, json: bool) -> Result<(), CliError> {
         let directory = self.find(path).await?.inode;
         let mut cookie = 0;
         loop {
@@ -205,7 +205,9 @@ impl Namespace {
                     let query = Query::GetAttr { inode: entry.inode };
                     // The entry may have been removed since it was listed.
                     match self.query(path, query).await {
-                        Err(Failure::Refused { refusal: Refusal::Stale | Refusal::NotFound, .. }) => continue,
+                        Err(CliError::Refused { refusal: Refusal::Stale | Refusal::NotFound, .. }) => {
+                            continue;
+                        }
                         answer => Some(attr_of(answer?)?),
                     }
                 } else {
@@ -222,10 +224,10 @@ impl Namespace {
 
     async fn page(
         &self,
-        path: &Path,
+        path: &NsPath,
         directory: InodeId,
         cookie: u64,
-    ) -> Result<(Vec<DirEntry>, bool), Failure> {
+    ) -> Result<(Vec<DirEntry>, bool), CliError> {
         match self.query(path, Query::ReadDir { directory, cookie, limit: PAGE }).await? {
             Answer::Entries { entries, end } => Ok((entries, end)),
             other => Err(unexpected_reply(&other)),
@@ -233,7 +235,7 @@ impl Namespace {
     }
 
     /// Resolves a path to its attributes.
-    pub(super) async fn find(&self, path: &Path) -> Result<Attr, Failure> {
+    pub(super) async fn find(&self, path: &NsPath) -> Result<Attr, CliError> {
         let mut attr = attr_of(self.query(path, Query::GetAttr { inode: InodeId::ROOT }).await?)?;
         for name in path.names() {
             let query = Query::Lookup { parent: attr.inode, name: name.clone() };
@@ -243,46 +245,46 @@ impl Namespace {
     }
 
     /// Resolves a path to its parent directory and last component.
-    async fn find_parent(&self, path: &Path) -> Result<(InodeId, Name), Failure> {
+    async fn find_parent(&self, path: &NsPath) -> Result<(InodeId, Name), CliError> {
         let Some((parent, name)) = path.split_last() else {
             return Err(refused(path, Refusal::Invalid));
         };
         Ok((self.find(&parent).await?.inode, name))
     }
 
-    async fn must_be_directory(&self, path: &Path) -> Result<(), Failure> {
+    async fn must_be_directory(&self, path: &NsPath) -> Result<(), CliError> {
         match self.find(path).await?.kind {
             FileKind::Directory => Ok(()),
             _ => Err(refused(path, Refusal::NotDirectory)),
         }
     }
 
-    pub(super) async fn query(&self, path: &Path, query: Query) -> Result<Answer, Failure> {
+    pub(super) async fn query(&self, path: &NsPath, query: Query) -> Result<Answer, CliError> {
         let reply = self.session.query(&query).await?;
         reply.outcome.map_err(|refusal| refused(path, refusal))
     }
 
-    pub(super) async fn change(&self, path: &Path, op: Op) -> Result<(), Failure> {
+    pub(super) async fn change(&self, path: &NsPath, op: Op) -> Result<(), CliError> {
         let reply = self.session.mutate(&op).await?;
         reply.outcome.map(|_| ()).map_err(|refusal| refused(path, refusal))
     }
 }
 
-fn refused(path: &Path, refusal: Refusal) -> Failure {
-    Failure::Refused { path: path.to_string(), refusal }
+fn refused(path: &NsPath, refusal: Refusal) -> CliError {
+    CliError::Refused { path: path.to_string(), refusal }
 }
 
 fn uid_and_gid() -> (u32, u32) {
     (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
 }
 
-fn attr_of(answer: Answer) -> Result<Attr, Failure> {
+fn attr_of(answer: Answer) -> Result<Attr, CliError> {
     match answer {
         Answer::Attr(attr) => Ok(attr),
         other => Err(unexpected_reply(&other)),
     }
 }
 
-pub(super) fn unexpected_reply(answer: &Answer) -> Failure {
-    Failure::Other(format!("unexpected reply from the metadata service: {answer:?}"))
+pub(super) fn unexpected_reply(answer: &Answer) -> CliError {
+    CliError::Other(format!("unexpected reply from the metadata service: {answer:?}"))
 }

@@ -6,26 +6,26 @@ use std::str::FromStr;
 
 /// The components of an absolute path; empty for the root.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::cli) struct Path(Vec<Name>);
+pub(in crate::cli) struct NsPath(Vec<Name>);
 
-impl Path {
+impl NsPath {
     pub(in crate::cli) fn names(&self) -> &[Name] {
         &self.0
     }
 
     /// The parent directory and the last component; `None` for the root.
-    pub(in crate::cli) fn split_last(&self) -> Option<(Path, Name)> {
+    pub(in crate::cli) fn split_last(&self) -> Option<(NsPath, Name)> {
         let (last, parent) = self.0.split_last()?;
-        Some((Path(parent.to_vec()), last.clone()))
+        Some((NsPath(parent.to_vec()), last.clone()))
     }
 
     /// All prefixes, from the root's child to the path itself.
-    pub(in crate::cli) fn prefixes(&self) -> impl Iterator<Item = Path> {
-        (1..=self.0.len()).map(|length| Path(self.0[..length].to_vec()))
+    pub(in crate::cli) fn prefixes(&self) -> impl Iterator<Item = NsPath> {
+        (1..=self.0.len()).map(|length| NsPath(self.0[..length].to_vec()))
     }
 }
 
-impl FromStr for Path {
+impl FromStr for NsPath {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -34,14 +34,14 @@ impl FromStr for Path {
         };
         let parts = rest.split('/').filter(|part| !part.is_empty());
         let names = parts.map(|part| Name::new(part.to_owned()));
-        names.collect::<Result<_, _>>().map(Path).map_err(|refusal| match refusal {
+        names.collect::<Result<_, _>>().map(NsPath).map_err(|refusal| match refusal {
             Refusal::NameTooLong => refusal.to_string(),
             _ => "the path must not contain `.` or `..`".to_owned(),
         })
     }
 }
 
-impl fmt::Display for Path {
+impl fmt::Display for NsPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
             return f.write_str("/");
@@ -67,16 +67,16 @@ mod tests {
 
     #[test]
     fn paths_are_split_into_components() {
-        let path: Path = "//a/b c/".parse().unwrap();
+        let path: NsPath = "//a/b c/".parse().unwrap();
         assert_eq!(path.to_string(), "/a/b c");
         let (parent, name) = path.split_last().unwrap();
         assert_eq!((parent.to_string().as_str(), name.as_bytes()), ("/a", &b"b c"[..]));
         let prefixes: Vec<String> = path.prefixes().map(|path| path.to_string()).collect();
         assert_eq!(prefixes, ["/a", "/a/b c"]);
-        let root: Path = "/".parse().unwrap();
+        let root: NsPath = "/".parse().unwrap();
         assert_eq!((root.split_last(), root.to_string().as_str()), (None, "/"));
         for bad in ["", "a", "/..", "/a/./b"] {
-            assert!(bad.parse::<Path>().is_err(), "{bad:?}");
+            assert!(bad.parse::<NsPath>().is_err(), "{bad:?}");
         }
     }
 

@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_types, reason = "binds real sockets to check that ports are free")]
 
-use super::super::failure::Failure;
+use super::super::failure::CliError;
 use super::super::process::create_data_dir;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -19,9 +19,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Creates the directory and locks it exclusively until the returned file is closed.
-pub(super) fn lock_directory(path: &Path) -> Result<File, Failure> {
+pub(super) fn lock_directory(path: &Path) -> Result<File, CliError> {
     let shown = path.display();
-    let failed = |problem: &str| Failure::Other(format!("data: {shown}: {problem}"));
+    let failed = |problem: &str| CliError::Other(format!("data: {shown}: {problem}"));
     create_data_dir(path)?;
     let file = File::open(path).map_err(|error| failed(&format!("{error}; specify a readable directory")))?;
     retry_briefly(|| match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -53,7 +53,7 @@ pub(super) fn find_conflict<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Op
 }
 
 /// Checks that no other process listens on these ports.
-pub(super) fn check_free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Result<(), Failure> {
+pub(super) fn check_free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Result<(), CliError> {
     for Port { key, number, owner } in ports {
         let port = u16::try_from(*number).expect("the port range was validated");
         retry_briefly(|| {
@@ -64,14 +64,14 @@ pub(super) fn check_free<'p>(ports: impl IntoIterator<Item = &'p Port>) -> Resul
                     }
                     _ => (format!("cannot be bound: {error}"), format!("choose another --{key}")),
                 };
-                Failure::Other(format!("{key}: port {number}, for {owner}, {problem}; {remedy}"))
+                CliError::Other(format!("{key}: port {number}, for {owner}, {problem}; {remedy}"))
             })
         })?;
     }
     Ok(())
 }
 
-fn retry_briefly(mut attempt: impl FnMut() -> Result<(), Failure>) -> Result<(), Failure> {
+fn retry_briefly(mut attempt: impl FnMut() -> Result<(), CliError>) -> Result<(), CliError> {
     for _ in 0..RETRY_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis() {
         if attempt().is_ok() {
             return Ok(());

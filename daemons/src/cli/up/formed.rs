@@ -3,7 +3,7 @@
 //! Its name is `forming` until all servers are formatted, then `formed`. Only `forming` permits deleting
 //! server directories: they never served a request. A missing or unreadable `formed` proves nothing.
 
-use super::super::failure::Failure;
+use super::super::failure::CliError;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ const FORMING: &str = "forming";
 const FORMED: &str = "formed";
 
 /// Returns the metadata addresses, or `None` if the file does not exist.
-pub(super) fn read(data: &Path) -> Result<Option<String>, Failure> {
+pub(super) fn read(data: &Path) -> Result<Option<String>, CliError> {
     let path = data.join(FORMED);
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -21,12 +21,12 @@ pub(super) fn read(data: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// Records that formatting begins, and deletes the leftovers of an interrupted attempt.
-pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result<(), Failure> {
+pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result<(), CliError> {
     let forming = data.join(FORMING);
     let is_empty = |path: &Path| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
     for server in servers.iter().filter(|server| server.exists() && !is_empty(server)) {
         if !forming.exists() {
-            return Err(Failure::Other(format!(
+            return Err(CliError::Other(format!(
                 "data: {} is not empty, but {} is missing; write the cluster's addresses into that file \
                  (such as {addresses}), or choose another --data",
                 server.display(),
@@ -41,19 +41,19 @@ pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result
 }
 
 /// Records durably that all servers are formatted. No server may start before that.
-pub(super) fn finish(data: &Path) -> Result<(), Failure> {
+pub(super) fn finish(data: &Path) -> Result<(), CliError> {
     // The names of the server directories must be durable first.
     sync(data)?;
     fs::rename(data.join(FORMING), data.join(FORMED)).map_err(failure_at(data))?;
     sync(data)
 }
 
-fn sync(path: &Path) -> Result<(), Failure> {
+fn sync(path: &Path) -> Result<(), CliError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(failure_at(path))
 }
 
-fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> Failure {
-    move |error| Failure::Other(format!("{}: {error}", path.display()))
+fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliError {
+    move |error| CliError::Other(format!("{}: {error}", path.display()))
 }
 
 #[cfg(test)]

@@ -9,14 +9,14 @@ mod formed;
 mod logs;
 mod supervisor;
 
-use super::failure::Failure;
-use super::meta::{Format, LOST_AFTER, Peer, lost_after};
+use super::failure::CliError;
+use super::meta::{FormatJob, LOST_AFTER, Peer, lost_after};
 use super::output::announce;
 use super::process::{run_main, runtime, stop_signal};
 use super::settings;
 use crate::fuse::MountPoint;
 use crate::machine::RealEnv;
-use crate::settings::{Section, Settings, SettingsError, key};
+use crate::settings::{RoleSettings, Section, SettingsError, key};
 use crate::stderr;
 use claim::Port;
 use clap::{ArgMatches, Command};
@@ -73,7 +73,7 @@ pub(super) fn command() -> Command {
     SECTION.flags(Command::new("up").about("Run a whole cluster on this computer, until Ctrl-C"))
 }
 
-pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let mut cluster = Cluster::read(&settings(&SECTION, matches)?)?;
     // Use a separate runtime: dropping it releases all locks on the servers' directories.
     cluster.id = runtime()?.block_on(cluster.format_once())?;
@@ -91,7 +91,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         ));
         let result = supervisor.run(stop).await;
         report.abort();
-        result.map_err(Failure::Other)
+        result.map_err(CliError::Other)
     })
 }
 
@@ -116,7 +116,7 @@ async fn report(servers: Vec<Address>, cluster: Option<ClusterId>, place: Option
 
 /// Checks that `servers` consecutive ports starting at `port` are valid.
 fn check_ports(
-    settings: &Settings,
+    settings: &RoleSettings,
     key: &'static str,
     port: u64,
     servers: u64,
@@ -144,7 +144,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn read(settings: &Settings) -> Result<Self, Failure> {
+    fn read(settings: &RoleSettings) -> Result<Self, CliError> {
         let servers: u64 = settings.get("servers")?;
         if ![1, 3, 5].contains(&servers) {
             return Err(settings.invalid("servers", "is not supported", "1, 3 or 5").into());
@@ -176,7 +176,7 @@ impl Cluster {
     }
 
     /// Lists all ports and checks that none is assigned twice.
-    fn read_ports(settings: &Settings, servers: u64, chunks: u64) -> Result<Vec<Port>, Failure> {
+    fn read_ports(settings: &RoleSettings, servers: u64, chunks: u64) -> Result<Vec<Port>, CliError> {
         let mut ports = Vec::new();
         for (key, count, owner, first) in [
             ("port", servers, "metadata server", 1),
@@ -194,7 +194,7 @@ impl Cluster {
     }
 
     /// Prepares the default mount point. Without root or FUSE, the cluster runs unmounted.
-    fn default_mount(data: &Path) -> Result<Option<MountPoint>, Failure> {
+    fn default_mount(data: &Path) -> Result<Option<MountPoint>, CliError> {
         if !rustix::process::geteuid().is_root() {
             announce("not mounted: not running as root; pass `--mount DIRECTORY` to try fusermount3");
             return Ok(None);
@@ -203,7 +203,7 @@ impl Cluster {
         // A stale mount left by a killed process causes `AlreadyExists`. It is cleaned up below.
         match fs::create_dir_all(&point) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(Failure::Other(format!("{}: {error}", point.display())));
+                return Err(CliError::Other(format!("{}: {error}", point.display())));
             }
             _ => {}
         }
@@ -212,7 +212,7 @@ impl Cluster {
             .ok())
     }
 
-    fn read_chunks(settings: &Settings) -> Result<Vec<Peer>, Failure> {
+    fn read_chunks(settings: &RoleSettings) -> Result<Vec<Peer>, CliError> {
         let count: u64 = settings.get("chunks")?;
         if count > CHUNKS_MAX {
             return Err(settings.invalid("chunks", "is too many for one computer", "0 to 64").into());
@@ -230,7 +230,7 @@ impl Cluster {
     }
 
     /// Formats the metadata servers unless already done, and returns the cluster ID.
-    async fn format_once(&self) -> Result<Option<ClusterId>, Failure> {
+    async fn format_once(&self) -> Result<Option<ClusterId>, CliError> {
         if let Some(addresses) = formed::read(&self.data)? {
             self.check_addresses(addresses.trim())?;
             return Ok(self.read_id().await);
@@ -240,7 +240,7 @@ impl Cluster {
         let mut cluster = None;
         for (Peer { server, .. }, directory) in self.voters.iter().zip(directories) {
             let journal = JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::default() };
-            let format = Format { cluster, server: *server, voters: self.voters.clone(), journal };
+            let format = FormatJob { cluster, server: *server, voters: self.voters.clone(), journal };
             cluster = Some(format.execute(&directory).await?);
         }
         formed::finish(&self.data)?;
@@ -273,12 +273,12 @@ impl Cluster {
     }
 
     /// Checks that the addresses are unchanged, because members find each other by address.
-    fn check_addresses(&self, formed: &str) -> Result<(), Failure> {
+    fn check_addresses(&self, formed: &str) -> Result<(), CliError> {
         if formed == self.addresses() {
             return Ok(());
         }
         let data = self.data.display();
-        Err(Failure::Other(format!(
+        Err(CliError::Other(format!(
             "{data}: this cluster was created with {formed}; use the same --port and --servers, or another --data"
         )))
     }
@@ -292,9 +292,9 @@ impl Cluster {
         self.id.map_or(String::new(), |id| id.0.to_string())
     }
 
-    fn process_specs(&self) -> Result<Vec<ProcessSpec>, Failure> {
+    fn process_specs(&self) -> Result<Vec<ProcessSpec>, CliError> {
         let program =
-            std::env::current_exe().map_err(|error| Failure::Other(format!("executable path: {error}")))?;
+            std::env::current_exe().map_err(|error| CliError::Other(format!("executable path: {error}")))?;
         let metadata = self.voters.iter().map(|peer| {
             let others = self.voters.iter().filter(|other| other.server != peer.server);
             let others = others.map(|peer| peer.address.as_str()).collect::<Vec<_>>().join(",");
@@ -330,11 +330,11 @@ impl Cluster {
         role: &str,
         peer: &Peer,
         flags: &[(&str, String)],
-    ) -> Result<ProcessSpec, Failure> {
+    ) -> Result<ProcessSpec, CliError> {
         let Peer { server, address } = peer;
         let directory = self.data.join(format!("{role}-{}", server.0));
         fs::create_dir_all(&directory)
-            .map_err(|error| Failure::Other(format!("{}: {error}", directory.display())))?;
+            .map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
         let mut arguments: Vec<OsString> = vec![role.into(), "--data".into(), directory.into()];
         let common = [
             ("--server", server.0.to_string()),

@@ -1,7 +1,7 @@
 //! Open files, and extents that can be sent to a socket without copying.
 
 use super::{Root, disk_error, fdatasync};
-use crate::machine::pool::Pool;
+use crate::machine::pool::ThreadPool;
 use bytes::Bytes;
 use mooseng_core::env::{DiskError, Extent, File};
 use rustix::buffer::spare_capacity;
@@ -23,7 +23,7 @@ pub(super) struct FileInner {
     pub(super) inode: u64,
     pub(super) path: String,
     pub(super) root: Arc<Root>,
-    pub(super) pool: Pool,
+    pub(super) pool: ThreadPool,
 }
 
 impl FileInner {

@@ -7,7 +7,7 @@ mod path;
 pub use file::{RealExtent, RealFile};
 
 use super::StartError;
-use super::pool::Pool;
+use super::pool::ThreadPool;
 use file::FileInner;
 use mooseng_core::env::{Disk, DiskError, DiskSpace, OpenMode};
 use mooseng_core::random::mix;
@@ -27,7 +27,7 @@ const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Clone)]
 pub struct RealDisk {
     root: Option<Arc<Root>>,
-    pool: Pool,
+    pool: ThreadPool,
 }
 
 /// The data directory, locked while in use.
@@ -82,12 +82,12 @@ impl RealDisk {
             other => refuse(other.to_string(), "use a file system that supports flock"),
         })?;
         let root = Root { path: path.to_owned(), directory, failures: SyncFailures::default() };
-        Ok(Self { root: Some(Arc::new(root)), pool: Pool::new(IO_THREADS_MAX) })
+        Ok(Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) })
     }
 
     /// A disk on which every operation fails.
     pub(super) fn absent() -> Self {
-        Self { root: None, pool: Pool::new(1) }
+        Self { root: None, pool: ThreadPool::new(1) }
     }
 
     /// Identifies the file system of the data directory; 0 if unknown. Device numbers are unique only under

@@ -11,7 +11,7 @@ use crate::model::Expected;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::lock::Mutex as AsyncMutex;
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
-use mooseng_client::mount::{FsError, HandleId, OpenMode};
+use mooseng_client::mount::{AccessMode, FsError, HandleId};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Caller, FileKind};
@@ -152,7 +152,7 @@ impl MountClient {
             return Err(StepError::Absent);
         }
         self.record_read(inode);
-        let mode = OpenMode { read: true, ..OpenMode::default() };
+        let mode = AccessMode { read: true, ..AccessMode::default() };
         let opened = self.mount.open_file(&Caller::ROOT, inode, mode).await;
         if opened.as_ref().is_ok_and(|opened| !opened.keep_cache) {
             self.pages().invalidate(inode);

@@ -3,15 +3,15 @@
 use super::super::workload::StepError;
 use super::{MountClient, ROOT};
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
-use mooseng_client::mount::{FsError, OpenMode};
+use mooseng_client::mount::{AccessMode, FsError};
 use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Name, Op, Query, XattrName};
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
-pub(super) const READ_AND_WRITE: OpenMode =
-    OpenMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
+pub(super) const READ_AND_WRITE: AccessMode =
+    AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
 
 impl MountClient {
     pub(super) async fn find(&self, path: &StepPath) -> Result<InodeId, StepError> {
