@@ -88,13 +88,10 @@ pub fn is_deletable(state: &State, slice: SliceId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{at_second, with_bug};
     use crate::repair::tests::Cluster;
 
     const GRACE: Duration = Duration::from_secs(10);
-
-    fn at(seconds: u64) -> Instant {
-        Instant::ZERO + Duration::from_secs(seconds)
-    }
 
     /// The second in which each of two slices is deleted. They become garbage 5 s apart.
     fn deleted() -> [u64; 2] {
@@ -107,7 +104,7 @@ mod tests {
                     cluster.mark_garbage(*slice);
                 }
             }
-            let round = collector.round(&cluster.state, at(second), GRACE, 100);
+            let round = collector.round(&cluster.state, at_second(second), GRACE, 100);
             for slice in round.slices {
                 assert!(cluster.state.garbage.remove(&slice).is_some(), "{slice} is deleted once");
                 let number = slices.iter().position(|known| *known == slice).unwrap();
@@ -125,19 +122,21 @@ mod tests {
 
     #[test]
     fn detects_planted_bug_slice_deleted_under_a_reader() {
-        mooseng_core::plant::activate(Some("slice-deleted-under-a-reader"));
-        let deleted = deleted();
-        mooseng_core::plant::activate(None);
-        assert_eq!(deleted, [3, 8]);
+        assert_eq!(with_bug("slice-deleted-under-a-reader", deleted), [3, 8]);
+    }
+
+    /// Garbage slices, numbered from 1, with a copy on each of these servers.
+    fn garbage<const N: usize>(servers: [[u64; 2]; N]) -> (Cluster, [SliceId; N]) {
+        let mut cluster = Cluster::new();
+        let slices = std::array::from_fn(|at| cluster.slice(at as u64 + 1, "copies=2", &servers[at]));
+        slices.iter().for_each(|slice| cluster.mark_garbage(*slice));
+        (cluster, slices)
     }
 
     #[test]
     fn round_groups_parts_by_server() {
-        let mut cluster = Cluster::new();
-        let slices = [(1, [1, 2]), (2, [2, 3]), (3, [1, 2])];
-        let slices = slices.map(|(counter, parts)| cluster.slice(counter, "copies=2", &parts));
-        slices.iter().for_each(|slice| cluster.mark_garbage(*slice));
-        let round = GarbageCollector::default().round(&cluster.state, at(1), Duration::ZERO, 2);
+        let (cluster, slices) = garbage([[1, 2], [2, 3], [1, 2]]);
+        let round = GarbageCollector::default().round(&cluster.state, at_second(1), Duration::ZERO, 2);
         assert_eq!(round.slices, slices[..2]);
         let part = |number: usize, index| PartId { slice: slices[number], index };
         let parts = [(1, vec![part(0, 0)]), (2, vec![part(0, 1), part(1, 0)]), (3, vec![part(1, 1)])];
@@ -146,12 +145,10 @@ mod tests {
 
     #[test]
     fn round_resumes_after_the_last_one_and_wraps_around() {
-        let mut cluster = Cluster::new();
-        let slices = [1, 2, 3, 4, 5].map(|counter| cluster.slice(counter, "copies=2", &[1, 2]));
-        slices.iter().for_each(|slice| cluster.mark_garbage(*slice));
+        let (mut cluster, slices) = garbage([[1, 2]; 5]);
         let mut collector = GarbageCollector::default();
         let mut round = |cluster: &Cluster, seconds| {
-            let round = collector.round(&cluster.state, at(seconds), Duration::ZERO, 2);
+            let round = collector.round(&cluster.state, at_second(seconds), Duration::ZERO, 2);
             round.slices.iter().map(|slice| slice.counter()).collect::<Vec<u64>>()
         };
         let rounds = [1, 2, 3].map(|seconds| round(&cluster, seconds));
@@ -162,15 +159,12 @@ mod tests {
 
     #[test]
     fn a_server_that_cannot_delete_holds_up_only_its_own_slices() {
-        let mut cluster = Cluster::new();
-        let slices = [(1, [1, 2]), (2, [2, 3]), (3, [4, 5]), (4, [3, 1])];
-        let slices = slices.map(|(counter, parts)| cluster.slice(counter, "copies=2", &parts));
-        slices.iter().for_each(|slice| cluster.mark_garbage(*slice));
+        let (mut cluster, slices) = garbage([[1, 2], [2, 3], [4, 5], [3, 1]]);
         let (mut collector, mut rounds) = (GarbageCollector::default(), 0);
         while cluster.state.garbage.len() > 2 {
             rounds += 1;
             assert!(rounds < 5, "the slices at server 2 come first and hold up the others");
-            let round = collector.round(&cluster.state, at(rounds), Duration::ZERO, 2);
+            let round = collector.round(&cluster.state, at_second(rounds), Duration::ZERO, 2);
             let deleted = round.deleted(&[ServerId(2)]);
             deleted.iter().for_each(|slice| _ = cluster.state.garbage.remove(slice));
         }

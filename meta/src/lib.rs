@@ -5,6 +5,8 @@ pub mod collect;
 pub mod command;
 pub mod compaction;
 pub mod files;
+#[cfg(test)]
+mod fixtures;
 pub mod group;
 pub mod image;
 pub mod inventory;

@@ -202,17 +202,14 @@ impl Registry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::at_second;
     use mooseng_core::id::SliceId;
 
     const SPACE: ServerSpace = ServerSpace { total: 100, free: 40, disk: 7 };
 
-    fn at(seconds: u64) -> Instant {
-        Instant::ZERO + Duration::from_secs(seconds)
-    }
-
     fn registry() -> Registry {
         let mut registry = Registry::new(RegistryConfig::default());
-        registry.lead(1, at(100));
+        registry.lead(1, at_second(100));
         registry
     }
 
@@ -220,15 +217,12 @@ mod tests {
     fn server_goes_from_alive_to_silent_to_lost_and_back() {
         let mut registry = registry();
         let server = ServerId(1);
-        registry.record_heartbeat(server, 1, SPACE, at(100));
-        let liveness = |registry: &Registry, seconds| registry.liveness(server, at(seconds));
-        assert_eq!((liveness(&registry, 100), liveness(&registry, 102)), (Liveness::Alive, Liveness::Alive));
-        assert_eq!(
-            (liveness(&registry, 103), liveness(&registry, 159)),
-            (Liveness::Silent, Liveness::Silent)
-        );
+        registry.record_heartbeat(server, 1, SPACE, at_second(100));
+        let liveness = |registry: &Registry, seconds| registry.liveness(server, at_second(seconds));
+        assert_eq!([100, 102].map(|seconds| liveness(&registry, seconds)), [Liveness::Alive; 2]);
+        assert_eq!([103, 159].map(|seconds| liveness(&registry, seconds)), [Liveness::Silent; 2]);
         assert_eq!(liveness(&registry, 160), Liveness::Lost);
-        registry.record_heartbeat(server, 1, SPACE, at(170));
+        registry.record_heartbeat(server, 1, SPACE, at_second(170));
         assert_eq!((liveness(&registry, 171), registry.space(server)), (Liveness::Alive, SPACE));
     }
 
@@ -237,17 +231,17 @@ mod tests {
     fn new_leader_waits_the_full_timeout_before_declaring_a_server_lost() {
         let mut registry = registry();
         let (known, never) = (ServerId(1), ServerId(2));
-        registry.record_heartbeat(known, 1, SPACE, at(100));
-        assert_eq!(registry.liveness(never, at(101)), Liveness::Silent);
-        registry.lead(2, at(500));
+        registry.record_heartbeat(known, 1, SPACE, at_second(100));
+        assert_eq!(registry.liveness(never, at_second(101)), Liveness::Silent);
+        registry.lead(2, at_second(500));
         for server in [known, never] {
-            assert_eq!(registry.liveness(server, at(500)), Liveness::Silent);
-            assert_eq!(registry.liveness(server, at(559)), Liveness::Silent);
-            assert_eq!(registry.liveness(server, at(560)), Liveness::Lost);
+            assert_eq!(registry.liveness(server, at_second(500)), Liveness::Silent);
+            assert_eq!(registry.liveness(server, at_second(559)), Liveness::Silent);
+            assert_eq!(registry.liveness(server, at_second(560)), Liveness::Lost);
         }
-        registry.record_heartbeat(known, 1, SPACE, at(561));
-        registry.lead(2, at(562));
-        assert_eq!(registry.liveness(known, at(562)), Liveness::Alive, "the same term resets nothing");
+        registry.record_heartbeat(known, 1, SPACE, at_second(561));
+        registry.lead(2, at_second(562));
+        assert_eq!(registry.liveness(known, at_second(562)), Liveness::Alive, "the same term resets nothing");
     }
 
     #[test]
@@ -266,15 +260,13 @@ mod tests {
         let mut registry = registry();
         let (server, part) = (ServerId(1), PartId { slice: SliceId::from_raw(7).unwrap(), index: 0 });
         assert!(registry.listed_intact(part, server, 1));
-        registry.record_heartbeat(server, 1, SPACE, at(100));
+        registry.record_heartbeat(server, 1, SPACE, at_second(100));
         registry.mark_damaged(part, server);
-        registry.record_heartbeat(server, 2, SPACE, at(101));
+        registry.record_heartbeat(server, 2, SPACE, at_second(101));
         registry.mark_unrepairable(part, server);
         assert!(!registry.listed_intact(part, server, 2) && registry.is_damaged(part, server));
-        assert!(
-            registry.listed_intact(part, server, 1) && !registry.is_damaged(part, server),
-            "verified again"
-        );
+        assert!(registry.listed_intact(part, server, 1), "verified again");
+        assert!(!registry.is_damaged(part, server));
     }
 
     #[test]
@@ -302,12 +294,14 @@ mod tests {
     #[test]
     fn server_id_is_taken_while_its_incarnation_is_alive() {
         let (server, mut registry) = (ServerId(7), registry());
-        assert!(registry.is_taken(server, 1, at(101)), "a new leader has no heartbeats yet");
-        assert!(!registry.is_taken(server, 1, at(103)));
+        assert!(registry.is_taken(server, 1, at_second(101)), "a new leader has no heartbeats yet");
+        assert!(!registry.is_taken(server, 1, at_second(103)));
         assert!(registry.is_current(server, 1) && registry.is_current(server, 2));
-        registry.record_heartbeat(server, 1, SPACE, at(110));
+        registry.record_heartbeat(server, 1, SPACE, at_second(110));
         assert!(registry.is_current(server, 1) && !registry.is_current(server, 2));
-        assert!(!registry.is_taken(server, 1, at(111)) && registry.is_taken(server, 2, at(111)));
-        assert!(!registry.is_taken(server, 2, at(113)), "the old incarnation timed out");
+        assert!(
+            !registry.is_taken(server, 1, at_second(111)) && registry.is_taken(server, 2, at_second(111))
+        );
+        assert!(!registry.is_taken(server, 2, at_second(113)), "the old incarnation timed out");
     }
 }

@@ -1,11 +1,10 @@
 //! Tests which data the planner copies, in which jobs, and how it assigns them to workers.
 
 use super::*;
-use crate::state::{Pending, StateConfig};
-use mooseng_core::class::StorageClass;
-use mooseng_core::id::{IdKind, ServerId, SessionId, Slot};
+use crate::fixtures::{at_second, with_bug};
+use crate::state::StateConfig;
+use mooseng_core::id::{IdKind, ServerId, Slot};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::time::WallTime;
 
 const SMALL: CompactionConfig = CompactionConfig {
     live_permille: 500,
@@ -27,10 +26,6 @@ const WRITTEN: WallTime = WallTime(1_000_000_000_000_000);
 
 fn file(counter: u64) -> InodeId {
     InodeId::new(0, IdKind::File, Slot::default(), counter).unwrap()
-}
-
-fn at(seconds: u64) -> Instant {
-    Instant::ZERO + Duration::from_secs(seconds)
 }
 
 fn extent(slice: SliceId, offset: u64, length: u32, slice_offset: u32) -> FileExtent {
@@ -67,8 +62,6 @@ impl Files {
     fn slice(&mut self, inode: InodeId, length: u32, live: &[(u64, u32, u32)]) -> SliceId {
         self.slices += 1;
         let slice = SliceId::from_raw(self.slices).unwrap();
-        self.state.pending.insert(slice, Pending { session: SessionId(1) });
-        self.state.pending_of.insert((SessionId(1), slice), ());
         let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
         self.state.make_live(&SliceInfo::stored(slice, StorageClass::default(), length, parts));
         for (offset, length, slice_offset) in live {
@@ -93,21 +86,12 @@ fn slices_of_which_less_than_half_is_live_are_copied_file_by_file() {
     files.slice(file(2), 1_000, &[(0, 1_000, 0)]);
     let third = files.slice(file(3), 100, &[(0, 49, 9)]);
     let mut planner = Planner::new(SMALL);
-    let expected = [
-        (
-            file(1),
-            vec![
-                extent(first, 0, 10, 0),
-                extent(second, 10, 10, 0),
-                extent(first, 50, 10, 50),
-                extent(first, 500, 10, 70),
-            ],
-        ),
-        (file(3), vec![extent(third, 0, 49, 9)]),
-    ];
-    assert_eq!(all(&mut planner, &files.state, at(1)), expected);
-    assert_eq!(all(&mut planner, &files.state, at(2)), [], "the jobs are assigned");
-    assert_eq!(all(&mut planner, &files.state, at(61)), expected, "the jobs timed out");
+    let of_first = [(first, 0, 0), (second, 10, 0), (first, 50, 50), (first, 500, 70)];
+    let of_first = of_first.map(|(slice, offset, slice_offset)| extent(slice, offset, 10, slice_offset));
+    let expected = [(file(1), of_first.to_vec()), (file(3), vec![extent(third, 0, 49, 9)])];
+    assert_eq!(all(&mut planner, &files.state, at_second(1)), expected);
+    assert_eq!(all(&mut planner, &files.state, at_second(2)), [], "the jobs are assigned");
+    assert_eq!(all(&mut planner, &files.state, at_second(61)), expected, "the jobs timed out");
 }
 
 #[test]
@@ -115,17 +99,15 @@ fn finished_job_can_be_planned_again() {
     let mut files = Files::new(1);
     let slice = files.slice(file(1), 100, &[(0, 10, 0)]);
     let mut planner = Planner::new(SMALL);
+    let next = |planner: &mut Planner, seconds| planner.next(&files.state, at_second(seconds), WRITTEN);
     planner.lead(3);
-    let job = planner.next(&files.state, at(1), WRITTEN).unwrap();
+    let job = next(&mut planner, 1).unwrap();
     assert_eq!((job.number, job.slices[0].slice, job.class), (3 << 32 | 1, slice, StorageClass::default()));
-    assert_eq!(planner.next(&files.state, at(2), WRITTEN), None);
+    assert_eq!(next(&mut planner, 2), None);
     planner.finished(job.number);
-    assert_eq!(
-        planner.next(&files.state, at(3), WRITTEN).map(|again| again.extents),
-        Some(job.extents.clone())
-    );
+    assert_eq!(next(&mut planner, 3).unwrap().extents, job.extents);
     planner.lead(4);
-    assert_eq!(planner.next(&files.state, at(4), WRITTEN).map(|again| again.extents), Some(job.extents));
+    assert_eq!(next(&mut planner, 4).unwrap().extents, job.extents);
 }
 
 #[test]
@@ -135,7 +117,7 @@ fn worker_gets_its_job_again_after_a_lost_reply() {
     let mut planner = Planner::new(SMALL);
     let mut next = |finished, worker| {
         planner.finished(finished);
-        planner.next_for(worker, &files.state, at(1), WRITTEN)
+        planner.next_for(worker, &files.state, at_second(1), WRITTEN)
     };
     let first = next(0, 7).unwrap();
     let second = next(0, 7).unwrap();
@@ -150,10 +132,10 @@ fn job_omits_ranges_changed_since_the_scan() {
     let slice = files.slice(file(1), 1_000, &[(0, 10, 0), (20, 10, 20)]);
     let other = files.slice(file(1), 2_000, &[(40, 990, 0)]);
     let mut planner = Planner::new(SMALL);
-    let first = planner.next(&files.state, at(1), WRITTEN).unwrap();
+    let first = planner.next(&files.state, at_second(1), WRITTEN).unwrap();
     assert_eq!(first.extents, [extent(slice, 0, 10, 0), extent(slice, 20, 10, 20)]);
     files.state.cut(file(1), &extent(other, 40, 990, 0), 100, 200);
-    let second = planner.next(&files.state, at(1), WRITTEN).unwrap();
+    let second = planner.next(&files.state, at_second(1), WRITTEN).unwrap();
     assert_eq!(second.extents, [extent(other, 40, 60, 0), extent(other, 200, 830, 160)]);
 }
 
@@ -165,12 +147,10 @@ fn scan_in_small_steps_finds_the_same_extents() {
         files.slice(file(1 + number % 9), 100, &[(offset, 10, 0), (offset + 20, 10, 20)]);
     }
     let found = |config| {
-        let found = all(&mut Planner::new(config), &files.state, at(1));
+        let found = all(&mut Planner::new(config), &files.state, at_second(1));
         assert!(found.iter().all(|(_, extents)| extents.len() <= config.extents_max));
-        let mut extents: Vec<_> = found
-            .into_iter()
-            .flat_map(|(inode, extents)| extents.into_iter().map(move |one| (inode, one)))
-            .collect();
+        let extents = found.into_iter().flat_map(|(inode, of)| of.into_iter().map(move |one| (inode, one)));
+        let mut extents: Vec<_> = extents.collect();
         extents.sort();
         extents
     };
@@ -188,7 +168,7 @@ fn a_long_extent_is_copied_piece_by_piece() {
     files.slice(file(1), 100, &[(90, 3, 40), (80, 3, 50)]);
     let lengths = |bytes_max| -> Vec<Vec<u32>> {
         let mut planner = Planner::new(CompactionConfig { bytes_max, ..SMALL });
-        let jobs = all(&mut planner, &files.state, at(1)).into_iter();
+        let jobs = all(&mut planner, &files.state, at_second(1)).into_iter();
         jobs.map(|(_, extents)| extents.iter().map(|extent| extent.length).collect()).collect()
     };
     assert_eq!(lengths(10), [vec![3, 3], vec![10], vec![10], vec![5]]);
@@ -204,7 +184,7 @@ fn copied_together() -> Vec<Vec<usize>> {
         files.slice(file(1), 100, &[(offset, length, 0), (1_000 + offset, length, 50)])
     });
     let mut planner = Planner::new(CompactionConfig { found_max: 4, ..SMALL });
-    let jobs = all(&mut planner, &files.state, at(1)).into_iter();
+    let jobs = all(&mut planner, &files.state, at_second(1)).into_iter();
     let copies =
         |extents: &[FileExtent], slice| extents.iter().filter(|extent| extent.slice == slice).count();
     jobs.map(|(_, extents)| (0..4).filter(|number| copies(&extents, slices[*number]) == 2).collect())
@@ -218,10 +198,7 @@ fn the_emptiest_slices_of_a_file_are_copied_first() {
 
 #[test]
 fn detects_planted_bug_emptiest_slices_left_alone() {
-    mooseng_core::plant::activate(Some("emptiest-slices-left-alone"));
-    let copied = copied_together();
-    mooseng_core::plant::activate(None);
-    assert_eq!(copied, [[0, 1], [2, 3]]);
+    assert_eq!(with_bug("emptiest-slices-left-alone", copied_together), [[0, 1], [2, 3]]);
 }
 
 #[test]
@@ -236,12 +213,16 @@ fn fragmented_region_is_copied_once_the_file_is_idle() {
     }
     let found = |seconds: i64| {
         let (mut planner, wall) = (Planner::new(SMALL), WallTime(WRITTEN.0 + seconds * 1_000_000_000));
-        let jobs = (0..10).filter_map(|_| planner.next(&files.state, at(1), wall));
+        let jobs = (0..10).filter_map(|_| planner.next(&files.state, at_second(1), wall));
         jobs.map(|job| (job.extents[0].offset, job.extents.len())).collect::<Vec<_>>()
     };
     assert_eq!((found(599), found(601)), (vec![], vec![(0, 4), (2 * mib, 4)]));
     let mut urgent = Planner::new(CompactionConfig { extents_urgent: 11, ..SMALL });
-    assert_eq!(all(&mut urgent, &files.state, at(1)).len(), 2, "also a busy file, when memory is short");
+    assert_eq!(
+        all(&mut urgent, &files.state, at_second(1)).len(),
+        2,
+        "also a busy file, when memory is short"
+    );
 }
 
 #[test]
@@ -250,20 +231,20 @@ fn slices_follow_the_storage_class_of_their_file_when_there_are_enough_servers()
     let slice = files.slice(file(1), 100, &[(0, 100, 0)]);
     files.slice(file(2), 100, &[(0, 100, 0)]);
     files.state.inodes.change(&file(1), |record| record.set_class("copies=3".parse().unwrap()));
-    assert_eq!(all(&mut Planner::new(SMALL), &files.state, at(1)), []);
+    assert_eq!(all(&mut Planner::new(SMALL), &files.state, at_second(1)), []);
     for server in 1..=3 {
         let record = crate::state::ChunkServerRecord { address: "c:1".into(), rack: "".into() };
         files.state.chunk_servers.insert(ServerId(server), record);
     }
     let expected = [(file(1), vec![extent(slice, 0, 100, 0)])];
-    assert_eq!(all(&mut Planner::new(SMALL), &files.state, at(1)), expected);
+    assert_eq!(all(&mut Planner::new(SMALL), &files.state, at_second(1)), expected);
 }
 
 #[test]
 fn fuller_slices_are_copied_while_more_than_a_third_of_all_data_is_dead() {
     let mut files = Files::new(1);
     let slice = files.slice(file(1), 100, &[(0, 60, 0)]);
-    let found = |files: &Files| all(&mut Planner::new(SMALL), &files.state, at(1));
+    let found = |files: &Files| all(&mut Planner::new(SMALL), &files.state, at_second(1));
     assert_eq!(found(&files), [(file(1), vec![extent(slice, 0, 60, 0)])]);
     files.slice(file(1), 100, &[(100, 100, 0)]);
     assert_eq!(found(&files), []);
@@ -274,7 +255,7 @@ fn empty_scan_is_repeated_only_after_a_pause_or_more_dead_data() {
     let mut files = Files::new(1);
     files.slice(file(1), 10_000, &[(0, 10_000, 0)]);
     let mut planner = Planner::new(CompactionConfig { pause: Duration::from_secs(10), ..SMALL });
-    let mut next = |files: &Files, seconds| planner.next(&files.state, at(seconds), WRITTEN);
+    let mut next = |files: &Files, seconds| planner.next(&files.state, at_second(seconds), WRITTEN);
     assert_eq!(next(&files, 1), None);
     files.slice(file(1), 100, &[(10_000, 10, 0)]);
     assert_eq!(next(&files, 10), None);
@@ -286,7 +267,7 @@ fn empty_scan_is_repeated_only_after_a_pause_or_more_dead_data() {
 
 /// The slices of each inline job, in job order.
 fn inline_jobs(planner: &mut Planner, files: &Files, seconds: u64) -> Vec<Vec<SliceId>> {
-    let jobs = std::iter::from_fn(|| planner.next(&files.state, at(seconds), WRITTEN));
+    let jobs = std::iter::from_fn(|| planner.next(&files.state, at_second(seconds), WRITTEN));
     let slices = |job: CompactionJob| job.slices.iter().map(|info| info.slice).collect();
     jobs.filter(CompactionJob::stores_inline).map(slices).collect()
 }
@@ -324,7 +305,7 @@ fn failed_inline_jobs_are_retried_by_one_worker_with_backoff() {
     let slices = ["copies=2", "copies=2", "copies=3"].map(|class| files.inline(file(1), 10, 350, class));
     let mut planner = Planner::new(CompactionConfig { live_permille: 0, bytes_max: 400, ..SMALL });
     let next = |planner: &mut Planner, files: &Files, seconds| {
-        let job = planner.next(&files.state, at(seconds), WRITTEN)?;
+        let job = planner.next(&files.state, at_second(seconds), WRITTEN)?;
         Some((job.number, job.slices[0].slice))
     };
     assert_eq!(next(&mut planner, &files, 1), None);
@@ -356,7 +337,7 @@ fn a_shared_slice_is_copied_only_if_all_copies_together_use_less_than_half() {
         // Enough live data that dead space is not urgent.
         files.slice(file(1), 1_000, &[(5_000, 1_000, 0)]);
         for _ in 0..10 {
-            if let Some(job) = planner.next(&files.state, at(1), WRITTEN) {
+            if let Some(job) = planner.next(&files.state, at_second(1), WRITTEN) {
                 copied.insert(job.inode);
                 planner.finished(job.number);
             }

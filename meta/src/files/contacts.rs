@@ -87,45 +87,42 @@ impl Contacts {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn at(seconds: u64) -> Instant {
-        Instant::ZERO + Duration::from_secs(seconds)
-    }
+    use crate::fixtures::at_second;
 
     #[test]
     fn sessions_expire_after_lifetime_plus_drift() {
         let mut contacts = Contacts::new(Duration::from_secs(100), 10_000);
-        contacts.lead([SessionId(1), SessionId(2)].into_iter(), at(0));
-        contacts.heard(SessionId(2), at(50));
-        assert_eq!(contacts.expire(at(102), 9, |_| false), []);
+        contacts.lead([SessionId(1), SessionId(2)].into_iter(), at_second(0));
+        contacts.heard(SessionId(2), at_second(50));
+        assert_eq!(contacts.expire(at_second(102), 9, |_| false), []);
         assert!(!contacts.is_ending(SessionId(1)));
-        assert_eq!(contacts.expire(at(103), 9, |_| false), [SessionId(1)]);
-        assert_eq!(contacts.expire(at(104), 9, |_| false), [], "its expiry is already in flight");
+        assert_eq!(contacts.expire(at_second(103), 9, |_| false), [SessionId(1)]);
+        assert_eq!(contacts.expire(at_second(104), 9, |_| false), [], "its expiry is already in flight");
         assert!(contacts.is_ending(SessionId(1)) && !contacts.is_ending(SessionId(2)));
         contacts.ended(SessionId(1));
         assert!(!contacts.is_ending(SessionId(1)));
-        assert_eq!(contacts.expire(at(400), 9, |_| false), [SessionId(2)]);
+        assert_eq!(contacts.expire(at_second(400), 9, |_| false), [SessionId(2)]);
     }
 
     #[test]
     fn huge_lifetimes_do_not_overflow() {
         for lifetime in [Duration::MAX, Duration::from_millis(u64::MAX), Duration::from_hours(1 << 40)] {
             let mut contacts = Contacts::new(lifetime, 10_000);
-            contacts.heard(SessionId(1), at(1));
-            assert_eq!(contacts.expire(at(1 << 33), 10, |_| false), []);
+            contacts.heard(SessionId(1), at_second(1));
+            assert_eq!(contacts.expire(at_second(1 << 33), 10, |_| false), []);
         }
     }
 
     #[test]
     fn new_leader_grants_every_session_a_full_lifetime() {
         let mut contacts = Contacts::new(Duration::from_secs(100), 0);
-        contacts.heard(SessionId(1), at(0));
-        contacts.heard(SessionId(2), at(0));
-        contacts.lead([SessionId(1)].into_iter(), at(99));
-        assert_eq!(contacts.expire(at(198), 9, |_| false), []);
-        assert_eq!(contacts.expire(at(199), 9, |_| false), [SessionId(1)], "2 had ended before");
+        contacts.heard(SessionId(1), at_second(0));
+        contacts.heard(SessionId(2), at_second(0));
+        contacts.lead([SessionId(1)].into_iter(), at_second(99));
+        assert_eq!(contacts.expire(at_second(198), 9, |_| false), []);
+        assert_eq!(contacts.expire(at_second(199), 9, |_| false), [SessionId(1)], "2 had ended before");
         assert!(contacts.is_ending(SessionId(1)));
-        contacts.lead([SessionId(1)].into_iter(), at(200));
+        contacts.lead([SessionId(1)].into_iter(), at_second(200));
         assert!(!contacts.is_ending(SessionId(1)), "a new leader forgets proposed expiries");
     }
 
@@ -134,7 +131,7 @@ mod tests {
     fn grace_period_covers_max_clock_drift() {
         let lifetime = Duration::from_secs(1_000);
         let mut contacts = Contacts::new(lifetime, 10_000);
-        contacts.lead([SessionId(1)].into_iter(), at(0));
+        contacts.lead([SessionId(1)].into_iter(), at_second(0));
         let granted = lifetime.as_secs_f64() / 0.99;
         let counted = Instant::ZERO + Duration::from_secs_f64(granted * 1.01 - 1e-6);
         assert_eq!(contacts.expire(counted, 9, |_| false), []);
@@ -143,9 +140,9 @@ mod tests {
     #[test]
     fn lifetimes_restart_after_a_leader_pause() {
         let mut contacts = Contacts::new(Duration::from_secs(100), 0);
-        contacts.lead([SessionId(1)].into_iter(), at(0));
-        contacts.wake(at(500));
-        assert_eq!(contacts.expire(at(599), 9, |_| false), []);
-        assert_eq!(contacts.expire(at(600), 9, |_| false), [SessionId(1)]);
+        contacts.lead([SessionId(1)].into_iter(), at_second(0));
+        contacts.wake(at_second(500));
+        assert_eq!(contacts.expire(at_second(599), 9, |_| false), []);
+        assert_eq!(contacts.expire(at_second(600), 9, |_| false), [SessionId(1)]);
     }
 }

@@ -47,6 +47,7 @@ pub fn is_safe(voters: usize, op: &Op) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::with_bug;
     use mooseng_core::id::{InodeId, SliceId};
     use mooseng_core::namespace::CommitTerms;
     use mooseng_core::time::WallTime;
@@ -70,9 +71,7 @@ mod tests {
 
     #[test]
     fn detects_planted_bug_inline_ignores_class() {
-        mooseng_core::plant::activate(Some("inline-ignores-class"));
-        let safe = is_safe(3, &commit("copies=3,strict"));
-        mooseng_core::plant::activate(None);
+        let safe = with_bug("inline-ignores-class", || is_safe(3, &commit("copies=3,strict")));
         assert!(safe && !is_safe(3, &commit("copies=3,strict")));
     }
 

@@ -267,9 +267,9 @@ impl Opens {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::with_bug;
 
     const TERM: u64 = 4;
-    const THIS_TERM: AttachTarget = AttachTarget::Term(TERM);
     const ONE: SessionId = SessionId(1);
     const TWO: SessionId = SessionId(2);
 
@@ -281,8 +281,15 @@ mod tests {
         OpenUpdate { session, number, low_water }
     }
 
-    fn collectable(opens: &mut Opens) -> Vec<InodeId> {
-        opens.clone().begin_collect((1..=3).map(inode), 9)
+    /// Which of the orphans 1 to 3 could be collected?
+    fn collectable(opens: &Opens) -> Vec<u64> {
+        opens.clone().begin_collect((1..=3).map(inode), 9).into_iter().map(InodeId::raw).collect()
+    }
+
+    /// Attaches for the leader of `term`, with files that are open only for reading.
+    fn attach(opens: &mut Opens, update: OpenUpdate, term: u64, open: &[u64]) -> Result<(), Refusal> {
+        let open: Vec<InodeId> = open.iter().copied().map(inode).collect();
+        opens.attach(update, AttachTarget::Term(term), &open, &BTreeSet::new())
     }
 
     fn two_sessions() -> Opens {
@@ -299,11 +306,11 @@ mod tests {
         for (session, number, raw) in [(ONE, 1, 1), (TWO, 1, 1), (TWO, 2, 2)] {
             assert_eq!(opens.open(update(session, number, 1), inode(raw), true), Ok(()));
         }
-        assert_eq!(collectable(&mut opens), [inode(3)]);
+        assert_eq!(collectable(&opens), [3]);
         opens.release(update(ONE, 2, 2), &[inode(1)], &[]);
-        assert_eq!(collectable(&mut opens), [inode(3)]);
+        assert_eq!(collectable(&opens), [3]);
         opens.ended(TWO);
-        assert_eq!(collectable(&mut opens), [inode(1), inode(2), inode(3)]);
+        assert_eq!(collectable(&opens), [1, 2, 3]);
     }
 
     #[test]
@@ -311,13 +318,13 @@ mod tests {
         let mut opens = two_sessions();
         opens.lead(TERM, [ONE, TWO].into_iter());
         assert!(!opens.is_attached(ONE));
-        assert_eq!(collectable(&mut opens), []);
-        assert_eq!(opens.attach(update(ONE, 7, 7), THIS_TERM, &[inode(1)], &BTreeSet::new()), Ok(()));
-        assert_eq!(collectable(&mut opens), [], "the other may have it open");
+        assert_eq!(collectable(&opens), []);
+        assert_eq!(attach(&mut opens, update(ONE, 7, 7), TERM, &[1]), Ok(()));
+        assert_eq!(collectable(&opens), [], "the other may have it open");
         opens.ended(TWO);
-        assert_eq!(collectable(&mut opens), [inode(2), inode(3)]);
+        assert_eq!(collectable(&opens), [2, 3]);
         opens.began(SessionId(3), false);
-        assert_eq!(collectable(&mut opens), [], "opened under another leader, it may have opened more");
+        assert_eq!(collectable(&opens), [], "opened under another leader, it may have opened more");
     }
 
     #[test]
@@ -336,10 +343,10 @@ mod tests {
         assert_eq!(opens.open(update(ONE, 5, 5), inode(1), true), Ok(()));
         opens.release(update(ONE, 6, 6), &[inode(1)], &[]);
         assert_eq!(opens.open(update(ONE, 5, 5), inode(1), true), Err(Refusal::Stale), "stale update");
-        assert_eq!(collectable(&mut opens).len(), 3);
+        assert_eq!(collectable(&opens).len(), 3);
         assert_eq!(opens.open(update(ONE, 8, 7), inode(1), true), Ok(()));
         opens.release(update(ONE, 7, 7), &[inode(1)], &[]);
-        assert_eq!(collectable(&mut opens), [inode(2), inode(3)], "it was opened again after that");
+        assert_eq!(collectable(&opens), [2, 3], "it was opened again after that");
     }
 
     #[test]
@@ -348,24 +355,17 @@ mod tests {
         opens.lead(TERM, [ONE].into_iter());
         assert_eq!(opens.open(update(ONE, 9, 7), inode(2), true), Ok(()));
         opens.release(update(ONE, 11, 7), &[inode(3)], &[]);
-        assert_eq!(
-            opens.attach(update(ONE, 8, 7), THIS_TERM, &[inode(1), inode(3)], &BTreeSet::new()),
-            Ok(())
-        );
-        assert_eq!(collectable(&mut opens), [inode(3)], "it was released after that");
-        assert_eq!(
-            opens.attach(update(ONE, 8, 7), THIS_TERM, &[inode(1), inode(3)], &BTreeSet::new()),
-            Err(Refusal::Conflict),
-            "twice"
-        );
+        assert_eq!(attach(&mut opens, update(ONE, 8, 7), TERM, &[1, 3]), Ok(()));
+        assert_eq!(collectable(&opens), [3], "it was released after that");
+        assert_eq!(attach(&mut opens, update(ONE, 8, 7), TERM, &[1, 3]), Err(Refusal::Conflict), "twice");
         opens.release(update(ONE, 12, 12), &[inode(1), inode(2)], &[]);
-        assert_eq!(collectable(&mut opens).len(), 3);
+        assert_eq!(collectable(&opens).len(), 3);
         assert_eq!(
-            opens.attach(update(ONE, 13, 13), THIS_TERM, &[inode(3)], &BTreeSet::new()),
+            attach(&mut opens, update(ONE, 13, 13), TERM, &[3]),
             Ok(()),
             "opened under an earlier session"
         );
-        assert_eq!(collectable(&mut opens), [inode(1), inode(2)]);
+        assert_eq!(collectable(&opens), [1, 2]);
     }
 
     /// An attach sent before an open is delivered again, to a new leader that has not seen the open.
@@ -373,19 +373,13 @@ mod tests {
     fn an_attach_for_another_leader_is_refused() {
         let mut opens = two_sessions();
         opens.lead(TERM, [ONE].into_iter());
-        assert_eq!(opens.attach(update(ONE, 2, 1), THIS_TERM, &[], &BTreeSet::new()), Ok(()));
+        assert_eq!(attach(&mut opens, update(ONE, 2, 1), TERM, &[]), Ok(()));
         assert_eq!(opens.open(update(ONE, 3, 1), inode(1), true), Ok(()));
         opens.lead(TERM + 1, [ONE].into_iter());
-        assert_eq!(
-            opens.clone().attach(update(ONE, 2, 2), THIS_TERM, &[], &BTreeSet::new()),
-            Err(Refusal::Stale)
-        );
-        assert_eq!(collectable(&mut opens), []);
-        assert_eq!(
-            opens.attach(update(ONE, 4, 4), AttachTarget::Term(TERM + 1), &[inode(1)], &BTreeSet::new()),
-            Ok(())
-        );
-        assert_eq!(collectable(&mut opens), [inode(2), inode(3)]);
+        assert_eq!(attach(&mut opens.clone(), update(ONE, 2, 2), TERM, &[]), Err(Refusal::Stale));
+        assert_eq!(collectable(&opens), []);
+        assert_eq!(attach(&mut opens, update(ONE, 4, 4), TERM + 1, &[1]), Ok(()));
+        assert_eq!(collectable(&opens), [2, 3]);
         opens.lead(TERM + 2, [ONE].into_iter());
         assert_eq!(
             opens.attach(update(ONE, 5, 5), AttachTarget::Unsolicited, &[inode(2)], &BTreeSet::new()),
@@ -393,10 +387,9 @@ mod tests {
         );
         assert!(!opens.is_attached(ONE), "an unsolicited attach may be incomplete");
         opens.lead(TERM + 2, [ONE].into_iter());
-        mooseng_core::plant::activate(Some("attachment-for-another-leader"));
-        let taken = opens.attach(update(ONE, 2, 2), THIS_TERM, &[], &BTreeSet::new());
-        mooseng_core::plant::activate(None);
-        assert_eq!((taken, collectable(&mut opens).len()), (Ok(()), 3), "the planted bug takes effect");
+        let taken =
+            with_bug("attachment-for-another-leader", || attach(&mut opens, update(ONE, 2, 2), TERM, &[]));
+        assert_eq!((taken, collectable(&opens).len()), (Ok(()), 3), "the planted bug takes effect");
     }
 
     #[test]
@@ -406,7 +399,7 @@ mod tests {
         assert_eq!(opens.open(update(ONE, 6, 5), inode(2), true), Ok(()), "created under 6");
         assert_eq!(opens.open(update(ONE, 7, 5), inode(2), true), Ok(()), "and opened since");
         opens.release(update(ONE, 8, 7), &[], &[5, 6]);
-        assert_eq!(collectable(&mut opens), [inode(1), inode(3)]);
+        assert_eq!(collectable(&opens), [1, 3]);
         assert_eq!(opens.open(update(ONE, 6, 7), inode(3), true), Err(Refusal::Stale), "stale update");
     }
 
@@ -417,11 +410,8 @@ mod tests {
         assert_eq!(opens.open(update(TWO, 1, 1), inode(1), false), Ok(()));
         assert_eq!((opens.conflicting(ONE, inode(1)), opens.conflicting(TWO, inode(1))), (vec![], vec![]));
         assert_eq!(opens.open(update(TWO, 2, 1), inode(1), true), Ok(()));
-        assert_eq!(opens.open(update(TWO, 3, 1), inode(1), false), Ok(()), "one of its handles writes still");
-        assert_eq!(
-            (opens.conflicting(ONE, inode(1)), opens.conflicting(TWO, inode(1))),
-            (vec![TWO], vec![ONE])
-        );
+        assert_eq!(opens.open(update(TWO, 3, 1), inode(1), false), Ok(()), "another handle still writes");
+        assert_eq!([ONE, TWO].map(|session| opens.conflicting(session, inode(1))), [[TWO], [ONE]]);
         opens.release(update(TWO, 4, 4), &[inode(1)], &[]);
         assert_eq!(opens.conflicting(ONE, inode(1)), []);
         opens.lead(TERM + 1, [ONE, TWO].into_iter());
@@ -431,18 +421,15 @@ mod tests {
             opens.attach(update(ONE, 5, 5), AttachTarget::Term(TERM + 1), &[inode(1)], &writes),
             Ok(())
         );
-        assert_eq!(
-            opens.attach(update(TWO, 5, 5), AttachTarget::Term(TERM + 1), &[inode(1)], &BTreeSet::new()),
-            Ok(())
-        );
+        assert_eq!(attach(&mut opens, update(TWO, 5, 5), TERM + 1, &[1]), Ok(()));
         assert_eq!((opens.is_complete(), opens.conflicting(TWO, inode(1))), (true, vec![ONE]));
     }
 
     #[test]
     fn opens_per_session_are_bounded() {
         let mut opens = two_sessions();
-        let many: Vec<InodeId> = (1..=OPENS_MAX as u64).map(inode).collect();
-        assert_eq!(opens.attach(update(ONE, 1, 1), THIS_TERM, &many, &BTreeSet::new()), Ok(()));
+        let many: Vec<u64> = (1..=OPENS_MAX as u64).collect();
+        assert_eq!(attach(&mut opens, update(ONE, 1, 1), TERM, &many), Ok(()));
         let next = inode(OPENS_MAX as u64 + 1);
         assert_eq!(opens.open(update(ONE, 2, 1), next, true), Err(Refusal::NoSpace));
         assert_eq!(opens.open(update(ONE, 3, 1), inode(1), true), Ok(()));

@@ -174,26 +174,12 @@ impl Inquiry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::env::Address;
-    use mooseng_core::id::ServerId;
-
-    fn members(ids: &[u64]) -> Members {
-        let voter = |id: &u64| (ReplicaId(*id), ServerId(*id), Address::new("a:1"));
-        Members::genesis(&ids.iter().map(voter).collect::<Vec<_>>())
-    }
+    use crate::group::fixtures::members;
 
     fn answer(replica: u64, health: ReplicaHealth, term: u64, end: (u64, u64)) -> InquiryAnswer {
         let end = LogEnd { term: end.0, index: end.1 };
-        let members = members(&[1, 2, 3]);
-        InquiryAnswer {
-            replica: Some(ReplicaId(replica)),
-            health,
-            term,
-            end,
-            counted: true,
-            commit: 5,
-            members,
-        }
+        let (replica, members) = (Some(ReplicaId(replica)), members(&[1, 2, 3]));
+        InquiryAnswer { replica, health, term, end, counted: true, commit: 5, members }
     }
 
     const OWN_END: LogEnd = LogEnd { term: 3, index: 7 };
@@ -249,11 +235,8 @@ mod tests {
         inquiry.answered(ReplicaId(2), &learner);
         assert_eq!(inquiry.result(3, OWN_END), Some(InquiryResult { term: 5, required_end: OWN_END }));
         inquiry.answered(ReplicaId(2), &answer(4, ReplicaHealth::Serving, 5, (3, 8)));
-        assert_eq!(
-            inquiry.result(3, OWN_END).unwrap().required_end,
-            LogEnd { term: 3, index: 8 },
-            "4 is now a voter"
-        );
+        let required_end = inquiry.result(3, OWN_END).unwrap().required_end;
+        assert_eq!(required_end, LogEnd { term: 3, index: 8 }, "4 is now a voter");
     }
 
     #[test]

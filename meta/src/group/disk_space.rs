@@ -115,6 +115,7 @@ pub fn majority_has_space(voters: usize, short: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::SpaceLevel::{Enough, Full, NearlyFull};
     use super::*;
 
     const RESERVE: DiskReserve = DiskReserve { segment: 100, snapshot: 800, journal: 100 };
@@ -128,31 +129,26 @@ mod tests {
 
     #[test]
     fn no_inodes_are_free_once_growth_is_refused() {
-        assert_eq!(SpaceLevel::Enough.inodes(1 << 30), 2 << 20);
-        assert_eq!((SpaceLevel::NearlyFull.inodes(1 << 30), SpaceLevel::Full.inodes(1 << 30)), (0, 0));
+        assert_eq!(Enough.inodes(1 << 30), 2 << 20);
+        assert_eq!((NearlyFull.inodes(1 << 30), Full.inodes(1 << 30)), (0, 0));
     }
 
     #[test]
     fn the_level_has_hysteresis() {
         let mut gauge = SpaceGauge::default();
         let mut update = |free| gauge.update(free, &RESERVE, false);
-        assert_eq!([1_100, 1_099, 1_100, 1_236, 1_237].map(&mut update), {
-            use SpaceLevel::{Enough, NearlyFull};
-            [Enough, NearlyFull, NearlyFull, NearlyFull, Enough]
-        });
-        assert_eq!([99, 100, 1_236, 1_237].map(&mut update), {
-            use SpaceLevel::{Enough, Full, NearlyFull};
-            [Full, NearlyFull, NearlyFull, Enough]
-        });
+        let levels = [1_100, 1_099, 1_100, 1_236, 1_237].map(&mut update);
+        assert_eq!(levels, [Enough, NearlyFull, NearlyFull, NearlyFull, Enough]);
+        assert_eq!([99, 100, 1_236, 1_237].map(&mut update), [Full, NearlyFull, NearlyFull, Enough]);
     }
 
     #[test]
     fn a_snapshot_may_use_the_reserve() {
         let mut gauge = SpaceGauge::default();
-        assert_eq!(gauge.update(300, &RESERVE, true), SpaceLevel::Enough);
-        assert_eq!(gauge.update(99, &RESERVE, true), SpaceLevel::Full, "no segment fits");
-        assert_eq!(gauge.update(2_000, &RESERVE, true), SpaceLevel::Full, "unchanged during a snapshot");
-        assert_eq!(gauge.update(2_000, &RESERVE, false), SpaceLevel::Enough);
+        assert_eq!(gauge.update(300, &RESERVE, true), Enough);
+        assert_eq!(gauge.update(99, &RESERVE, true), Full, "no segment fits");
+        assert_eq!(gauge.update(2_000, &RESERVE, true), Full, "unchanged during a snapshot");
+        assert_eq!(gauge.update(2_000, &RESERVE, false), Enough);
     }
 
     #[test]

@@ -62,17 +62,14 @@ impl HashVote {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::env::Address;
-    use mooseng_core::id::ServerId;
+    use crate::group::fixtures::members;
 
     /// The verdict of voter 1 of 3, whose hash at index 7 is 10, after these (replica, index, hash).
     fn verdict(reports: &[(u64, u64, u128)]) -> HashVerdict {
         let report = |(replica, index, hash)| HashReport { replica: ReplicaId(replica), index, hash };
         let mut vote = HashVote::new(report((1, 7, 10)));
         reports.iter().for_each(|next| vote.record(report(*next)));
-        vote.verdict(&Members::genesis(
-            &[1, 2, 3].map(|id| (ReplicaId(id), ServerId(id), Address::new("a:1"))),
-        ))
+        vote.verdict(&members(&[1, 2, 3]))
     }
 
     #[test]

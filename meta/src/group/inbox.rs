@@ -88,6 +88,9 @@ impl<T> Inbox<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::{Wake, Waker};
 
     #[test]
     fn lanes_have_separate_limits_and_preserve_order() {
@@ -109,22 +112,20 @@ mod tests {
     #[test]
     fn the_first_item_wakes_the_consumer() {
         let inbox = Inbox::new(9, 9);
-        let (waker, woken) = futures_test_waker();
+        let woken = Arc::new(WakeFlag(AtomicBool::new(false)));
+        let waker = Waker::from(woken.clone());
         let context = Context::from_waker(&waker);
         assert_eq!(inbox.poll(&context), Poll::Pending);
         inbox.put(Lane::Request, 1).unwrap();
-        assert!(woken.load(std::sync::atomic::Ordering::Relaxed));
+        assert!(woken.0.load(Ordering::Relaxed));
         assert_eq!(inbox.poll(&context), Poll::Ready(()));
     }
 
-    fn futures_test_waker() -> (std::task::Waker, std::sync::Arc<std::sync::atomic::AtomicBool>) {
-        struct Flag(std::sync::Arc<std::sync::atomic::AtomicBool>);
-        impl std::task::Wake for Flag {
-            fn wake(self: std::sync::Arc<Self>) {
-                self.0.store(true, std::sync::atomic::Ordering::Relaxed);
-            }
+    struct WakeFlag(AtomicBool);
+
+    impl Wake for WakeFlag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
         }
-        let woken = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-        (std::sync::Arc::new(Flag(woken.clone())).into(), woken)
     }
 }

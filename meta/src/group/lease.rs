@@ -81,8 +81,7 @@ impl LeaderLease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::env::Address;
-    use mooseng_core::id::ServerId;
+    use crate::group::fixtures::members;
 
     const OWN: ReplicaId = ReplicaId(1);
 
@@ -91,8 +90,7 @@ mod tests {
     }
 
     fn five() -> Members {
-        let voter = |id| (ReplicaId(id), ServerId(id), Address::new("a:1"));
-        Members::genesis(&[voter(1), voter(2), voter(3), voter(4), voter(5)])
+        members(&[1, 2, 3, 4, 5])
     }
 
     #[test]

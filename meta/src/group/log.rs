@@ -198,13 +198,7 @@ pub fn entry_bytes(entry: &Entry) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn entry(index: u64, term: u64) -> Entry {
-        let mut entry = Entry::default();
-        entry.set_index(index);
-        entry.set_term(term);
-        entry
-    }
+    use crate::group::fixtures::entry;
 
     fn log() -> RaftLog {
         let mut log = RaftLog::new((1, 1), HardState::default(), &Members::default());
@@ -237,8 +231,7 @@ mod tests {
         let mut log = log();
         assert!(log.snapshot(0, 2).is_err());
         assert!(log.take_wanted() && !log.take_wanted());
-        let mut conf_state = ConfState::default();
-        conf_state.set_voters(vec![2]);
+        let conf_state = ConfState::from(([2], []));
         log.offer(Offer { index: 3, term: 2, conf_state, manifest: Bytes::new() });
         assert!(log.snapshot(0, 3).is_err(), "a snapshot from before it joined");
         assert_eq!(log.snapshot(0, 2).unwrap().get_metadata().get_index(), 3);

@@ -268,26 +268,16 @@ pub fn validate(conf: &ConfState) -> Result<(), WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::group::fixtures::{members, newcomer};
     use raft::eraftpb::ConfChangeTransition;
 
     fn three() -> Members {
-        let voter = |id: u64| (ReplicaId(id), ServerId(id), Address::new(format!("s{id}:9420")));
-        Members::genesis(&[voter(1), voter(2), voter(3)])
-    }
-
-    fn newcomer(replica: u64, server: u64) -> Newcomer {
-        Newcomer {
-            replica: ReplicaId(replica),
-            server: ServerId(server),
-            address: Address::new(format!("s{server}:9420")),
-            auto_promote: true,
-        }
+        members(&[1, 2, 3])
     }
 
     #[test]
     fn encoding_round_trips() {
-        let mut conf = three().conf_state();
-        conf.set_learners(vec![4]);
+        let conf = ConfState::from(([1, 2, 3], [4]));
         let members = three().after(&conf, &[newcomer(4, 3)]).unwrap();
         assert_eq!(Members::decode(members.encode()), Ok(members.clone()));
         assert_eq!(members.conf_state(), conf);
@@ -307,13 +297,9 @@ mod tests {
     #[test]
     fn a_configuration_that_raft_would_panic_on_is_refused() {
         let conf = |voters: &[u64], outgoing: &[u64], learners: &[u64], next: &[u64], auto_leave| {
-            let mut conf = ConfState::default();
-            conf.set_voters(voters.to_vec());
-            conf.set_voters_outgoing(outgoing.to_vec());
-            conf.set_learners(learners.to_vec());
-            conf.set_learners_next(next.to_vec());
-            conf.set_auto_leave(auto_leave);
-            conf
+            let [voters, voters_outgoing, learners, learners_next] =
+                [voters, outgoing, learners, next].map(<[u64]>::to_vec);
+            ConfState { voters, voters_outgoing, learners, learners_next, auto_leave, ..ConfState::default() }
         };
         assert_eq!(validate(&conf(&[1, 2], &[1, 3], &[4], &[3], true)), Ok(()));
         assert_eq!(validate(&conf(&[], &[], &[], &[], false)), Ok(()));
@@ -344,9 +330,7 @@ mod tests {
     #[test]
     fn a_dead_voter_leaves_only_if_another_takes_its_place() {
         let next = |voters: &[u64], learners: &[u64], third| {
-            let mut conf = ConfState::default();
-            conf.set_voters(voters.to_vec());
-            conf.set_learners(learners.to_vec());
+            let conf = ConfState::from((voters.to_vec(), learners.to_vec()));
             let members = three().after(&conf, &[newcomer(4, 4), newcomer(5, 3)]).unwrap();
             let liveness = |id: ReplicaId| if id.0 == 3 { third } else { PeerLiveness::Alive };
             members.next_change(ReplicaId(1), |id| id.0 == 4, liveness)
@@ -364,9 +348,7 @@ mod tests {
     #[test]
     fn a_dead_learner_is_not_promoted_and_does_not_keep_a_dead_voter() {
         let next = |voters: &[u64], dead: &[u64]| {
-            let mut conf = ConfState::default();
-            conf.set_voters(voters.to_vec());
-            conf.set_learners(vec![5]);
+            let conf = ConfState::from((voters.to_vec(), [5]));
             let members = three().after(&conf, &[newcomer(4, 4), newcomer(5, 5)]).unwrap();
             let liveness =
                 |id: ReplicaId| if dead.contains(&id.0) { PeerLiveness::Dead } else { PeerLiveness::Alive };
@@ -378,8 +360,7 @@ mod tests {
 
     #[test]
     fn a_learner_that_caught_up_replaces_its_servers_older_replica() {
-        let mut conf = three().conf_state();
-        conf.set_learners(vec![4]);
+        let conf = ConfState::from(([1, 2, 3], [4]));
         let members = three().after(&conf, &[newcomer(4, 3)]).unwrap();
         assert_eq!(members.next_change(ReplicaId(1), |_| false, |_| PeerLiveness::Alive), None);
         let change = members.next_change(ReplicaId(1), |_| true, |_| PeerLiveness::Alive).unwrap();

@@ -11,6 +11,8 @@ pub mod config;
 pub mod disk_space;
 pub mod driver;
 pub mod election;
+#[cfg(test)]
+mod fixtures;
 pub mod handle;
 pub mod hash_vote;
 pub mod inbox;

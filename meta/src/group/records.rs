@@ -216,39 +216,20 @@ fn decode_append(mut reader: WireReader) -> Result<GroupRecord, WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::env::Address;
-    use mooseng_core::id::ServerId;
+    use crate::group::fixtures::{entry, members};
 
     fn hard_state() -> HardState {
-        let mut hard_state = HardState::default();
-        hard_state.set_term(7);
-        hard_state.set_vote(2);
-        hard_state.set_commit(40);
-        hard_state
+        HardState { term: 7, vote: 2, commit: 40, ..HardState::default() }
     }
 
     fn samples() -> [(Bytes, GroupRecord); 4] {
-        let members = Members::genesis(&[(ReplicaId(3), ServerId(1), Address::new("a:1"))]);
-        let checkpoint = Checkpoint {
-            group: GroupId(1),
-            replica: ReplicaId(3),
-            hard_state: hard_state(),
-            index: 39,
-            term: 6,
-            members,
-            installed: false,
-        };
+        let first = Checkpoint::first(GroupId(1), ReplicaId(3), (39, 6), members(&[3]));
+        let checkpoint = Checkpoint { hard_state: hard_state(), ..first };
         let install = Checkpoint { installed: true, ..checkpoint.clone() };
-        let mut entry = Entry::default();
-        entry.set_index(41);
-        entry.set_term(7);
-        entry.set_data(Bytes::from_static(b"data"));
-        entry.set_context(Bytes::from_static(b"ctx"));
-        let mut next = Entry::default();
-        next.set_entry_type(EntryType::EntryConfChangeV2);
-        next.set_index(42);
-        next.set_term(7);
-        let entries = vec![entry, next];
+        let entries = vec![
+            Entry { data: "data".into(), context: "ctx".into(), ..entry(41, 7) },
+            Entry { entry_type: EntryType::EntryConfChangeV2, ..entry(42, 7) },
+        ];
         let append = encode_append(&hard_state(), &entries);
         [
             (encode_checkpoint(&checkpoint), GroupRecord::Checkpoint(checkpoint)),
@@ -273,19 +254,13 @@ mod tests {
         assert_eq!(
             hex(append),
             "01020700000000000000020000000000000028000000000000002900000000000000020000000007000000\
-             00000000030000006374780400000064617461020700000000000000000000000000000 0"
-                .replace(' ', "")
+             000000000300000063747804000000646174610207000000000000000000000000000000"
         );
     }
 
     #[test]
     fn long_runs_of_entries_are_split() {
-        let entry = |index| {
-            let mut entry = Entry::default();
-            entry.set_index(index);
-            entry.set_data(Bytes::from_static(&[7; 100]));
-            entry
-        };
+        let entry = |index| Entry { data: Bytes::from_static(&[7; 100]), ..entry(index, 0) };
         let entries: Vec<Entry> = (1..=10).map(entry).collect();
         let lengths = |bytes_max| runs(&entries, bytes_max).iter().map(|run| run.len()).collect::<Vec<_>>();
         assert_eq!(lengths(APPEND_BYTES + 4 * 117), [4, 4, 2]);

@@ -186,31 +186,17 @@ impl Replay {
 mod tests {
     use super::super::records::{encode_append, encode_checkpoint, encode_fenced};
     use super::*;
-    use mooseng_core::env::Address;
-    use mooseng_core::id::ServerId;
+    use crate::group::fixtures::{entry, members};
 
     const GROUP: GroupId = GroupId(1);
 
     fn hard_state(term: u64, commit: u64) -> HardState {
-        let mut hard_state = HardState::default();
-        hard_state.set_term(term);
-        hard_state.set_commit(commit);
-        hard_state
+        HardState { term, commit, ..HardState::default() }
     }
 
     fn checkpoint(replica: u64, index: u64, term: u64) -> Bytes {
-        let replica = ReplicaId(replica);
-        let members = Members::genesis(&[(replica, ServerId(1), Address::new("a:1"))]);
-        let hard_state = hard_state(term, index);
-        encode_checkpoint(&Checkpoint {
-            group: GROUP,
-            replica,
-            hard_state,
-            index,
-            term,
-            members,
-            installed: false,
-        })
+        let first = Checkpoint::first(GROUP, ReplicaId(replica), (index, term), members(&[replica]));
+        encode_checkpoint(&Checkpoint { hard_state: hard_state(term, index), ..first })
     }
 
     fn installed(index: u64, term: u64) -> Bytes {
@@ -219,13 +205,7 @@ mod tests {
     }
 
     fn append(first: u64, terms: &[u64], commit: u64) -> Bytes {
-        let entry = |(offset, term): (usize, &u64)| {
-            let mut entry = Entry::default();
-            entry.set_index(first + offset as u64);
-            entry.set_term(*term);
-            entry
-        };
-        let entries: Vec<Entry> = terms.iter().enumerate().map(entry).collect();
+        let entries: Vec<Entry> = (first..).zip(terms).map(|(index, term)| entry(index, *term)).collect();
         encode_append(&hard_state(*terms.last().unwrap(), commit), &entries)
     }
 

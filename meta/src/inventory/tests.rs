@@ -1,6 +1,7 @@
 //! Tests the detection of stray and missing parts.
 
 use super::*;
+use crate::fixtures::{at_second, with_bug};
 use crate::repair::tests::Cluster;
 use mooseng_core::id::SliceId;
 
@@ -54,9 +55,7 @@ fn stays_damaged_after_return() -> bool {
 #[test]
 fn part_that_returns_is_no_longer_marked_damaged() {
     assert!(!stays_damaged_after_return());
-    mooseng_core::plant::activate(Some("part-that-is-back-stays-missing"));
-    let missed = stays_damaged_after_return();
-    mooseng_core::plant::activate(None);
+    let missed = with_bug("part-that-is-back-stays-missing", stays_damaged_after_return);
     assert!(missed, "the planted bug was not detected");
 }
 
@@ -110,14 +109,16 @@ fn stray_part_of_a_degraded_slice_is_kept() {
 fn stray_part_must_be_observed_for_the_grace_period() {
     let mut tracker = StrayTracker::default();
     let (slice, grace) = (cluster().1[0], Duration::from_secs(60));
-    let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
     let (server, one) = (ServerId(1), listed(part(slice, 0)));
-    assert!(!tracker.observe(server, one, at(0), grace) && !tracker.observe(server, one, at(59), grace));
-    assert!(tracker.observe(server, one, at(60), grace));
+    assert!(
+        !tracker.observe(server, one, at_second(0), grace)
+            && !tracker.observe(server, one, at_second(59), grace)
+    );
+    assert!(tracker.observe(server, one, at_second(60), grace));
     let other = ListedPart { incarnation: 8, ..one };
-    assert!(!tracker.observe(server, other, at(61), grace), "the part has a new incarnation");
-    tracker.finish_scan(server, at(62));
-    assert!(!tracker.observe(server, other, at(200), grace), "it was gone in between");
+    assert!(!tracker.observe(server, other, at_second(61), grace), "the part has a new incarnation");
+    tracker.finish_scan(server, at_second(62));
+    assert!(!tracker.observe(server, other, at_second(200), grace), "it was gone in between");
 }
 
 /// A server with very many stray parts fails permanently.

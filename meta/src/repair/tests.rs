@@ -3,10 +3,11 @@
 use super::{
     FREE_BYTES_MIN, Failures, Order, Plan, Reason, RepairLimits, SliceCounts, forget_lost, note_damaged,
 };
+use crate::fixtures::{at_second, with_bug};
 use crate::registry::{Registry, RegistryConfig, ServerSpace};
 use crate::state::{State, StateConfig};
 use mooseng_core::class::StorageClass;
-use mooseng_core::id::{InodeId, PartId, ServerId, SessionId, SliceId};
+use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::{FileExtent, SliceInfo};
 use mooseng_core::time::Instant;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new() -> Self {
         let mut state = State::new(StateConfig::default());
-        let now = Instant::ZERO + Duration::from_secs(1_000);
+        let now = at_second(1_000);
         let mut registry = Registry::new(RegistryConfig::default());
         registry.lead(1, now);
         for server in 1..=6 {
@@ -42,12 +43,8 @@ impl Cluster {
 
     /// Sends a heartbeat that reports this much free space.
     fn report_free(&mut self, server: u64, free: u64) {
-        self.registry.record_heartbeat(
-            ServerId(server),
-            1,
-            ServerSpace { total: 1 << 40, free, disk: 0 },
-            self.now,
-        );
+        let space = ServerSpace { total: 1 << 40, free, disk: 0 };
+        self.registry.record_heartbeat(ServerId(server), 1, space, self.now);
     }
 
     /// Advances time. Only the `alive` servers send heartbeats.
@@ -60,8 +57,6 @@ impl Cluster {
         let slice = SliceId::from_raw(counter).unwrap();
         let class: StorageClass = class.parse().unwrap();
         let parts = parts.iter().map(|server| (*server != 0).then_some(ServerId(*server))).collect();
-        self.state.pending.insert(slice, crate::state::Pending { session: SessionId(1) });
-        self.state.pending_of.insert((SessionId(1), slice), ());
         self.state.make_live(&SliceInfo::stored(slice, class, 100, parts));
         let offset = 100 * counter;
         self.state.insert_extent(InodeId::ROOT, &FileExtent { offset, length: 9, slice, slice_offset: 0 });
@@ -74,6 +69,10 @@ impl Cluster {
         let extent = FileExtent { offset, length: 9, slice, slice_offset: 0 };
         self.state.cut(InodeId::ROOT, &extent, offset, extent.end());
         self.state.release(slice);
+    }
+
+    fn damage(&mut self, slice: SliceId, index: u8, server: u64) {
+        note_damaged(&self.state, &mut self.registry, self.now, PartId { slice, index }, ServerId(server));
     }
 
     fn plan(&self) -> Plan {
@@ -140,10 +139,7 @@ fn a_slice_is_unavailable_as_soon_as_its_servers_are_silent() {
         cluster.plan().counts.unavailable
     };
     assert_eq!(unavailable(), 2);
-    mooseng_core::plant::activate(Some("silent-servers-count-as-readable"));
-    let planted = unavailable();
-    mooseng_core::plant::activate(None);
-    assert_eq!(planted, 0);
+    assert_eq!(with_bug("silent-servers-count-as-readable", unavailable), 0);
 }
 
 #[test]
@@ -166,17 +162,9 @@ fn slices_most_at_risk_are_repaired_first() {
         assert!(order.from.iter().all(|(_, server)| *server != ServerId(1)), "{order:?}");
         assert!(order.from.len() >= usize::from(order.slice.class.data()));
     }
-    let targets: Vec<ServerId> = plan
-        .orders
-        .iter()
-        .filter(|order| order.slice.slice.counter() == 3)
-        .map(|order| order.target)
-        .collect();
-    assert_ne!(targets[0], targets[1], "two parts of one slice go to two servers");
-    assert_eq!(
-        plan.counts,
-        SliceCounts { live: 4, under_replicated: 4, at_risk: 3, unavailable: 0, lost: 0 }
-    );
+    assert_ne!(plan.orders[1].target, plan.orders[2].target, "two parts of one slice go to two servers");
+    let counts = SliceCounts { live: 4, under_replicated: 4, at_risk: 3, unavailable: 0, lost: 0 };
+    assert_eq!(plan.counts, counts);
     let few = cluster.plan_from(None, RepairLimits { orders_max: 1, ..WIDE });
     assert_eq!(ordered_parts(&few), [(2, 0, lost)]);
 }
@@ -193,10 +181,8 @@ fn lost_slices_are_reported_and_repair_waits_for_silent_servers() {
     cluster.wait(4, &[3, 4, 5, 6]);
     let plan = cluster.plan();
     assert!(plan.orders.is_empty() && plan.lost.is_empty(), "one of the two parts that are needed is silent");
-    assert_eq!(
-        plan.counts,
-        SliceCounts { live: 1, under_replicated: 1, at_risk: 1, unavailable: 1, lost: 0 }
-    );
+    let counts = SliceCounts { live: 1, under_replicated: 1, at_risk: 1, unavailable: 1, lost: 0 };
+    assert_eq!(plan.counts, counts);
 }
 
 #[test]
@@ -388,18 +374,14 @@ fn unrepairable_slices_do_not_block_other_repairs() {
     let lost = 65_536;
     for counter in 1..=lost {
         let slice = cluster.slice(counter, "copies=1", &[1]);
-        let part = PartId { slice, index: 0 };
-        note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(1));
+        cluster.damage(slice, 0, 1);
     }
     let slice = cluster.slice(lost + 1, "copies=2", &[1, 2]);
-    let part = PartId { slice, index: 0 };
-    note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(1));
+    cluster.damage(slice, 0, 1);
     let plan = cluster.plan_from(None, RepairLimits { slices_max: 100_000, ..WIDE });
     assert_eq!(ordered_parts(&plan), [(lost + 1, 0, Some(1))]);
-    assert_eq!(
-        plan.counts,
-        SliceCounts { live: lost + 1, under_replicated: 1, at_risk: 1, unavailable: 0, lost }
-    );
+    let counts = SliceCounts { live: lost + 1, under_replicated: 1, at_risk: 1, unavailable: 0, lost };
+    assert_eq!(plan.counts, counts);
 }
 
 #[test]
@@ -407,8 +389,7 @@ fn a_slice_beyond_repair_is_repaired_when_a_lost_server_is_back() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
     cluster.wait(60, &[1, 3, 4, 5, 6]);
-    let part = PartId { slice, index: 0 };
-    note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(1));
+    cluster.damage(slice, 0, 1);
     assert_eq!(cluster.plan().lost, [slice]);
     cluster.wait(0, &[2]);
     assert_eq!(ordered_parts(&cluster.plan()), [(1, 0, Some(1))]);
@@ -437,8 +418,7 @@ fn salvage_from_damaged_copies_is_tried_once_per_other_server() {
     let mut cluster = Cluster::new();
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
     for (index, server) in [(0, 1), (1, 2)] {
-        let part = PartId { slice, index };
-        note_damaged(&cluster.state, &mut cluster.registry, cluster.now, part, ServerId(server));
+        cluster.damage(slice, index, server);
     }
     let mut tried = Vec::new();
     loop {

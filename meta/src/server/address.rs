@@ -67,11 +67,8 @@ mod tests {
             ("s1", "s2", Reachability::IfForwarded),
         ];
         for (listens, advertised, expected) in cases {
-            assert_eq!(
-                reachability(&Address::new(listens), &Address::new(advertised)),
-                expected,
-                "{listens} as {advertised}"
-            );
+            let found = reachability(&Address::new(listens), &Address::new(advertised));
+            assert_eq!(found, expected, "{listens} as {advertised}");
         }
         assert!(is_wildcard(&Address::new("[::]:1")) && !is_wildcard(&Address::new("s1:1")));
     }

@@ -79,9 +79,7 @@ impl StateMachine for Counter {
 async fn new_group(env: &SimEnv) -> RaftGroup<Counter> {
     let (group, replica) = (GroupId(1), ReplicaId(1));
     let members = Members::genesis(&[(replica, ServerId(1), Address::new("counter:1"))]);
-    let hard_state = Default::default();
-    let mut first = Checkpoint { group, replica, hard_state, index: 1, term: 1, members, installed: false };
-    (first.hard_state.term, first.hard_state.commit) = (1, 1);
+    let first = Checkpoint::first(group, replica, (1, 1), members);
     let Recovery::Replica(recovered) = recover(group, [(0, encode_checkpoint(&first))]) else {
         panic!("the checkpoint is invalid")
     };

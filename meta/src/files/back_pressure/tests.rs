@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::compaction::{CompactionConfig, Planner};
-use crate::state::{Inode, Pending, State, StateConfig};
+use crate::fixtures::with_bug;
+use crate::state::{Inode, State, StateConfig};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::CompactionJob;
-use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId, Slot};
 use mooseng_core::namespace::{CommitTerms, FileExtent, SliceInfo};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
@@ -49,9 +50,7 @@ impl File {
     /// Puts these pages into a new slice.
     fn put(&mut self, pages: &BTreeSet<u64>) -> SliceInfo {
         self.slices += 1;
-        let (slice, session) = (SliceId::from_raw(self.slices).unwrap(), SessionId(1));
-        self.state.pending.insert(slice, Pending { session });
-        self.state.pending_of.insert((session, slice), ());
+        let slice = SliceId::from_raw(self.slices).unwrap();
         let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
         let info = SliceInfo::stored(slice, StorageClass::default(), pages.len() as u32 * PAGE, parts);
         self.state.make_live(&info);
@@ -134,9 +133,7 @@ fn overwritten_file_stays_below_twice_its_size_at_steady_throughput() {
 
 #[test]
 fn detects_planted_bug_overwriting_outruns_compaction() {
-    mooseng_core::plant::activate(Some("overwriting-outruns-compaction"));
-    let rounds = overwrite(1);
-    mooseng_core::plant::activate(None);
+    let rounds = with_bug("overwriting-outruns-compaction", || overwrite(1));
     assert!(rounds[5].0 > 250, "{rounds:?}");
 }
 

@@ -3,13 +3,13 @@
 use super::super::opens::Opens;
 use super::touched::{covering, keys, touched};
 use super::{ClientChange, LEASES_MAX, Leases, LeasesConfig, PollAction, RECALLS_MAX};
-use crate::apply::apply;
-use crate::command::{Command, CommandKind};
+use crate::command::CommandKind;
+use crate::fixtures::{apply_next, create, mutate, name, with_bug};
 use crate::state::{State, StateConfig};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
-use mooseng_core::namespace::{Answer, Caller, Name, Op, Query, Refusal, RenameMode, XattrMode, XattrName};
-use mooseng_core::time::{Instant, Stamp, WallTime};
+use mooseng_core::namespace::{Answer, Op, Query, Refusal, RenameMode, XattrMode, XattrName};
+use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,10 +18,6 @@ const TWO: SessionId = SessionId(2);
 
 fn at(ms: u64) -> Instant {
     Instant::ZERO + Duration::from_millis(ms)
-}
-
-fn name(text: &str) -> Name {
-    Name::new(text.as_bytes().to_vec()).unwrap()
 }
 
 fn inode(raw: u64) -> InodeId {
@@ -48,16 +44,16 @@ fn two_sessions() -> Leases {
     leases
 }
 
-fn poll(leases: &mut Leases, session: SessionId, epoch: u64, acknowledged: u64, now: Instant) -> PollAction {
-    leases.poll(session, &Poll { epoch, acknowledged, ..Poll::default() }, now)
+fn poll(leases: &mut Leases, session: SessionId, epoch: u64, acknowledged: u64, now: u64) -> PollAction {
+    leases.poll(session, &Poll { epoch, acknowledged, ..Poll::default() }, at(now))
 }
 
 /// Requests an epoch and confirms it with a second poll.
 fn confirm(leases: &mut Leases, session: SessionId, now: u64) -> u64 {
-    assert_eq!(poll(leases, session, 0, 0, at(now)), PollAction::Answer);
+    assert_eq!(poll(leases, session, 0, 0, now), PollAction::Answer);
     let recalls = leases.answer(session, at(now));
     assert_eq!((recalls.inodes.len(), recalls.lease), (0, Duration::from_millis(1_000)));
-    assert_eq!(poll(leases, session, recalls.epoch, recalls.number, at(now)), PollAction::Wait);
+    assert_eq!(poll(leases, session, recalls.epoch, recalls.number, now), PollAction::Wait);
     recalls.epoch
 }
 
@@ -68,28 +64,11 @@ fn grant(leases: &mut Leases, session: SessionId, raw: u64, now: u64) -> bool {
 /// A state with the directory `d` and the files `d/a` and `d/b`, and their inode ids.
 fn state() -> (State, InodeId, InodeId, InodeId) {
     let mut state = State::new(StateConfig::default());
-    let mut last = 0;
-    let mut run = |state: &mut State, kind| {
-        last += 1;
-        let command =
-            Command { time: WallTime(1), stamp: Stamp(last), region: 1, deleted_max: u32::MAX, kind };
-        apply(state, last, &command)
-    };
-    run(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: true });
-    let mut sequence = 0;
-    let mut change = |state: &mut State, op: Op| {
-        sequence += 1;
-        let (session, low_water, slot, caller) = (ONE, 1, op.slot(), Caller::ROOT);
-        run(state, CommandKind::Mutate { session, sequence, low_water, slot, op, caller });
-    };
-    let (mode, uid, gid) = (0o755, 0, 0);
-    change(&mut state, Op::Mkdir { parent: InodeId::ROOT, name: name("d"), mode, uid, gid });
-    let directory = state.find(InodeId::ROOT, &name("d")).unwrap().1;
-    for file in ["a", "b"] {
-        change(&mut state, Op::Create { parent: directory, name: name(file), mode, uid, gid });
-    }
-    let [a, b] = ["a", "b"].map(|file| state.find(directory, &name(file)).unwrap().1);
-    (state, directory, a, b)
+    apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: true });
+    let mkdir = Op::Mkdir { parent: InodeId::ROOT, name: name("d"), mode: 0o755, uid: 0, gid: 0 };
+    let Ok(Answer::Attr(directory)) = mutate(&mut state, ONE, mkdir) else { panic!("d is not created") };
+    let [a, b] = ["a", "b"].map(|file| create(&mut state, directory.inode, file));
+    (state, directory.inode, a, b)
 }
 
 fn rename(directory: InodeId, source: &str, target: &str) -> Op {
@@ -103,9 +82,22 @@ fn set_xattr(inode: InodeId) -> Op {
     Op::SetXattr { inode, name, value, mode: XattrMode::Set }
 }
 
-/// A change whose client has invalidated nothing.
-fn change_by(session: SessionId, op: &Op) -> ClientChange<'_> {
-    ClientChange { session, op, given_up: 0, dropped: &[] }
+/// A tracked change whose client has invalidated nothing.
+struct Change {
+    number: u64,
+    session: SessionId,
+    op: Op,
+}
+
+impl Change {
+    fn track(leases: &mut Leases, session: SessionId, op: Op) -> Self {
+        Self { number: leases.track(&op), session, op }
+    }
+
+    fn may_propose(&self, leases: &mut Leases, state: &State, now: u64) -> bool {
+        let request = ClientChange { session: self.session, op: &self.op, given_up: 0, dropped: &[] };
+        leases.may_propose(self.number, &request, state, at(now))
+    }
 }
 
 #[test]
@@ -113,22 +105,17 @@ fn a_change_waits_until_the_lease_is_returned() {
     let (state, directory, a, _) = state();
     let mut leases = two_sessions();
     assert_eq!(leases.grant(TWO, [directory, a], 100, at(10)).inodes, [directory, a]);
-    let op = Op::Unlink { parent: directory, name: name("a") };
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(20)));
+    let change = Change::track(&mut leases, ONE, Op::Unlink { parent: directory, name: name("a") });
+    assert!(!change.may_propose(&mut leases, &state, 20));
     assert_eq!(leases.take_unnotified().into_iter().collect::<Vec<_>>(), [TWO]);
     let recalls = leases.answer(TWO, at(20));
     assert_eq!((recalls.inodes, recalls.number), (sorted(&[directory, a]), 2));
-    assert_eq!(
-        poll(&mut leases, TWO, recalls.epoch, 1, at(30)),
-        PollAction::Answer,
-        "one recall is unacknowledged"
-    );
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(30)));
-    assert_eq!(poll(&mut leases, TWO, recalls.epoch, 2, at(40)), PollAction::Wait);
+    assert_eq!(poll(&mut leases, TWO, recalls.epoch, 1, 30), PollAction::Answer, "one recall is left");
+    assert!(!change.may_propose(&mut leases, &state, 30));
+    assert_eq!(poll(&mut leases, TWO, recalls.epoch, 2, 40), PollAction::Wait);
     assert!(leases.take_retry_due());
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(40)));
-    assert_eq!(leases.finish(change), sorted(&[directory, a]));
+    assert!(change.may_propose(&mut leases, &state, 40));
+    assert_eq!(leases.finish(change.number), sorted(&[directory, a]));
 }
 
 #[test]
@@ -137,13 +124,12 @@ fn a_change_waits_no_longer_than_the_leases_last() {
     let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 10));
     let epoch = leases.epoch(TWO);
-    let op = set_xattr(a);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(999)));
+    let change = Change::track(&mut leases, ONE, set_xattr(a));
+    assert!(!change.may_propose(&mut leases, &state, 999));
     assert!(leases.is_alive(TWO, at(999)) && !leases.is_alive(TWO, at(1_000)));
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(1_000)));
-    leases.finish(change);
-    assert_eq!(poll(&mut leases, TWO, epoch, 9, at(1_001)), PollAction::Answer);
+    assert!(change.may_propose(&mut leases, &state, 1_000));
+    leases.finish(change.number);
+    assert_eq!(poll(&mut leases, TWO, epoch, 9, 1_001), PollAction::Answer);
     assert_ne!(leases.answer(TWO, at(1_001)).epoch, epoch, "an expired epoch is not reused");
 }
 
@@ -153,7 +139,7 @@ fn every_answer_renews_the_leases_and_the_drift_is_added() {
     leases.lead(3, std::iter::empty(), at(0));
     leases.enable_caching(ONE, true, 0, at(0));
     let epoch = confirm(&mut leases, ONE, 0);
-    assert_eq!(poll(&mut leases, ONE, epoch, 0, at(900)), PollAction::Wait);
+    assert_eq!(poll(&mut leases, ONE, epoch, 0, 900), PollAction::Wait);
     leases.answer(ONE, at(950));
     assert!(leases.is_alive(ONE, at(950 + 1_020)), "1,000 ms of a client whose clock is slow");
     assert!(!leases.is_alive(ONE, at(950 + 1_021)));
@@ -163,14 +149,13 @@ fn every_answer_renews_the_leases_and_the_drift_is_added() {
 fn inodes_are_not_leased_while_a_change_is_in_flight() {
     let (state, directory, a, b) = state();
     let mut leases = two_sessions();
-    let op = rename(directory, "a", "b");
-    let change = leases.track(&op);
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(10)));
+    let change = Change::track(&mut leases, ONE, rename(directory, "a", "b"));
+    assert!(change.may_propose(&mut leases, &state, 10));
     for inode in [directory, a, b] {
         assert!(!grant(&mut leases, TWO, inode.raw(), 10));
     }
     assert!(grant(&mut leases, TWO, 77, 10), "other inodes are unaffected");
-    assert_eq!(leases.finish(change).len(), 3);
+    assert_eq!(leases.finish(change.number).len(), 3);
     assert!(grant(&mut leases, TWO, b.raw(), 10));
 }
 
@@ -179,13 +164,12 @@ fn a_recalled_inode_is_not_leased_during_the_cooldown() {
     let (state, _, a, _) = state();
     let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 0));
-    let op = set_xattr(a);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(10)));
+    let change = Change::track(&mut leases, ONE, set_xattr(a));
+    assert!(!change.may_propose(&mut leases, &state, 10));
     let recalls = leases.answer(TWO, at(10));
-    poll(&mut leases, TWO, recalls.epoch, recalls.number, at(20));
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(20)));
-    leases.finish(change);
+    poll(&mut leases, TWO, recalls.epoch, recalls.number, 20);
+    assert!(change.may_propose(&mut leases, &state, 20));
+    leases.finish(change.number);
     assert!(!grant(&mut leases, ONE, a.raw(), 109));
     assert!(grant(&mut leases, ONE, a.raw(), 110));
 }
@@ -201,11 +185,11 @@ fn own_lease_is_not_recalled_if_the_client_invalidated_the_inode() {
     let request = ClientChange { session: ONE, op: &op, given_up: 0, dropped: &dropped };
     assert!(leases.may_propose(change, &request, &state, at(10)));
     leases.finish(change);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(TWO, &op), &state, at(15)), "ONE still holds the lease");
-    leases.finish(change);
+    let change = Change::track(&mut leases, TWO, op.clone());
+    assert!(!change.may_propose(&mut leases, &state, 15), "ONE still holds the lease");
+    leases.finish(change.number);
     let number = leases.answer(ONE, at(15)).number;
-    poll(&mut leases, ONE, epoch, number, at(15));
+    poll(&mut leases, ONE, epoch, number, 15);
     assert!(grant(&mut leases, ONE, a.raw(), 200));
 
     // The client has abandoned a change, possibly this one.
@@ -219,9 +203,8 @@ fn own_lease_is_not_recalled_if_the_client_invalidated_the_inode() {
     assert_eq!(leases.answer(ONE, at(200)).inodes, [a], "recalled only once");
     let late = ClientChange { session: ONE, op: &op, given_up: 0, dropped: &dropped };
     let change = leases.track(&op);
-    mooseng_core::plant::activate(Some("abandoned-change-skips-recall"));
-    let proceeds = leases.may_propose(change, &late, &state, at(200));
-    mooseng_core::plant::activate(None);
+    let proceeds =
+        with_bug("abandoned-change-skips-recall", || leases.may_propose(change, &late, &state, at(200)));
     assert!(proceeds, "the planted bug takes effect");
 }
 
@@ -230,19 +213,16 @@ fn old_leases_end_when_the_new_epoch_is_confirmed() {
     let (state, _, a, b) = state();
     let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 0));
-    assert_eq!(poll(&mut leases, TWO, 0, 0, at(10)), PollAction::Answer);
+    assert_eq!(poll(&mut leases, TWO, 0, 0, 10), PollAction::Answer);
     let fresh = leases.answer(TWO, at(10)).epoch;
     assert!(grant(&mut leases, TWO, b.raw(), 10), "under the new epoch");
-    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| (leases.track(&op), op));
-    assert!(
-        !leases.may_propose(first.0, &change_by(ONE, &first.1), &state, at(20)),
-        "the reply may be in flight"
-    );
-    assert!(!leases.may_propose(second.0, &change_by(ONE, &second.1), &state, at(20)));
-    assert_eq!(poll(&mut leases, TWO, fresh, 0, at(30)), PollAction::Answer);
+    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| Change::track(&mut leases, ONE, op));
+    assert!(!first.may_propose(&mut leases, &state, 20), "the reply may be in flight");
+    assert!(!second.may_propose(&mut leases, &state, 20));
+    assert_eq!(poll(&mut leases, TWO, fresh, 0, 30), PollAction::Answer);
     assert_eq!(leases.answer(TWO, at(30)).inodes, [b], "the old epoch's lease is gone");
-    assert!(leases.may_propose(first.0, &change_by(ONE, &first.1), &state, at(30)));
-    assert!(!leases.may_propose(second.0, &change_by(ONE, &second.1), &state, at(30)));
+    assert!(first.may_propose(&mut leases, &state, 30));
+    assert!(!second.may_propose(&mut leases, &state, 30));
 }
 
 #[test]
@@ -252,22 +232,18 @@ fn a_new_leader_waits_for_unconfirmed_sessions() {
     let before = leases.epoch(TWO);
     leases.lead(4, [ONE, TWO].into_iter(), at(2_000));
     leases.enable_caching(SessionId(3), true, 0, at(0));
-    let op = set_xattr(a);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_010)));
+    let change = Change::track(&mut leases, SessionId(3), set_xattr(a));
+    assert!(!change.may_propose(&mut leases, &state, 2_010));
     leases.ended(ONE);
-    assert!(!leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_010)));
-    assert_eq!(poll(&mut leases, TWO, before, 0, at(2_020)), PollAction::Answer);
+    assert!(!change.may_propose(&mut leases, &state, 2_010));
+    assert_eq!(poll(&mut leases, TWO, before, 0, 2_020), PollAction::Answer);
     let epoch = leases.answer(TWO, at(2_020)).epoch;
     assert_ne!(epoch, before);
-    assert!(
-        !leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_030)),
-        "epoch unconfirmed"
-    );
+    assert!(!change.may_propose(&mut leases, &state, 2_030), "epoch unconfirmed");
     assert!(leases.is_alive(TWO, at(2_030)));
-    poll(&mut leases, TWO, epoch, 0, at(2_040));
+    poll(&mut leases, TWO, epoch, 0, 2_040);
     assert!(leases.take_retry_due());
-    assert!(leases.may_propose(change, &change_by(SessionId(3), &op), &state, at(2_040)));
+    assert!(change.may_propose(&mut leases, &state, 2_040));
 }
 
 /// A slow write-back of one file does not delay the return of other leases.
@@ -277,19 +253,16 @@ fn a_lease_is_returned_before_one_that_was_recalled_earlier() {
     let mut leases = two_sessions();
     let epoch = leases.epoch(TWO);
     leases.grant(TWO, [directory, a], 100, at(0));
-    let [slow, quick] = [set_xattr(directory), set_xattr(a)].map(|op| (leases.track(&op), op));
-    assert!(!leases.may_propose(slow.0, &change_by(ONE, &slow.1), &state, at(10)));
-    assert!(!leases.may_propose(quick.0, &change_by(ONE, &quick.1), &state, at(10)));
+    let [slow, quick] = [set_xattr(directory), set_xattr(a)].map(|op| Change::track(&mut leases, ONE, op));
+    assert!(!slow.may_propose(&mut leases, &state, 10));
+    assert!(!quick.may_propose(&mut leases, &state, 10));
     let last = leases.answer(TWO, at(20)).number;
     let returning = |received| Poll { epoch, received, returned: vec![a], ..Poll::default() };
     leases.poll(TWO, &returning(last - 1), at(30));
-    assert!(
-        !leases.may_propose(quick.0, &change_by(ONE, &quick.1), &state, at(30)),
-        "it was recalled again since"
-    );
+    assert!(!quick.may_propose(&mut leases, &state, 30), "it was recalled again since");
     assert_eq!(leases.poll(TWO, &returning(last), at(40)), PollAction::Answer, "one is left");
-    assert!(leases.may_propose(quick.0, &change_by(ONE, &quick.1), &state, at(40)));
-    assert!(!leases.may_propose(slow.0, &change_by(ONE, &slow.1), &state, at(40)));
+    assert!(quick.may_propose(&mut leases, &state, 40));
+    assert!(!slow.may_propose(&mut leases, &state, 40));
     assert_eq!(leases.answer(TWO, at(40)).inodes, [directory]);
 }
 
@@ -308,15 +281,13 @@ fn a_lease_is_held_since_it_was_granted_first() {
     assert!(held(&leases, a, 100, 900) && held(&leases, a, 101, 900));
     assert!(!held(&leases, b, 200, 900), "no lease on this inode");
     assert!(!held(&leases, a, 99, 900), "others may have had it before");
-    mooseng_core::plant::activate(Some("fence-not-logged"));
-    let believed = held(&leases, a, 99, 900);
-    mooseng_core::plant::activate(None);
+    let believed = with_bug("fence-not-logged", || held(&leases, a, 99, 900));
     assert!(believed, "the planted bug takes effect");
     assert!(!held(&leases, a, 100, 2_000), "the leases have expired");
     // The next leader trusts claims.
     let epoch = leases.epoch(TWO);
     leases.lead(4, [TWO].into_iter(), at(900));
-    poll(&mut leases, TWO, epoch, 0, at(910));
+    poll(&mut leases, TWO, epoch, 0, 910);
     let epoch = leases.answer(TWO, at(910)).epoch;
     leases.grant(TWO, [a], 300, at(910));
     leases.poll(TWO, &Poll { epoch, claims: claims(&[a], 100), ..Poll::default() }, at(920));
@@ -331,15 +302,14 @@ fn a_lease_that_was_returned_proves_nothing_when_it_is_granted_again() {
     let mut leases = two_sessions();
     let epoch = leases.epoch(TWO);
     leases.grant(TWO, [a], 100, at(0));
-    let op = set_xattr(a);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(10)));
+    let change = Change::track(&mut leases, ONE, set_xattr(a));
+    assert!(!change.may_propose(&mut leases, &state, 10));
     let number = leases.answer(TWO, at(10)).number;
     assert!(leases.is_held_since(TWO, a, 100, at(20)), "it is recalled, and not returned");
-    poll(&mut leases, TWO, epoch, number, at(30));
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(30)));
+    poll(&mut leases, TWO, epoch, number, 30);
+    assert!(change.may_propose(&mut leases, &state, 30));
     assert!(!leases.is_held_since(TWO, a, 100, at(30)));
-    leases.finish(change);
+    leases.finish(change.number);
     leases.grant(TWO, [a], 101, at(200));
     assert!(leases.is_held_since(TWO, a, 101, at(210)) && !leases.is_held_since(TWO, a, 100, at(210)));
 }
@@ -352,7 +322,7 @@ fn a_leader_grants_claims_to_leases_that_it_knows_of() {
         let mut leases = two_sessions();
         let epoch = leases.epoch(TWO);
         leases.grant(TWO, [a], 100, at(0));
-        poll(&mut leases, TWO, epoch - 1, 0, at(10));
+        poll(&mut leases, TWO, epoch - 1, 0, 10);
         let epoch = leases.answer(TWO, at(10)).epoch;
         leases.poll(TWO, &Poll { epoch, claims: claims(&claimed, 50), ..Poll::default() }, at(20));
         assert_eq!(leases.answer(TWO, at(20)).claims_granted, granted);
@@ -366,7 +336,7 @@ fn a_leader_grants_claims_to_leases_that_it_knows_of() {
 fn claiming(claimed: &[InodeId], now: u64) -> (Leases, PollAction, bool) {
     let mut leases = two_sessions();
     leases.lead(4, [ONE].into_iter(), at(2_000));
-    poll(&mut leases, ONE, 7, 0, at(2_010));
+    poll(&mut leases, ONE, 7, 0, 2_010);
     let epoch = leases.answer(ONE, at(2_010)).epoch;
     let polled = leases.poll(ONE, &Poll { epoch, claims: claims(claimed, 5), ..Poll::default() }, at(now));
     let granted = leases.answer(ONE, at(now)).claims_granted;
@@ -382,19 +352,12 @@ fn a_session_keeps_its_leases_after_a_change_of_leader() {
     opens.lead(4, [ONE, TWO].into_iter());
     assert!(!leases.recall_for_open(&opens, TWO, a, at(2_020)), "ONE may have dirty data");
     assert!(leases.recall_for_open(&opens, ONE, a, at(2_020)), "its own lease");
-    mooseng_core::plant::activate(Some("open-overlooks-claimed-leases"));
-    let free = leases.recall_for_open(&opens, TWO, a, at(2_020));
-    mooseng_core::plant::activate(None);
+    let free =
+        with_bug("open-overlooks-claimed-leases", || leases.recall_for_open(&opens, TWO, a, at(2_020)));
     assert!(free, "the planted bug takes effect");
-    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| (leases.track(&op), op));
-    assert!(
-        !leases.may_propose(first.0, &change_by(TWO, &first.1), &state, at(2_030)),
-        "it is recalled first"
-    );
-    assert!(
-        leases.may_propose(second.0, &change_by(TWO, &second.1), &state, at(2_030)),
-        "nothing is left to wait for"
-    );
+    let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| Change::track(&mut leases, TWO, op));
+    assert!(!first.may_propose(&mut leases, &state, 2_030), "it is recalled first");
+    assert!(second.may_propose(&mut leases, &state, 2_030), "nothing is left to wait for");
     let many: Vec<InodeId> = (1..=CLAIMS_MAX as u64 + 1).map(inode).collect();
     assert!(!claiming(&many, 2_020).2);
 }
@@ -403,9 +366,7 @@ fn a_session_keeps_its_leases_after_a_change_of_leader() {
 fn late_claims_are_refused() {
     let late = || claiming(&[inode(50)], 3_001).2;
     assert!(!late());
-    mooseng_core::plant::activate(Some("late-claims-granted"));
-    let granted = late();
-    mooseng_core::plant::activate(None);
+    let granted = with_bug("late-claims-granted", late);
     assert!(granted, "the planted bug takes effect");
 }
 
@@ -420,9 +381,7 @@ fn opens_are_answered() -> [bool; 2] {
 #[test]
 fn an_open_waits_for_delegations_of_an_earlier_leader() {
     assert_eq!(opens_are_answered(), [false, true]);
-    mooseng_core::plant::activate(Some("open-ignores-earlier-delegations"));
-    let answered = opens_are_answered();
-    mooseng_core::plant::activate(None);
+    let answered = with_bug("open-ignores-earlier-delegations", opens_are_answered);
     assert_eq!(answered, [true, true], "the planted bug takes effect");
 }
 
@@ -432,35 +391,28 @@ fn a_new_leader_waits_no_longer_than_a_lease() {
     let mut leases = two_sessions();
     leases.lead(4, [TWO].into_iter(), at(2_000));
     leases.enable_caching(SessionId(9), false, 0, at(0));
-    let op = set_xattr(a);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(2_999)));
+    let change = Change::track(&mut leases, ONE, set_xattr(a));
+    assert!(!change.may_propose(&mut leases, &state, 2_999));
     assert!(leases.is_alive(SessionId(9), at(2_999)), "the session must not expire yet");
     assert!(!leases.is_free(a, at(2_999)));
     assert!(leases.is_free(a, at(3_000)));
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(3_000)));
+    assert!(change.may_propose(&mut leases, &state, 3_000));
 }
 
 #[test]
 fn changes_of_one_name_keep_their_order() {
     let (mut state, directory, a, b) = state();
     let mut leases = two_sessions();
-    let (first, second) = (rename(directory, "a", "b"), Op::Unlink { parent: directory, name: name("b") });
-    let numbers = [leases.track(&first), leases.track(&second)];
-    assert!(!leases.may_propose(numbers[1], &change_by(TWO, &second), &state, at(0)));
-    assert!(leases.may_propose(numbers[0], &change_by(ONE, &first), &state, at(0)));
-    assert!(!leases.may_propose(numbers[1], &change_by(TWO, &second), &state, at(0)));
-    let (slot, caller) = (first.slot(), Caller::ROOT);
-    let kind = CommandKind::Mutate { session: ONE, sequence: 50, low_water: 50, slot, op: first, caller };
-    apply(
-        &mut state,
-        50,
-        &Command { time: WallTime(1), stamp: Stamp(50), region: 1, deleted_max: u32::MAX, kind },
-    );
-    assert_eq!(leases.finish(numbers[0]), sorted(&[directory, a, b]));
+    let first = Change::track(&mut leases, ONE, rename(directory, "a", "b"));
+    let second = Change::track(&mut leases, TWO, Op::Unlink { parent: directory, name: name("b") });
+    assert!(!second.may_propose(&mut leases, &state, 0));
+    assert!(first.may_propose(&mut leases, &state, 0));
+    assert!(!second.may_propose(&mut leases, &state, 0));
+    mutate(&mut state, ONE, first.op).unwrap();
+    assert_eq!(leases.finish(first.number), sorted(&[directory, a, b]));
     assert!(leases.take_retry_due());
-    assert!(leases.may_propose(numbers[1], &change_by(TWO, &second), &state, at(0)));
-    assert_eq!(leases.finish(numbers[1]), sorted(&[directory, a]), "resolved after the rename");
+    assert!(second.may_propose(&mut leases, &state, 0));
+    assert_eq!(leases.finish(second.number), sorted(&[directory, a]), "resolved after the rename");
 }
 
 fn sorted(inodes: &[InodeId]) -> Vec<InodeId> {
@@ -488,7 +440,7 @@ fn a_grant_requires_a_caching_session_with_a_valid_epoch() {
     leases.enable_caching(ONE, true, 0, at(0));
     assert!(!grant(&mut leases, ONE, 7, 0), "it has no epoch");
     assert!(!grant(&mut leases, TWO, 7, 0));
-    assert_eq!(poll(&mut leases, TWO, 0, 0, at(0)), PollAction::Defer);
+    assert_eq!(poll(&mut leases, TWO, 0, 0, 0), PollAction::Defer);
     confirm(&mut leases, ONE, 0);
     assert!(grant(&mut leases, ONE, 7, 999));
     assert!(!grant(&mut leases, ONE, 8, 1_000), "the leases have expired");
@@ -500,13 +452,13 @@ fn caching_is_disabled_once_after_leases_expire() {
     leases.enable_caching(SessionId(3), true, 0, at(600));
     assert_eq!(leases.begin_disable(at(999), 9), [], "no lease has expired");
     let epoch = leases.epoch(ONE);
-    assert_eq!(poll(&mut leases, ONE, epoch, 0, at(999)), PollAction::Wait);
+    assert_eq!(poll(&mut leases, ONE, epoch, 0, 999), PollAction::Wait);
     leases.answer(ONE, at(999));
     assert_eq!(leases.begin_disable(at(1_000), 9), [TWO], "ONE polls, and session 3 is new");
     assert_eq!(leases.begin_disable(at(1_000), 9), [], "it is proposed already");
     assert!(!leases.is_caching(TWO) && leases.is_caching(ONE));
     let epoch = leases.epoch(TWO);
-    assert_eq!(poll(&mut leases, TWO, epoch, 0, at(1_001)), PollAction::Defer, "must be enabled again");
+    assert_eq!(poll(&mut leases, TWO, epoch, 0, 1_001), PollAction::Defer, "must be enabled again");
     assert_eq!(leases.begin_disable(at(2_000), 9), [ONE, SessionId(3)], "TWO is not proposed twice");
     leases.cancel_disable(&[ONE]);
     assert_eq!(leases.begin_disable(at(2_000), 9), [ONE], "the proposal was refused");
@@ -527,13 +479,12 @@ fn enabling_caching_twice_keeps_existing_leases() {
     assert!(grant(&mut leases, TWO, a.raw(), 10));
     let epoch = leases.epoch(TWO);
     leases.enable_caching(TWO, true, 0, at(20));
-    let op = set_xattr(a);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(30)), "the lease is still held");
+    let change = Change::track(&mut leases, ONE, set_xattr(a));
+    assert!(!change.may_propose(&mut leases, &state, 30), "the lease is still held");
     let recalls = leases.answer(TWO, at(30));
     assert_eq!((recalls.epoch, &recalls.inodes[..]), (epoch, &[a][..]));
-    assert_eq!(poll(&mut leases, TWO, epoch, recalls.number, at(40)), PollAction::Wait);
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(40)));
+    assert_eq!(poll(&mut leases, TWO, epoch, recalls.number, 40), PollAction::Wait);
+    assert!(change.may_propose(&mut leases, &state, 40));
 }
 
 #[test]
@@ -548,15 +499,11 @@ fn leases_and_recalls_are_bounded() {
     }
     let recalls = leases.answer(TWO, at(0));
     assert_eq!((recalls.inodes.len(), recalls.number), (RECALLS_MAX, RECALLS_MAX as u64));
-    assert_eq!(poll(&mut leases, TWO, recalls.epoch, recalls.number, at(0)), PollAction::Answer);
+    assert_eq!(poll(&mut leases, TWO, recalls.epoch, recalls.number, 0), PollAction::Answer);
     let recalls = leases.answer(TWO, at(0));
     assert_eq!((recalls.inodes.len(), recalls.number), (5, RECALLS_MAX as u64 + 5));
     assert!(leases.is_free(inode(1), at(0)) && !leases.is_free(inode(RECALLS_MAX as u64 + 1), at(0)));
-    assert_eq!(
-        poll(&mut leases, TWO, recalls.epoch, u64::MAX, at(0)),
-        PollAction::Wait,
-        "the number is clamped"
-    );
+    assert_eq!(poll(&mut leases, TWO, recalls.epoch, u64::MAX, 0), PollAction::Wait, "the number is clamped");
 }
 
 #[test]
@@ -564,12 +511,11 @@ fn ending_a_session_releases_its_leases() {
     let (state, _, a, _) = state();
     let mut leases = two_sessions();
     assert!(grant(&mut leases, TWO, a.raw(), 0));
-    let op = set_xattr(a);
-    let change = leases.track(&op);
-    assert!(!leases.may_propose(change, &change_by(ONE, &op), &state, at(0)));
+    let change = Change::track(&mut leases, ONE, set_xattr(a));
+    assert!(!change.may_propose(&mut leases, &state, 0));
     leases.ended(TWO);
     assert!(leases.take_retry_due() && leases.take_unnotified().is_empty());
-    assert!(leases.may_propose(change, &change_by(ONE, &op), &state, at(0)));
+    assert!(change.may_propose(&mut leases, &state, 0));
     leases.ended(ONE);
     assert!(leases.is_idle());
 }

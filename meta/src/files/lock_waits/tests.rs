@@ -1,24 +1,19 @@
 //! Unit tests of the wait queues, with locks applied to a real state.
 
 use super::{CALL_TIMEOUT, LockWait, LockWaits, RETRY_TIMEOUT, TURN_TIMEOUT};
-use crate::apply::apply;
-use crate::command::{Command, CommandKind, Reply};
+use crate::command::CommandKind;
+use crate::fixtures::{apply_next, create, mutate, with_bug};
 use crate::state::{State, StateConfig};
 use futures::channel::oneshot;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{
-    Answer, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Outcome, Refusal,
+    Answer, FileLock, HeldRange, LockKind, LockOwner, LockRange, Op, Outcome, Refusal,
 };
-use mooseng_core::plant;
-use mooseng_core::time::{Instant, Stamp, WallTime};
+use mooseng_core::time::Instant;
 use std::time::Duration;
 
 const YOUR_TURN: Outcome = Ok(Answer::Done);
 const NOT_YET: Outcome = Err(Refusal::Locked);
-
-fn at(ms: u64) -> Instant {
-    Instant::ZERO + Duration::from_millis(ms)
-}
 
 /// Two files, and three sessions numbered from 1. Numbers stand in for reply channels; 100 and above are
 /// canceled.
@@ -26,7 +21,6 @@ struct Queue {
     state: State,
     files: [InodeId; 2],
     waits: LockWaits<u64>,
-    sequence: u64,
     now: Instant,
 }
 
@@ -37,49 +31,24 @@ fn lock(kind: LockKind, byte: u64, exclusive: bool) -> FileLock {
 
 impl Queue {
     fn new() -> Self {
-        let state = State::new(StateConfig::default());
-        let waits = LockWaits::new(|number| *number >= 100, 1_000);
-        let root = InodeId::ROOT;
-        let mut queue = Self { state, files: [root, root], waits, sequence: 0, now: at(0) };
+        let mut state = State::new(StateConfig::default());
         for session in 1..=3 {
-            queue.apply(CommandKind::OpenSession { nonce: [session; 16], caches: false });
+            apply_next(&mut state, CommandKind::OpenSession { nonce: [session; 16], caches: false });
         }
-        for (at, name) in ["a", "b"].into_iter().enumerate() {
-            let name = Name::new(name.as_bytes()).unwrap();
-            let create = Op::Create { parent: root, name, mode: 0o644, uid: 0, gid: 0 };
-            let Ok(Answer::Attr(attr)) = queue.ask(1, create) else { panic!("a file") };
-            queue.files[at] = attr.inode;
-        }
-        queue
-    }
-
-    fn apply(&mut self, kind: CommandKind) -> Reply {
-        let index = self.state.applied() + 1;
-        let command =
-            Command { time: WallTime(1), stamp: Stamp(index), region: 0, kind, deleted_max: u32::MAX };
-        apply(&mut self.state, index, &command).reply
-    }
-
-    fn ask(&mut self, session: u64, op: Op) -> Outcome {
-        self.sequence += 1;
-        let (sequence, low_water, slot, caller) = (self.sequence, self.sequence, op.slot(), Caller::ROOT);
-        let session = SessionId(session);
-        match self.apply(CommandKind::Mutate { session, sequence, low_water, slot, op, caller }) {
-            Reply::Outcome { outcome, .. } => outcome,
-            other => panic!("an outcome, not {other:?}"),
-        }
+        let files = ["a", "b"].map(|file| create(&mut state, InodeId::ROOT, file));
+        Self { state, files, waits: LockWaits::new(|number| *number >= 100, 1_000), now: Instant::ZERO }
     }
 
     fn lock(&mut self, session: u64, file: usize, lock: FileLock) -> bool {
         let inode = self.files[file];
-        let granted = self.ask(session, Op::Lock { inode, lock }).is_ok();
+        let granted = mutate(&mut self.state, SessionId(session), Op::Lock { inode, lock }).is_ok();
         self.waits.on_lock_applied(inode, SessionId(session), &lock, granted, self.now);
         granted
     }
 
     fn unlock(&mut self, session: u64, file: usize, lock: FileLock) -> Vec<(u64, Outcome)> {
         let (inode, owner, range) = (self.files[file], lock.owner, lock.held.range);
-        assert!(self.ask(session, Op::Unlock { inode, owner, range }).is_ok());
+        assert!(mutate(&mut self.state, SessionId(session), Op::Unlock { inode, owner, range }).is_ok());
         self.waits.wake(inode, &self.state, self.now)
     }
 
@@ -160,9 +129,7 @@ fn detects_deadlock(kind: LockKind) -> bool {
 fn deadlocks_are_detected_only_for_fcntl_locks() {
     assert!(detects_deadlock(LockKind::Fcntl));
     assert!(!detects_deadlock(LockKind::Flock));
-    plant::activate(Some("deadlock-not-seen"));
-    let seen = detects_deadlock(LockKind::Fcntl);
-    plant::activate(None);
+    let seen = with_bug("deadlock-not-seen", || detects_deadlock(LockKind::Fcntl));
     assert!(!seen, "the planted bug does nothing");
 }
 
@@ -179,14 +146,18 @@ fn a_canceled_wait_causes_no_deadlock() {
         let answers = waits.wait(wait, reply, &queue.state, now);
         (receiver, answers.into_iter().map(|(_, outcome)| outcome).collect::<Vec<_>>())
     };
-    let (first, _) = ask(&mut waits, 1, 1, two, at(0));
-    assert_eq!(ask(&mut waits, 2, 0, one, at(0)).1, [Err(Refusal::Deadlock)], "both wait");
+    let (first, _) = ask(&mut waits, 1, 1, two, Instant::ZERO);
+    assert_eq!(ask(&mut waits, 2, 0, one, Instant::ZERO).1, [Err(Refusal::Deadlock)], "both wait");
     drop(first);
-    let (second, answers) = ask(&mut waits, 2, 0, one, at(0));
+    let (second, answers) = ask(&mut waits, 2, 0, one, Instant::ZERO);
     assert_eq!(answers, []);
-    assert_eq!(waits.tick(&queue.state, at(0) + CALL_TIMEOUT).len(), 1, "only one call is pending");
+    assert_eq!(waits.tick(&queue.state, Instant::ZERO + CALL_TIMEOUT).len(), 1, "only one call is pending");
     drop(second);
-    assert_eq!(ask(&mut waits, 2, 0, one, at(0) + CALL_TIMEOUT).1, [], "the first waiter was removed");
+    assert_eq!(
+        ask(&mut waits, 2, 0, one, Instant::ZERO + CALL_TIMEOUT).1,
+        [],
+        "the first waiter was removed"
+    );
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::group::Group;
+use crate::group::fixtures::newcomer;
 use crate::group::members::{MEMBERS_MAX, MemberChange};
 use raft::eraftpb::ConfChangeTransition;
 use std::time::Duration;
@@ -45,14 +46,10 @@ fn leader_hands_over_after_losing_its_quorum() {
         t.blocked_links.insert((other, first));
     }
     // Allow two quorum checks: the first may still count replies from just before the partition.
-    let (mut resigned, quorum_ticks) = (false, 2 * (t.config.election_ticks_min - 1));
-    for _ in 0..quorum_ticks {
+    let resigned = (0..2 * (t.config.election_ticks_min - 1)).any(|_| {
         t.ticks(1);
-        resigned |= t.node(first).replica.as_ref().is_some_and(|replica| replica.leads().is_none());
-        if resigned {
-            break;
-        }
-    }
+        t.replica(first).leads().is_none()
+    });
     assert!(resigned);
     let second = t.leader().expect("another replica leads at once");
     assert_ne!(first, second);
@@ -62,8 +59,7 @@ fn leader_hands_over_after_losing_its_quorum() {
 
 #[test]
 fn a_group_of_one_commits_alone() {
-    let mut t = Group::new(1);
-    t.lead(1);
+    let mut t = Group::with_a_leader(1);
     t.node(1).stalled = true;
     t.put(1, "a");
     assert_eq!(t.state(1), "", "nothing is durable yet");
@@ -115,8 +111,7 @@ fn a_slow_disk_does_not_stop_heartbeats() {
 
 #[test]
 fn entries_count_only_where_they_are_durable() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     for id in 1..=2 {
         t.node(id).stalled = true;
     }
@@ -133,12 +128,9 @@ fn entries_count_only_where_they_are_durable() {
 
 #[test]
 fn lagging_replica_catches_up_from_a_snapshot() {
-    let mut t = Group::new(3);
-    t.lead(1);
-    t.isolate(3);
-    for text in ["a", "b", "c"] {
-        t.put(1, text);
-    }
+    let mut t = Group::with_a_lagging_replica();
+    t.put(1, "b");
+    t.put(1, "c");
     t.snapshot(1, 0);
     t.put(1, "d");
     t.heal();
@@ -153,10 +145,7 @@ fn lagging_replica_catches_up_from_a_snapshot() {
 /// A replica counts as behind from the snapshot offer until it has caught up.
 #[test]
 fn a_leader_knows_who_is_behind() {
-    let mut t = Group::new(3);
-    t.lead(1);
-    t.isolate(3);
-    t.put(1, "a");
+    let mut t = Group::with_a_lagging_replica();
     t.snapshot(1, 0);
     t.put(1, "b");
     let last = t.replica(1).last();
@@ -172,10 +161,7 @@ fn a_leader_knows_who_is_behind() {
 
 #[test]
 fn a_crash_before_the_checkpoint_of_a_snapshot_leaves_the_old_log() {
-    let mut t = Group::new(3);
-    t.lead(1);
-    t.isolate(3);
-    t.put(1, "a");
+    let mut t = Group::with_a_lagging_replica();
     t.snapshot(1, 0);
     t.put(1, "b");
     t.heal();
@@ -192,10 +178,7 @@ fn a_crash_before_the_checkpoint_of_a_snapshot_leaves_the_old_log() {
 
 #[test]
 fn replica_does_not_campaign_until_its_snapshot_is_durable() {
-    let mut t = Group::new(3);
-    t.lead(1);
-    t.isolate(3);
-    t.put(1, "a");
+    let mut t = Group::with_a_lagging_replica();
     t.snapshot(1, 0);
     t.heal();
     t.node(3).stalled = true;
@@ -230,13 +213,12 @@ fn lost_server_rejoins_as_a_new_replica() {
 /// raft-rs would silently drop the change, so it must not be reported as proposed.
 #[test]
 fn admission_is_refused_in_a_joint_configuration() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     let (now, removal) = (t.now, MemberChange::Remove(ReplicaId(3)));
     t.replica(1).propose_change_with(&removal, ConfChangeTransition::Explicit, now).unwrap();
     t.run_until_idle();
     assert!(t.replica(1).members().is_joint());
-    let admit = t.replica(1).members().admit(Group::newcomer(4, 4)).unwrap();
+    let admit = t.replica(1).members().admit(newcomer(4, 4)).unwrap();
     assert_eq!(t.replica(1).propose_change(&admit, now), Err(LeaderRefusal::Busy));
     t.change(1, &MemberChange::LeaveJoint);
     t.change(1, &admit);
@@ -246,9 +228,8 @@ fn admission_is_refused_in_a_joint_configuration() {
 /// A replica that stored more members than it can decode could never restart.
 #[test]
 fn member_limit_is_enforced() {
-    let mut t = Group::new(1);
-    t.lead(1);
-    let admit = |t: &mut Group, id| t.replica(1).members().admit(Group::newcomer(id, id)).unwrap();
+    let mut t = Group::with_a_leader(1);
+    let admit = |t: &mut Group, id| t.replica(1).members().admit(newcomer(id, id)).unwrap();
     for id in 2..=MEMBERS_MAX as u64 {
         let change = admit(&mut t, id);
         t.change(1, &change);
@@ -260,15 +241,14 @@ fn member_limit_is_enforced() {
     t.run_until_idle();
     t.put(1, "a");
     assert_eq!((t.replica(1).members().iter().count(), t.state(1)), (MEMBERS_MAX, "a".to_owned()));
-    let again = t.replica(1).members().admit(Group::newcomer(99, 2)).unwrap();
+    let again = t.replica(1).members().admit(newcomer(99, 2)).unwrap();
     t.change(1, &again);
     assert_eq!(t.replica(1).members().iter().count(), MEMBERS_MAX, "it replaces its server's old learner");
 }
 
 #[test]
 fn removed_replica_does_not_disrupt_the_group() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.change(1, &MemberChange::Remove(ReplicaId(3)));
     let term = t.replica(1).term();
     t.ticks(60);
@@ -282,8 +262,7 @@ fn removed_replica_does_not_disrupt_the_group() {
 
 #[test]
 fn reads_need_a_quorum_or_a_lease() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     // Only the previous leader forfeited its lease in the transfer.
     t.ticks(2);
     let now = t.now;
@@ -300,8 +279,7 @@ fn reads_need_a_quorum_or_a_lease() {
 
 #[test]
 fn a_deposed_leader_has_no_lease_when_its_successor_is_elected() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.ticks(4);
     t.isolate(1);
     while t.leader() == Some(1) {
@@ -313,8 +291,7 @@ fn a_deposed_leader_has_no_lease_when_its_successor_is_elected() {
 
 #[test]
 fn a_transfer_forfeits_the_lease_even_if_it_fails() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.ticks(4);
     t.blocked_links.insert((1, 2));
     let now = t.now;

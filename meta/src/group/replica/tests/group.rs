@@ -2,16 +2,15 @@
 //! can be partitioned. The test drives every step.
 
 use super::super::*;
-use crate::group::members::Newcomer;
+use crate::group::fixtures::{members, newcomer};
 use crate::group::records::{self, Checkpoint};
 use crate::group::recovery::{Recovery, recover};
-use mooseng_core::env::Address;
-use mooseng_core::id::ServerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(super) const GROUP: GroupId = GroupId(1);
 
+#[derive(Default)]
 pub(super) struct Node {
     pub(super) replica: Option<Replica>,
     pub(super) durable: Vec<(u64, Bytes)>,
@@ -27,6 +26,7 @@ pub(super) struct Node {
     arriving: Option<(u64, Vec<String>)>,
 }
 
+#[derive(Default)]
 pub(super) struct Group {
     pub(super) now: Instant,
     pub(super) nodes: BTreeMap<u64, Node>,
@@ -40,23 +40,10 @@ pub(super) struct Group {
     pub(super) delivered: Vec<(u64, Envelope)>,
 }
 
-pub(super) fn voter(id: u64) -> (ReplicaId, ServerId, Address) {
-    (ReplicaId(id), ServerId(id), Address::new(format!("s{id}:9420")))
-}
-
 impl Group {
     pub(super) fn new(voters: u64) -> Self {
-        let mut group = Self {
-            now: Instant::ZERO + Duration::from_secs(1),
-            nodes: BTreeMap::new(),
-            wire: VecDeque::new(),
-            blocked_links: BTreeSet::new(),
-            lost: None,
-            config: GroupConfig::default(),
-            position: 0,
-            delivered: Vec::new(),
-        };
-        let members = Members::genesis(&(1..=voters).map(voter).collect::<Vec<_>>());
+        let mut group = Self { now: Instant::ZERO + Duration::from_secs(1), ..Self::default() };
+        let members = members(&Vec::from_iter(1..=voters));
         for id in 1..=voters {
             group.format(id, 1, 1, members.clone());
             group.start(id, false);
@@ -64,27 +51,27 @@ impl Group {
         group
     }
 
+    /// A new group in which replica 1 leads.
+    pub(super) fn with_a_leader(voters: u64) -> Self {
+        let mut t = Self::new(voters);
+        t.lead(1);
+        t
+    }
+
+    /// A group in which 1 leads, and 3 is isolated and has missed the entry "a".
+    pub(super) fn with_a_lagging_replica() -> Self {
+        let mut t = Self::with_a_leader(3);
+        t.isolate(3);
+        t.put(1, "a");
+        t
+    }
+
     /// Creates a node whose disk holds only the initial checkpoint.
     pub(super) fn format(&mut self, id: u64, index: u64, term: u64, members: Members) {
-        let mut hard_state = HardState::default();
-        hard_state.set_term(1);
-        hard_state.set_commit(index);
-        let replica = ReplicaId(id);
-        let checkpoint =
-            Checkpoint { group: GROUP, replica, hard_state, index, term, members, installed: false };
+        let checkpoint = Checkpoint::first(GROUP, ReplicaId(id), (index, term), members);
         self.position += 1;
-        let node = Node {
-            replica: None,
-            durable: vec![(self.position, records::encode_checkpoint(&checkpoint))],
-            written: VecDeque::new(),
-            stalled: false,
-            state: Vec::new(),
-            notices: Vec::new(),
-            reads: Vec::new(),
-            snapshots: BTreeMap::new(),
-            arriving: None,
-        };
-        self.nodes.insert(id, node);
+        let durable = vec![(self.position, records::encode_checkpoint(&checkpoint))];
+        self.nodes.insert(id, Node { durable, ..Node::default() });
     }
 
     pub(super) fn start(&mut self, id: u64, uncertain: bool) {
@@ -126,6 +113,12 @@ impl Group {
 
     pub(super) fn replica(&mut self, id: u64) -> &mut Replica {
         self.node(id).replica.as_mut().expect("the node is running")
+    }
+
+    /// Passes a message to a replica, without running the group.
+    pub(super) fn step(&mut self, message: Message) -> Result<Stepped, RejectReason> {
+        let now = self.now;
+        self.replica(message.to).step(message, 0, 0, now)
     }
 
     pub(super) fn isolate(&mut self, id: u64) {
@@ -351,21 +344,15 @@ impl Group {
 
     /// A group in which 1 leads, 3 is lost, and its replacement, learner 4, has caught up.
     pub(super) fn with_a_learner() -> Self {
-        let mut t = Self::new(3);
-        t.lead(1);
+        let mut t = Self::with_a_leader(3);
         t.put(1, "a");
         t.crash(3);
-        let admit = t.replica(1).members().admit(Self::newcomer(4, 3)).unwrap();
+        let admit = t.replica(1).members().admit(newcomer(4, 3)).unwrap();
         t.snapshot(1, 0);
         t.change(1, &admit);
         t.format(4, 0, 0, Members::default());
         t.start(4, false);
         t.ticks(6);
         t
-    }
-
-    pub(super) fn newcomer(replica: u64, server: u64) -> Newcomer {
-        let (_, server, address) = voter(server);
-        Newcomer { replica: ReplicaId(replica), server, address, auto_promote: true }
     }
 }

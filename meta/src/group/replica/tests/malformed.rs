@@ -2,8 +2,9 @@
 
 use super::super::*;
 use super::group::Group;
+use crate::group::fixtures::newcomer;
 use mooseng_core::random::{self, Rng};
-use raft::eraftpb::{ConfState, EntryType, Snapshot};
+use raft::eraftpb::{ConfState, EntryType};
 
 const KINDS: [MessageType; 19] = [
     MessageType::MsgHup,
@@ -86,12 +87,10 @@ fn random_message(rng: &mut impl Rng, to: u64) -> Message {
         (1..=rng.below(4)).map(|offset| entry(rng, first.wrapping_add(offset))).collect();
     message.set_entries(entries.into());
     if message.get_msg_type() == MessageType::MsgSnapshot || rng.below(20) == 0 {
-        let mut snapshot = Snapshot::default();
-        let metadata = snapshot.mut_metadata();
+        let metadata = message.mut_snapshot().mut_metadata();
         metadata.set_index(number(rng));
         metadata.set_term(rng.below(9));
         metadata.set_conf_state(conf(rng));
-        message.set_snapshot(snapshot);
     }
     message
 }
@@ -119,7 +118,7 @@ fn mutant(rng: &mut impl Rng, t: &Group, to: u64) -> Message {
 
 /// Completes a fetch with the configuration that the peer claimed, for replicas 0 to 4.
 fn inject_snapshot(t: &mut Group, own: u64, fetch: &SnapshotFetch, conf: &ConfState) {
-    let known: Vec<_> = (1..5).map(|id| Group::newcomer(id, id)).collect();
+    let known: Vec<_> = (1..5).map(|id| newcomer(id, id)).collect();
     match Members::default().after(conf, &known) {
         Some(members) => t.inject_snapshot(own, fetch, members),
         None => t.replica(own).snapshot_failed(fetch.index),
@@ -175,15 +174,13 @@ fn configurations_that_pass_the_check_can_be_installed() {
         (message.to, message.from, message.term) = (1, 2, 5);
         (message.index, message.commit, message.commit_term, message.log_term) = (0, 0, 0, 0);
         (message.reject_hint, message.request_snapshot) = (0, 0);
-        let mut snapshot = Snapshot::default();
-        snapshot.mut_metadata().set_index(20 + round);
-        snapshot.mut_metadata().set_term(4);
-        snapshot.mut_metadata().set_conf_state(conf(&mut rng));
-        let conf_state = snapshot.get_metadata().get_conf_state().clone();
-        message.set_snapshot(snapshot);
+        let conf_state = conf(&mut rng);
+        let metadata = message.mut_snapshot().mut_metadata();
+        (metadata.index, metadata.term) = (20 + round, 4);
+        metadata.set_conf_state(conf_state.clone());
         let now = t.now;
         let Ok(Stepped::Fetch(fetch)) = t.replica(1).step(message, 1, 0, now) else { continue };
-        let known: Vec<_> = (1..5).map(|id| Group::newcomer(id, id)).collect();
+        let known: Vec<_> = (1..5).map(|id| newcomer(id, id)).collect();
         let members = Members::default().after(&conf_state, &known).expect("all four are known");
         assert!(t.replica(1).snapshot_ready(fetch.index, members, now));
         let output = t.replica(1).take(now).expect("it is installed");

@@ -3,12 +3,12 @@
 use super::super::*;
 use super::group::Group;
 use crate::group::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
+use crate::group::fixtures::{entry, message};
 use raft::eraftpb::EntryType;
 
 #[test]
 fn inquiring_replica_sends_no_raft_messages_and_queries_all_voters() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.put(1, "a");
     t.restart_uncertain(3, 1);
     assert!(t.replica(3).is_inquiring());
@@ -27,8 +27,7 @@ fn inquiring_replica_sends_no_raft_messages_and_queries_all_voters() {
 /// The entry is on 1 and 3. Then 3 loses it and 1 goes down. 3 must not help elect 2.
 #[test]
 fn acknowledged_entry_survives_an_election() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.isolate(2);
     t.put(1, "a");
     assert_eq!(t.state(1), "a", "acknowledged by 1 and 3");
@@ -52,8 +51,7 @@ fn acknowledged_entry_survives_an_election() {
 /// A voter that has not replied may be the one that holds the entry.
 #[test]
 fn replica_keeps_inquiring_until_every_voter_replies() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.isolate(2);
     t.put(1, "a");
     t.restart_uncertain(3, 1);
@@ -67,16 +65,12 @@ fn replica_keeps_inquiring_until_every_voter_replies() {
 
 #[test]
 fn all_replicas_recover_after_a_cluster_wide_power_failure() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.put(1, "a");
     t.isolate(2);
     t.put(1, "b");
     t.heal();
     // Only 1 loses the entry: 2 never had it and 3 keeps it. None of them knows that.
-    t.crash(1);
-    t.crash(2);
-    t.crash(3);
     t.restart_uncertain(1, 1);
     t.restart_uncertain(2, 0);
     t.restart_uncertain(3, 0);
@@ -94,8 +88,7 @@ fn all_replicas_recover_after_a_cluster_wide_power_failure() {
 
 #[test]
 fn possibly_lost_vote_is_not_granted_again() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     let term = t.replica(1).term();
     t.restart_uncertain(2, 0);
     let now = t.now;
@@ -110,10 +103,8 @@ fn possibly_lost_vote_is_not_granted_again() {
     t.run_until_idle();
     t.restart(2);
     assert_eq!(t.replica(2).term(), term + 4, "and that is durable");
-    let mut vote_request = Message::default();
-    vote_request.set_msg_type(MessageType::MsgRequestVote);
-    (vote_request.from, vote_request.to, vote_request.term) = (3, 2, term + 4);
-    (vote_request.log_term, vote_request.index) = (term + 4, 99);
+    let vote_request =
+        Message { log_term: term + 4, index: 99, ..message(MessageType::MsgRequestVote, 3, 2, term + 4) };
     let later = t.now + std::time::Duration::from_secs(2);
     t.replica(2).step(vote_request, 0, 0, later).unwrap();
     let output = t.replica(2).take(later).unwrap();
@@ -122,8 +113,7 @@ fn possibly_lost_vote_is_not_granted_again() {
 
 #[test]
 fn sole_voter_recovers_without_inquiries() {
-    let mut t = Group::new(1);
-    t.lead(1);
+    let mut t = Group::with_a_leader(1);
     t.put(1, "a");
     t.restart_uncertain(1, 0);
     let now = t.now;
@@ -135,8 +125,7 @@ fn sole_voter_recovers_without_inquiries() {
 
 #[test]
 fn fenced_replica_stops_participating() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.replica(3).fence("its state differs".into());
     t.put(1, "a");
     assert_eq!(t.state(3), "");
@@ -149,8 +138,7 @@ fn fenced_replica_stops_participating() {
 /// Only 1 has an entry, which was never acknowledged. 1 reports it to 3 and is then lost permanently.
 #[test]
 fn entry_only_on_a_lost_voter_does_not_block_elections() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.put(1, "a");
     t.ticks(3);
     t.isolate(1);
@@ -220,22 +208,17 @@ fn possibly_promoted_learner_reports_its_log_as_counted() {
     let auto = ConfChangeTransition::Auto;
     let data = |change: &MemberChange| protobuf::Message::write_to_bytes(&change.conf_change(auto)).unwrap();
     let [into, out] = [data(&change), data(&MemberChange::LeaveJoint)];
-    let now = t.now;
     for (at, (data, counted)) in
         [(Some(into), false), (None, false), (Some(out), false), (None, true)].into_iter().enumerate()
     {
-        let mut entry = Entry::default();
-        (entry.index, entry.term) = (end.index + 1 + at as u64, term);
+        let mut entry = entry(end.index + 1 + at as u64, term);
         if let Some(data) = data {
             entry.set_entry_type(EntryType::EntryConfChangeV2);
             entry.set_data(data.into());
         }
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgAppend);
-        (message.from, message.to, message.term, message.commit) = (1, 4, term, commit);
-        (message.log_term, message.index) = (if at == 0 { end.term } else { term }, end.index + at as u64);
-        message.set_entries(vec![entry].into());
-        t.replica(4).step(message, 0, 0, now).unwrap();
+        let (log_term, index) = (if at == 0 { end.term } else { term }, end.index + at as u64);
+        let append = message(MessageType::MsgAppend, 1, 4, term);
+        t.step(Message { log_term, index, commit, entries: vec![entry].into(), ..append }).unwrap();
         let answer = t.replica(4).answer();
         assert_eq!((answer.end.index, answer.counted), (end.index + 1 + at as u64, counted));
     }

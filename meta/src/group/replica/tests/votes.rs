@@ -2,14 +2,11 @@
 
 use super::super::*;
 use super::group::Group;
+use crate::group::fixtures::message;
 use std::time::Duration;
 
-fn request(kind: MessageType, target: u64, term: u64, end: (u64, u64)) -> Message {
-    let mut message = Message::default();
-    message.set_msg_type(kind);
-    (message.from, message.to, message.term) = (3, target, term);
-    (message.log_term, message.index) = end;
-    message
+fn request(kind: MessageType, target: u64, term: u64, (log_term, index): (u64, u64)) -> Message {
+    Message { log_term, index, ..message(kind, 3, target, term) }
 }
 
 #[test]
@@ -17,7 +14,7 @@ fn vote_is_sent_only_once_durable_and_survives_a_restart() {
     let mut t = Group::new(3);
     t.node(2).stalled = true;
     let now = t.now;
-    t.replica(2).step(request(MessageType::MsgRequestVote, 2, 5, (1, 1)), 0, 0, now).unwrap();
+    t.step(request(MessageType::MsgRequestVote, 2, 5, (1, 1))).unwrap();
     let output = t.replica(2).take(now).unwrap();
     assert_eq!((output.records.len(), output.send.len()), (1, 0));
     let sent = t.replica(2).persisted(99, now);
@@ -27,8 +24,7 @@ fn vote_is_sent_only_once_durable_and_survives_a_restart() {
     t.node(2).durable.push((99, bytes));
     t.restart(2);
     let later = t.now + Duration::from_secs(1);
-    let mut other = request(MessageType::MsgRequestVote, 2, 5, (9, 9));
-    other.from = 1;
+    let other = Message { from: 1, ..request(MessageType::MsgRequestVote, 2, 5, (9, 9)) };
     t.replica(2).step(other, 0, 0, later).unwrap();
     let output = t.replica(2).take(later).unwrap();
     assert!(output.send[0].message.reject, "one vote per term, even across a restart");
@@ -36,18 +32,17 @@ fn vote_is_sent_only_once_durable_and_survives_a_restart() {
 
 #[test]
 fn votes_are_refused_soon_after_a_leader_message() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     let term = t.replica(2).term();
     // A pre-vote rejection from a later term makes raft-rs forget its leader.
     let now = t.now;
-    let mut forget = request(MessageType::MsgRequestPreVoteResponse, 2, term + 1, (0, 0));
-    forget.reject = true;
-    t.replica(2).step(forget, 0, 0, now).unwrap();
+    let forget =
+        Message { reject: true, ..request(MessageType::MsgRequestPreVoteResponse, 2, term + 1, (0, 0)) };
+    t.step(forget).unwrap();
     assert_eq!(t.replica(2).leader(), None);
     for kind in [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote] {
         let vote_request = request(kind, 2, term + 2, (99, 99));
-        assert_eq!(t.replica(2).step(vote_request, 0, 0, now), Err("promised not to vote yet"));
+        assert_eq!(t.step(vote_request), Err("promised not to vote yet"));
     }
     let vote_request = request(MessageType::MsgRequestVote, 2, term + 2, (99, 99));
     assert!(t.replica(2).step(vote_request, 0, 0, now + Duration::from_millis(344)).is_ok());
@@ -61,9 +56,7 @@ fn a_restarted_voter_waits_before_it_votes() {
     t.restart(voter);
     let term = t.replica(voter).term() + 5;
     let (early, late) = (t.now + Duration::from_millis(699), t.now + Duration::from_millis(700));
-    let vote_request = || request(MessageType::MsgRequestVote, voter, term, (99, 99));
-    let mut from_leader = vote_request();
-    from_leader.from = leader;
+    let from_leader = Message { from: leader, ..request(MessageType::MsgRequestVote, voter, term, (99, 99)) };
     assert!(t.replica(voter).step(from_leader.clone(), 0, 0, early).is_err());
     assert!(t.replica(voter).step(from_leader, 0, 0, late).is_ok());
 }
@@ -71,8 +64,7 @@ fn a_restarted_voter_waits_before_it_votes() {
 /// An entry of an earlier term is committed only by one of the leader's own (Raft, figure 8).
 #[test]
 fn entries_of_earlier_terms_are_not_counted() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.isolate(1);
     t.put(1, "lonely");
     let index = t.replica(1).last();
@@ -81,11 +73,12 @@ fn entries_of_earlier_terms_are_not_counted() {
     t.heal();
     t.lost = Some((2, MessageType::MsgAppendResponse));
     t.lead(1);
-    let now = t.now;
     let acknowledge = |t: &mut Group, index| {
-        let mut message = request(MessageType::MsgAppendResponse, 1, t.replica(1).term(), (0, index));
-        message.from = 2;
-        t.replica(1).step(message, 0, 0, now).unwrap();
+        let message = Message {
+            from: 2,
+            ..request(MessageType::MsgAppendResponse, 1, t.replica(1).term(), (0, index))
+        };
+        t.step(message).unwrap();
         t.run_until_idle();
         t.replica(1).committed()
     };
@@ -97,11 +90,9 @@ fn entries_of_earlier_terms_are_not_counted() {
 #[test]
 fn unsolicited_votes_are_rejected() {
     let mut t = Group::new(3);
-    let now = t.now;
     for from in [1, 3] {
-        let mut vote = request(MessageType::MsgRequestVoteResponse, 2, 1, (0, 0));
-        vote.from = from;
-        assert_eq!(t.replica(2).step(vote, 0, 0, now), Err("unsolicited vote"));
+        let vote = message(MessageType::MsgRequestVoteResponse, from, 2, 1);
+        assert_eq!(t.step(vote), Err("unsolicited vote"));
     }
     assert_eq!(t.replica(2).leads(), None);
 }
@@ -109,8 +100,7 @@ fn unsolicited_votes_are_rejected() {
 /// A resigning leader sends `MsgTimeoutNow` to one follower while the other is requesting pre-votes.
 #[test]
 fn timeout_now_is_ignored_right_after_granting_a_pre_vote() {
-    let mut t = Group::new(3);
-    t.lead(1);
+    let mut t = Group::with_a_leader(3);
     t.put(1, "a");
     let (tick, term) = (t.config.tick, t.replica(1).term());
     // The election timeouts differ, so one of the two is still a follower when the promises expire.
@@ -122,13 +112,14 @@ fn timeout_now_is_ignored_right_after_granting_a_pre_vote() {
     let waits = |t: &mut Group, voter: u64| t.replica(voter).node.raft.state == StateRole::Follower;
     let voter = [2, 3].into_iter().find(|voter| waits(&mut t, *voter)).expect("one waits longer");
     let end = t.replica(voter).end();
-    let mut vote_request = request(MessageType::MsgRequestPreVote, voter, term + 1, (end.term, end.index));
-    vote_request.from = 5 - voter;
+    let vote_request = Message {
+        from: 5 - voter,
+        ..request(MessageType::MsgRequestPreVote, voter, term + 1, (end.term, end.index))
+    };
     t.replica(voter).step(vote_request, 0, 0, later).unwrap();
     let output = t.replica(voter).take(later).unwrap();
     assert!(!output.send[0].message.reject, "the pre-vote is granted");
-    let mut timeout_now = request(MessageType::MsgTimeoutNow, voter, term, (0, 0));
-    timeout_now.from = 1;
+    let timeout_now = message(MessageType::MsgTimeoutNow, 1, voter, term);
     assert!(t.replica(voter).step(timeout_now.clone(), 0, 0, later).is_err());
     assert!(waits(&mut t, voter));
     t.replica(voter).step(timeout_now, 0, 0, later + tick).unwrap();
