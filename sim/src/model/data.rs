@@ -281,23 +281,7 @@ impl Model {
             Op::Compact { inode, replaced, slices, extents } => {
                 let node = self.live(*inode);
                 self.commit_slices(slices);
-                // Find the unchanged ranges before moving any of them.
-                let moves: Vec<Run> = replaced
-                    .iter()
-                    .map(run_of)
-                    .flat_map(|old| {
-                        let now = topmost(&self.nodes[&node].layers, old.0, old.1);
-                        now.into_iter().filter(move |now| now.2 == old.2 && now.3 + old.0 == old.3 + now.0)
-                    })
-                    .collect();
-                for (from, to, ..) in moves {
-                    for (start, end, slice, at) in extents.iter().map(run_of) {
-                        let (first, last) = (from.max(start), to.min(end));
-                        if first < last {
-                            self.cover(node, first, last, Some((slice, at + (first - start))));
-                        }
-                    }
-                }
+                self.compact(node, replaced, extents);
                 Some(node)
             }
             Op::StoreInline { slice, places } => {
@@ -333,6 +317,24 @@ impl Model {
                 None
             }
             _ => unreachable!("{operation:?} is not a data operation"),
+        }
+    }
+
+    /// Points the ranges that still hold `replaced` at `extents`.
+    fn compact(&mut self, node: NodeKey, replaced: &[FileExtent], extents: &[FileExtent]) {
+        let unchanged = |old: Run| {
+            let now = topmost(&self.nodes[&node].layers, old.0, old.1);
+            now.into_iter().filter(move |now| now.2 == old.2 && now.3 + old.0 == old.3 + now.0)
+        };
+        // Find the unchanged ranges before moving any of them.
+        let moves: Vec<Run> = replaced.iter().map(run_of).flat_map(unchanged).collect();
+        for (from, to, ..) in moves {
+            for (start, end, slice, at) in extents.iter().map(run_of) {
+                let (first, last) = (from.max(start), to.min(end));
+                if first < last {
+                    self.cover(node, first, last, Some((slice, at + (first - start))));
+                }
+            }
         }
     }
 
