@@ -245,7 +245,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         oracles.push(Box::new(replicas::Replicas::default()));
         oracles.push(Box::new(timestamps::Timestamps::default()));
         oracles.push(Box::new(failover::Failover::new(settings.failover_max, failovers.clone())));
-        oracles.push(Box::new(sessions::SessionLeases::new(settings.clocks_within_bound)));
+        oracles.push(Box::new(sessions::SessionExpiry::new(settings.clocks_within_bound)));
         oracles.push(Box::new(steady::Steady::new(settings.steady)));
         oracles.push(Box::new(exactly_once::ExactlyOnce));
         oracles.push(Box::new(space::FreeSpace::new(settings.extents_max)));

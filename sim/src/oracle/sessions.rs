@@ -4,18 +4,18 @@
 
 use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
 
-pub struct SessionLeases {
+pub struct SessionExpiry {
     /// If clocks exceed their drift bound, lease expiry cannot be checked.
     clocks_within_bound: bool,
 }
 
-impl SessionLeases {
+impl SessionExpiry {
     pub fn new(clocks_within_bound: bool) -> Self {
         Self { clocks_within_bound }
     }
 }
 
-impl Oracle for SessionLeases {
+impl Oracle for SessionExpiry {
     fn identity(&self) -> (&'static str, Promise) {
         ("sessions", Promise(5))
     }
@@ -45,14 +45,14 @@ mod tests {
     #[test]
     fn a_session_that_is_ended_early_is_found() {
         let script = Script::new();
-        assert_eq!(feed(&mut SessionLeases::new(true), &script, lost(7_000)), Ok(()));
-        let violation = feed(&mut SessionLeases::new(true), &script, lost(6_500)).unwrap_err();
+        assert_eq!(feed(&mut SessionExpiry::new(true), &script, lost(7_000)), Ok(()));
+        let violation = feed(&mut SessionExpiry::new(true), &script, lost(6_500)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("sessions", Promise(5)));
         assert_eq!(violation.what, "the session of client-2 was ended 0.500 s too early");
     }
 
     #[test]
     fn excessive_clock_drift_disables_the_check() {
-        assert_eq!(feed(&mut SessionLeases::new(false), &Script::new(), lost(1)), Ok(()));
+        assert_eq!(feed(&mut SessionExpiry::new(false), &Script::new(), lost(1)), Ok(()));
     }
 }
