@@ -25,9 +25,9 @@ type Location = (SlabKey, String);
 
 /// An unsynced change. Its entries become durable atomically.
 #[derive(Clone)]
-struct NameChange(Vec<(Location, Option<NameTarget>)>);
+struct UnsyncedChange(Vec<(Location, Option<NameTarget>)>);
 
-impl NameChange {
+impl UnsyncedChange {
     fn touches(&self, directory: SlabKey) -> bool {
         self.0.iter().any(|((of, _), _)| *of == directory)
     }
@@ -36,7 +36,7 @@ impl NameChange {
 pub(crate) struct NameTree {
     directories: Slab<DirNode>,
     pub(super) root: SlabKey,
-    pending: Vec<NameChange>,
+    pending: Vec<UnsyncedChange>,
 }
 
 /// A copy of the durable entries, for rollback.
@@ -107,7 +107,7 @@ impl NameTree {
                 None => drop(live.remove(name)),
             }
         }
-        self.pending.push(NameChange(change));
+        self.pending.push(UnsyncedChange(change));
     }
 
     pub(crate) fn add_file(&mut self, path: &str, file: SlabKey) -> Result<(), DiskError> {
@@ -190,7 +190,7 @@ impl NameTree {
         }
     }
 
-    fn take_pending(&mut self, directory: SlabKey) -> Vec<NameChange> {
+    fn take_pending(&mut self, directory: SlabKey) -> Vec<UnsyncedChange> {
         let mut needed: BTreeSet<Location> = BTreeSet::new();
         let mut keep = vec![false; self.pending.len()];
         for (index, change) in self.pending.iter().enumerate().rev() {
@@ -206,7 +206,7 @@ impl NameTree {
         taken
     }
 
-    fn make_durable(&mut self, change: NameChange) {
+    fn make_durable(&mut self, change: UnsyncedChange) {
         for ((directory, name), entry) in change.0 {
             let durable = &mut self.directory_mut(directory).durable;
             match entry {
