@@ -102,7 +102,7 @@ impl Holds {
         }
     }
 
-    /// Is it open, and may the leader count this client as a reader only?
+    /// Is the file open, with no open for writing that a leader has granted?
     pub(crate) fn is_read_only(&self, inode: InodeId) -> bool {
         self.open.get(&inode).is_some_and(|open| !open.is_writer)
     }

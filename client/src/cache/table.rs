@@ -60,7 +60,7 @@ struct Claims {
     inodes: BTreeMap<InodeId, u64>,
     /// When the leases expire unless the claims are granted first.
     until: Instant,
-    /// The kernel has no pages under them, or has been notified of their end.
+    /// The kernel needs no notice of their expiry: it has had one, or there are no claims.
     expired: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Groups short reads into one `ReadMany` call per chunk server, and verifies the replies. Pure.
 //!
-//! A batch is a single attempt. The caller reads every range that it does not deliver in the ordinary way, which
-//! tries other servers, decodes parity and reports damage.
+//! A batch is a single attempt. If it misses a range, the caller falls back to an ordinary read, which tries
+//! other servers, decodes parity and reports damage.
 
 use super::SliceRange;
 use bytes::Bytes;

@@ -221,7 +221,7 @@ impl FileState {
         !self.open.is_empty() && self.open_delegation != delegation
     }
 
-    /// Must this piece begin a set? It does if another write has come between it and its previous piece.
+    /// Must this piece begin a set? It must if its previous piece is in a sealed set.
     pub(super) fn needs_own_set(&self, piece: WritePiece<'_>) -> bool {
         piece.continues.is_some_and(|set| set != self.change_next)
     }

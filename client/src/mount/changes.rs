@@ -47,7 +47,7 @@ impl<E: Env> Mount<E> {
             written.extend(self.inode_to_flush(parent, name).await?);
         }
         written.retain(|inode| self.open_files.buffers_writes(*inode));
-        // After an outage this change could overtake a commit, which would then take it for another client's.
+        // After an outage this change could overtake a commit, which would then fail with a version conflict.
         for inode in &written {
             self.open_files.flush(*inode).await;
         }
