@@ -68,7 +68,8 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
         CommandKind::Mutate { session, sequence, low_water, slot: _, op, caller } => {
             let (time, region) = (command.time, command.region);
             let ctx = ApplyContext { time, region, session: *session, caller };
-            let request = sessions::Request { session: *session, sequence: *sequence, low_water: *low_water };
+            let request =
+                sessions::SessionRequest { session: *session, sequence: *sequence, low_water: *low_water };
             sessions::execute_once(state, index, &request, |state| match command.deleted_max {
                 0 => data::execute_format_1(state, &ctx, op),
                 _ => execute(state, &ctx, op),

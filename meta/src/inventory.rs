@@ -12,7 +12,7 @@
 //! - The reply comes after the deletion: the server has rebuilt the part again.
 
 use crate::collect::is_deletable;
-use crate::registry::{Liveness, Registry};
+use crate::registry::{Registry, ServerLiveness};
 use crate::repair::note_damaged;
 use crate::state::{SliceState, State};
 use mooseng_core::extent::SliceInfo;
@@ -36,7 +36,7 @@ pub struct ListedPart {
 
 /// One page of a server's inventory: the parts that follow `after`, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Page {
+pub struct InventoryPage {
     pub server: ServerId,
     pub after: Option<PartId>,
     pub parts: Vec<ListedPart>,
@@ -61,7 +61,7 @@ pub struct Findings {
 
 /// Compares a page with up to `slices_max` slices of a state that was copied before the page was requested. A
 /// slice that the state does not know may have been granted since.
-pub fn compare(state: &State, page: &Page, slices_max: usize) -> Findings {
+pub fn compare(state: &State, page: &InventoryPage, slices_max: usize) -> Findings {
     if page.parts.is_empty() && !page.complete {
         return Findings::default();
     }
@@ -135,8 +135,8 @@ pub fn can_delete_stray(
     let healthy = |(index, server): (u8, &Option<ServerId>)| {
         server.is_some_and(|server| {
             let part = PartId { slice: info.slice, index };
-            let alive =
-                state.chunk_server(server).is_some() && registry.liveness(server, now) == Liveness::Alive;
+            let alive = state.chunk_server(server).is_some()
+                && registry.liveness(server, now) == ServerLiveness::Alive;
             alive && !registry.is_damaged(part, server)
         })
     };

@@ -44,7 +44,7 @@ impl RegistryConfig {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Liveness {
+pub enum ServerLiveness {
     Alive,
     Silent,
     Lost,
@@ -178,14 +178,14 @@ impl Registry {
         now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at))
     }
 
-    pub fn liveness(&self, server: ServerId, now: Instant) -> Liveness {
+    pub fn liveness(&self, server: ServerId, now: Instant) -> ServerLiveness {
         let silence = self.silence(server, now);
         if silence >= self.config.lost_after {
-            Liveness::Lost
+            ServerLiveness::Lost
         } else if silence >= self.config.silent_after || !self.heartbeats.contains_key(&server) {
-            Liveness::Silent
+            ServerLiveness::Silent
         } else {
-            Liveness::Alive
+            ServerLiveness::Alive
         }
     }
 
@@ -219,11 +219,11 @@ mod tests {
         let server = ServerId(1);
         registry.record_heartbeat(server, 1, SPACE, at_second(100));
         let liveness = |registry: &Registry, seconds| registry.liveness(server, at_second(seconds));
-        assert_eq!([100, 102].map(|seconds| liveness(&registry, seconds)), [Liveness::Alive; 2]);
-        assert_eq!([103, 159].map(|seconds| liveness(&registry, seconds)), [Liveness::Silent; 2]);
-        assert_eq!(liveness(&registry, 160), Liveness::Lost);
+        assert_eq!([100, 102].map(|seconds| liveness(&registry, seconds)), [ServerLiveness::Alive; 2]);
+        assert_eq!([103, 159].map(|seconds| liveness(&registry, seconds)), [ServerLiveness::Silent; 2]);
+        assert_eq!(liveness(&registry, 160), ServerLiveness::Lost);
         registry.record_heartbeat(server, 1, SPACE, at_second(170));
-        assert_eq!((liveness(&registry, 171), registry.space(server)), (Liveness::Alive, SPACE));
+        assert_eq!((liveness(&registry, 171), registry.space(server)), (ServerLiveness::Alive, SPACE));
     }
 
     /// Otherwise every election would trigger a rebuild of all parts.
@@ -232,16 +232,17 @@ mod tests {
         let mut registry = registry();
         let (known, never) = (ServerId(1), ServerId(2));
         registry.record_heartbeat(known, 1, SPACE, at_second(100));
-        assert_eq!(registry.liveness(never, at_second(101)), Liveness::Silent);
+        assert_eq!(registry.liveness(never, at_second(101)), ServerLiveness::Silent);
         registry.lead(2, at_second(500));
         for server in [known, never] {
-            assert_eq!(registry.liveness(server, at_second(500)), Liveness::Silent);
-            assert_eq!(registry.liveness(server, at_second(559)), Liveness::Silent);
-            assert_eq!(registry.liveness(server, at_second(560)), Liveness::Lost);
+            assert_eq!(registry.liveness(server, at_second(500)), ServerLiveness::Silent);
+            assert_eq!(registry.liveness(server, at_second(559)), ServerLiveness::Silent);
+            assert_eq!(registry.liveness(server, at_second(560)), ServerLiveness::Lost);
         }
         registry.record_heartbeat(known, 1, SPACE, at_second(561));
         registry.lead(2, at_second(562));
-        assert_eq!(registry.liveness(known, at_second(562)), Liveness::Alive, "the same term resets nothing");
+        let liveness = registry.liveness(known, at_second(562));
+        assert_eq!(liveness, ServerLiveness::Alive, "the same term resets nothing");
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub(crate) mod tests;
 
 pub use failures::Failures;
 
-use crate::registry::{Liveness, Registry};
+use crate::registry::{Registry, ServerLiveness};
 use crate::state::State;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
@@ -54,7 +54,7 @@ pub struct Order {
 
 /// The result of scanning one batch of slices.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Plan {
+pub struct RepairPlan {
     /// Most at risk first, but slices and targets that failed recently last.
     pub orders: Vec<Order>,
     /// Slices that have too few parts for repair, unless a lost server returns.
@@ -102,10 +102,10 @@ pub fn plan(
     now: Instant,
     from: Option<SliceId>,
     limits: RepairLimits,
-) -> Plan {
+) -> RepairPlan {
     let view = View { state, registry, now };
     let targets = Targets::new(view.candidates(), failures);
-    let mut plan = Plan::default();
+    let mut plan = RepairPlan::default();
     let mut slices = state.slices_from(from);
     for info in slices.by_ref().take(limits.slices_max) {
         plan_slice(&mut plan, &info, view, &targets);
@@ -136,7 +136,7 @@ pub fn note_damaged(state: &State, registry: &mut Registry, now: Instant, part: 
 pub fn forget_lost(state: &State, registry: &Registry, now: Instant, info: &mut SliceInfo) {
     let view = View { state, registry, now };
     for server in &mut info.parts {
-        *server = server.filter(|server| view.liveness(*server) != Liveness::Lost);
+        *server = server.filter(|server| view.liveness(*server) != ServerLiveness::Lost);
     }
 }
 
@@ -150,10 +150,10 @@ struct View<'a> {
 
 impl View<'_> {
     /// A server that is not registered any more is lost.
-    fn liveness(&self, server: ServerId) -> Liveness {
+    fn liveness(&self, server: ServerId) -> ServerLiveness {
         match self.state.chunk_server(server) {
             Some(_) => self.registry.liveness(server, self.now),
-            None => Liveness::Lost,
+            None => ServerLiveness::Lost,
         }
     }
 
@@ -161,7 +161,7 @@ impl View<'_> {
     fn candidates(&self) -> Vec<Candidate> {
         let each = self.state.chunk_servers().map(|(server, record)| {
             let space = self.registry.space(server);
-            let usable = self.liveness(server) == Liveness::Alive && space.free >= FREE_BYTES_MIN;
+            let usable = self.liveness(server) == ServerLiveness::Alive && space.free >= FREE_BYTES_MIN;
             Candidate { server, rack: (*record.rack).into(), weight: space.total, usable }
         });
         each.collect()
@@ -171,7 +171,7 @@ impl View<'_> {
     fn healthy(&self, info: &SliceInfo) -> Vec<(u8, ServerId)> {
         let healthy = assigned_parts(info).filter(|(index, server)| {
             let part = PartId { slice: info.slice, index: *index };
-            self.liveness(*server) != Liveness::Lost && !self.registry.is_damaged(part, *server)
+            self.liveness(*server) != ServerLiveness::Lost && !self.registry.is_damaged(part, *server)
         });
         healthy.collect()
     }
@@ -182,7 +182,7 @@ fn assigned_parts(info: &SliceInfo) -> impl Iterator<Item = (u8, ServerId)> {
     (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)))
 }
 
-fn plan_slice(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) {
+fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) {
     let healthy = view.healthy(info);
     let missing = (0..).zip(info.parts.iter().copied()).filter(|(index, server)| {
         let is_healthy = healthy.iter().any(|(other, _)| other == index);
@@ -191,7 +191,8 @@ fn plan_slice(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targe
     let missing: Vec<(u8, Option<ServerId>)> = missing.collect();
     plan.counts.live += 1;
     let data = info.class.data();
-    let readable = healthy.iter().copied().filter(|(_, server)| view.liveness(*server) == Liveness::Alive);
+    let readable =
+        healthy.iter().copied().filter(|(_, server)| view.liveness(*server) == ServerLiveness::Alive);
     let from: Vec<(u8, ServerId)> = readable.collect();
     let is_unavailable = from.len() < usize::from(data) && healthy.len() >= usize::from(data);
     let is_unavailable = is_unavailable && !view.registry.awaits_first_heartbeats(view.now);
@@ -232,7 +233,7 @@ fn plan_slice(plan: &mut Plan, info: &SliceInfo, view: View<'_>, targets: &Targe
 /// Rebuilding in place would delete the damaged part.
 fn salvage(info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) -> Option<Order> {
     let from: Vec<_> =
-        assigned_parts(info).filter(|(_, server)| view.liveness(*server) == Liveness::Alive).collect();
+        assigned_parts(info).filter(|(_, server)| view.liveness(*server) == ServerLiveness::Alive).collect();
     // Without a spare part, every part would have to be intact.
     if from.len() <= usize::from(info.class.data()) {
         return None;

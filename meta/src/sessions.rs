@@ -17,7 +17,7 @@ use mooseng_core::namespace::Outcome;
 use mooseng_core::{plant, probe};
 
 /// Identifies a request across retries.
-pub(crate) struct Request {
+pub(crate) struct SessionRequest {
     pub(crate) session: SessionId,
     pub(crate) sequence: u64,
     pub(crate) low_water: u64,
@@ -93,10 +93,10 @@ pub(crate) fn is_abandoned(state: &State, session: SessionId, sequence: u64) -> 
 pub(crate) fn execute_once(
     state: &mut State,
     index: u64,
-    request: &Request,
+    request: &SessionRequest,
     execute: impl FnOnce(&mut State) -> Outcome,
 ) -> Reply {
-    let Request { session, sequence, low_water } = *request;
+    let SessionRequest { session, sequence, low_water } = *request;
     let Some(record) = state.sessions.get(&session) else {
         probe!("request of a session that is gone");
         return plant!(

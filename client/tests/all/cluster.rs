@@ -14,7 +14,7 @@ use mooseng_core::extent::{FileExtent, NewSlice};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, PartId, ReplicaId, ServerId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Name, Op, Query};
 use mooseng_core::random::Rng;
-use mooseng_meta::server::{self, FormatConfig, ServerConfig};
+use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
 use mooseng_meta::state::StateConfig;
 use mooseng_net::convert::write_caller;
 use mooseng_net::proto::chunk::{
@@ -54,8 +54,8 @@ pub(crate) fn fault_after(sim: &mut Sim, node: NodeId, ms: u64, fault: Fault) {
     });
 }
 
-fn server_config(number: u64) -> ServerConfig {
-    let mut config = ServerConfig::new(ServerId(number), metadata(number));
+fn server_config(number: u64) -> MetaServerConfig {
+    let mut config = MetaServerConfig::new(ServerId(number), metadata(number));
     config.groups = vec![GroupId(1)];
     config.join = Some((1..=METADATA_SERVERS).filter(|other| *other != number).map(metadata).collect());
     config

@@ -19,7 +19,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_meta::registry::RegistryConfig;
-use mooseng_meta::server::{self, FormatConfig, Reachability, ServerConfig, is_wildcard, reachability};
+use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Reachability, is_wildcard, reachability};
 use mooseng_meta::state::StateConfig;
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::JournalConfig;
@@ -126,8 +126,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-fn server_config(settings: &RoleSettings) -> Result<ServerConfig, CliError> {
-    let mut config = ServerConfig::new(settings.get("server")?, settings.get("listen")?);
+fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
+    let mut config = MetaServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.advertise = settings.find("advertise")?;
     if let Some(advertise) = &config.advertise
         && (is_wildcard(advertise) || reachability(&config.address, advertise) == Reachability::Never)
@@ -178,7 +178,7 @@ pub(super) fn format_command() -> Command {
 pub(super) fn run_format(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
-    let ServerConfig { server, address, advertise, journal, .. } = check_before_format(&settings)?;
+    let MetaServerConfig { server, address, advertise, journal, .. } = check_before_format(&settings)?;
     let address = advertise.unwrap_or(address);
     let voters = vec![Peer { server, address: address.clone() }];
     let cluster = runtime()?.block_on(FormatJob { cluster: None, server, voters, journal }.execute(&data))?;
@@ -190,7 +190,7 @@ pub(super) fn run_format(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Rejects settings that the server would refuse at startup, or that belong to an existing cluster.
-fn check_before_format(settings: &RoleSettings) -> Result<ServerConfig, CliError> {
+fn check_before_format(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
     let config = server_config(settings)?;
     for key in ["http", "grpc"] {
         settings.find::<Address>(key)?;

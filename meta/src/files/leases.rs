@@ -134,7 +134,7 @@ struct SessionLeases {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Leases {
+pub struct LeaseTable {
     config: LeasesConfig,
     /// Margin for clock drift: leases last this much longer here than on the client.
     grace: Duration,
@@ -159,7 +159,7 @@ pub struct Leases {
     retry_due: bool,
 }
 
-impl Leases {
+impl LeaseTable {
     pub fn new(config: LeasesConfig, drift_ppm: u32) -> Self {
         // Worst case, as in `Contacts`: the client's clock is slow and the leader's is fast.
         let grace = config.lease * (2 * drift_ppm) / (1_000_000 - drift_ppm.min(500_000));

@@ -3,7 +3,7 @@
 
 use super::FileStateMachine;
 use super::inline_budget::inline_memory;
-use super::leases::{ClientChange, Grant, Leases, PollAction, Recalls};
+use super::leases::{ClientChange, Grant, LeaseTable, PollAction, Recalls};
 use super::map_memory::added_max;
 use super::opens::OpenUpdate;
 use super::reads::with_attach_request;
@@ -64,7 +64,7 @@ impl ChangeInfo {
 
 #[derive(Default)]
 pub(super) struct Leasing {
-    pub(super) table: Leases,
+    pub(super) table: LeaseTable,
     /// Blocked changes, in arrival order.
     parked: VecDeque<Proposal>,
     /// Some parked changes arrived before this leader had applied all entries of earlier terms.
@@ -86,7 +86,7 @@ struct PendingPoll {
 }
 
 impl Leasing {
-    pub(super) fn new(table: Leases) -> Self {
+    pub(super) fn new(table: LeaseTable) -> Self {
         Self { table, ..Self::default() }
     }
 

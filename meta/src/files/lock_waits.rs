@@ -32,7 +32,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request to wait for a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LockWait {
+pub struct WaitRequest {
     pub session: SessionId,
     /// Identifies the wait within its session.
     pub number: u64,
@@ -42,14 +42,14 @@ pub struct LockWait {
 
 type Owner = (SessionId, LockOwner);
 
-impl LockWait {
+impl WaitRequest {
     fn owner(&self) -> Owner {
         (self.session, self.lock.owner)
     }
 }
 
 struct LockWaiter<R> {
-    wait: LockWait,
+    wait: WaitRequest,
     /// The reply channel of the pending call, if any.
     reply: Option<R>,
     /// The lock is reserved for this waiter.
@@ -87,7 +87,7 @@ impl<R> LockWaits<R> {
     }
 
     /// Starts or resumes a wait. Returns the replies that are due.
-    pub fn wait(&mut self, wait: LockWait, reply: R, state: &State, now: Instant) -> Vec<(R, Outcome)> {
+    pub fn wait(&mut self, wait: WaitRequest, reply: R, state: &State, now: Instant) -> Vec<(R, Outcome)> {
         if plant!("deadlock-not-seen", self.closes_cycle(&wait, state), false) {
             probe!("two owners wait for each other's locks");
             self.forget_number(wait.session, wait.number);
@@ -112,7 +112,7 @@ impl<R> LockWaits<R> {
         answers
     }
 
-    fn add(&mut self, wait: LockWait, reply: R, until: Instant) {
+    fn add(&mut self, wait: WaitRequest, reply: R, until: Instant) {
         let ticket = self.next;
         self.next += 1;
         self.waiters.insert(ticket, LockWaiter { wait, reply: Some(reply), is_its_turn: false, until });
@@ -236,7 +236,7 @@ impl<R> LockWaits<R> {
 
     /// Would this wait close a cycle in the wait-for graph? As on Linux, only fcntl locks are checked.
     /// Canceled waits do not count. They stay queued because a client whose connection broke will retry.
-    fn closes_cycle(&self, wait: &LockWait, state: &State) -> bool {
+    fn closes_cycle(&self, wait: &WaitRequest, state: &State) -> bool {
         if wait.lock.owner.kind != LockKind::Fcntl {
             return false;
         }

@@ -2,7 +2,7 @@
 
 use super::FileStateMachine;
 use super::leases::Grant;
-use super::lock_waits::LockWait;
+use super::lock_waits::WaitRequest;
 use super::request::ReadReply;
 use crate::command::{CommandKind, Effect, Reply};
 use crate::group::handle::{Denied, Responder};
@@ -11,7 +11,7 @@ use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Op, Outcome};
 
 impl<E: Env> FileStateMachine<E> {
-    pub(super) fn wait_for_lock(&mut self, wait: LockWait, reply: Responder<ReadReply>) {
+    pub(super) fn wait_for_lock(&mut self, wait: WaitRequest, reply: Responder<ReadReply>) {
         let now = self.group.now();
         let answers = self.lock_waits.wait(wait, reply, &self.group.state, now);
         self.answer_lock_waits(answers);

@@ -34,14 +34,14 @@ use back_pressure::BackPressure;
 use bytes::Bytes;
 use contacts::Contacts;
 use expired::ExpiredSessions;
-use leases::Leases;
+use leases::LeaseTable;
 use leasing::{ChangeInfo, Leasing, Proposal};
 use lock_waits::{LockWaits, WAITS_MAX};
 use mooseng_core::env::Env;
 use mooseng_core::time::HybridClock;
 use mooseng_net::rpc::Load;
 use opens::Opens;
-use reads::Reads;
+use reads::PendingReads;
 use request::{ChangeReply, FileRequest, ReadReply};
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub struct FileStateMachine<E: Env> {
     clock: HybridClock,
     /// The term in which `clock` was last set from the log.
     clock_term: u64,
-    reads: Reads,
+    reads: PendingReads,
     contacts: Contacts,
     expired: ExpiredSessions,
     opens: Opens,
@@ -74,11 +74,11 @@ impl<E: Env> FileStateMachine<E> {
             proposals: Vec::new(),
             clock: HybridClock::default(),
             clock_term: 0,
-            reads: Reads::default(),
+            reads: PendingReads::default(),
             contacts: Contacts::new(config.session_lifetime, drift_ppm),
             expired: ExpiredSessions::default(),
             opens: Opens::default(),
-            leasing: Leasing::new(Leases::new(config.leases, drift_ppm)),
+            leasing: Leasing::new(LeaseTable::new(config.leases, drift_ppm)),
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
             deletion: maps::Deletion::default(),

@@ -47,11 +47,11 @@ struct SessionOpens {
     released: BTreeMap<InodeId, u64>,
     /// The highest update number of any release not in `released`. An older attach is refused.
     released_last: u64,
-    open: BTreeMap<InodeId, Open>,
+    open: BTreeMap<InodeId, OpenInode>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Open {
+struct OpenInode {
     /// The update number of the latest open.
     number: u64,
     writes: bool,
@@ -59,8 +59,8 @@ struct Open {
 
 impl SessionOpens {
     fn hold(&mut self, inode: InodeId, number: u64, writes: bool) {
-        let open = self.open.entry(inode).or_insert(Open { number, writes });
-        *open = Open { number: number.max(open.number), writes: writes || open.writes };
+        let open = self.open.entry(inode).or_insert(OpenInode { number, writes });
+        *open = OpenInode { number: number.max(open.number), writes: writes || open.writes };
     }
 
     fn note_release(&mut self, inode: InodeId, number: u64) {

@@ -4,7 +4,7 @@ use super::FileStateMachine;
 use super::leases::Grant;
 use super::leases::touched::covering;
 use super::opens::Opens;
-use super::request::{Read, ReadReply, ReadRequest};
+use super::request::{PendingRead, ReadReply, ReadRequest};
 use crate::group::handle::Denied;
 use crate::group::read_queue::ReadQueue;
 use crate::query::query;
@@ -15,15 +15,15 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 
 #[derive(Default)]
-pub(super) struct Reads {
-    pub(super) queue: ReadQueue<Read>,
+pub(super) struct PendingReads {
+    pub(super) queue: ReadQueue<PendingRead>,
     /// Opens that wait for other sessions to return leases. They are retried when a session polls.
-    parked: Vec<Read>,
+    parked: Vec<PendingRead>,
     /// The number of keep-alives and recall polls in the queue.
     pub(super) keep_alives: usize,
 }
 
-impl Reads {
+impl PendingReads {
     pub(super) fn queries(&self) -> usize {
         self.queue.count() + self.parked.len() - self.keep_alives
     }
@@ -43,7 +43,7 @@ impl Reads {
     }
 
     /// Queues a read, or refuses it at the limit. Keep-alives and queries count separately.
-    pub(super) fn push(&mut self, read: Read, count_max: usize) {
+    pub(super) fn push(&mut self, read: PendingRead, count_max: usize) {
         let is_keep_alive = read.request.is_high_priority();
         let count = if is_keep_alive { self.keep_alives } else { self.queries() };
         if count >= count_max {
@@ -114,7 +114,7 @@ impl<E: Env> FileStateMachine<E> {
 
     /// Replies to a read. An open is parked until other sessions have written back and dropped their cache of
     /// the file.
-    fn answer_read(&mut self, read: Read, result: ReadReply, now: Instant) {
+    fn answer_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
         if let (ReadRequest::Open { update, inode, writes, .. }, ReadReply::Outcome(Ok(_), ..)) =
             (&read.request, &result)
             && self.opens.open(*update, *inode, *writes).is_ok()
@@ -128,7 +128,7 @@ impl<E: Env> FileStateMachine<E> {
         self.complete_read(read, result, now);
     }
 
-    fn evaluate(&self, read: &Read) -> ReadReply {
+    fn evaluate(&self, read: &PendingRead) -> ReadReply {
         if !self.group.state.has_session(read.session) {
             return ReadReply::UnknownSession;
         }
@@ -152,7 +152,7 @@ impl<E: Env> FileStateMachine<E> {
         }
     }
 
-    fn complete_read(&mut self, read: Read, result: ReadReply, now: Instant) {
+    fn complete_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
         self.reads.keep_alives -= usize::from(read.request.is_high_priority());
         if matches!(result, ReadReply::Alive(_)) {
             self.contacts.heard(read.session, now);

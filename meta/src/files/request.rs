@@ -1,7 +1,7 @@
 //! The requests that the file service takes, and their replies.
 
 use super::leases::{Grant, Recalls};
-use super::lock_waits::LockWait;
+use super::lock_waits::WaitRequest;
 use super::opens::{AttachTarget, OpenUpdate};
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::{Denied, GroupHandle, Input, Responder};
@@ -25,7 +25,7 @@ pub(super) const STORE_FIRST: Denied =
 
 pub enum FileRequest {
     Change { kind: CommandKind, client: ClientState, open: Option<OpenUpdate>, reply: Responder<ChangeReply> },
-    Read(Read),
+    Read(PendingRead),
     FindAnswer { session: SessionId, sequence: u64, reply: Responder<RequestFate> },
 }
 
@@ -52,7 +52,8 @@ impl FileServiceHandle {
 
     pub async fn read(&self, session: SessionId, request: ReadRequest) -> Result<ReadReply, Denied> {
         let lane = if request.is_high_priority() { Lane::KeepAlive } else { Lane::Request };
-        self.ask(lane, |reply| Input::Request(FileRequest::Read(Read { session, request, reply }))).await
+        self.ask(lane, |reply| Input::Request(FileRequest::Read(PendingRead { session, request, reply })))
+            .await
     }
 
     /// Looks up the outcome of a request of an expired session.
@@ -62,7 +63,7 @@ impl FileServiceHandle {
     }
 }
 
-/// The result of a [`Read`].
+/// The result of a [`PendingRead`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadReply {
     /// The outcome, the applied index of the state that was read, and the leases granted with it.
@@ -111,7 +112,7 @@ pub enum ReadRequest {
         target: AttachTarget,
     },
     /// Waits until a file lock is free.
-    LockWait(LockWait),
+    LockWait(WaitRequest),
 }
 
 impl ReadRequest {
@@ -153,7 +154,7 @@ impl ChangeReply {
 }
 
 #[derive(Debug)]
-pub struct Read {
+pub struct PendingRead {
     pub session: SessionId,
     pub request: ReadRequest,
     pub reply: Responder<ReadReply>,

@@ -25,13 +25,13 @@ const LANES: usize = 4;
 pub struct Full;
 
 pub struct Inbox<T> {
-    queue: Mutex<Queue<T>>,
+    queue: Mutex<InboxQueue<T>>,
     waker: AtomicWaker,
     /// Max items in each lane.
     limits: [usize; LANES],
 }
 
-struct Queue<T> {
+struct InboxQueue<T> {
     items: VecDeque<(Lane, T)>,
     /// The number of items in each lane.
     counts: [usize; LANES],
@@ -39,7 +39,7 @@ struct Queue<T> {
 
 impl<T> Inbox<T> {
     pub fn new(requests_max: usize, messages_max: usize) -> Self {
-        let queue = Mutex::new(Queue { items: VecDeque::new(), counts: [0; LANES] });
+        let queue = Mutex::new(InboxQueue { items: VecDeque::new(), counts: [0; LANES] });
         Self {
             queue,
             waker: AtomicWaker::new(),
@@ -47,7 +47,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue<T>> {
+    fn lock(&self) -> MutexGuard<'_, InboxQueue<T>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -32,13 +32,13 @@ const LEARNER_NEXT: u8 = 8;
 const AUTO_PROMOTE: u8 = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct GroupMember {
     pub server: ServerId,
     pub address: Address,
     roles: u8,
 }
 
-impl Member {
+impl GroupMember {
     /// Whether it is a voter in the incoming or the outgoing configuration.
     pub fn votes(&self) -> bool {
         self.roles & (VOTER | OUTGOING) != 0
@@ -51,7 +51,7 @@ impl Member {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    members: BTreeMap<ReplicaId, Member>,
+    members: BTreeMap<ReplicaId, GroupMember>,
     auto_leave: bool,
 }
 
@@ -59,23 +59,22 @@ impl Members {
     /// A group's initial configuration.
     pub fn genesis(voters: &[(ReplicaId, ServerId, Address)]) -> Self {
         let voter = |(replica, server, address): &(ReplicaId, ServerId, Address)| {
-            (*replica, Member { server: *server, address: address.clone(), roles: VOTER })
+            (*replica, GroupMember { server: *server, address: address.clone(), roles: VOTER })
         };
         Self { members: voters.iter().map(voter).collect(), auto_leave: false }
     }
 
     /// The same replicas and addresses without roles, for a new replica that has no configuration yet.
     pub fn without_roles(&self) -> Self {
-        let clear_roles =
-            |(replica, member): (&ReplicaId, &Member)| (*replica, Member { roles: 0, ..member.clone() });
-        Self { members: self.members.iter().map(clear_roles).collect(), auto_leave: false }
+        let members = self.iter().map(|(id, member)| (id, GroupMember { roles: 0, ..member.clone() }));
+        Self { members: members.collect(), auto_leave: false }
     }
 
-    pub fn get(&self, replica: ReplicaId) -> Option<&Member> {
+    pub fn get(&self, replica: ReplicaId) -> Option<&GroupMember> {
         self.members.get(&replica)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Member)> {
+    pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, &GroupMember)> {
         self.members.iter().map(|(replica, member)| (*replica, member))
     }
 
@@ -106,7 +105,7 @@ impl Members {
     }
 
     pub fn votes(&self, replica: ReplicaId) -> bool {
-        self.get(replica).is_some_and(Member::votes)
+        self.get(replica).is_some_and(GroupMember::votes)
     }
 
     /// Whether `replica` is the sole voter, which can elect itself and commit alone.
@@ -167,15 +166,15 @@ impl Members {
     pub fn add_voters_of(&mut self, other: &Members) {
         for (replica, member) in other.iter().filter(|(_, member)| member.votes()) {
             if !self.votes(replica) {
-                self.members.insert(replica, Member { roles: VOTER, ..member.clone() });
+                self.members.insert(replica, GroupMember { roles: VOTER, ..member.clone() });
             }
         }
     }
 
-    fn lookup(&self, replica: ReplicaId, newcomers: &[Newcomer]) -> Option<Member> {
+    fn lookup(&self, replica: ReplicaId, newcomers: &[Newcomer]) -> Option<GroupMember> {
         if let Some(newcomer) = newcomers.iter().find(|newcomer| newcomer.replica == replica) {
             let roles = if newcomer.auto_promote { AUTO_PROMOTE } else { 0 };
-            return Some(Member { server: newcomer.server, address: newcomer.address.clone(), roles });
+            return Some(GroupMember { server: newcomer.server, address: newcomer.address.clone(), roles });
         }
         self.get(replica).cloned()
     }
@@ -209,7 +208,7 @@ impl Members {
             let server = ServerId(reader.read_u64("members.server")?);
             let roles = reader.read_u8("members.roles")?;
             let address = decode_address(&mut reader)?;
-            if members.insert(replica, Member { server, address, roles }).is_some() {
+            if members.insert(replica, GroupMember { server, address, roles }).is_some() {
                 return malformed("members.replica", format!("{replica} is listed twice"));
             }
         }

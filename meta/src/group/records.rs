@@ -38,7 +38,7 @@ pub const APPEND_BYTES: usize = 38;
 pub const ENTRY_BYTES: usize = 17;
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Checkpoint {
+pub struct GroupCheckpoint {
     pub group: GroupId,
     pub replica: ReplicaId,
     pub hard_state: HardState,
@@ -50,7 +50,7 @@ pub struct Checkpoint {
     pub installed: bool,
 }
 
-impl Checkpoint {
+impl GroupCheckpoint {
     /// A replica's first record, in term 1. Its log starts after `index`, which is 0 if it has no snapshot.
     pub fn first(group: GroupId, replica: ReplicaId, (index, term): (u64, u64), members: Members) -> Self {
         let hard_state = HardState { term: 1, commit: index, ..HardState::default() };
@@ -60,7 +60,7 @@ impl Checkpoint {
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum GroupRecord {
-    Checkpoint(Checkpoint),
+    Checkpoint(GroupCheckpoint),
     Append { hard_state: HardState, entries: Vec<Entry> },
     Fenced { reason: String },
 }
@@ -77,7 +77,7 @@ fn put_hard_state(out: &mut Vec<u8>, hard_state: &HardState) {
     }
 }
 
-pub fn encode_checkpoint(checkpoint: &Checkpoint) -> Bytes {
+pub fn encode_checkpoint(checkpoint: &GroupCheckpoint) -> Bytes {
     let members = checkpoint.members.encode();
     let kind = if checkpoint.installed { INSTALLED } else { CHECKPOINT };
     let mut out = begin(kind, 64 + members.len());
@@ -184,7 +184,8 @@ fn decode_checkpoint(mut reader: WireReader, installed: bool) -> Result<GroupRec
     if replica.0 == 0 {
         return malformed("checkpoint.replica", "must not be 0");
     }
-    Ok(GroupRecord::Checkpoint(Checkpoint { group, replica, hard_state, index, term, members, installed }))
+    let checkpoint = GroupCheckpoint { group, replica, hard_state, index, term, members, installed };
+    Ok(GroupRecord::Checkpoint(checkpoint))
 }
 
 fn decode_append(mut reader: WireReader) -> Result<GroupRecord, WireError> {
@@ -223,9 +224,9 @@ mod tests {
     }
 
     fn samples() -> [(Bytes, GroupRecord); 4] {
-        let first = Checkpoint::first(GroupId(1), ReplicaId(3), (39, 6), members(&[3]));
-        let checkpoint = Checkpoint { hard_state: hard_state(), ..first };
-        let install = Checkpoint { installed: true, ..checkpoint.clone() };
+        let first = GroupCheckpoint::first(GroupId(1), ReplicaId(3), (39, 6), members(&[3]));
+        let checkpoint = GroupCheckpoint { hard_state: hard_state(), ..first };
+        let install = GroupCheckpoint { installed: true, ..checkpoint.clone() };
         let entries = vec![
             Entry { data: "data".into(), context: "ctx".into(), ..entry(41, 7) },
             Entry { entry_type: EntryType::EntryConfChangeV2, ..entry(42, 7) },

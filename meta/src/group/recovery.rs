@@ -3,7 +3,7 @@
 
 use super::log::RaftLog;
 use super::members::Members;
-use super::records::{self, Checkpoint, GroupRecord};
+use super::records::{self, GroupCheckpoint, GroupRecord};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId};
 use raft::eraftpb::{Entry, HardState};
@@ -61,7 +61,7 @@ pub fn recover(group: GroupId, records: impl IntoIterator<Item = (u64, Bytes)>) 
 
 #[derive(Default)]
 struct Replay {
-    checkpoint: Option<(u64, Checkpoint)>,
+    checkpoint: Option<(u64, GroupCheckpoint)>,
     hard_state: HardState,
     /// Consecutive entries. There may be a gap before the first.
     entries: VecDeque<Entry>,
@@ -104,14 +104,14 @@ impl Replay {
     }
 
     /// After a fence, the server may start over as a new, empty replica.
-    fn starts_new_replica(&self, checkpoint: &Checkpoint) -> bool {
+    fn starts_new_replica(&self, checkpoint: &GroupCheckpoint) -> bool {
         self.fenced.is_some() && (checkpoint.index == 0 || self.replica() != Some(checkpoint.replica))
     }
 
     /// Drops the entries that the checkpoint covers. Later entries stay valid unless the snapshot came from
     /// another replica. They may precede the checkpoint in the journal, and may even start after a gap, if a
     /// later checkpoint released the entries in between.
-    fn apply_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), String> {
+    fn apply_checkpoint(&mut self, checkpoint: &GroupCheckpoint) -> Result<(), String> {
         if checkpoint.installed {
             self.entries.clear();
         }
@@ -195,13 +195,13 @@ mod tests {
     }
 
     fn checkpoint(replica: u64, index: u64, term: u64) -> Bytes {
-        let first = Checkpoint::first(GROUP, ReplicaId(replica), (index, term), members(&[replica]));
-        encode_checkpoint(&Checkpoint { hard_state: hard_state(term, index), ..first })
+        let first = GroupCheckpoint::first(GROUP, ReplicaId(replica), (index, term), members(&[replica]));
+        encode_checkpoint(&GroupCheckpoint { hard_state: hard_state(term, index), ..first })
     }
 
     fn installed(index: u64, term: u64) -> Bytes {
         let Ok(GroupRecord::Checkpoint(own)) = records::decode(checkpoint(1, index, term)) else { panic!() };
-        encode_checkpoint(&Checkpoint { installed: true, ..own })
+        encode_checkpoint(&GroupCheckpoint { installed: true, ..own })
     }
 
     fn append(first: u64, terms: &[u64], commit: u64) -> Bytes {

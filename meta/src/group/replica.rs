@@ -36,7 +36,7 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 use std::collections::VecDeque;
 
 #[derive(Debug)]
-enum Mode {
+enum ReplicaMode {
     Serving,
     /// The log tail is uncertain; querying the other voters. See [`super::ambiguity`].
     Inquiring(Inquiry),
@@ -67,7 +67,7 @@ pub struct Replica {
     members: Members,
     /// (Rank among the voters, number of voters).
     voter_rank: (usize, usize),
-    mode: Mode,
+    mode: ReplicaMode,
     promise: VotePromise,
     lease: LeaderLease,
     /// (Term, leader, leader's timestamp) of the last message from a leader.
@@ -114,7 +114,7 @@ impl Replica {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config.raft(replica.0, base), log, &logger)
             .expect("raft-rs accepts a recovered log and a validated configuration");
-        let mode = fenced.map_or(Mode::Serving, Mode::Fenced);
+        let mode = fenced.map_or(ReplicaMode::Serving, ReplicaMode::Fenced);
         let started = plant!("restarted-voter-votes-at-once", (!fresh).then_some(now), None);
         let mut replica = Self {
             group,
@@ -147,7 +147,7 @@ impl Replica {
         replica.set_members(members);
         let is_uncertain = uncertain && replica.fenced().is_none();
         if is_uncertain && plant!("ambiguous-tail-votes-at-once", true, false) {
-            replica.mode = Mode::Inquiring(replica.begin_inquiry());
+            replica.mode = ReplicaMode::Inquiring(replica.begin_inquiry());
         }
         replica.after_step(now);
         replica
@@ -161,7 +161,7 @@ impl Replica {
         }
         self.last_tick = now;
         match self.mode {
-            Mode::Inquiring(_) | Mode::Fenced(_) => return,
+            ReplicaMode::Inquiring(_) | ReplicaMode::Fenced(_) => return,
             _ if self.may_campaign() => {
                 let handover_target = self.handover_target();
                 self.node.tick();
@@ -183,7 +183,7 @@ impl Replica {
         // A sole voter becomes leader at once, and raft-rs requires its whole log to be durable by then.
         let awaits_sync =
             self.members.is_sole_voter(self.own) && !(self.pending.is_empty() && self.all_durable());
-        !installing && !awaits_sync && !matches!(self.mode, Mode::CatchingUp { .. })
+        !installing && !awaits_sync && !matches!(self.mode, ReplicaMode::CatchingUp { .. })
     }
 
     fn all_durable(&self) -> bool {
@@ -198,7 +198,7 @@ impl Replica {
         echo: u64,
         now: Instant,
     ) -> Result<Stepped, RejectReason> {
-        if matches!(self.mode, Mode::Inquiring(_) | Mode::Fenced(_)) {
+        if matches!(self.mode, ReplicaMode::Inquiring(_) | ReplicaMode::Fenced(_)) {
             return Err("replica is inquiring or fenced");
         }
         let view = self.view(&message);
@@ -273,7 +273,7 @@ impl Replica {
                     return Err("promised not to vote yet");
                 }
                 let end = LogEnd { term: message.log_term, index: message.index };
-                if let Mode::CatchingUp { required_end, .. } = &self.mode
+                if let ReplicaMode::CatchingUp { required_end, .. } = &self.mode
                     && end < *required_end
                 {
                     probe!("vote refused below the required log end");

@@ -13,9 +13,9 @@ fn listed(part: PartId) -> ListedPart {
     ListedPart { part, incarnation: 7, damaged: false }
 }
 
-fn page(server: u64, after: Option<PartId>, parts: &[PartId], complete: bool) -> Page {
+fn page(server: u64, after: Option<PartId>, parts: &[PartId], complete: bool) -> InventoryPage {
     let parts = parts.iter().copied().map(listed).collect();
-    Page { server: ServerId(server), after, parts, complete }
+    InventoryPage { server: ServerId(server), after, parts, complete }
 }
 
 /// Three slices with two copies each: the first two on servers 1 and 2, the third on 3 and 2.

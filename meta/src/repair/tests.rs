@@ -1,7 +1,7 @@
 //! Tests which parts are rebuilt, where, and in which order.
 
 use super::{
-    FREE_BYTES_MIN, Failures, Order, Plan, Reason, RepairLimits, SliceCounts, forget_lost, note_damaged,
+    FREE_BYTES_MIN, Failures, Order, Reason, RepairLimits, RepairPlan, SliceCounts, forget_lost, note_damaged,
 };
 use crate::fixtures::{at_second, with_bug};
 use crate::registry::{Registry, RegistryConfig, ServerSpace};
@@ -75,16 +75,16 @@ impl Cluster {
         note_damaged(&self.state, &mut self.registry, self.now, PartId { slice, index }, ServerId(server));
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&self) -> RepairPlan {
         self.plan_from(None, WIDE)
     }
 
-    fn plan_from(&self, from: Option<SliceId>, limits: RepairLimits) -> Plan {
+    fn plan_from(&self, from: Option<SliceId>, limits: RepairLimits) -> RepairPlan {
         super::plan(&self.state, &self.registry, &self.failures, self.now, from, limits)
     }
 
     /// Advances time by a second and executes the orders, except those for `failing` targets.
-    fn execute(&mut self, plan: &Plan, failing: &[u64]) {
+    fn execute(&mut self, plan: &RepairPlan, failing: &[u64]) {
         self.wait(1, &[1, 2, 3, 4, 5, 6]);
         let succeeded: Vec<bool> =
             plan.orders.iter().map(|order| !failing.contains(&order.target.0)).collect();
@@ -97,16 +97,16 @@ impl Cluster {
     }
 }
 
-fn ordered_parts(plan: &Plan) -> Vec<(u64, u8, Option<u64>)> {
+fn ordered_parts(plan: &RepairPlan) -> Vec<(u64, u8, Option<u64>)> {
     let part =
         |order: &Order| (order.slice.slice.counter(), order.index, order.source.map(|server| server.0));
     plan.orders.iter().map(part).collect()
 }
 
 #[track_caller]
-fn assert_healthy(plan: &Plan) {
+fn assert_healthy(plan: &RepairPlan) {
     let counts = SliceCounts { live: plan.counts.live, ..SliceCounts::default() };
-    assert_eq!(*plan, Plan { counts, ..Plan::default() });
+    assert_eq!(*plan, RepairPlan { counts, ..RepairPlan::default() });
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn scan_resumes_where_the_last_one_ended() {
     assert_eq!(seen, [1, 2, 3, 4, 5]);
 }
 
-fn targets(plan: &Plan) -> Vec<u64> {
+fn targets(plan: &RepairPlan) -> Vec<u64> {
     plan.orders.iter().map(|order| order.target.0).collect()
 }
 

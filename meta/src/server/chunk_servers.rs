@@ -1,11 +1,11 @@
 //! The leader's calls for chunk servers: registration, heartbeats, listing and compaction jobs.
 
-use super::Server;
+use super::MetaServer;
 use crate::command::{CommandKind, Reply};
 use crate::files::FileServiceHandle;
 use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::handle::GroupView;
-use crate::registry::{Liveness, ServerSpace};
+use crate::registry::{ServerLiveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
 use crate::state::{LOCATION_BYTES_MAX, State};
 use mooseng_core::env::{Body, Clock, Env};
@@ -20,7 +20,7 @@ use mooseng_net::rpc::{BodyOf, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
-impl<E: Env> Server<E> {
+impl<E: Env> MetaServer<E> {
     /// Returns the group's state if this server leads. Only the leader receives heartbeats.
     async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
         let handle = self.group()?;
@@ -109,9 +109,9 @@ impl<E: Env> Server<E> {
             let each = state.chunk_servers().map(|(server, held)| {
                 let ServerSpace { total, free, disk } = registry.space(server);
                 let liveness = match registry.liveness(server, now) {
-                    Liveness::Alive => ChunkServerLiveness::Alive,
-                    Liveness::Silent => ChunkServerLiveness::Silent,
-                    Liveness::Lost => ChunkServerLiveness::Lost,
+                    ServerLiveness::Alive => ChunkServerLiveness::Alive,
+                    ServerLiveness::Silent => ChunkServerLiveness::Silent,
+                    ServerLiveness::Lost => ChunkServerLiveness::Lost,
                 };
                 let (address, rack) = (held.address.to_string(), held.rack.to_string());
                 let liveness = liveness as i32;

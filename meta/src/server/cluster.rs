@@ -1,7 +1,7 @@
 //! The `Cluster` service, used by operators and by joining servers.
 
-use super::Server;
-use super::slots::ReplicaSlot;
+use super::MetaServer;
+use super::replicas::HostedReplica;
 use crate::command::{CommandKind, Reply};
 use crate::files::{FileServiceHandle, SESSIONS};
 use crate::group::disk_space::SpaceLevel;
@@ -23,21 +23,21 @@ use std::sync::Arc;
 
 #[derive(Clone)]
 pub(super) struct ClusterService<E: Env> {
-    pub(super) server: Arc<Server<E>>,
+    pub(super) server: Arc<MetaServer<E>>,
 }
 
 impl<E: Env> ClusterService<E> {
     async fn status_of(&self, group: GroupId) -> GroupStatus {
         let state =
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
-        match self.server.slots.get(group) {
+        match self.server.replicas.get(group) {
             None => state(ReplicaState::Absent),
-            Some(ReplicaSlot::Starting) => state(ReplicaState::Unspecified),
-            Some(ReplicaSlot::Lost(replica)) => {
+            Some(HostedReplica::Starting) => state(ReplicaState::Unspecified),
+            Some(HostedReplica::Lost(replica)) => {
                 let replica = replica.map_or(0, |replica| replica.0);
                 GroupStatus { replica, ..state(ReplicaState::Damaged) }
             }
-            Some(ReplicaSlot::Serving(handle)) => match handle.view().await {
+            Some(HostedReplica::Serving(handle)) => match handle.view().await {
                 Ok(view) => group_status(group, &view),
                 Err(_) => state(ReplicaState::Unspecified),
             },
@@ -95,7 +95,7 @@ async fn allocate_replica(
 impl<E: Env> Cluster<E> for ClusterService<E> {
     async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
         let mut groups = Vec::new();
-        for group in self.server.slots.groups() {
+        for group in self.server.replicas.groups() {
             groups.push(self.status_of(group).await);
         }
         let identity = self.server.identity;
@@ -110,7 +110,7 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         if request.address.is_empty() || request.address.len() > ADDRESS_BYTES_MAX {
             return Err(Status::new(Code::Invalid, "address: empty or too long"));
         }
-        let handle = self.server.slots.serving(GroupId(request.group))?;
+        let handle = self.server.replicas.serving(GroupId(request.group))?;
         let server = ServerId(request.server);
         let replica = allocate_replica(&handle, server, nonce).await?;
         let address = Address::new(request.address);
@@ -125,7 +125,7 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         _: Call,
         request: RemoveReplicaRequest,
     ) -> Result<RemoveReplicaReply, Status> {
-        let handle = self.server.slots.serving(GroupId(request.group))?;
+        let handle = self.server.replicas.serving(GroupId(request.group))?;
         let request = MemberRequest::Remove(replica(request.replica)?);
         let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
         Ok(RemoveReplicaReply { index })
@@ -136,7 +136,7 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         _: Call,
         request: TransferLeaderRequest,
     ) -> Result<TransferLeaderReply, Status> {
-        let handle = self.server.slots.serving(GroupId(request.group))?;
+        let handle = self.server.replicas.serving(GroupId(request.group))?;
         let target = replica(request.replica)?;
         handle.ask(Lane::Request, |reply| Input::Transfer { target, reply }).await?;
         Ok(TransferLeaderReply {})

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
-pub struct ServerConfig {
+pub struct MetaServerConfig {
     pub server: ServerId,
     /// The expected cluster. If `None`, it is taken from the data directory or from the servers in `join`.
     pub cluster: Option<ClusterId>,
@@ -65,7 +65,7 @@ impl fmt::Debug for Tap {
     }
 }
 
-impl ServerConfig {
+impl MetaServerConfig {
     pub fn new(server: ServerId, address: Address) -> Self {
         Self {
             server,
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn invalid_limits_are_named_in_the_error() {
-        let mut config = ServerConfig::new(ServerId(1), Address::new("s1:9421"));
+        let mut config = MetaServerConfig::new(ServerId(1), Address::new("s1:9421"));
         assert_eq!(config.check(), Ok(()));
         config.driver.inquiry_ticks = 0;
         assert_eq!(config.check(), Err("inquiry_ticks: must be at least 1".into()));

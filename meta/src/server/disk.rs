@@ -7,7 +7,7 @@
 //!   journal-is-void    marker: while it exists, the journal is invalid
 //! ```
 
-use super::ServerError;
+use super::MetaServerError;
 use crate::group::disk_space::DiskUsage;
 use crate::group::{records, stream};
 use crate::image;
@@ -41,7 +41,7 @@ pub(super) async fn watch<E: Env>(env: E, measured: Arc<DiskUsage>) {
 }
 
 /// Removes the files in a directory.
-pub(super) async fn empty<E: Env>(env: &E, directory: &str) -> Result<(), ServerError> {
+pub(super) async fn empty<E: Env>(env: &E, directory: &str) -> Result<(), MetaServerError> {
     let names = match env.disk().list(directory).await {
         Ok(names) => names,
         Err(DiskError::NotFound { .. }) => return Ok(()),
@@ -65,7 +65,7 @@ async fn remove_if_present<E: Env>(env: &E, path: &str) -> Result<(), DiskError>
 pub(super) async fn open_journal<E: Env>(
     env: &E,
     config: &JournalConfig,
-) -> Result<(Journal<E>, Option<Recovered>), ServerError> {
+) -> Result<(Journal<E>, Option<Recovered>), MetaServerError> {
     let void = env.disk().open(VOID_MARKER, OpenMode::Existing).await.is_ok();
     if !void {
         match Journal::open_checked(env, JOURNAL, config.clone(), check_record_formats).await {
@@ -96,7 +96,10 @@ fn check_record_formats(journal: &[JournalRecord]) -> Result<(), StorageError> {
 /// Refuses to start, without changing anything, if a snapshot has an unsupported format. Treating it as
 /// damage would fence a replica that another version can still read. Other defects are detected when the
 /// snapshot is loaded.
-pub(super) async fn check_snapshot_formats<E: Env>(env: &E, groups: &[GroupId]) -> Result<(), ServerError> {
+pub(super) async fn check_snapshot_formats<E: Env>(
+    env: &E,
+    groups: &[GroupId],
+) -> Result<(), MetaServerError> {
     for group in groups {
         let directory = group_directory(*group);
         for index in snapshot::list(env, &directory).await.unwrap_or_default() {
@@ -108,7 +111,7 @@ pub(super) async fn check_snapshot_formats<E: Env>(env: &E, groups: &[GroupId]) 
                     let start = start.unwrap_or_default();
                     let format = start.get(stream::FRAME_BYTES..).and_then(image::unsupported_format);
                     if let Some(format) = format {
-                        return Err(ServerError(format!(
+                        return Err(MetaServerError(format!(
                             "{directory}: the image in snapshot {index} has format version {format}, and this \
                              program knows {}; {VERSION_REMEDY}",
                             image::FORMAT
@@ -123,7 +126,7 @@ pub(super) async fn check_snapshot_formats<E: Env>(env: &E, groups: &[GroupId]) 
 
 /// Replaces the journal with an empty one. The marker is written first: after a crash, leftover files could
 /// look like a valid older journal.
-async fn replace_journal<E: Env>(env: &E, config: &JournalConfig) -> Result<(), ServerError> {
+async fn replace_journal<E: Env>(env: &E, config: &JournalConfig) -> Result<(), MetaServerError> {
     let disk = env.disk();
     match disk.open(VOID_MARKER, OpenMode::New).await {
         Ok(file) => file.sync().await?,

@@ -1,10 +1,10 @@
 //! Formats a data directory. This is the only way to create a group.
 
 use super::config::FormatConfig;
-use super::{ServerError, disk};
+use super::{MetaServerError, disk};
 use crate::group::Members;
 use crate::group::driver::snapshots::write_image;
-use crate::group::records::{Checkpoint, encode_checkpoint};
+use crate::group::records::{GroupCheckpoint, encode_checkpoint};
 use crate::group::stream;
 use crate::image;
 use crate::state::State;
@@ -16,10 +16,10 @@ const GENESIS: (u64, u64) = (1, 1);
 
 /// Initializes the data directory with this server's replica of a new group. The identity is written last, so
 /// an interrupted format can be repeated.
-pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), ServerError> {
-    let replica = config.check().map_err(ServerError)?;
+pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), MetaServerError> {
+    let replica = config.check().map_err(MetaServerError)?;
     if env.disk().list("").await?.iter().any(|name| name == "identity") {
-        return Err(ServerError("identity: the data directory is formatted already".into()));
+        return Err(MetaServerError("identity: the data directory is formatted already".into()));
     }
     let directory = disk::group_directory(config.group);
     disk::empty(&env, disk::JOURNAL).await?;
@@ -30,8 +30,8 @@ pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), ServerEr
     let state = State::new(config.state);
     let meta = stream::encode_meta(state.hash(), &members);
     let id = (config.group, GENESIS.0, GENESIS.1);
-    write_image(&env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(ServerError)?;
-    let checkpoint = Checkpoint::first(config.group, replica, GENESIS, members);
+    write_image(&env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(MetaServerError)?;
+    let checkpoint = GroupCheckpoint::first(config.group, replica, GENESIS, members);
     let (journal, _) = Journal::open(&env, disk::JOURNAL, config.journal).await?;
     let stream = StreamId(config.group.0);
     journal.append(stream, vec![encode_checkpoint(&checkpoint)]).await?;

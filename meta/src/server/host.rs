@@ -2,8 +2,8 @@
 
 use super::address::{Reachability, reachability};
 use super::rejoin::{self, LostReplica};
-use super::slots::ReplicaSlot;
-use super::{Server, ServerError, disk};
+use super::replicas::HostedReplica;
+use super::{MetaServer, MetaServerError, disk};
 use crate::files::FileStateMachine;
 use crate::group::driver::{self, GroupInit, RaftGroup, UncertainTail};
 use crate::group::machine::StateMachine;
@@ -26,7 +26,7 @@ pub(super) enum GroupStart {
 }
 
 /// Opens the journal and starts every group.
-pub(super) async fn groups<E: Env>(server: Arc<Server<E>>) -> Result<(), ServerError> {
+pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), MetaServerError> {
     disk::check_snapshot_formats(&server.env, &server.config.groups).await?;
     // The journal may need the space that unfinished snapshots take.
     for group in &server.config.groups {
@@ -61,10 +61,10 @@ pub(super) async fn groups<E: Env>(server: Arc<Server<E>>) -> Result<(), ServerE
 /// Checks the listen address against the one in the membership. On a mismatch, the server would run but be
 /// unreachable.
 fn check_listen_address<E: Env>(
-    server: &Server<E>,
+    server: &MetaServer<E>,
     group: GroupId,
     recovery: &Recovery,
-) -> Result<(), ServerError> {
+) -> Result<(), MetaServerError> {
     let Recovery::Replica(recovered) = recovery else { return Ok(()) };
     let Some(own) = recovered.members.get(recovered.replica) else { return Ok(()) };
     let (listens, advertised) = (&server.config.address, &own.address);
@@ -75,7 +75,7 @@ fn check_listen_address<E: Env>(
              traffic is forwarded"
         ))),
         Reachability::Never => {
-            return Err(ServerError(format!(
+            return Err(MetaServerError(format!(
                 "listen: {group} expects this server at {advertised}, not at {listens}; listen there, or \
                  empty the data directory and let the server join again"
             )));
@@ -110,7 +110,7 @@ fn classify(recovery: Recovery, damage: Option<&String>) -> GroupStart {
 
 /// Runs the group's replica on this server, and rejoins as a new one whenever it is lost.
 async fn supervise<E: Env>(
-    server: Arc<Server<E>>,
+    server: Arc<MetaServer<E>>,
     journal: Journal<E>,
     group: GroupId,
     mut start: GroupStart,
@@ -121,7 +121,7 @@ async fn supervise<E: Env>(
         let recovered = match start {
             GroupStart::Replica(recovered) => recovered,
             GroupStart::Lost(lost) => {
-                server.slots.set(group, ReplicaSlot::Lost(lost.old));
+                server.replicas.set(group, HostedReplica::Lost(lost.old));
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
                 if uncertain.take().is_some_and(|uncertain| uncertain.resolve(group))
                     && let Err(error) = journal.resolve_tail().await
@@ -145,14 +145,14 @@ async fn supervise<E: Env>(
             new_service(&server, &journal, group, *recovered, (state, manifest), uncertain.clone());
         let handle = service.group().handle();
         server.config.tap.notify(&handle, &server.admission);
-        server.slots.set(group, ReplicaSlot::Serving(handle));
+        server.replicas.set(group, HostedReplica::Serving(handle));
         let (why, members) = driver::run(service).await;
         start = lost_replica(why, members, true);
     }
 }
 
 fn new_service<E: Env>(
-    server: &Server<E>,
+    server: &MetaServer<E>,
     journal: &Journal<E>,
     group: GroupId,
     recovered: RecoveredReplica,

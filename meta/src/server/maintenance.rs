@@ -4,13 +4,13 @@
 
 mod scan;
 
-use super::Server;
+use super::MetaServer;
 use super::chunk_servers::leads;
 use crate::collect::GarbageCollector;
 use crate::command::{CommandKind, Reply};
 use crate::files::FileServiceHandle;
 use crate::inventory::{self, StrayTracker};
-use crate::registry::Liveness;
+use crate::registry::ServerLiveness;
 use crate::repair::{self, Failures, Order, RepairLimits, SliceCounts};
 use crate::state::State;
 use futures::future::{join_all, select};
@@ -98,7 +98,7 @@ struct Cursor {
     lost: usize,
 }
 
-pub(super) async fn run<E: Env>(server: Arc<Server<E>>) {
+pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
     let mut cursor = Cursor::default();
     loop {
         sleep(&server.env, server.config.maintenance.pause).await;
@@ -123,7 +123,7 @@ fn name(part: PartId, incarnation: u64) -> PartName {
 
 /// One round of maintenance, on a copy of the state.
 struct MaintenanceRound<'a, E: Env> {
-    server: &'a Server<E>,
+    server: &'a MetaServer<E>,
     handle: FileServiceHandle,
     state: State,
     term: u64,
@@ -136,7 +136,8 @@ impl<E: Env> MaintenanceRound<'_, E> {
 
     fn is_alive(&self, server: ServerId) -> bool {
         self.state.chunk_server(server).is_some()
-            && self.server.with_registry(|registry| registry.liveness(server, self.now())) == Liveness::Alive
+            && self.server.with_registry(|registry| registry.liveness(server, self.now()))
+                == ServerLiveness::Alive
     }
 
     fn client(&self, server: ServerId) -> Option<ChunkClient<E>> {

@@ -1,9 +1,9 @@
 //! The `Metadata` service: converts client requests to commands and queries, and their results to replies.
 
-use super::Server;
+use super::MetaServer;
 use crate::command::{CommandKind, Reply};
 use crate::files::leases::Grant;
-use crate::files::lock_waits::LockWait;
+use crate::files::lock_waits::WaitRequest;
 use crate::files::opens::{AttachTarget, OpenUpdate};
 use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
 use mooseng_core::env::Env;
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 #[derive(Clone)]
 pub(super) struct MetadataService<E: Env> {
-    pub(super) server: Arc<Server<E>>,
+    pub(super) server: Arc<MetaServer<E>>,
 }
 
 impl<E: Env> MetadataService<E> {
@@ -195,7 +195,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let session = convert::session("session", request.session)?;
         let inode = convert::inode("inode", request.inode)?;
         let lock = convert::required("lock", request.lock)?.try_into()?;
-        let read = ReadRequest::LockWait(LockWait { session, number: request.number, inode, lock });
+        let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
         match self.read(session, read).await? {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),

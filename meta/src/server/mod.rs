@@ -18,10 +18,10 @@ mod maintenance;
 mod metadata;
 mod raft;
 mod rejoin;
-mod slots;
+mod replicas;
 
 pub use address::{Reachability, is_wildcard, reachability};
-pub use config::{FormatConfig, ServerConfig, Tap};
+pub use config::{FormatConfig, MetaServerConfig, Tap};
 pub use format::format;
 pub use maintenance::MaintenanceConfig;
 
@@ -38,33 +38,33 @@ use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::rpc;
 use mooseng_storage::{Identity, Role, StorageError};
-use slots::Slots;
+use replicas::ReplicaTable;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Why a server does not start, or stops: one line for an operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct ServerError(pub String);
+pub struct MetaServerError(pub String);
 
-impl From<DiskError> for ServerError {
+impl From<DiskError> for MetaServerError {
     fn from(error: DiskError) -> Self {
         Self(error.to_string())
     }
 }
 
-impl From<StorageError> for ServerError {
+impl From<StorageError> for MetaServerError {
     fn from(error: StorageError) -> Self {
         Self(error.to_string())
     }
 }
 
 /// State shared by a server's tasks and services.
-struct Server<E: Env> {
+struct MetaServer<E: Env> {
     env: E,
-    config: ServerConfig,
+    config: MetaServerConfig,
     identity: Identity,
     channels: Channels<E>,
-    slots: Slots<E>,
+    replicas: ReplicaTable<E>,
     admission: rpc::Admission,
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
@@ -72,10 +72,10 @@ struct Server<E: Env> {
     disk: Arc<DiskUsage>,
 }
 
-impl<E: Env> Server<E> {
+impl<E: Env> MetaServer<E> {
     /// The group that holds all slots and the chunk server registry. For now there is only one group.
     fn group(&self) -> Result<FileServiceHandle, rpc::Status> {
-        self.slots.serving(self.config.groups.first().copied().unwrap_or_default())
+        self.replicas.serving(self.config.groups.first().copied().unwrap_or_default())
     }
 
     fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
@@ -88,24 +88,24 @@ impl<E: Env> Server<E> {
 }
 
 /// Serves until the machine stops; returns only if it cannot start.
-pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError> {
-    config.check().map_err(ServerError)?;
+pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaServerError> {
+    config.check().map_err(MetaServerError)?;
     let own_channel = rpc::ChannelConfig { control: true, ..config.channel };
     let identity = identity(&env, &config, &Channels::new(env.clone(), own_channel)).await?;
     let cluster = Some(identity.cluster);
     let channels = Channels::new(env.clone(), rpc::ChannelConfig { cluster, ..own_channel });
     let address = &config.address;
-    let listener = env.net().listen(address).await.map_err(|error| ServerError(error.to_string()))?;
+    let listener = env.net().listen(address).await.map_err(|error| MetaServerError(error.to_string()))?;
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
     let admission = rpc::Admission::new(&rpc_config);
     let inline_bytes_urgent = config.files.inline_bytes_max / 2;
     let extents_urgent = config.files.extent_bytes_max / EXTENT_BYTES / 2;
     let planner = Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
-    let server = Arc::new(Server {
+    let server = Arc::new(MetaServer {
         env: env.clone(),
         identity,
         channels,
-        slots: Slots::new(&config.groups),
+        replicas: ReplicaTable::new(&config.groups),
         admission: admission.clone(),
         registry: Mutex::new(Registry::new(config.registry)),
         progress: Mutex::default(),
@@ -127,16 +127,16 @@ pub async fn run<E: Env>(env: E, config: ServerConfig) -> Result<(), ServerError
 /// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.
 async fn identity<E: Env>(
     env: &E,
-    config: &ServerConfig,
+    config: &MetaServerConfig,
     channels: &Channels<E>,
-) -> Result<Identity, ServerError> {
+) -> Result<Identity, MetaServerError> {
     match Identity::read(env, "", Role::Metadata).await {
-        Ok(identity) if identity.server != config.server => Err(ServerError(format!(
+        Ok(identity) if identity.server != config.server => Err(MetaServerError(format!(
             "identity: the data directory belongs to {}, not to {}; point each server at its own",
             identity.server, config.server
         ))),
         Ok(identity) if config.cluster.is_some_and(|cluster| cluster != identity.cluster) => {
-            Err(ServerError(format!(
+            Err(MetaServerError(format!(
                 "identity: the data directory belongs to {}, another cluster; point the server at its own",
                 identity.cluster
             )))
@@ -145,12 +145,12 @@ async fn identity<E: Env>(
         Err(StorageError::Absent { file }) => {
             let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
             if seeds.is_empty() {
-                return Err(ServerError(format!(
+                return Err(MetaServerError(format!(
                     "{file}: not found; name servers to join, or format the first server of a new cluster"
                 )));
             }
             if config.advertise.is_none() && is_wildcard(&config.address) {
-                return Err(ServerError(format!(
+                return Err(MetaServerError(format!(
                     "listen: cannot join a group with the wildcard address {}; listen at an \
                      address of this computer, or set advertise",
                     config.address

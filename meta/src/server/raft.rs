@@ -1,7 +1,7 @@
 //! The `Raft` service: passes calls of other replicas to the group's task, and serves snapshots.
 
-use super::slots::ReplicaSlot;
-use super::{Server, disk};
+use super::replicas::HostedReplica;
+use super::{MetaServer, disk};
 use crate::group::ambiguity::{InquiryAnswer, ReplicaHealth};
 use crate::group::driver::{divergence, inquire};
 use crate::group::handle::Input;
@@ -27,12 +27,12 @@ const BUGGIFY_DELAY: Duration = Duration::from_millis(15);
 
 #[derive(Clone)]
 pub(super) struct RaftService<E: Env> {
-    pub(super) server: Arc<Server<E>>,
+    pub(super) server: Arc<MetaServer<E>>,
 }
 
 impl<E: Env> Raft<E> for RaftService<E> {
     async fn step(&self, _: Call, request: RaftMessage) {
-        let Some(ReplicaSlot::Serving(handle)) = self.server.slots.get(GroupId(request.group)) else {
+        let Some(HostedReplica::Serving(handle)) = self.server.replicas.get(GroupId(request.group)) else {
             return;
         };
         // Drop malformed messages.
@@ -49,13 +49,13 @@ impl<E: Env> Raft<E> for RaftService<E> {
 
     async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         let group = GroupId(request.group);
-        let answer = match self.server.slots.get(group) {
+        let answer = match self.server.replicas.get(group) {
             None => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
-            Some(ReplicaSlot::Lost(replica)) => InquiryAnswer::without_log(replica, ReplicaHealth::Damaged),
-            Some(ReplicaSlot::Starting) => {
+            Some(HostedReplica::Lost(replica)) => InquiryAnswer::without_log(replica, ReplicaHealth::Damaged),
+            Some(HostedReplica::Starting) => {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }
-            Some(ReplicaSlot::Serving(handle)) => {
+            Some(HostedReplica::Serving(handle)) => {
                 let asker = ReplicaId(request.replica);
                 handle.ask(Lane::Message, |reply| Input::Inquire { asker, reply }).await?
             }
@@ -67,7 +67,7 @@ impl<E: Env> Raft<E> for RaftService<E> {
         let group = GroupId(request.group);
         let theirs = divergence::parse(&request)
             .ok_or_else(|| Status::new(Code::Invalid, "hash: must have 16 bytes"))?;
-        let handle = self.server.slots.serving(group)?;
+        let handle = self.server.replicas.serving(group)?;
         let own = handle.ask(Lane::Message, |reply| Input::CompareHash { theirs, reply }).await?;
         let own = own.ok_or_else(|| Status::new(Code::Unavailable, "no state hash for this index"))?;
         Ok(divergence::to_wire(group, own))
@@ -79,21 +79,21 @@ impl<E: Env> Raft<E> for RaftService<E> {
         request: FetchSnapshotRequest,
     ) -> Result<(FetchSnapshotReply, BodyOf<E>), Status> {
         let (group, index) = (GroupId(request.group), request.index);
-        let handle = self.server.slots.serving(group)?;
+        let handle = self.server.replicas.serving(group)?;
         let gone = |error: StorageError| {
             if matches!(error, StorageError::Damaged { .. }) {
-                self.server.slots.drop_snapshot(group, index);
+                self.server.replicas.drop_snapshot(group, index);
                 handle.notify(Input::SnapshotDamaged { index });
             }
             Status::new(Code::NotHere, error.to_string())
         };
-        let open = match self.server.slots.snapshot(group, index) {
+        let open = match self.server.replicas.snapshot(group, index) {
             Some(open) => open,
             None => {
                 let directory = disk::group_directory(group);
                 let opened = SnapshotReader::open(&self.server.env, &directory, index).await.map_err(gone)?;
                 let open = Arc::new(opened);
-                self.server.slots.keep_snapshot(group, open.clone());
+                self.server.replicas.keep_snapshot(group, open.clone());
                 open
             }
         };

@@ -6,10 +6,10 @@
 //! they may be the best copy that is left.
 
 use super::address::is_wildcard;
-use super::{Server, ServerConfig};
+use super::{MetaServer, MetaServerConfig};
 use crate::group::Members;
 use crate::group::driver::{Channels, inquire};
-use crate::group::records::{Checkpoint, encode_checkpoint, encode_fenced};
+use crate::group::records::{GroupCheckpoint, encode_checkpoint, encode_fenced};
 use crate::group::recovery::{RecoveredReplica, Recovery, recover};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::event::Event;
@@ -39,7 +39,7 @@ pub(super) struct LostReplica {
 
 /// Returns the new replica, or `None` if the server may not rejoin automatically or has halted.
 pub(super) async fn rejoin<E: Env>(
-    server: &Server<E>,
+    server: &MetaServer<E>,
     journal: &Journal<E>,
     group: GroupId,
     lost: &LostReplica,
@@ -67,7 +67,7 @@ pub(super) async fn rejoin<E: Env>(
         Some(old) => (old, lost.members.without_roles()),
         None => ask_replica(server, group, own_address(&server.config, lost), &seeds).await,
     };
-    let bytes = encode_checkpoint(&Checkpoint::first(group, replica, (0, 0), members));
+    let bytes = encode_checkpoint(&GroupCheckpoint::first(group, replica, (0, 0), members));
     let position = append(bytes.clone()).await?;
     probe!("replica rejoined");
     let Recovery::Replica(recovered) = recover(group, [(position.0, bytes)]) else {
@@ -85,7 +85,7 @@ fn announce<E: Env>(env: &E, group: GroupId, lost: &LostReplica) {
     }
 }
 
-fn seeds(config: &ServerConfig, members: &Members) -> Vec<Address> {
+fn seeds(config: &MetaServerConfig, members: &Members) -> Vec<Address> {
     let known = members.iter().map(|(_, member)| member.address.clone());
     let mut seeds: Vec<Address> = config.join.iter().flatten().cloned().chain(known).collect();
     seeds.sort();
@@ -95,7 +95,7 @@ fn seeds(config: &ServerConfig, members: &Members) -> Vec<Address> {
 }
 
 /// The address to advertise. A server that listens on a wildcard address keeps its previous one.
-fn own_address<'a>(config: &'a ServerConfig, lost: &'a LostReplica) -> &'a Address {
+fn own_address<'a>(config: &'a MetaServerConfig, lost: &'a LostReplica) -> &'a Address {
     let former = lost.old.and_then(|old| lost.members.get(old));
     let former = former.filter(|_| is_wildcard(&config.address)).map(|former| &former.address);
     config.advertise.as_ref().or(former).unwrap_or(&config.address)
@@ -103,7 +103,7 @@ fn own_address<'a>(config: &'a ServerConfig, lost: &'a LostReplica) -> &'a Addre
 
 /// Retries until the leader assigns a replica id. Returns the id and the group's members.
 async fn ask_replica<E: Env>(
-    server: &Server<E>,
+    server: &MetaServer<E>,
     group: GroupId,
     own: &Address,
     seeds: &[Address],
@@ -142,7 +142,7 @@ async fn ask_replica<E: Env>(
 /// Retries until a server returns the members. Without their addresses, the new replica could not reply to
 /// the leader.
 async fn ask_members<E: Env>(
-    server: &Server<E>,
+    server: &MetaServer<E>,
     group: GroupId,
     leader: &Address,
     seeds: &[Address],

@@ -7,7 +7,7 @@ use mooseng_meta::group::driver::{self, Channels, DriverConfig, GroupInit, RaftG
 use mooseng_meta::group::handle::{Denied, Input, Responder};
 use mooseng_meta::group::inbox::Lane;
 use mooseng_meta::group::machine::{AppliedEntry, ReplicatedState, StateMachine};
-use mooseng_meta::group::records::{Checkpoint, encode_checkpoint};
+use mooseng_meta::group::records::{GroupCheckpoint, encode_checkpoint};
 use mooseng_meta::group::recovery::{Recovery, recover};
 use mooseng_meta::group::{Members, Replica};
 use mooseng_sim::machine::{MachineConfig, NodeConfig, Sim, SimEnv};
@@ -79,7 +79,7 @@ impl StateMachine for Counter {
 async fn new_group(env: &SimEnv) -> RaftGroup<Counter> {
     let (group, replica) = (GroupId(1), ReplicaId(1));
     let members = Members::genesis(&[(replica, ServerId(1), Address::new("counter:1"))]);
-    let first = Checkpoint::first(group, replica, (1, 1), members);
+    let first = GroupCheckpoint::first(group, replica, (1, 1), members);
     let Recovery::Replica(recovered) = recover(group, [(0, encode_checkpoint(&first))]) else {
         panic!("the checkpoint is invalid")
     };

@@ -7,7 +7,7 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::handle::GroupView;
-use mooseng_meta::server::{self, FormatConfig, ServerConfig, Tap};
+use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{LOCATION_BYTES_MAX, StateConfig};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
 use std::collections::BTreeMap;
@@ -40,8 +40,8 @@ fn address(server: u64) -> Address {
     Address::new(format!("{}:9421", name(server)))
 }
 
-fn config(server: u64) -> ServerConfig {
-    let mut config = ServerConfig::new(ServerId(server), address(server));
+fn config(server: u64) -> MetaServerConfig {
+    let mut config = MetaServerConfig::new(ServerId(server), address(server));
     config.join = Some((1..=SERVERS_MAX).map(address).collect());
     config.journal.segment_bytes = 1 << 20;
     config
@@ -100,7 +100,7 @@ impl Testbed {
         self.start_with(server, |_| {});
     }
 
-    pub(crate) fn start_with(&mut self, server: u64, adjust: impl FnOnce(&mut ServerConfig)) {
+    pub(crate) fn start_with(&mut self, server: u64, adjust: impl FnOnce(&mut MetaServerConfig)) {
         let (mut config, seen) = (config(server), self.seen.clone());
         config.tap =
             Tap::new(move |handle, _| _ = seen.lock().expect("no panic").handles.insert(server, handle));

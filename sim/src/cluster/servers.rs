@@ -17,7 +17,7 @@ use mooseng_core::namespace::Name;
 use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
-use mooseng_meta::server::{self, FormatConfig, ServerConfig, Tap};
+use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig};
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
@@ -43,7 +43,7 @@ pub(super) struct MetaServers {
     nodes: Vec<NodeId>,
     /// The number of initial voters.
     voters: usize,
-    configs: Vec<ServerConfig>,
+    configs: Vec<MetaServerConfig>,
     handles: Handles,
 }
 
@@ -56,7 +56,7 @@ impl MetaServers {
         let handles = Handles::default();
         let configs = nodes.iter().zip(1..).map(|(node, number)| {
             let (node, handles) = (*node, handles.clone());
-            ServerConfig {
+            MetaServerConfig {
                 join: Some(addresses.iter().filter(|other| **other != address(number)).cloned().collect()),
                 tap: Tap::new(move |handle, admission| {
                     lock(&handles).insert(node, (handle, admission));
@@ -212,7 +212,7 @@ pub(super) fn versions(newest: u32) -> Versions {
     Versions { oldest: newest.saturating_sub(1).max(1), newest }
 }
 
-async fn serve(env: SimEnv, mut config: ServerConfig) {
+async fn serve(env: SimEnv, mut config: MetaServerConfig) {
     config.rpc.versions = versions(env.wire_version());
     config.channel.versions = config.rpc.versions;
     if let Err(error) = server::run(env.clone(), config).await {
@@ -241,9 +241,9 @@ fn state_config(knobs: &Knobs) -> StateConfig {
     }
 }
 
-fn server_config(plan: &Plan, number: u32) -> ServerConfig {
+fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     let knobs = &plan.knobs;
-    let mut config = ServerConfig::new(ServerId(u64::from(number)), address(number));
+    let mut config = MetaServerConfig::new(ServerId(u64::from(number)), address(number));
     config.groups = vec![GROUP];
     config.journal = JournalConfig {
         segment_bytes: knobs.segment_bytes,

@@ -14,7 +14,7 @@ use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, Stamp, WallTime};
 use mooseng_meta::apply::apply;
 use mooseng_meta::command::{Command, CommandKind, Reply};
-use mooseng_meta::files::leases::{ClientChange, Leases, LeasesConfig};
+use mooseng_meta::files::leases::{ClientChange, LeaseTable, LeasesConfig};
 use mooseng_meta::query::query;
 use mooseng_meta::state::{State, StateConfig};
 use rand_chacha::ChaCha8Rng;
@@ -487,9 +487,9 @@ fn planted_move_without_compare_is_detected() {
 }
 
 /// Runs `check` with a new leader's lease table and a change by session 1. Session 2 has not polled yet.
-fn with_leases(check: impl Fn(&mut Leases, &ClientChange<'_>, &State) -> bool) -> bool {
+fn with_leases(check: impl Fn(&mut LeaseTable, &ClientChange<'_>, &State) -> bool) -> bool {
     let state = State::new(StateConfig::default());
-    let mut leases = Leases::new(LeasesConfig::default(), 0);
+    let mut leases = LeaseTable::new(LeasesConfig::default(), 0);
     leases.lead(1, [SessionId(2)].into_iter(), Instant::ZERO);
     let name = Name::new(&b"a"[..]).expect("a valid name");
     let op = Op::Unlink { parent: InodeId::ROOT, name };
@@ -497,14 +497,14 @@ fn with_leases(check: impl Fn(&mut Leases, &ClientChange<'_>, &State) -> bool) -
 }
 
 /// Does the second of two changes of one name wait for the first?
-fn changes_are_serialized(leases: &mut Leases, request: &ClientChange<'_>, state: &State) -> bool {
+fn changes_are_serialized(leases: &mut LeaseTable, request: &ClientChange<'_>, state: &State) -> bool {
     let later = Instant::ZERO + LeasesConfig::default().lease * 2;
     let [first, second] = [leases.track(request.op), leases.track(request.op)];
     leases.may_propose(first, request, state, later) && !leases.may_propose(second, request, state, later)
 }
 
 /// Does a change wait until a session has confirmed its new epoch?
-fn change_waits_for_epoch(leases: &mut Leases, request: &ClientChange<'_>, state: &State) -> bool {
+fn change_waits_for_epoch(leases: &mut LeaseTable, request: &ClientChange<'_>, state: &State) -> bool {
     leases.poll(SessionId(2), &Poll { epoch: 7, ..Poll::default() }, Instant::ZERO);
     let change = leases.track(request.op);
     let waits = !leases.may_propose(change, request, state, Instant::ZERO);
@@ -514,7 +514,7 @@ fn change_waits_for_epoch(leases: &mut Leases, request: &ClientChange<'_>, state
 }
 
 /// Does the leader propose only once that a session holds no leases, until it knows the outcome?
-fn idle_is_proposed_once(leases: &mut Leases, _: &ClientChange<'_>, _: &State) -> bool {
+fn idle_is_proposed_once(leases: &mut LeaseTable, _: &ClientChange<'_>, _: &State) -> bool {
     let later = Instant::ZERO + LeasesConfig::default().lease * 2;
     leases.begin_disable(later, 9) == [SessionId(2)]
         && leases.begin_disable(later + LeasesConfig::default().lease * 2, 9).is_empty()

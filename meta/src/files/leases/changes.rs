@@ -2,7 +2,7 @@
 //! arrival order. So the inode behind a name is known when a change is proposed, and stays the same until it
 //! is applied.
 
-use super::Leases;
+use super::LeaseTable;
 use super::touched::{Key, keys, touched};
 use crate::files::multimap::MultiMap;
 use crate::state::State;
@@ -77,7 +77,7 @@ impl Changes {
     }
 }
 
-impl Leases {
+impl LeaseTable {
     /// Starts tracking a change. The returned number is valid until [`Self::finish`].
     pub fn track(&mut self, op: &Op) -> u64 {
         self.changes.track(op)

@@ -2,7 +2,7 @@
 
 use super::super::opens::Opens;
 use super::touched::{covering, keys, touched};
-use super::{ClientChange, LEASES_MAX, Leases, LeasesConfig, PollAction, RECALLS_MAX};
+use super::{ClientChange, LEASES_MAX, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX};
 use crate::command::CommandKind;
 use crate::fixtures::{apply_next, create, mutate, name, with_bug};
 use crate::state::{State, StateConfig};
@@ -34,8 +34,8 @@ fn config() -> LeasesConfig {
 }
 
 /// A table with two sessions that have confirmed their epochs at time 0.
-fn two_sessions() -> Leases {
-    let mut leases = Leases::new(config(), 0);
+fn two_sessions() -> LeaseTable {
+    let mut leases = LeaseTable::new(config(), 0);
     leases.lead(3, std::iter::empty(), at(0));
     for session in [ONE, TWO] {
         leases.enable_caching(session, true, 0, at(0));
@@ -44,12 +44,12 @@ fn two_sessions() -> Leases {
     leases
 }
 
-fn poll(leases: &mut Leases, session: SessionId, epoch: u64, acknowledged: u64, now: u64) -> PollAction {
+fn poll(leases: &mut LeaseTable, session: SessionId, epoch: u64, acknowledged: u64, now: u64) -> PollAction {
     leases.poll(session, &Poll { epoch, acknowledged, ..Poll::default() }, at(now))
 }
 
 /// Requests an epoch and confirms it with a second poll.
-fn confirm(leases: &mut Leases, session: SessionId, now: u64) -> u64 {
+fn confirm(leases: &mut LeaseTable, session: SessionId, now: u64) -> u64 {
     assert_eq!(poll(leases, session, 0, 0, now), PollAction::Answer);
     let recalls = leases.answer(session, at(now));
     assert_eq!((recalls.inodes.len(), recalls.lease), (0, Duration::from_millis(1_000)));
@@ -57,7 +57,7 @@ fn confirm(leases: &mut Leases, session: SessionId, now: u64) -> u64 {
     recalls.epoch
 }
 
-fn grant(leases: &mut Leases, session: SessionId, raw: u64, now: u64) -> bool {
+fn grant(leases: &mut LeaseTable, session: SessionId, raw: u64, now: u64) -> bool {
     !leases.grant(session, [inode(raw)], 100, at(now)).inodes.is_empty()
 }
 
@@ -90,11 +90,11 @@ struct Change {
 }
 
 impl Change {
-    fn track(leases: &mut Leases, session: SessionId, op: Op) -> Self {
+    fn track(leases: &mut LeaseTable, session: SessionId, op: Op) -> Self {
         Self { number: leases.track(&op), session, op }
     }
 
-    fn may_propose(&self, leases: &mut Leases, state: &State, now: u64) -> bool {
+    fn may_propose(&self, leases: &mut LeaseTable, state: &State, now: u64) -> bool {
         let request = ClientChange { session: self.session, op: &self.op, given_up: 0, dropped: &[] };
         leases.may_propose(self.number, &request, state, at(now))
     }
@@ -135,7 +135,7 @@ fn a_change_waits_no_longer_than_the_leases_last() {
 
 #[test]
 fn every_answer_renews_the_leases_and_the_drift_is_added() {
-    let mut leases = Leases::new(config(), 10_000);
+    let mut leases = LeaseTable::new(config(), 10_000);
     leases.lead(3, std::iter::empty(), at(0));
     leases.enable_caching(ONE, true, 0, at(0));
     let epoch = confirm(&mut leases, ONE, 0);
@@ -277,7 +277,7 @@ fn a_lease_is_held_since_it_was_granted_first() {
     let mut leases = two_sessions();
     leases.grant(TWO, [a], 100, at(0));
     leases.grant(TWO, [a], 200, at(0));
-    let held = |leases: &Leases, inode, index, now| leases.is_held_since(TWO, inode, index, at(now));
+    let held = |leases: &LeaseTable, inode, index, now| leases.is_held_since(TWO, inode, index, at(now));
     assert!(held(&leases, a, 100, 900) && held(&leases, a, 101, 900));
     assert!(!held(&leases, b, 200, 900), "no lease on this inode");
     assert!(!held(&leases, a, 99, 900), "others may have had it before");
@@ -333,7 +333,7 @@ fn a_leader_grants_claims_to_leases_that_it_knows_of() {
 
 /// Claims leases from a leader elected at 2,000 ms. Returns the table, the poll result, and whether the
 /// claims were granted.
-fn claiming(claimed: &[InodeId], now: u64) -> (Leases, PollAction, bool) {
+fn claiming(claimed: &[InodeId], now: u64) -> (LeaseTable, PollAction, bool) {
     let mut leases = two_sessions();
     leases.lead(4, [ONE].into_iter(), at(2_000));
     poll(&mut leases, ONE, 7, 0, 2_010);
@@ -423,7 +423,7 @@ fn sorted(inodes: &[InodeId]) -> Vec<InodeId> {
 
 #[test]
 fn no_lease_is_granted_before_untracked_changes_are_applied() {
-    let mut leases = Leases::new(config(), 0);
+    let mut leases = LeaseTable::new(config(), 0);
     leases.lead(3, std::iter::empty(), at(0));
     assert!(leases.is_idle());
     leases.enable_caching(ONE, true, 40, at(0));
@@ -435,7 +435,7 @@ fn no_lease_is_granted_before_untracked_changes_are_applied() {
 
 #[test]
 fn a_grant_requires_a_caching_session_with_a_valid_epoch() {
-    let mut leases = Leases::new(config(), 0);
+    let mut leases = LeaseTable::new(config(), 0);
     leases.lead(3, std::iter::empty(), at(0));
     leases.enable_caching(ONE, true, 0, at(0));
     assert!(!grant(&mut leases, ONE, 7, 0), "it has no epoch");

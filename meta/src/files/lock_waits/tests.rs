@@ -1,6 +1,6 @@
 //! Unit tests of the wait queues, with locks applied to a real state.
 
-use super::{CALL_TIMEOUT, LockWait, LockWaits, RETRY_TIMEOUT, TURN_TIMEOUT};
+use super::{CALL_TIMEOUT, LockWaits, RETRY_TIMEOUT, TURN_TIMEOUT, WaitRequest};
 use crate::command::CommandKind;
 use crate::fixtures::{apply_next, create, mutate, with_bug};
 use crate::state::{State, StateConfig};
@@ -53,7 +53,7 @@ impl Queue {
     }
 
     fn wait(&mut self, session: u64, file: usize, lock: FileLock, reply: u64) -> Vec<(u64, Outcome)> {
-        let wait = LockWait { session: SessionId(session), number: 1, inode: self.files[file], lock };
+        let wait = WaitRequest { session: SessionId(session), number: 1, inode: self.files[file], lock };
         self.waits.wait(wait, reply, &self.state, self.now)
     }
 
@@ -142,7 +142,7 @@ fn a_canceled_wait_causes_no_deadlock() {
     let mut waits = LockWaits::new(oneshot::Sender::is_canceled, 1_000);
     let ask = |waits: &mut LockWaits<oneshot::Sender<()>>, session, file: usize, lock, now| {
         let (reply, receiver) = oneshot::channel();
-        let wait = LockWait { session: SessionId(session), number: 1, inode: queue.files[file], lock };
+        let wait = WaitRequest { session: SessionId(session), number: 1, inode: queue.files[file], lock };
         let answers = waits.wait(wait, reply, &queue.state, now);
         (receiver, answers.into_iter().map(|(_, outcome)| outcome).collect::<Vec<_>>())
     };

@@ -1,7 +1,7 @@
 //! Turns each raft-rs `Ready` into actions: records to write, messages to send now or once the records are
 //! durable, and entries to apply.
 
-use super::Mode;
+use super::ReplicaMode;
 use super::{CommittedEntry, EntrySpan, Envelope, Members, Notice, Output, PendingReady, Replica, ReplicaId};
 use crate::group::members::Newcomer;
 use crate::group::{members, records};
@@ -15,7 +15,7 @@ use raft::{Changer, ProgressTracker, StateRole};
 impl Replica {
     /// Returns the next actions. After every input, call this until it returns `None`.
     pub fn take(&mut self, now: Instant) -> Option<Output> {
-        if matches!(self.mode, Mode::Inquiring(_) | Mode::Fenced(_)) {
+        if matches!(self.mode, ReplicaMode::Inquiring(_) | ReplicaMode::Fenced(_)) {
             return None;
         }
         let mut output = Output { notices: std::mem::take(&mut self.notices), ..Output::default() };

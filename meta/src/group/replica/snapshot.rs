@@ -5,7 +5,7 @@
 //! unreferenced file; after it, recovery finds both.
 
 use super::{Members, Offer, Output, RejectReason, Replica, ReplicaId, SnapshotFetch, Stepped};
-use crate::group::records::{self, Checkpoint};
+use crate::group::records::{self, GroupCheckpoint};
 use bytes::Bytes;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -105,7 +105,8 @@ impl Replica {
         // Entries after the snapshot may be committed already. They follow in records of their own.
         let hard_state = HardState { commit: hard_state.commit.min(index), ..hard_state.clone() };
         let (group, replica, members) = (self.group, self.own, self.members.clone());
-        let checkpoint = Checkpoint { group, replica, hard_state, index, term, members, installed: true };
+        let checkpoint =
+            GroupCheckpoint { group, replica, hard_state, index, term, members, installed: true };
         output.records.push(records::encode_checkpoint(&checkpoint));
         output.installed = Some(index);
         output.notices.push(super::Notice::Members);
@@ -139,7 +140,8 @@ impl Replica {
         let (index, term) = (offer.index, offer.term);
         self.node.mut_store().offer(offer);
         let members = members.clone();
-        let checkpoint = Checkpoint { group, replica, hard_state, index, term, members, installed: false };
+        let checkpoint =
+            GroupCheckpoint { group, replica, hard_state, index, term, members, installed: false };
         Some(records::encode_checkpoint(&checkpoint))
     }
 

@@ -1,6 +1,6 @@
 //! Read-only accessors of a replica.
 
-use super::{GroupId, Members, Mode, Replica, ReplicaId};
+use super::{GroupId, Members, Replica, ReplicaId, ReplicaMode};
 use bytes::Bytes;
 use mooseng_core::time::Instant;
 use raft::eraftpb::{Entry, EntryType};
@@ -71,7 +71,7 @@ impl Replica {
     }
 
     pub fn is_inquiring(&self) -> bool {
-        matches!(self.mode, Mode::Inquiring(_))
+        matches!(self.mode, ReplicaMode::Inquiring(_))
     }
 
     /// Whether this is a leader that has applied an entry of its own term, and so all commits of earlier

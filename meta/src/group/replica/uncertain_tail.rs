@@ -1,7 +1,7 @@
 //! Recovery from an uncertain log tail, and fencing. See [`super::super::ambiguity`].
 
 use super::ready::dry_run;
-use super::{Inquiry, InquiryAnswer, LogEnd, Members, Mode, Notice, Replica, ReplicaHealth};
+use super::{Inquiry, InquiryAnswer, LogEnd, Members, Notice, Replica, ReplicaHealth, ReplicaMode};
 use crate::group::members::decode_newcomers;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::time::Instant;
@@ -56,8 +56,8 @@ impl Replica {
     /// The replicas to query during recovery: first those that have not replied, then those that are ahead.
     pub fn inquiries(&self) -> Vec<ReplicaId> {
         match &self.mode {
-            Mode::Inquiring(inquiry) => inquiry.unanswered(),
-            Mode::CatchingUp { inquiry, .. } => inquiry.ahead_of(self.end()),
+            ReplicaMode::Inquiring(inquiry) => inquiry.unanswered(),
+            ReplicaMode::CatchingUp { inquiry, .. } => inquiry.ahead_of(self.end()),
             _ => Vec::new(),
         }
     }
@@ -65,7 +65,9 @@ impl Replica {
     /// The newest membership learned during recovery. It may be newer than this replica's own.
     pub fn inquired_members(&self) -> Option<&Members> {
         match &self.mode {
-            Mode::Inquiring(inquiry) | Mode::CatchingUp { inquiry, .. } => Some(inquiry.members()),
+            ReplicaMode::Inquiring(inquiry) | ReplicaMode::CatchingUp { inquiry, .. } => {
+                Some(inquiry.members())
+            }
             _ => None,
         }
     }
@@ -74,11 +76,11 @@ impl Replica {
     pub fn answered(&mut self, asked: ReplicaId, answer: &InquiryAnswer, now: Instant) {
         let (term, own) = (self.node.raft.term, self.end());
         match &mut self.mode {
-            Mode::Inquiring(inquiry) => {
+            ReplicaMode::Inquiring(inquiry) => {
                 inquiry.answered(asked, answer);
                 self.conclude(now);
             }
-            Mode::CatchingUp { inquiry, required_end } => {
+            ReplicaMode::CatchingUp { inquiry, required_end } => {
                 inquiry.answered(asked, answer);
                 *required_end = inquiry.greatest(term, own).required_end;
                 self.after_step(now);
@@ -90,7 +92,7 @@ impl Replica {
     /// Starts catching up once all other voters have replied. A sole voter does so at once.
     pub fn conclude(&mut self, now: Instant) {
         let own = self.end();
-        let Mode::Inquiring(inquiry) = &self.mode else { return };
+        let ReplicaMode::Inquiring(inquiry) = &self.mode else { return };
         let Some(result) = inquiry.result(self.node.raft.term, own) else { return };
         let inquiry = inquiry.clone();
         if result.required_end > own {
@@ -104,18 +106,18 @@ impl Replica {
         if raft.vote == raft::INVALID_ID {
             raft.vote = raft.id;
         }
-        self.mode = Mode::CatchingUp { inquiry, required_end: result.required_end };
+        self.mode = ReplicaMode::CatchingUp { inquiry, required_end: result.required_end };
         self.after_step(now);
     }
 
     /// Ends recovery once the log has reached the required log end and is fully durable.
     pub(super) fn clear_if_caught_up(&mut self) {
-        let Mode::CatchingUp { required_end, inquiry } = &self.mode else { return };
+        let ReplicaMode::CatchingUp { required_end, inquiry } = &self.mode else { return };
         let (required_end, vouched) = (*required_end, inquiry.is_conclusive());
         let flushed = self.pending.is_empty() && !self.node.has_ready() && self.all_durable();
         if flushed && self.end() >= required_end {
             probe!("recovering replica caught up");
-            self.mode = Mode::Serving;
+            self.mode = ReplicaMode::Serving;
             let end = self.node.raft.raft_log.last_index();
             self.notices.push(Notice::Cleared { end, vouched });
         }
@@ -123,14 +125,14 @@ impl Replica {
 
     /// Permanently stops participating under this replica ID.
     pub fn fence(&mut self, reason: String) {
-        self.mode = Mode::Fenced(reason);
+        self.mode = ReplicaMode::Fenced(reason);
         self.leader_term = None;
         self.lease.end();
     }
 
     pub fn fenced(&self) -> Option<&str> {
         match &self.mode {
-            Mode::Fenced(reason) => Some(reason),
+            ReplicaMode::Fenced(reason) => Some(reason),
             _ => None,
         }
     }
@@ -162,9 +164,9 @@ impl Replica {
     /// This replica's reply to an inquiry.
     pub fn answer(&self) -> InquiryAnswer {
         let health = match &self.mode {
-            Mode::Serving => ReplicaHealth::Serving,
-            Mode::Inquiring(_) | Mode::CatchingUp { .. } => ReplicaHealth::Waiting,
-            Mode::Fenced(_) => ReplicaHealth::Damaged,
+            ReplicaMode::Serving => ReplicaHealth::Serving,
+            ReplicaMode::Inquiring(_) | ReplicaMode::CatchingUp { .. } => ReplicaHealth::Waiting,
+            ReplicaMode::Fenced(_) => ReplicaHealth::Damaged,
         };
         InquiryAnswer {
             replica: Some(self.own),

@@ -3,7 +3,7 @@
 
 use super::{MaintenanceRound, ScanCursor, name};
 use crate::files::request::ReadRequest;
-use crate::inventory::{self, ListedPart, Page};
+use crate::inventory::{self, InventoryPage, ListedPart};
 use crate::repair::{Order, Reason};
 use crate::server::chunk_servers::leads;
 use crate::state::State;
@@ -21,14 +21,14 @@ fn names(parts: &[ListedPart]) -> Vec<PartName> {
 }
 
 /// Converts a reply to a page, skipping parts with invalid ids.
-fn page(server: ServerId, after: Option<PartId>, reply: &InventoryReply) -> Page {
+fn page(server: ServerId, after: Option<PartId>, reply: &InventoryReply) -> InventoryPage {
     let parts = reply.parts.iter().filter_map(|entry| {
         let slice = convert::slice("inventory.slice", entry.slice).ok()?;
         let index = convert::part_index("inventory.index", entry.index).ok()?;
         let (part, incarnation) = (PartId { slice, index }, entry.incarnation);
         Some(ListedPart { part, incarnation, damaged: entry.damaged })
     });
-    Page { server, after, parts: parts.collect(), complete: reply.complete }
+    InventoryPage { server, after, parts: parts.collect(), complete: reply.complete }
 }
 
 impl<E: Env> MaintenanceRound<'_, E> {

@@ -5,7 +5,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_madsim::{Host, MadEnv, MadWorld};
-use mooseng_meta::server::{self, FormatConfig, ServerConfig};
+use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
 use mooseng_meta::state::StateConfig;
 use mooseng_storage::JournalConfig;
 use std::time::Duration;
@@ -27,8 +27,8 @@ fn address(number: u64) -> Address {
     Address::new(format!("meta-{number}:9421"))
 }
 
-fn server_config(number: u64) -> ServerConfig {
-    let mut config = ServerConfig::new(ServerId(number), address(number));
+fn server_config(number: u64) -> MetaServerConfig {
+    let mut config = MetaServerConfig::new(ServerId(number), address(number));
     config.journal = journal();
     config.driver.snapshot_every_entries = 60;
     config.driver.log_trailing_entries = 10;
@@ -122,7 +122,7 @@ impl Cluster {
     }
 }
 
-async fn serve(env: MadEnv, config: ServerConfig) {
+async fn serve(env: MadEnv, config: MetaServerConfig) {
     if let Err(error) = server::run(env.clone(), config).await {
         env.halt(format!("the server failed to start: {error}"));
     }

@@ -3,7 +3,7 @@
 
 use super::super::*;
 use crate::group::fixtures::{members, newcomer};
-use crate::group::records::{self, Checkpoint};
+use crate::group::records::{self, GroupCheckpoint};
 use crate::group::recovery::{Recovery, recover};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -68,7 +68,7 @@ impl Group {
 
     /// Creates a node whose disk holds only the initial checkpoint.
     pub(super) fn format(&mut self, id: u64, index: u64, term: u64, members: Members) {
-        let checkpoint = Checkpoint::first(GROUP, ReplicaId(id), (index, term), members);
+        let checkpoint = GroupCheckpoint::first(GROUP, ReplicaId(id), (index, term), members);
         self.position += 1;
         let durable = vec![(self.position, records::encode_checkpoint(&checkpoint))];
         self.nodes.insert(id, Node { durable, ..Node::default() });

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(super) type OpenSnapshot<E> = Arc<(SnapshotReader<E>, Manifest)>;
 
 #[derive(Clone)]
-pub(super) enum ReplicaSlot {
+pub(super) enum HostedReplica {
     /// Recovery is in progress, so the replica's state is unknown.
     Starting,
     Serving(FileServiceHandle),
@@ -20,32 +20,32 @@ pub(super) enum ReplicaSlot {
     Lost(Option<ReplicaId>),
 }
 
-pub(super) struct Slots<E: Env> {
-    slots: Mutex<BTreeMap<GroupId, ReplicaSlot>>,
+pub(super) struct ReplicaTable<E: Env> {
+    replicas: Mutex<BTreeMap<GroupId, HostedReplica>>,
     snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot<E>>>,
 }
 
-impl<E: Env> Slots<E> {
+impl<E: Env> ReplicaTable<E> {
     pub(super) fn new(groups: &[GroupId]) -> Self {
-        let slots = groups.iter().map(|group| (*group, ReplicaSlot::Starting)).collect();
-        Self { slots: Mutex::new(slots), snapshots: Mutex::new(BTreeMap::new()) }
+        let replicas = groups.iter().map(|group| (*group, HostedReplica::Starting)).collect();
+        Self { replicas: Mutex::new(replicas), snapshots: Mutex::new(BTreeMap::new()) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, ReplicaSlot>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, HostedReplica>> {
+        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn snapshots(&self) -> MutexGuard<'_, BTreeMap<GroupId, OpenSnapshot<E>>> {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set(&self, group: GroupId, slot: ReplicaSlot) {
+    pub(super) fn set(&self, group: GroupId, replica: HostedReplica) {
         // An open snapshot belongs to the previous replica.
         self.snapshots().remove(&group);
-        self.lock().insert(group, slot);
+        self.lock().insert(group, replica);
     }
 
-    pub(super) fn get(&self, group: GroupId) -> Option<ReplicaSlot> {
+    pub(super) fn get(&self, group: GroupId) -> Option<HostedReplica> {
         self.lock().get(&group).cloned()
     }
 
@@ -57,9 +57,9 @@ impl<E: Env> Slots<E> {
     pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
         let unavailable = |why| Err(Status::new(Code::Unavailable, why));
         match self.get(group) {
-            Some(ReplicaSlot::Serving(handle)) => Ok(handle),
-            Some(ReplicaSlot::Starting) => unavailable(format!("{group} is starting")),
-            Some(ReplicaSlot::Lost(_)) => unavailable(format!("the replica of {group} is lost")),
+            Some(HostedReplica::Serving(handle)) => Ok(handle),
+            Some(HostedReplica::Starting) => unavailable(format!("{group} is starting")),
+            Some(HostedReplica::Lost(_)) => unavailable(format!("the replica of {group} is lost")),
             None => Err(Status::new(Code::NotHere, format!("no {group} on this server"))),
         }
     }
