@@ -1,4 +1,4 @@
-//! Read-only queries on a shard. They return only what the caller may see.
+//! Read-only queries on the state of a group. They return only what the caller may see.
 
 use crate::permission;
 use crate::state::{State, XattrKey};

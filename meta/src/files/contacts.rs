@@ -9,7 +9,14 @@ use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-#[derive(Clone, Debug)]
+/// How much longer than `span` the leader must wait until `span` has certainly passed on a client's clock.
+pub(super) fn drift_margin(span: Duration, drift_ppm: u32) -> Duration {
+    // A slow client clock stretches the span by 1 / (1 - drift), and a fast leader clock measures that as
+    // (1 + drift) times longer still.
+    span.saturating_mul(2 * drift_ppm) / (1_000_000 - drift_ppm.min(500_000))
+}
+
+#[derive(Clone, Debug, Default)]
 pub struct Contacts {
     /// The lifetime granted to sessions. They are kept `grace` longer to cover clock drift.
     lifetime: Duration,
@@ -21,10 +28,7 @@ pub struct Contacts {
 
 impl Contacts {
     pub fn new(lifetime: Duration, drift_ppm: u32) -> Self {
-        // A slow client clock stretches the lifetime by 1 / (1 - drift), and a fast leader clock measures
-        // that as (1 + drift) times longer still.
-        let grace = lifetime.saturating_mul(2 * drift_ppm) / (1_000_000 - drift_ppm.min(500_000));
-        Self { lifetime, grace, last_contact: BTreeMap::new(), ending: BTreeSet::new() }
+        Self { lifetime, grace: drift_margin(lifetime, drift_ppm), ..Self::default() }
     }
 
     pub fn lifetime(&self) -> Duration {

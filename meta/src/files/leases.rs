@@ -23,6 +23,7 @@ mod tests;
 
 pub use changes::ClientChange;
 
+use super::contacts::drift_margin;
 use super::multimap::MultiMap;
 use super::opens::Opens;
 use changes::Changes;
@@ -161,9 +162,7 @@ pub struct LeaseTable {
 
 impl LeaseTable {
     pub fn new(config: LeasesConfig, drift_ppm: u32) -> Self {
-        // Worst case, as in `Contacts`: the client's clock is slow and the leader's is fast.
-        let grace = config.lease * (2 * drift_ppm) / (1_000_000 - drift_ppm.min(500_000));
-        Self { config, grace, ..Self::default() }
+        Self { config, grace: drift_margin(config.lease, drift_ppm), ..Self::default() }
     }
 
     pub fn config(&self) -> &LeasesConfig {

@@ -220,32 +220,7 @@ async fn load<E: Env>(
     if index == 0 {
         return Ok((State::new(StateConfig::default()), None));
     }
-    read(env, group, &directory, recovered).await
-}
-
-/// Removes all snapshots except the one at `index`, if there is one.
-async fn remove_other_snapshots<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
-    snapshot::open_directory(env, directory).await?;
-    for other in snapshot::list(env, directory).await? {
-        if other > index {
-            probe!("snapshot that the journal does not point to");
-        }
-        // A replica without a snapshot keeps those of the replica that it replaces.
-        if other != index && plant!("old-state-deleted-before-catch-up", index != 0, true) {
-            snapshot::remove(env, directory, other).await?;
-        }
-    }
-    Ok(())
-}
-
-async fn read<E: Env>(
-    env: &E,
-    group: GroupId,
-    directory: &str,
-    recovered: &RecoveredReplica,
-) -> Result<(State, Option<Manifest>), LoadError> {
-    let index = recovered.log.base();
-    let (mut reader, manifest) = SnapshotReader::open(env, directory, index).await?;
+    let (mut reader, manifest) = SnapshotReader::open(env, &directory, index).await?;
     if manifest.group != group || Some(manifest.term) != recovered.log.term_of(index) {
         let why = format!("snapshot {index} is not the one the journal points to");
         return Err(LoadError::Gone(why));
@@ -267,4 +242,19 @@ async fn read<E: Env>(
     let state = assembly.and_then(|assembly| assembly.finish(hash));
     let state = state.map_err(|error| undecodable(error.to_string()))?;
     Ok((state, Some(manifest)))
+}
+
+/// Removes all snapshots except the one at `index`, if there is one.
+async fn remove_other_snapshots<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
+    snapshot::open_directory(env, directory).await?;
+    for other in snapshot::list(env, directory).await? {
+        if other > index {
+            probe!("snapshot that the journal does not point to");
+        }
+        // A replica without a snapshot keeps those of the replica that it replaces.
+        if other != index && plant!("old-state-deleted-before-catch-up", index != 0, true) {
+            snapshot::remove(env, directory, other).await?;
+        }
+    }
+    Ok(())
 }

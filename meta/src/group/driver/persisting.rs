@@ -44,14 +44,13 @@ impl Persisting {
         durable: WriteKind,
     ) {
         assert!(!records.is_empty(), "no records to write");
-        let mut appends: VecDeque<_> =
+        let appends: Vec<_> =
             records.into_iter().map(|record| journal.append(stream, vec![record])).collect();
         let late = env.buggify("journal acknowledged late").then(|| env.clone());
         let append = async move {
             let mut first = None;
-            while let Some(append) = appends.pop_front() {
-                let position = append.await?;
-                first.get_or_insert(position);
+            for append in appends {
+                first.get_or_insert(append.await?);
             }
             if let Some(env) = late {
                 sleep(&env, Duration::from_millis(40)).await;

@@ -74,11 +74,8 @@ fn entries_of_earlier_terms_are_not_counted() {
     t.lost = Some((2, MessageType::MsgAppendResponse));
     t.lead(1);
     let acknowledge = |t: &mut Group, index| {
-        let message = Message {
-            from: 2,
-            ..request(MessageType::MsgAppendResponse, 1, t.replica(1).term(), (0, index))
-        };
-        t.step(message).unwrap();
+        let term = t.replica(1).term();
+        t.step(Message { index, ..message(MessageType::MsgAppendResponse, 2, 1, term) }).unwrap();
         t.run_until_idle();
         t.replica(1).committed()
     };
@@ -112,10 +109,8 @@ fn timeout_now_is_ignored_right_after_granting_a_pre_vote() {
     let waits = |t: &mut Group, voter: u64| t.replica(voter).node.raft.state == StateRole::Follower;
     let voter = [2, 3].into_iter().find(|voter| waits(&mut t, *voter)).expect("one waits longer");
     let end = t.replica(voter).end();
-    let vote_request = Message {
-        from: 5 - voter,
-        ..request(MessageType::MsgRequestPreVote, voter, term + 1, (end.term, end.index))
-    };
+    let pre_vote = request(MessageType::MsgRequestPreVote, voter, term + 1, (end.term, end.index));
+    let vote_request = Message { from: 5 - voter, ..pre_vote };
     t.replica(voter).step(vote_request, 0, 0, later).unwrap();
     let output = t.replica(voter).take(later).unwrap();
     assert!(!output.send[0].message.reject, "the pre-vote is granted");
