@@ -5,7 +5,8 @@
 #     benches/moosefs.sh --short      runs both systems at once, and compares them with alternate.py
 #
 # Both run on this machine with three chunk servers and two copies, and are measured alternately. The table
-# shows medians. MooseFS acknowledges data before it is on any disk; MooseNG waits for two disks.
+# shows medians. MooseFS acknowledges data before it is on any disk; MooseNG waits for two disks. The
+# last column is an in-memory FUSE file system without servers: it shows what the kernel's requests alone cost.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rounds=${1:-3}
@@ -35,7 +36,7 @@ cluster=
 stop() {
     [ -z "$cluster" ] || { kill "$cluster" && wait "$cluster"; } 2>/dev/null || true
     cluster=
-    umount --lazy "$work/moosefs" "$work/cluster" 2>/dev/null || true
+    umount --lazy "$work/moosefs" "$work/cluster" "$work/memory" 2>/dev/null || true
     for pid in $(ip netns pids $namespace 2>/dev/null); do kill -9 "$pid" 2>/dev/null || true; done
     ip netns del $namespace 2>/dev/null || true
     rm -rf "$work/mfs" "$work/data"
@@ -93,6 +94,13 @@ start_cluster() {
     die 'the cluster does not start'
 }
 
+# It exits when it is unmounted.
+start_memory() {
+    mkdir -p "$work/memory"
+    "$target/memory_mount" "$work/memory" &
+    timeout 30 bash -c "until mountpoint --quiet '$work/memory'; do sleep 0.1; done" || die 'memory_mount does not start'
+}
+
 # Prints pgbench's synced transactions per second.
 run_pgbench() {
     local data=$1/pgdata
@@ -116,16 +124,19 @@ if [ "$rounds" = --short ]; then
 fi
 
 for round in $(seq "$rounds"); do
-    for system in moosefs cluster; do
+    for system in moosefs cluster memory; do
         echo "round $round: $system" >&2
         "start_$system"
-        { "$target/measure" "$work/$system" --bytes; run_pgbench "$work/$system"; } | sed "s/^/$system /" >>"$work/figures"
+        {
+            "$target/measure" "$work/$system" --bytes
+            [ $system = memory ] || run_pgbench "$work/$system"
+        } | sed "s/^/$system /" >>"$work/figures"
         stop
     done
 done
 
-echo '| what | unit | MooseFS 3 | cluster | times as fast |'
-echo '|---|---|---|---|---|'
+echo '| what | unit | MooseFS 3 | cluster | times as fast | memory FUSE |'
+echo '|---|---|---|---|---|---|'
 # Times are better when small, rates when large.
 sort -k2,2 -k1,1 -k3,3g "$work/figures" | awk '
     { key = $2 " " $1; values[key, ++count[key]] = $3; unit[$2] = $4 }
@@ -138,6 +149,7 @@ sort -k2,2 -k1,1 -k3,3g "$work/figures" | awk '
             theirs = median(what " moosefs")
             ours = median(what " cluster")
             ratio = (unit[what] == "us" || unit[what] == "s") ? theirs / ours : ours / theirs
-            printf "| %s | %s | %s | %s | %.2f |\n", what, unit[what], theirs, ours, ratio
+            memory = count[what " memory"] ? median(what " memory") : ""
+            printf "| %s | %s | %s | %s | %.2f | %s |\n", what, unit[what], theirs, ours, ratio, memory
         }
     }' | sort
