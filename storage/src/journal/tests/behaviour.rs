@@ -1,7 +1,6 @@
 //! Journal behaviour in normal operation, on a full disk and after failed syncs.
 
 use super::workload::{DIRECTORY, Expected, Round, config, formatted, open, path, record, reopen, run_round};
-use crate::error::StorageError;
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
 use crate::testing::{Faults, Machine, MachineEnd};
 use bytes::Bytes;
@@ -154,23 +153,22 @@ fn a_failed_sync_stops_the_server_and_nothing_is_acknowledged_after_it() {
 }
 
 #[test]
-fn appends_after_a_failure_are_errors() {
-    let config = config();
-    let machine = formatted(1, &config);
-    let mut results = Vec::new();
-    let end = machine.run(Faults { fail_sync_at: Some(3), ..Faults::default() }, async {
-        let (journal, _) = open(&machine, &config).await;
-        let many = (0..40).map(|number| journal.append(STREAM, vec![record(STREAM, number)]));
-        let many: Vec<_> = many.collect();
-        let mut all = join_all(many).await;
-        all.push(journal.append(STREAM, vec![record(STREAM, 99)]).await);
-        all.push(journal.resolve_tail().await.map(|()| Position(0)));
-        results = all;
-    });
-    // The machine halts immediately, so only results produced before that are checked.
-    assert!(matches!(end, MachineEnd::Halted(_)), "{end:?}");
-    for result in results {
-        assert!(matches!(result, Ok(_) | Err(StorageError::Stopped { .. })), "{result:?}");
+fn a_failed_sync_halts_the_server_before_its_append_is_acknowledged() {
+    let acknowledged = |fail_sync_at| {
+        let config = config();
+        let machine = formatted(1, &config);
+        let mut count = 0;
+        let end = machine.run(Faults { fail_sync_at: Some(fail_sync_at), ..Faults::default() }, async {
+            let (journal, _) = open(&machine, &config).await;
+            while count < 40 && journal.append(STREAM, vec![record(STREAM, count)]).await.is_ok() {
+                count += 1;
+            }
+        });
+        assert!(matches!(end, MachineEnd::Halted(_)), "{end:?}");
+        count
+    };
+    for fail_sync_at in [10, 15, 20] {
+        assert!((1..=fail_sync_at).contains(&acknowledged(fail_sync_at)), "each append needs a sync");
     }
 }
 
