@@ -162,6 +162,7 @@ impl Action {
         matches!(
             self,
             Action::Append { .. }
+                | Action::Follow { .. }
                 | Action::WaitUntil { .. }
                 | Action::Flush { .. }
                 | Action::Reserve { .. }
