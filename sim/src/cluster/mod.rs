@@ -443,7 +443,12 @@ impl<'a> ClusterRun<'a> {
             failure,
             operations: operations + checked,
             acknowledged: self.record.acknowledged() + checked,
-            faults: stats.faults.iter().map(|(kind, count)| (*kind, count.struck)).collect(),
+            faults: stats
+                .faults
+                .iter()
+                .map(|(kind, count)| (*kind, count.struck))
+                .filter(|(_, struck)| *struck > 0)
+                .collect(),
             elections: self.monitor.elections(),
             failovers,
             simulated: self.sim.now().since(Instant::ZERO),
