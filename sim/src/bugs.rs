@@ -169,6 +169,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
 /// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.
 pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("caching-enabled-twice.toml", bug("enabling-caching-resets-leases", &["linearizable", "progress"])),
+    ("commits-fill-the-quota.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
     ("snapshots-fail-on-a-full-disk.toml", bug("snapshot-tried-again-at-once", &["spin"])),

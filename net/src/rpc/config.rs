@@ -51,7 +51,8 @@ impl Default for ChannelConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quota {
     pub connections_max: usize,
-    /// Max calls in flight, per connection and in total. One-way calls are counted separately.
+    /// Max calls in flight, per connection and in total. One-way calls are counted separately. Each connection may
+    /// exceed the totals with one call.
     pub connection_calls_max: usize,
     pub calls_max: usize,
     /// Max one-way calls in flight, in total.

@@ -5,6 +5,7 @@ use super::config::Quota;
 use super::header::CALL_NUMBER_END;
 use futures::future::AbortHandle;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,6 +17,8 @@ const CONNECTION_HIGH_PRIORITY_MAX: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CallClass {
     Ordinary,
+    /// An ordinary call beyond the shared quota. Each connection may have one.
+    Reserved,
     OneWay,
     /// Counts only against a per-connection limit.
     HighPriority,
@@ -41,12 +44,12 @@ impl Limits {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// The shared counter and limit of a class. High-priority calls are limited only per connection.
+    /// The shared counter and limit of a class; `None` if it is limited only per connection.
     fn count(&self, class: CallClass) -> Option<(&AtomicUsize, usize)> {
         match class {
             CallClass::Ordinary => Some((&self.calls, self.quota.calls_max)),
             CallClass::OneWay => Some((&self.one_way, self.quota.one_way_max)),
-            CallClass::HighPriority => None,
+            CallClass::Reserved | CallClass::HighPriority => None,
         }
     }
 
@@ -85,6 +88,8 @@ pub(super) struct InFlightTable {
     /// Numbers of one-way and of high-priority entries in `calls`.
     one_way: usize,
     high_priority: usize,
+    /// The call that runs beyond the shared quota.
+    reserved: Option<u64>,
     deadlines: BTreeSet<(Instant, u64)>,
 }
 
@@ -109,7 +114,14 @@ pub(super) enum AdmitError {
 
 impl InFlightTable {
     pub(super) fn new(limits: Arc<Limits>) -> Self {
-        Self { limits, calls: BTreeMap::new(), one_way: 0, high_priority: 0, deadlines: BTreeSet::new() }
+        Self {
+            limits,
+            calls: BTreeMap::new(),
+            one_way: 0,
+            high_priority: 0,
+            reserved: None,
+            deadlines: BTreeSet::new(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -134,14 +146,23 @@ impl InFlightTable {
         }
         let calls_max = self.limits.quota.connection_calls_max;
         let (count, count_max) = match class {
-            CallClass::Ordinary => (self.calls.len() - self.one_way - self.high_priority, calls_max),
+            CallClass::Ordinary | CallClass::Reserved => {
+                (self.calls.len() - self.one_way - self.high_priority, calls_max)
+            }
             CallClass::OneWay => (self.one_way, calls_max),
             CallClass::HighPriority => (self.high_priority, CONNECTION_HIGH_PRIORITY_MAX),
         };
         if count >= count_max {
             return Err(AdmitError::Overloaded);
         }
-        let permit = self.limits.admit(class, bytes).ok_or(AdmitError::Overloaded)?;
+        let mut permit = self.limits.admit(class, bytes);
+        // Busy callers can keep the shared quota full for ever. They must not lock out the others.
+        let has_reserve = plant!("busy-callers-starve-others", self.reserved.is_none(), false);
+        if permit.is_none() && class == CallClass::Ordinary && has_reserve {
+            probe!("rpc call admitted beyond the shared quota");
+            (permit, self.reserved) = (self.limits.admit(CallClass::Reserved, bytes), Some(number));
+        }
+        let permit = permit.ok_or(AdmitError::Overloaded)?;
         self.one_way += usize::from(class == CallClass::OneWay);
         self.high_priority += usize::from(class == CallClass::HighPriority);
         self.calls.insert(number, InFlightCall { deadline, abort, permit });
@@ -158,6 +179,7 @@ impl InFlightTable {
         let InFlightCall { deadline, abort, permit } = self.calls.remove(&number)?;
         self.one_way -= usize::from(permit.class == CallClass::OneWay);
         self.high_priority -= usize::from(permit.class == CallClass::HighPriority);
+        self.reserved.take_if(|reserved| *reserved == number);
         self.deadlines.remove(&(deadline, number));
         Some(abort)
     }
@@ -228,7 +250,7 @@ mod tests {
     /// A caller that has exhausted the quota must still be able to renew its session.
     #[test]
     fn high_priority_calls_bypass_the_quota_up_to_their_own_limit() {
-        let mut in_flight = InFlightTable::new(limits(1, 9));
+        let mut in_flight = InFlightTable::new(limits(1, 1));
         let mut admit = |number, class| in_flight.admit(number, class, at(9), 90, handle());
         assert_eq!(admit(1, CallClass::Ordinary), Ok(()));
         assert_eq!(admit(2, CallClass::Ordinary), Err(AdmitError::Overloaded));
@@ -249,22 +271,37 @@ mod tests {
         assert_eq!(first.admit(1, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
         assert_eq!(first.admit(2, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
         assert_eq!(first.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
-        assert_eq!(second.admit(1, CallClass::Ordinary, at(9), 21, handle()), Err(AdmitError::Overloaded));
-        assert_eq!(second.admit(1, CallClass::Ordinary, at(9), 20, handle()), Ok(()));
-        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 0, handle()), Err(AdmitError::Overloaded));
+        assert_eq!(second.admit(1, CallClass::Ordinary, at(9), 21, handle()), Ok(()));
+        assert_eq!(second.reserved, Some(1), "the bytes exceed the shared quota");
+        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 21, handle()), Err(AdmitError::Overloaded));
+        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 20, handle()), Ok(()));
+        assert!(limits.admit(CallClass::Ordinary, 0).is_none());
         assert!(first.finish(1));
-        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
+        assert!(limits.admit(CallClass::Ordinary, 40).is_some());
         drop((first, second));
         assert_eq!((limits.calls.load(Ordering::Relaxed), limits.bytes.load(Ordering::Relaxed)), (0, 0));
     }
 
     #[test]
+    fn each_connection_gets_one_call_while_others_fill_the_quota() {
+        let limits = limits(1, 9);
+        let (mut busy, mut other) = (InFlightTable::new(limits.clone()), InFlightTable::new(limits.clone()));
+        assert_eq!(busy.admit(1, CallClass::Ordinary, at(9), 100, handle()), Ok(()));
+        for number in [1, 2] {
+            assert_eq!(other.admit(number, CallClass::Ordinary, at(9), 1, handle()), Ok(()));
+            assert_eq!(other.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+            assert!(other.finish(number));
+        }
+        assert_eq!(limits.calls(), 1);
+    }
+
+    #[test]
     fn a_call_larger_than_the_limit_is_admitted_alone() {
-        let mut in_flight = InFlightTable::new(limits(9, 9));
-        assert_eq!(in_flight.admit(1, CallClass::Ordinary, at(9), 500, handle()), Ok(()));
-        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
-        assert!(in_flight.cancel(1));
-        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Ok(()));
+        let limits = limits(9, 9);
+        let large = limits.admit(CallClass::Ordinary, 500).expect("nothing else is in flight");
+        assert!(limits.admit(CallClass::Ordinary, 1).is_none());
+        drop(large);
+        assert!(limits.admit(CallClass::Ordinary, 1).is_some());
     }
 
     #[test]

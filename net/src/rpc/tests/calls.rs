@@ -137,9 +137,13 @@ fn the_limit_on_all_calls_holds_across_connections() {
     with_fixture(async |fixture| {
         fixture.open(with_client_quota(|quota| quota.calls_max = 2)).await;
         let channels: Vec<_> = (0..3).map(|_| fixture.channel(ChannelConfig::default())).collect();
-        let results = join_all(channels.iter().map(|channel| fixture.wait(channel, 50, 1_000))).await;
-        assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 2);
-        assert_eq!(results.iter().filter(|result| **result == Err(CallError::Overloaded)).count(), 1);
+        let calls = channels.iter().flat_map(|channel| (0..4).map(|_| fixture.wait(channel, 50, 1_000)));
+        let results = join_all(calls).await;
+        assert_eq!(
+            results.iter().filter(|result| **result == Err(CallError::Overloaded)).count(),
+            12 - 2 - 3
+        );
+        assert!(results.chunks(4).all(|of_one| of_one[0].is_ok()), "each connection has one reserved call");
     });
 }
 
