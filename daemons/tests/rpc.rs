@@ -12,7 +12,7 @@ use futures::channel::oneshot;
 use futures::future::{join_all, select};
 use mooseng_core::env::{Address, Body, Clock, Disk, Env, File, Net, OpenMode, sleep};
 use mooseng_net::rpc::{
-    Admission, CallError, Channel, ChannelConfig, Code, ExtentOf, Handler, Incoming, Method, Reply,
+    Admission, CallError, CallReply, Channel, ChannelConfig, Code, ExtentOf, Handler, Incoming, Method,
     ServerConfig, Status, serve,
 };
 use std::pin::pin;
@@ -52,16 +52,16 @@ impl<E: Env> Handler<E> for TestService<E> {
         false
     }
 
-    async fn handle(&self, method: u32, incoming: Incoming) -> Result<Reply<ExtentOf<E>>, Status> {
+    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<E>>, Status> {
         let Incoming { message, body, .. } = incoming;
         match method {
-            1 => Ok(Reply::from_bytes(&message, Body::Bytes(body))),
+            1 => Ok(CallReply::from_bytes(&message, Body::Bytes(body))),
             2 => {
                 let range = message.first_chunk::<8>().ok_or(Status::new(Code::Invalid, "no range"))?;
                 let [offset, len] = [&range[..4], &range[4..]]
                     .map(|half| u64::from(u32::from_le_bytes(half.try_into().expect("four bytes"))));
                 match self.file.extent(offset, len).await {
-                    Ok(extent) => Ok(Reply::from_bytes(&message, Body::Extent(extent))),
+                    Ok(extent) => Ok(CallReply::from_bytes(&message, Body::Extent(extent))),
                     Err(error) => Err(Status::new(Code::Invalid, error.to_string())),
                 }
             }
@@ -71,7 +71,7 @@ impl<E: Env> Handler<E> for TestService<E> {
                 if let Some(stop) = self.stop.lock().expect("not poisoned").take() {
                     let _ = stop.send(());
                 }
-                Ok(Reply::nothing())
+                Ok(CallReply::nothing())
             }
         }
     }

@@ -159,7 +159,7 @@ fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut S
          fn serves(&self, method: u32) -> bool {{\n        {numbers}\n    }}\n\n    \
          fn is_high_priority(&self, method: u32) -> bool {{\n        {high_priority}\n    }}\n\n    \
          async fn handle(&self, method: u32, incoming: crate::rpc::Incoming) \
-         -> Result<crate::rpc::Reply<crate::rpc::ExtentOf<E>>, crate::rpc::Status> {{\n        \
+         -> Result<crate::rpc::CallReply<crate::rpc::ExtentOf<E>>, crate::rpc::Status> {{\n        \
          match method {{\n"
     ));
     for (method, options) in methods {
@@ -169,15 +169,15 @@ fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut S
             method.name, method.proto_name
         );
         let arm = match (options.one_way, options.reply_body) {
-            (true, _) => format!("{call};\n                Ok(crate::rpc::Reply::nothing())"),
+            (true, _) => format!("{call};\n                Ok(crate::rpc::CallReply::nothing())"),
             (false, true) => {
                 format!(
-                    "let (reply, body) = {call}?;\n                Ok(crate::rpc::Reply::of(&reply, body))"
+                    "let (reply, body) = {call}?;\n                Ok(crate::rpc::CallReply::of(&reply, body))"
                 )
             }
             (false, false) => format!(
                 "let reply = {call}?;\n                \
-                 Ok(crate::rpc::Reply::of(&reply, mooseng_core::env::Body::Empty))"
+                 Ok(crate::rpc::CallReply::of(&reply, mooseng_core::env::Body::Empty))"
             ),
         };
         text.push_str(&format!(

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use crate::proto::cluster::StatusReply;
     use crate::rpc::{
-        Admission, ChannelConfig, ExtentOf, Handler, Incoming, Reply, ServerConfig, Status, serve,
+        Admission, CallReply, ChannelConfig, ExtentOf, Handler, Incoming, ServerConfig, Status, serve,
     };
     use crate::testing::TestEnv;
     use mooseng_core::env::{Body, Net};
@@ -130,9 +130,9 @@ mod tests {
             false
         }
 
-        async fn handle(&self, method: u32, _: Incoming) -> Result<Reply<ExtentOf<TestEnv>>, Status> {
+        async fn handle(&self, method: u32, _: Incoming) -> Result<CallReply<ExtentOf<TestEnv>>, Status> {
             let Some(cluster) = self.0 else { return Err(Status::unimplemented(method)) };
-            Ok(Reply::of(&StatusReply { cluster, ..StatusReply::default() }, Body::Empty))
+            Ok(CallReply::of(&StatusReply { cluster, ..StatusReply::default() }, Body::Empty))
         }
     }
 

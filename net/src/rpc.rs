@@ -35,7 +35,7 @@ mod table;
 pub use admission::{Admission, Load};
 pub use channel::Channel;
 pub use config::{ChannelConfig, Quota, ServerConfig};
-pub use method::{BodyOf, Call, ExtentOf, Handler, Incoming, Method, Reply, decode_request};
+pub use method::{BodyOf, Call, CallReply, ExtentOf, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;
 pub use server::serve;
 pub use status::{CallError, Code, Status};

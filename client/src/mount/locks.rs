@@ -74,15 +74,15 @@ impl RangeChange {
 }
 
 /// The locks on this mount, by file and owner.
-pub(super) struct LockTable<E: Env>(Mutex<BTreeMap<Key, Arc<OwnerLocks<E>>>>);
+pub(super) struct OwnerTable<E: Env>(Mutex<BTreeMap<Key, Arc<OwnerLocks<E>>>>);
 
-impl<E: Env> Default for LockTable<E> {
+impl<E: Env> Default for OwnerTable<E> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<E: Env> LockTable<E> {
+impl<E: Env> OwnerTable<E> {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks<E>>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -7,7 +7,7 @@
 //! client holds a lock that was lost here, the mount fences its buffered data and every file that it has open for
 //! writing.
 
-use super::locks::LockTable;
+use super::locks::OwnerTable;
 use super::pages::PageVersions;
 use super::{FsError, unexpected_reply};
 use crate::cache::Cache;
@@ -44,7 +44,7 @@ pub(super) struct MountSessions<E: Env> {
     cache: Option<Cache>,
     holds: Arc<std::sync::Mutex<Holds>>,
     pages: std::sync::Mutex<PageVersions>,
-    pub(super) locks: LockTable<E>,
+    pub(super) locks: OwnerTable<E>,
 }
 
 impl<E: Env> MountSessions<E> {
@@ -59,7 +59,7 @@ impl<E: Env> MountSessions<E> {
             takeover_index: AtomicU64::new(0),
             cache,
             pages,
-            locks: LockTable::default(),
+            locks: OwnerTable::default(),
         })
     }
 

@@ -12,7 +12,7 @@
 
 mod change;
 
-pub use change::{MemberChange, Newcomer, PeerLiveness, decode_newcomers};
+pub use change::{MemberChange, Newcomer, ReplicaLiveness, decode_newcomers};
 
 use super::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;
@@ -331,17 +331,17 @@ mod tests {
         let next = |voters: &[u64], learners: &[u64], third| {
             let conf = ConfState::from((voters.to_vec(), learners.to_vec()));
             let members = three().after(&conf, &[newcomer(4, 4), newcomer(5, 3)]).unwrap();
-            let liveness = |id: ReplicaId| if id.0 == 3 { third } else { PeerLiveness::Alive };
+            let liveness = |id: ReplicaId| if id.0 == 3 { third } else { ReplicaLiveness::Alive };
             members.next_change(ReplicaId(1), |id| id.0 == 4, liveness)
         };
         let promote = |replaced| Some(MemberChange::Promote { learner: ReplicaId(4), replaced });
-        assert_eq!(next(&[1, 2, 3], &[], PeerLiveness::Dead), None);
-        assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Alive), promote(vec![]));
-        assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Silent), None);
-        assert_eq!(next(&[1, 2, 3], &[4], PeerLiveness::Dead), promote(vec![ReplicaId(3)]));
-        assert_eq!(next(&[1, 2, 3], &[4, 5], PeerLiveness::Dead), promote(vec![]), "5 will replace 3");
-        assert_eq!(next(&[1, 2, 3, 4], &[], PeerLiveness::Silent), None);
-        assert_eq!(next(&[1, 2, 3, 4], &[], PeerLiveness::Dead), Some(MemberChange::Remove(ReplicaId(3))));
+        assert_eq!(next(&[1, 2, 3], &[], ReplicaLiveness::Dead), None);
+        assert_eq!(next(&[1, 2, 3], &[4], ReplicaLiveness::Alive), promote(vec![]));
+        assert_eq!(next(&[1, 2, 3], &[4], ReplicaLiveness::Silent), None);
+        assert_eq!(next(&[1, 2, 3], &[4], ReplicaLiveness::Dead), promote(vec![ReplicaId(3)]));
+        assert_eq!(next(&[1, 2, 3], &[4, 5], ReplicaLiveness::Dead), promote(vec![]), "5 will replace 3");
+        assert_eq!(next(&[1, 2, 3, 4], &[], ReplicaLiveness::Silent), None);
+        assert_eq!(next(&[1, 2, 3, 4], &[], ReplicaLiveness::Dead), Some(MemberChange::Remove(ReplicaId(3))));
     }
 
     #[test]
@@ -349,8 +349,9 @@ mod tests {
         let next = |voters: &[u64], dead: &[u64]| {
             let conf = ConfState::from((voters.to_vec(), [5]));
             let members = three().after(&conf, &[newcomer(4, 4), newcomer(5, 5)]).unwrap();
-            let liveness =
-                |id: ReplicaId| if dead.contains(&id.0) { PeerLiveness::Dead } else { PeerLiveness::Alive };
+            let liveness = |id: ReplicaId| {
+                if dead.contains(&id.0) { ReplicaLiveness::Dead } else { ReplicaLiveness::Alive }
+            };
             members.next_change(ReplicaId(1), |_| true, liveness)
         };
         assert_eq!([next(&[1, 2, 3], &[5]), next(&[1, 2, 3], &[3, 5])], [None, None]);
@@ -361,8 +362,8 @@ mod tests {
     fn a_learner_that_caught_up_replaces_its_servers_older_replica() {
         let conf = ConfState::from(([1, 2, 3], [4]));
         let members = three().after(&conf, &[newcomer(4, 3)]).unwrap();
-        assert_eq!(members.next_change(ReplicaId(1), |_| false, |_| PeerLiveness::Alive), None);
-        let change = members.next_change(ReplicaId(1), |_| true, |_| PeerLiveness::Alive).unwrap();
+        assert_eq!(members.next_change(ReplicaId(1), |_| false, |_| ReplicaLiveness::Alive), None);
+        let change = members.next_change(ReplicaId(1), |_| true, |_| ReplicaLiveness::Alive).unwrap();
         assert_eq!(change, MemberChange::Promote { learner: ReplicaId(4), replaced: vec![ReplicaId(3)] });
         assert!(
             change.conf_change(ConfChangeTransition::Auto).enter_joint().is_some(),

@@ -16,7 +16,7 @@
 //!
 //! It does not access the clock, the journal or the network, and does not interpret entries.
 
-pub use output::{CommittedEntry, Envelope, LeaderRefusal, Notice, Output, SnapshotFetch, Stepped};
+pub use output::{CommittedEntry, LeaderRefusal, Notice, OutgoingMessage, Output, SnapshotFetch, Stepped};
 
 use super::ambiguity::{Inquiry, InquiryAnswer, LogEnd, ReplicaHealth};
 use super::check::{self, ReceiverState, RejectReason};
@@ -24,7 +24,7 @@ use super::config::GroupConfig;
 use super::election::{self, VotePromise};
 use super::lease::LeaderLease;
 use super::log::{Offer, RaftLog};
-use super::members::{MemberChange, Members, PeerLiveness};
+use super::members::{MemberChange, Members, ReplicaLiveness};
 use super::records;
 use super::recovery::{EntrySpan, RecoveredReplica};
 use bytes::Bytes;
@@ -353,7 +353,7 @@ impl Replica {
     }
 
     /// The next membership change that the leader should propose on its own, if any.
-    pub fn next_change(&self, liveness: impl Fn(ReplicaId) -> PeerLiveness) -> Option<MemberChange> {
+    pub fn next_change(&self, liveness: impl Fn(ReplicaId) -> ReplicaLiveness) -> Option<MemberChange> {
         let raft = &self.node.raft;
         if !self.is_ready_leader() || raft.has_pending_conf() {
             return None;

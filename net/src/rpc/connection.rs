@@ -4,9 +4,9 @@
 use super::admission::{Admission, ConnectionSlot};
 use super::alarm::Alarm;
 use super::config::ServerConfig;
-use super::dispatcher::{Action, Dispatcher, Task};
+use super::dispatcher::{Dispatcher, FrameAction, Task};
 use super::hello::{self, LocalHello};
-use super::method::{ExtentOf, Handler, Reply};
+use super::method::{CallReply, ExtentOf, Handler};
 use super::peer_log::PeerLog;
 use super::reply_queue::ReplyQueue;
 use super::status::Status;
@@ -40,7 +40,7 @@ enum CloseReason {
 type Arrival = Result<Option<Received>, NetError>;
 type SenderOf<E> = <<<E as Env>::Net as Net>::Conn as Conn>::Sender;
 /// A call's number and its result, unless it was aborted.
-type Completion<E> = (u64, Result<Result<Reply<ExtentOf<E>>, Status>, Aborted>);
+type Completion<E> = (u64, Result<Result<CallReply<ExtentOf<E>>, Status>, Aborted>);
 
 impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
     /// Serves the connection until it closes. Once the sender of `drain` is dropped, refuses new calls and
@@ -125,9 +125,9 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
                 let was_full = replies.is_full();
                 if !was_full && let Poll::Ready(arrival) = frames.as_mut().poll_next(context) {
                     match self.on_frame(&mut dispatcher, arrival) {
-                        Ok(Action::Nothing) => {}
-                        Ok(Action::Send(frame)) => replies.push(frame),
-                        Ok(Action::Execute(task)) => running.push(execute(self.handler.clone(), task)),
+                        Ok(FrameAction::Nothing) => {}
+                        Ok(FrameAction::Send(frame)) => replies.push(frame),
+                        Ok(FrameAction::Execute(task)) => running.push(execute(self.handler.clone(), task)),
                         Err(end) => return Poll::Ready(end),
                     }
                     continue;
@@ -148,7 +148,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         &self,
         dispatcher: &mut Dispatcher,
         arrival: Option<Arrival>,
-    ) -> Result<Action<ExtentOf<E>>, CloseReason> {
+    ) -> Result<FrameAction<ExtentOf<E>>, CloseReason> {
         match arrival {
             Some(Ok(Some(received))) => {
                 let force_overload = self.env.buggify("rpc-server-overloaded");
@@ -190,7 +190,7 @@ fn expire<X: mooseng_core::env::Extent>(
     now: mooseng_core::time::Instant,
 ) {
     while let Some(action) = dispatcher.expire(now) {
-        if let Action::Send(frame) = action {
+        if let FrameAction::Send(frame) = action {
             replies.push(frame);
         }
     }

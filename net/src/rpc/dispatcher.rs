@@ -5,7 +5,7 @@ use super::admission::SlotPool;
 use super::config::ServerConfig;
 use super::header::{CALL_NUMBER_END, HEADER_BYTES, Header, Kind};
 use super::in_flight::{AdmitError, CallClass, InFlightTable, is_one_way};
-use super::method::{Call, Incoming, Reply};
+use super::method::{Call, CallReply, Incoming};
 use super::payload::Payload;
 use super::status::{Code, Status};
 use super::table::{fits, header_only};
@@ -38,7 +38,7 @@ pub(super) struct Task {
 
 /// What to do about a frame.
 #[derive(Debug)]
-pub(super) enum Action<X> {
+pub(super) enum FrameAction<X> {
     Nothing,
     Send(Frame<X>),
     Execute(Task),
@@ -58,7 +58,7 @@ impl Dispatcher {
         received: Received,
         high_priority: impl Fn(u32) -> bool,
         force_overload: bool,
-    ) -> Result<Action<X>, String> {
+    ) -> Result<FrameAction<X>, String> {
         self.last_received = now;
         let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
         match head.kind {
@@ -76,10 +76,10 @@ impl Dispatcher {
                 if self.in_flight.cancel(head.number) {
                     probe!("rpc server drops a cancelled call");
                 }
-                Ok(Action::Nothing)
+                Ok(FrameAction::Nothing)
             }
             Kind::Ping => {
-                Ok(Action::Send(Frame { head: header_only(Header::of(Kind::Pong)), body: Body::Empty }))
+                Ok(FrameAction::Send(Frame { head: header_only(Header::of(Kind::Pong)), body: Body::Empty }))
             }
             Kind::Hello | Kind::Reply | Kind::Refusal | Kind::Pong => {
                 Err(format!("unexpected {:?} frame from a caller", head.kind))
@@ -94,18 +94,19 @@ impl Dispatcher {
         received: Received,
         class: CallClass,
         force_overload: bool,
-    ) -> Result<Action<X>, String> {
+    ) -> Result<FrameAction<X>, String> {
         let number = head.number;
-        let overloaded = || Action::Send(refuse(number, &Status::overloaded("the server is overloaded")));
+        let overloaded =
+            || FrameAction::Send(refuse(number, &Status::overloaded("the server is overloaded")));
         if self.drain_until.is_some() {
             let status = Status::new(Code::Unavailable, "this server is stopping");
-            return Ok(Action::Send(refuse(number, &status)));
+            return Ok(FrameAction::Send(refuse(number, &status)));
         }
         if force_overload && class != CallClass::HighPriority {
             return Ok(overloaded());
         }
         match self.admit(now, number, head, received, class) {
-            Ok(task) => Ok(Action::Execute(task)),
+            Ok(task) => Ok(FrameAction::Execute(task)),
             Err(AdmitError::Overloaded) => {
                 probe!("rpc server overloaded");
                 Ok(overloaded())
@@ -120,18 +121,18 @@ impl Dispatcher {
         head: Header,
         received: Received,
         force_overload: bool,
-    ) -> Action<X> {
+    ) -> FrameAction<X> {
         if self.drain_until.is_some() || force_overload {
-            return Action::Nothing;
+            return FrameAction::Nothing;
         }
         let number = self.one_way_next;
         self.one_way_next += 1;
         let unlimited = Header { time_left_micros: u64::MAX, ..head };
         match self.admit(now, number, unlimited, received, CallClass::OneWay) {
-            Ok(task) => Action::Execute(task),
+            Ok(task) => FrameAction::Execute(task),
             Err(_) => {
                 probe!("rpc server drops a one-way call");
-                Action::Nothing
+                FrameAction::Nothing
             }
         }
     }
@@ -158,7 +159,7 @@ impl Dispatcher {
     pub(super) fn complete<X: Extent>(
         &mut self,
         number: u64,
-        result: Result<Reply<X>, Status>,
+        result: Result<CallReply<X>, Status>,
     ) -> Option<Frame<X>> {
         if !self.in_flight.finish(number) || is_one_way(number) {
             return None;
@@ -186,13 +187,13 @@ impl Dispatcher {
     }
 
     /// Aborts one call whose deadline has passed, and returns its error reply.
-    pub(super) fn expire<X: Extent>(&mut self, now: Instant) -> Option<Action<X>> {
+    pub(super) fn expire<X: Extent>(&mut self, now: Instant) -> Option<FrameAction<X>> {
         let number = self.in_flight.expire(now)?;
         probe!("rpc deadline passed at the server");
         if is_one_way(number) {
-            return Some(Action::Nothing);
+            return Some(FrameAction::Nothing);
         }
-        Some(Action::Send(refuse(number, &Status::new(Code::Deadline, "deadline exceeded"))))
+        Some(FrameAction::Send(refuse(number, &Status::new(Code::Deadline, "deadline exceeded"))))
     }
 
     /// Starts refusing new calls.

@@ -42,12 +42,12 @@ pub struct Incoming {
 
 /// An encoded reply.
 #[derive(Clone, Debug)]
-pub struct Reply<X> {
+pub struct CallReply<X> {
     pub(super) payload: Payload,
     pub(super) body: Body<X>,
 }
 
-impl<X: Extent> Reply<X> {
+impl<X: Extent> CallReply<X> {
     pub fn of<M: Message>(message: &M, body: Body<X>) -> Self {
         Self { payload: Payload::of(message), body }
     }
@@ -74,7 +74,7 @@ pub trait Handler<E: Env>: Clone + Send + Sync + 'static {
         &self,
         method: u32,
         incoming: Incoming,
-    ) -> impl Future<Output = Result<Reply<ExtentOf<E>>, Status>> + Send;
+    ) -> impl Future<Output = Result<CallReply<ExtentOf<E>>, Status>> + Send;
 }
 
 impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
@@ -86,7 +86,7 @@ impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
         self.0.is_high_priority(method) || self.1.is_high_priority(method)
     }
 
-    async fn handle(&self, method: u32, incoming: Incoming) -> Result<Reply<ExtentOf<E>>, Status> {
+    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<E>>, Status> {
         if self.0.serves(method) {
             self.0.handle(method, incoming).await
         } else {

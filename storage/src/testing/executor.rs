@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// A task that is running. The main task may borrow from the test.
-type Task<'a> = (Pin<Box<dyn Future<Output = ()> + 'a>>, Arc<WakeFlag>);
+type Task<'a> = (Pin<Box<dyn Future<Output = ()> + 'a>>, Arc<ReadyFlag>);
 
 /// Polls after which a run is considered stuck.
 const POLLS_MAX: u64 = 2_000_000;
@@ -111,9 +111,9 @@ impl Drop for TestTimer {
     }
 }
 
-struct WakeFlag(AtomicBool);
+struct ReadyFlag(AtomicBool);
 
-impl Wake for WakeFlag {
+impl Wake for ReadyFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -130,7 +130,7 @@ pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output
     };
     drop(left);
     let result = Cell::new(None);
-    let ready = || Arc::new(WakeFlag(AtomicBool::new(true)));
+    let ready = || Arc::new(ReadyFlag(AtomicBool::new(true)));
     let main = Box::pin(async { result.set(Some(main.await)) });
     let mut tasks: Vec<Option<Task<'_>>> = vec![Some((main, ready()))];
     for _ in 0..POLLS_MAX {

@@ -3,8 +3,8 @@
 use super::RaftGroup;
 use crate::group::Members;
 use crate::group::machine::StateMachine;
-use crate::group::members::PeerLiveness;
-use crate::group::replica::{Envelope, Stepped};
+use crate::group::members::ReplicaLiveness;
+use crate::group::replica::{OutgoingMessage, Stepped};
 use bytes::Bytes;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId};
@@ -119,13 +119,13 @@ impl<E: Env> Peers<E> {
         }
     }
 
-    pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> PeerLiveness {
+    pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> ReplicaLiveness {
         if self.heard_within(replica, SILENT_AFTER, now) {
-            PeerLiveness::Alive
+            ReplicaLiveness::Alive
         } else if self.heard_within(replica, dead_after, now) || now < self.listening_since + dead_after {
-            PeerLiveness::Silent
+            ReplicaLiveness::Silent
         } else {
-            PeerLiveness::Dead
+            ReplicaLiveness::Dead
         }
     }
 
@@ -144,8 +144,8 @@ impl<E: Env> Peers<E> {
         self.addresses.keys().copied().collect()
     }
 
-    fn send(&mut self, envelope: Envelope) {
-        let Envelope { target, message, sent, echo } = envelope;
+    fn send(&mut self, envelope: OutgoingMessage) {
+        let OutgoingMessage { target, message, sent, echo } = envelope;
         let Some((_, client)) = self.addresses.get(&target) else {
             self.saw_unknown = true;
             return;
@@ -173,7 +173,7 @@ impl<E: Env> Peers<E> {
 }
 
 impl<M: StateMachine> RaftGroup<M> {
-    pub(super) fn send(&mut self, envelopes: Vec<Envelope>) {
+    pub(super) fn send(&mut self, envelopes: Vec<OutgoingMessage>) {
         for envelope in envelopes {
             if let Some(promise) = envelope.promise(self.replica.group(), self.replica.id()) {
                 self.env.note(promise);

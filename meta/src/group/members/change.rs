@@ -25,7 +25,7 @@ pub struct Newcomer {
 
 /// The liveness of another replica as the leader sees it, from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum PeerLiveness {
+pub enum ReplicaLiveness {
     Alive,
     /// No recent message.
     Silent,
@@ -118,39 +118,40 @@ impl Members {
         &self,
         leader: ReplicaId,
         caught_up: impl Fn(ReplicaId) -> bool,
-        liveness: impl Fn(ReplicaId) -> PeerLiveness,
+        liveness: impl Fn(ReplicaId) -> ReplicaLiveness,
     ) -> Option<MemberChange> {
         if self.is_joint() {
             return Some(MemberChange::LeaveJoint);
         }
         let on = |server| self.iter().filter(move |(_, other)| other.server == server).map(|(id, _)| id);
-        let of_replica = |id| if id == leader { PeerLiveness::Alive } else { liveness(id) };
+        let of_replica = |id| if id == leader { ReplicaLiveness::Alive } else { liveness(id) };
         // A voter is not dead while its server runs a learner that will replace it.
         let voters = self.iter().filter(|(_, member)| member.votes());
         let worst = voters
             .filter_map(|(id, voter)| Some((on(voter.server).map(of_replica).min()?, id, voter.server)))
             .max();
         let (worst, voter, server) = worst?;
-        let worst = plant!("dead-voter-stays", worst, worst.min(PeerLiveness::Alive));
+        let worst = plant!("dead-voter-stays", worst, worst.min(ReplicaLiveness::Alive));
         let mut ready = self
             .iter()
             .filter(|(id, member)| member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*id))
             // An idle log does not move, so a learner that has died still looks caught up.
-            .filter(|(id, _)| liveness(*id) == PeerLiveness::Alive);
+            .filter(|(id, _)| liveness(*id) == ReplicaLiveness::Alive);
         let promotion = ready.find_map(|(learner, member)| {
             let older: Vec<ReplicaId> =
                 on(member.server).filter(|id| *id != learner && *id != leader).collect();
             let replaced = match worst {
-                PeerLiveness::Silent if older.is_empty() => return None,
-                PeerLiveness::Dead if older.is_empty() => on(server).collect(),
+                ReplicaLiveness::Silent if older.is_empty() => return None,
+                ReplicaLiveness::Dead if older.is_empty() => on(server).collect(),
                 _ => older,
             };
             Some(MemberChange::Promote { learner, replaced })
         });
         // Four voters tolerate no more failures than three.
-        let is_surplus =
-            worst == PeerLiveness::Dead && self.voters().len().is_multiple_of(2) && self.voters().len() > 2;
-        let has_candidate = self.learners().into_iter().any(|id| liveness(id) != PeerLiveness::Dead);
+        let is_surplus = worst == ReplicaLiveness::Dead
+            && self.voters().len().is_multiple_of(2)
+            && self.voters().len() > 2;
+        let has_candidate = self.learners().into_iter().any(|id| liveness(id) != ReplicaLiveness::Dead);
         promotion.or((is_surplus && !has_candidate).then_some(MemberChange::Remove(voter)))
     }
 

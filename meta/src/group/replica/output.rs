@@ -7,7 +7,7 @@ use raft::eraftpb::{Message, MessageType};
 
 /// An outgoing message to another replica.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Envelope {
+pub struct OutgoingMessage {
     pub target: ReplicaId,
     pub message: Message,
     /// This replica's clock, nanoseconds.
@@ -26,7 +26,7 @@ pub struct CommittedEntry {
     pub data: Bytes,
 }
 
-impl Envelope {
+impl OutgoingMessage {
     /// The vote or acknowledgement in this message, as an event. The sender must remember it across crashes.
     pub fn promise(&self, group: GroupId, replica: ReplicaId) -> Option<Event> {
         let Message { term, index, reject, .. } = self.message;
@@ -74,7 +74,7 @@ pub struct Output {
     /// Records to persist atomically, in output order. Call [`persisted`](super::Replica::persisted) once
     /// when they are durable.
     pub records: Vec<Bytes>,
-    pub send: Vec<Envelope>,
+    pub send: Vec<OutgoingMessage>,
     /// Replace the state with the snapshot passed to [`snapshot_ready`](super::Replica::snapshot_ready).
     pub installed: Option<u64>,
     /// To be applied before the replica is called again.

@@ -2,7 +2,9 @@
 //! durable, and entries to apply.
 
 use super::ReplicaMode;
-use super::{CommittedEntry, EntrySpan, Envelope, Members, Notice, Output, PendingReady, Replica, ReplicaId};
+use super::{
+    CommittedEntry, EntrySpan, Members, Notice, OutgoingMessage, Output, PendingReady, Replica, ReplicaId,
+};
 use crate::group::members::Newcomer;
 use crate::group::{members, records};
 use bytes::Bytes;
@@ -93,7 +95,7 @@ impl Replica {
         self.wrap_messages(pending.held, &mut output.send, now);
     }
 
-    fn wrap_messages(&mut self, messages: Vec<Message>, send: &mut Vec<Envelope>, now: Instant) {
+    fn wrap_messages(&mut self, messages: Vec<Message>, send: &mut Vec<OutgoingMessage>, now: Instant) {
         for message in messages {
             if message.get_msg_type() == MessageType::MsgRequestVote {
                 self.campaign_term = message.term;
@@ -103,12 +105,12 @@ impl Replica {
             // Echo only in a durable term: a crash that loses the term could also lose the echo's promise.
             let term_durable = term == message.term && term <= self.durable.0;
             let echo = if term_durable && leader == target { sent } else { 0 };
-            send.push(Envelope { target, message, sent: now.as_nanos(), echo });
+            send.push(OutgoingMessage { target, message, sent: now.as_nanos(), echo });
         }
     }
 
     /// Reports that the oldest pending records are durable at `position`. Returns the messages held for them.
-    pub fn persisted(&mut self, position: u64, now: Instant) -> Vec<Envelope> {
+    pub fn persisted(&mut self, position: u64, now: Instant) -> Vec<OutgoingMessage> {
         let mut send = Vec::new();
         let mut upto = 0;
         while let Some(pending) = self.pending.front() {

@@ -45,20 +45,20 @@ fn call(number: u64, left_millis: u64) -> Received {
     frame(head, b"ask")
 }
 
-fn feed(dispatcher: &mut Dispatcher, now: u64, received: Received) -> Action<TestExtent> {
+fn feed(dispatcher: &mut Dispatcher, now: u64, received: Received) -> FrameAction<TestExtent> {
     dispatcher.on_frame(at(now), received, |method| method == HIGH_PRIORITY, false).unwrap()
 }
 
-fn task(action: Action<TestExtent>) -> Task {
+fn task(action: FrameAction<TestExtent>) -> Task {
     match action {
-        Action::Execute(task) => task,
+        FrameAction::Execute(task) => task,
         other => panic!("not admitted: {other:?}"),
     }
 }
 
 /// Returns the call number and status code of a refusal.
-fn refused(action: Action<TestExtent>) -> (u64, Code) {
-    let Action::Send(frame) = action else { panic!("not refused: {action:?}") };
+fn refused(action: FrameAction<TestExtent>) -> (u64, Code) {
+    let FrameAction::Send(frame) = action else { panic!("not refused: {action:?}") };
     let head = Header::decode(&frame.head).unwrap();
     assert_eq!(head.kind, Kind::Refusal);
     let detail = StatusDetail::decode(frame.head.slice(HEADER_BYTES..)).unwrap();
@@ -80,7 +80,7 @@ fn the_deadline_is_the_remaining_time_up_to_the_server_limit() {
 fn a_reply_carries_its_call_number() {
     let mut dispatcher = dispatcher(9);
     task(feed(&mut dispatcher, 0, call(4, 30)));
-    let reply = Reply::<TestExtent>::from_bytes(b"reply", Body::Empty);
+    let reply = CallReply::<TestExtent>::from_bytes(b"reply", Body::Empty);
     let frame = dispatcher.complete(4, Ok(reply.clone())).unwrap();
     assert_eq!(Header::decode(&frame.head), Ok(Header::for_call(Kind::Reply, 4)));
     assert_eq!(&frame.head[HEADER_BYTES..], b"reply");
@@ -91,9 +91,9 @@ fn a_reply_carries_its_call_number() {
 fn a_reply_too_large_for_a_frame_becomes_a_refusal() {
     let mut dispatcher = dispatcher(9);
     task(feed(&mut dispatcher, 0, call(4, 30)));
-    let large = Reply::<TestExtent>::from_bytes(&vec![0; 1 << 20], Body::Empty);
+    let large = CallReply::<TestExtent>::from_bytes(&vec![0; 1 << 20], Body::Empty);
     let frame = dispatcher.complete(4, Ok(large)).unwrap();
-    assert_eq!(refused(Action::Send(frame)), (4, Code::Internal));
+    assert_eq!(refused(FrameAction::Send(frame)), (4, Code::Internal));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn an_overloaded_server_admits_only_high_priority_calls() {
     let one_way = || frame(Header { method: 9, ..Header::of(Kind::Notify) }, b"");
     task(feed(&mut dispatcher, 0, one_way()));
     task(feed(&mut dispatcher, 0, one_way()));
-    assert!(matches!(feed(&mut dispatcher, 0, one_way()), Action::Nothing));
+    assert!(matches!(feed(&mut dispatcher, 0, one_way()), FrameAction::Nothing));
     let high_priority = frame(
         Header { method: HIGH_PRIORITY, time_left_micros: 1, ..Header::for_call(Kind::Call, 4) },
         b"ask",
@@ -137,14 +137,14 @@ fn a_cancelled_call_is_aborted_without_a_reply() {
     let task = task(feed(&mut dispatcher, 0, call(4, 30)));
     assert!(matches!(
         feed(&mut dispatcher, 0, frame(Header::for_call(Kind::Cancel, 4), b"")),
-        Action::Nothing
+        FrameAction::Nothing
     ));
     assert!(task.abort.handle().is_aborted());
-    assert!(dispatcher.complete::<TestExtent>(4, Ok(Reply::nothing())).is_none());
+    assert!(dispatcher.complete::<TestExtent>(4, Ok(CallReply::nothing())).is_none());
     // A cancel that races with the reply is not an error.
     assert!(matches!(
         feed(&mut dispatcher, 0, frame(Header::for_call(Kind::Cancel, 4), b"")),
-        Action::Nothing
+        FrameAction::Nothing
     ));
 }
 
@@ -165,8 +165,8 @@ fn one_way_calls_get_no_reply_and_expire_at_the_max_deadline() {
     let first = task(feed(&mut dispatcher, 0, notify()));
     let second = task(feed(&mut dispatcher, 0, notify()));
     assert_ne!(first.number, second.number);
-    assert!(dispatcher.complete::<TestExtent>(first.number, Ok(Reply::nothing())).is_none());
-    assert!(matches!(dispatcher.expire::<TestExtent>(at(500)), Some(Action::Nothing)));
+    assert!(dispatcher.complete::<TestExtent>(first.number, Ok(CallReply::nothing())).is_none());
+    assert!(matches!(dispatcher.expire::<TestExtent>(at(500)), Some(FrameAction::Nothing)));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn draining_finishes_calls_in_flight_and_refuses_new_ones() {
     dispatcher.drain(at(10));
     assert_eq!(refused(feed(&mut dispatcher, 10, call(2, 30))), (2, Code::Unavailable));
     assert!(!dispatcher.should_close(at(10), true));
-    dispatcher.complete::<TestExtent>(1, Ok(Reply::nothing()));
+    dispatcher.complete::<TestExtent>(1, Ok(CallReply::nothing()));
     assert!(
         !dispatcher.should_close(at(10), false)
             && dispatcher.should_close(at(10), true)
@@ -248,7 +248,7 @@ fn malformed_input_never_panics() {
             ) {
                 Ok(action) => {
                     actions += 1;
-                    admitted += usize::from(matches!(action, Action::Execute(_)));
+                    admitted += usize::from(matches!(action, FrameAction::Execute(_)));
                 }
                 Err(_) => errors += 1,
             }

@@ -1,8 +1,8 @@
 //! Test fixture: a server with a few simple methods, and helpers to call it.
 
 use crate::rpc::{
-    Admission, Call, CallError, Channel, ChannelConfig, ExtentOf, Handler, Incoming, Method, Quota, Reply,
-    ServerConfig, Status, serve,
+    Admission, Call, CallError, CallReply, Channel, ChannelConfig, ExtentOf, Handler, Incoming, Method,
+    Quota, ServerConfig, Status, serve,
 };
 use crate::testing::TestEnv;
 use bytes::Bytes;
@@ -123,22 +123,22 @@ impl Handler<TestEnv> for Fixture {
         false
     }
 
-    async fn handle(&self, method: u32, incoming: Incoming) -> Result<Reply<ExtentOf<TestEnv>>, Status> {
+    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<TestEnv>>, Status> {
         let Incoming { call: Call { deadline, .. }, message, body } = incoming;
         let text = String::from_utf8_lossy(&message).into_owned();
         match method {
-            1 => Ok(Reply::from_bytes(&message, Body::Bytes(body))),
+            1 => Ok(CallReply::from_bytes(&message, Body::Bytes(body))),
             2 => {
                 let mut dropped = DropLogger(self.clone(), text.clone());
                 let left = deadline.since(self.env.clock().now()).as_millis();
                 self.write(format!("waits {text} of {left}"));
                 self.pause(text.parse().unwrap()).await;
                 dropped.1.clear();
-                Ok(Reply::from_bytes(&message, Body::Empty))
+                Ok(CallReply::from_bytes(&message, Body::Empty))
             }
             3 => {
                 self.write(format!("news {text}"));
-                Ok(Reply::nothing())
+                Ok(CallReply::nothing())
             }
             4 => Err(Status::not_leader(Some(Address::new("elsewhere")))),
             other => Err(Status::unimplemented(other)),

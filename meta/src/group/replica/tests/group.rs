@@ -30,14 +30,14 @@ pub(super) struct Node {
 pub(super) struct Group {
     pub(super) now: Instant,
     pub(super) nodes: BTreeMap<u64, Node>,
-    wire: VecDeque<(u64, Envelope)>,
+    wire: VecDeque<(u64, OutgoingMessage)>,
     pub(super) blocked_links: BTreeSet<(u64, u64)>,
     /// Messages with this sender and type are dropped.
     pub(super) lost: Option<(u64, MessageType)>,
     pub(super) config: GroupConfig,
     position: u64,
     /// All delivered messages, for tests to inspect.
-    pub(super) delivered: Vec<(u64, Envelope)>,
+    pub(super) delivered: Vec<(u64, OutgoingMessage)>,
 }
 
 impl Group {
@@ -194,7 +194,7 @@ impl Group {
         self.wire.extend(output.send.into_iter().map(|envelope| (id, envelope)));
     }
 
-    fn deliver(&mut self, source: u64, envelope: Envelope) {
+    fn deliver(&mut self, source: u64, envelope: OutgoingMessage) {
         let target = envelope.target.0;
         let runs = self.nodes.get(&target).is_some_and(|node| node.replica.is_some());
         let lost = self.lost == Some((source, envelope.message.get_msg_type()));
