@@ -355,7 +355,7 @@ impl<E: Env> FileStateMachine<E> {
     pub(super) fn send_recalls(&mut self) {
         for session in self.leasing.table.take_unnotified() {
             // If skipped here, the recall is sent when the poll times out.
-            if !self.group.env.buggify("recall told late") {
+            if !self.group.env.buggify("recall sent late") {
                 self.reply_to_poll(session);
             }
         }

@@ -39,7 +39,7 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), Met
     };
     let (is_uncertain, damage) = match tail {
         // Treating a clean tail as uncertain is always safe, and costs only a few inquiries.
-        Tail::Clean => (server.env.buggify("sound journal doubted"), None),
+        Tail::Clean => (server.env.buggify("intact log tail taken as uncertain"), None),
         Tail::Ambiguous { why, .. } => {
             server.env.note(Event::Note(format!("the journal's tail is uncertain: {why}")));
             (true, None)
