@@ -5,20 +5,12 @@ use crate::command::{Command, CommandKind, Reply};
 use crate::state::State;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, Name, Op, Outcome};
-use mooseng_core::plant;
+pub(crate) use mooseng_core::plant::with_bug;
 use mooseng_core::time::{Instant, Stamp, WallTime};
 use std::time::Duration;
 
 pub(crate) fn at_second(seconds: u64) -> Instant {
     Instant::ZERO + Duration::from_secs(seconds)
-}
-
-/// Runs `test` with a planted bug active.
-pub(crate) fn with_bug<T>(bug: &'static str, test: impl FnOnce() -> T) -> T {
-    plant::activate(Some(bug));
-    let result = test();
-    plant::activate(None);
-    result
 }
 
 pub(crate) fn name(text: &str) -> Name {
