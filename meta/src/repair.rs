@@ -6,11 +6,13 @@
 //! commits each new location by compare-and-swap, so a stale order is harmless.
 
 mod failures;
+mod pass;
 mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use failures::Failures;
+pub use pass::RepairPass;
 
 use crate::registry::{Registry, ServerLiveness};
 use crate::state::State;
@@ -19,6 +21,7 @@ use mooseng_core::namespace::SliceInfo;
 use mooseng_core::placement::Candidate;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use std::collections::BTreeSet;
 use targets::Targets;
 
 /// Min free space that a target must report: one segment of the default length. With less, its store may
@@ -26,14 +29,30 @@ use targets::Targets;
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// Why a part is rebuilt, in order of priority.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Reason {
     /// The slice is missing this part.
+    #[default]
     Missing,
     /// Too few parts are fully intact. The rebuild combines their intact leaves, as a client's read does.
     Damaged,
     /// The slice is healthy, but too many of its parts are in one rack.
     Crowded,
+}
+
+/// The sort key of an order. The smallest, which is the default, comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+struct Urgency {
+    reason: Reason,
+    target_keeps_failing: bool,
+    slice_has_failed: bool,
+    spare: u8,
+}
+
+impl Urgency {
+    fn has_failed(self) -> bool {
+        self.target_keeps_failing || self.slice_has_failed
+    }
 }
 
 /// An order to rebuild a part on `target` from other parts.
@@ -87,35 +106,46 @@ impl SliceCounts {
     }
 }
 
-/// Limits for one planning pass.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RepairLimits {
-    pub slices_max: usize,
-    pub orders_max: usize,
-}
-
-/// Plans repairs for the slices starting at `from`.
+/// Plans repairs for up to `slices_max` slices, starting at `from`.
 pub fn plan(
     state: &State,
     registry: &Registry,
     failures: &Failures,
     now: Instant,
     from: Option<SliceId>,
-    limits: RepairLimits,
+    slices_max: usize,
 ) -> RepairPlan {
     let view = View { state, registry, now };
-    let targets = Targets::new(view.candidates(), failures);
+    let mut plan = scan(view, &Targets::new(view.candidates(), failures), from, slices_max);
+    plan.orders.sort_by_cached_key(|order| (failures.urgency(order), order.slice.slice, order.index));
+    plan
+}
+
+/// Like [`plan`], but without orders, which are most of its cost.
+pub fn count(
+    state: &State,
+    registry: &Registry,
+    now: Instant,
+    from: Option<SliceId>,
+    slices_max: usize,
+) -> RepairPlan {
+    scan(View { state, registry, now }, &Targets::new(Vec::new(), &Failures::default()), from, slices_max)
+}
+
+fn scan(view: View<'_>, targets: &Targets<'_>, from: Option<SliceId>, slices_max: usize) -> RepairPlan {
     let mut plan = RepairPlan::default();
-    let mut slices = state.slices_from(from);
-    for info in slices.by_ref().take(limits.slices_max) {
-        plan_slice(&mut plan, &info, view, &targets);
+    let mut slices = view.state.slices_from(from);
+    for info in slices.by_ref().take(slices_max) {
+        plan_slice(&mut plan, &info, view, targets);
     }
     plan.next = slices.next().map(|info| info.slice);
-    let rank =
-        |order: &Order| (order.reason, failures.rank(order), order.spare, order.slice.slice, order.index);
-    plan.orders.sort_by_cached_key(rank);
-    plan.orders.truncate(limits.orders_max);
     plan
+}
+
+/// The registered servers that are lost.
+pub fn lost_servers(state: &State, registry: &Registry, now: Instant) -> BTreeSet<ServerId> {
+    let servers = state.chunk_servers().map(|(server, _)| server);
+    servers.filter(|server| registry.liveness(*server, now) == ServerLiveness::Lost).collect()
 }
 
 /// Records that a part is damaged or missing on its assigned server.

@@ -15,6 +15,7 @@ mod alarm;
 pub mod backoff;
 pub mod breaker;
 mod channel;
+mod channels;
 mod config;
 mod connection;
 mod dispatcher;
@@ -34,6 +35,7 @@ mod table;
 
 pub use admission::{Admission, Load};
 pub use channel::Channel;
+pub use channels::Channels;
 pub use config::{ChannelConfig, Quota, ServerConfig};
 pub use method::{BodyOf, Call, CallReply, ExtentOf, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;

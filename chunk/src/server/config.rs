@@ -38,6 +38,8 @@ pub struct ChunkServerConfig {
     pub scrub_bytes_per_second: u64,
     pub scrub_pause: Duration,
     pub compact_pause: Duration,
+    /// Max bytes that rebuilds on this server read per second.
+    pub repair_bytes_per_second: u64,
     /// Timeout for one read from another server during a rebuild.
     pub source_timeout: Duration,
 }
@@ -62,6 +64,7 @@ impl ChunkServerConfig {
             scrub_bytes_per_second: 16 << 20,
             scrub_pause: Duration::from_secs(3_600),
             compact_pause: Duration::from_secs(5),
+            repair_bytes_per_second: 100 << 20,
             source_timeout: Duration::from_secs(10),
         }
     }
@@ -79,6 +82,9 @@ impl ChunkServerConfig {
         }
         if self.scrub_bytes_per_second == 0 {
             return Err("scrub_bytes_per_second: 0 would stop scrubbing; use 1 or more".into());
+        }
+        if self.repair_bytes_per_second == 0 {
+            return Err("repair_bytes_per_second: 0 would stop repairs; use 1 or more".into());
         }
         if self.uploads_max == 0 {
             return Err("uploads_max: 0 would reject all large parts; use 1 or more".into());

@@ -5,19 +5,20 @@ mod config;
 mod identity;
 mod maintenance;
 mod repair;
+mod repair_gate;
 mod service;
 mod uploads;
 
 pub use config::ChunkServerConfig;
 
 use crate::rebuilt::RecentRebuilds;
-use futures::lock::Mutex as AsyncMutex;
 use mooseng_core::env::{Clock, Env, Net};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::chunk::ChunkHandler;
 use mooseng_net::rpc;
 use mooseng_storage::{Identity, StorageError, Store, StoreError};
+use repair_gate::RepairGate;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use uploads::Uploads;
@@ -37,8 +38,9 @@ struct ChunkShared<E: Env> {
     identity: Identity,
     store: Store<E>,
     uploads: Uploads<E>,
-    /// Serializes rebuilds, verification of reported parts, and deletion of stray parts.
-    repair_lock: AsyncMutex<()>,
+    repair_gate: RepairGate,
+    /// Channels to the sources of rebuilds.
+    sources: rpc::Channels<E>,
     rebuilt: Mutex<RecentRebuilds>,
     /// Chosen at random at each start.
     incarnation: u64,
@@ -67,11 +69,12 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     let incarnation = env.rng("chunk server life", env.clock().now().as_nanos()).word();
     let server = Arc::new(ChunkShared {
         env: env.clone(),
+        repair_gate: RepairGate::new(config.repair_bytes_per_second),
+        sources: rpc::Channels::new(env.clone(), config.channel),
         config,
         identity,
         store,
         uploads,
-        repair_lock: AsyncMutex::new(()),
         rebuilt: Mutex::default(),
         incarnation,
         scrubs: AtomicU64::new(0),

@@ -15,7 +15,7 @@ use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
     ChunkClient, PartOutcome, ReadPartRequest, RebuildPartReply, RebuildPartRequest, ReportBadRequest,
 };
-use mooseng_net::rpc::{CallError, Channel, Code, Status};
+use mooseng_net::rpc::{CallError, Code, Status};
 use mooseng_storage::store::{Health, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
@@ -81,14 +81,6 @@ impl RebuildJob {
         if let Some(sealed) = store.find_intact(self.part, length).await? {
             return Ok(Some(sealed));
         }
-        let channels: BTreeMap<u8, ChunkClient<E>> = self
-            .addresses
-            .iter()
-            .map(|(index, address)| {
-                let channel = Channel::new(&server.env, address.clone(), server.config.channel);
-                (*index, ChunkClient::new(channel))
-            })
-            .collect();
         let small = length <= server.config.store.small_bytes_max;
         let upload = if small { None } else { Some(store.upload().await?) };
         let mut sums = Vec::new();
@@ -96,7 +88,7 @@ impl RebuildJob {
         let mut offset = 0;
         while offset < length {
             let window = WINDOW_BYTES.min(length - offset);
-            let Some(bytes) = self.window(server, &channels, offset, window).await else {
+            let Some(bytes) = self.window(server, offset, window).await else {
                 if let Some(upload) = upload {
                     upload.discard().await?;
                 }
@@ -121,34 +113,22 @@ impl RebuildJob {
     }
 
     /// Reconstructs one window, leaf by leaf if too few sources are intact across all of it.
-    async fn window<E: Env>(
-        &mut self,
-        server: &ChunkShared<E>,
-        channels: &BTreeMap<u8, ChunkClient<E>>,
-        offset: u32,
-        length: u32,
-    ) -> Option<Vec<u8>> {
-        if let Some(bytes) = self.range(server, channels, offset, length).await {
+    async fn window<E: Env>(&mut self, server: &ChunkShared<E>, offset: u32, length: u32) -> Option<Vec<u8>> {
+        if let Some(bytes) = self.range(server, offset, length).await {
             return Some(bytes);
         }
         let (mut bytes, end) = (Vec::new(), offset + length);
         for at in (offset..end).step_by(LEAF_BYTES as usize) {
-            bytes.extend(self.range(server, channels, at, LEAF_BYTES.min(end - at)).await?);
+            bytes.extend(self.range(server, at, LEAF_BYTES.min(end - at)).await?);
         }
         Some(bytes)
     }
 
     /// Reconstructs one range, replacing sources that fail.
-    async fn range<E: Env>(
-        &mut self,
-        server: &ChunkShared<E>,
-        channels: &BTreeMap<u8, ChunkClient<E>>,
-        offset: u32,
-        length: u32,
-    ) -> Option<Vec<u8>> {
+    async fn range<E: Env>(&mut self, server: &ChunkShared<E>, offset: u32, length: u32) -> Option<Vec<u8>> {
         self.rebuild.begin_window();
         while let Some(picks) = self.rebuild.picks() {
-            let reads = picks.iter().map(|index| self.fetch(server, channels, *index, offset, length));
+            let reads = picks.iter().map(|index| self.fetch(server, *index, offset, length));
             let mut read = Vec::new();
             for (index, bytes) in picks.iter().zip(join_all(reads).await) {
                 match bytes {
@@ -174,7 +154,6 @@ impl RebuildJob {
     async fn fetch<E: Env>(
         &self,
         server: &ChunkShared<E>,
-        channels: &BTreeMap<u8, ChunkClient<E>>,
         index: u8,
         offset: u32,
         length: u32,
@@ -186,11 +165,12 @@ impl RebuildJob {
         let source = PartId { slice: self.part.slice, index };
         let request = ReadPartRequest { slice: source.slice.raw(), index: u32::from(index), offset, length };
         let deadline = server.env.clock().now() + server.config.source_timeout;
-        let client = channels.get(&index).ok_or(SourceFault::Unreadable)?;
+        let client =
+            ChunkClient::new(server.sources.to(self.addresses.get(&index).ok_or(SourceFault::Unreadable)?));
         let (reply, bytes) = match client.read(&request, deadline).await {
             Ok(reply) => reply,
             Err(CallError::Lost(_)) => {
-                report(server, client.clone(), source);
+                report(server, client, source);
                 return Err(SourceFault::Unreadable);
             }
             Err(_) => return Err(SourceFault::Unreadable),

@@ -89,7 +89,7 @@ impl<E: Env> ChunkService<E> {
         let server = self.server.clone();
         let (done, deleted) = oneshot::channel();
         self.server.env.spawn("delete parts", async move {
-            let _guard = server.repair_lock.lock().await;
+            let _guards = server.repair_gate.lock_all(targets.iter().map(|(part, _)| *part).collect()).await;
             let may_delete = |part| {
                 mark.incarnation == server.incarnation && server.rebuilt().may_delete(part, mark.rebuilds)
             };
@@ -245,7 +245,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
         let part = part(request.slice, request.index)?;
         // Verify one part at a time, so that reports cannot overload the disk.
-        let _guard = self.server.repair_lock.lock().await;
+        let _guard = self.server.repair_gate.lock(part).await;
         let store = &self.server.store;
         // Every reader of a damaged part reports it; verifying it once is enough.
         let health = if store.is_quarantined(part) { Ok(Health::Bad) } else { store.verify(part).await };
@@ -264,7 +264,8 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
         let job = RebuildJob::parse(&request, part)?;
-        let _guard = self.server.repair_lock.lock().await;
+        self.server.repair_gate.pace(&self.server.env, request.slice_length).await;
+        let _guard = self.server.repair_gate.lock(part).await;
         job.execute(&self.server).await
     }
 

@@ -2,8 +2,9 @@
 
 use crate::fixture::{Caller, Fixture, LEAF, address, bytes, name, part};
 use bytes::Bytes;
+use futures::future::join_all;
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::erasure::{Codec, Layout, codec};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
@@ -273,4 +274,20 @@ fn a_damage_report_is_verified() {
         assert_eq!(reply.outcome(), PartOutcome::Damaged);
         assert!(leaves_lost(&caller, part(1, 0), 36_000).await <= 1);
     });
+}
+
+/// 100 slices of 4 MiB take 4 s at the default rate, even if their sources turn out to be missing.
+#[test]
+fn rebuilds_keep_to_the_repair_rate() {
+    let elapsed = || {
+        Fixture::new(1, 1).run(|caller| async move {
+            let request = rebuild_request(StorageClass::default(), 1, 0, &[]);
+            let request = RebuildPartRequest { slice_length: 4 << 20, ..request };
+            let start = caller.env.clock().now();
+            join_all((0..100).map(|_| rebuild(&caller, 1, request.clone()))).await;
+            caller.env.clock().now().since(start).as_millis()
+        })
+    };
+    assert!((3_900..4_100).contains(&elapsed()));
+    assert!(plant::with_bug("repair-rate-ignored", elapsed) < 100);
 }

@@ -110,9 +110,13 @@ struct Mount {
 
 impl Mount {
     async fn new(env: SimEnv, servers: Vec<ListedServer>) -> Self {
+        Self::with_slices(env, servers, 600_000).await
+    }
+
+    async fn with_slices(env: SimEnv, servers: Vec<ListedServer>, slice_bytes_max: usize) -> Self {
         let session = Session::open(&env, SessionConfig::new(metadata_addresses())).await.unwrap();
         let store = SliceStore::new(&env, SliceStoreConfig::default(), FixedServers(servers));
-        let config = FileConfig { flush_bytes: 600_000, slice_bytes_max: 600_000, ..FileConfig::default() };
+        let config = FileConfig { flush_bytes: 600_000, slice_bytes_max, ..FileConfig::default() };
         Self { files: OpenFileSet::new(&env, config, store, Arc::new(session.clone())), session }
     }
 
@@ -297,6 +301,38 @@ fn the_last_good_copy_is_not_deleted_as_a_stray() {
     assert_eq!(sim.run(node, Duration::from_secs(60), left), Some(1));
     let read = async move { reader.open(reader.lookup(name(1)).await).read(0, 1 << 20).await };
     assert!(sim.run(node, Duration::from_secs(60), read).unwrap().is_ok_and(|read| read == vec![7; 500_000]));
+}
+
+#[test]
+fn thousands_of_small_parts_are_rebuilt_within_seconds() {
+    const SLICES: u64 = 6_000;
+    let mut sim = Sim::new(9, MachineConfig::calm());
+    add_metadata_servers(&mut sim);
+    let servers = add_chunk_servers(&mut sim, &metadata_addresses());
+    let node = add_idle_node(&mut sim, "client");
+    let (env, all) = (sim.env(node), servers.clone());
+    let write = async move {
+        let mount = Mount::with_slices(env, all, 1_000).await;
+        let file = mount.create(name(1), "copies=2").await;
+        for batch in 0..SLICES / 100 {
+            file.write(batch * 100_000, &[7; 100_000]).await.unwrap();
+            file.flush().await.unwrap();
+        }
+    };
+    sim.run(node, Duration::from_secs(60), write).unwrap();
+    let parts_on_survivors = |sim: &mut Sim| {
+        let (env, survivors) = (sim.env(node), servers[1..].to_vec());
+        let count = async move {
+            let counts = join_all(survivors.iter().map(|server| stored_parts(&env, server))).await;
+            counts.iter().map(|(parts, _)| parts.len() as u64).sum::<u64>()
+        };
+        sim.run(node, Duration::from_secs(60), count).unwrap()
+    };
+    sim.apply(&Fault::Kill { node: "chunk-1".into(), restart_ms: None }).unwrap();
+    sim.run_for(Duration::from_secs(59));
+    assert!(parts_on_survivors(&mut sim) < 2 * SLICES - 1_500, "the server is not lost yet");
+    sim.run_for(Duration::from_secs(3));
+    assert_eq!(parts_on_survivors(&mut sim), 2 * SLICES);
 }
 
 /// A majority of three metadata servers is two copies.

@@ -40,6 +40,12 @@ pub(super) static SECTION: Section = Section {
         key("small", "SIZE", Some("256KiB"), "Parts up to this size are packed into segments"),
         key("scrub-rate", "SIZE", Some("16MiB"), "Bytes to scrub per second"),
         key("scrub-pause", "TIME", Some("1h"), "Pause between scrub passes"),
+        key(
+            "repair-rate",
+            "SIZE",
+            Some("100MiB"),
+            "Max bytes per second that this server reads to rebuild lost parts",
+        ),
         key("free-space", "SIZE", Some("64MiB"), "Disk space to keep free"),
         key(
             "compaction",
@@ -117,6 +123,10 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
     config.scrub_bytes_per_second = size("scrub-rate")?;
     if config.scrub_bytes_per_second == 0 {
         return Err(settings.invalid("scrub-rate", "would disable scrubbing", "1KiB or more").into());
+    }
+    config.repair_bytes_per_second = size("repair-rate")?;
+    if config.repair_bytes_per_second < 4 << 20 {
+        return Err(settings.invalid("repair-rate", "would let rebuilds time out", "4MiB or more").into());
     }
     config.scrub_pause = settings.at_least("scrub-pause", Duration::from_secs(1))?;
     Ok(config)

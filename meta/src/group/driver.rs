@@ -25,7 +25,6 @@ mod task;
 mod uncertain_tail;
 
 pub use config::DriverConfig;
-pub use peers::Channels;
 pub use task::run;
 pub use uncertain_tail::UncertainTail;
 
@@ -41,6 +40,7 @@ use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_net::rpc::Channels;
 use mooseng_net::rpc::Load;
 use mooseng_storage::{Journal, Manifest, StreamId};
 use peers::Peers;

@@ -3,7 +3,7 @@
 //!
 //! Pure: the time is an argument.
 
-use super::{Order, Reason};
+use super::{Order, Reason, Urgency};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -43,9 +43,10 @@ impl Failures {
         for (order, _) in with_result(true) {
             self.targets.remove(&order.target);
         }
+        // A round's failures have the same time, so each scan forgets a whole round.
         while self.slices.len() > FAILURES_MAX {
-            let oldest = self.slices.iter().min_by_key(|(_, at)| **at).map(|(key, _)| *key);
-            oldest.map(|key| self.slices.remove(&key));
+            let oldest = self.slices.values().min().copied();
+            self.slices.retain(|_, at| Some(*at) != oldest);
         }
     }
 
@@ -60,11 +61,16 @@ impl Failures {
         self.keeps_failing(target) || self.slices.contains_key(&(slice, target))
     }
 
-    /// A sort key for orders: those without a failure first, those whose target keeps failing last.
-    pub(super) fn rank(&self, order: &Order) -> (bool, bool) {
+    /// Ranks an order. Those without a failure come first, those whose target keeps failing last.
+    pub(super) fn urgency(&self, order: &Order) -> Urgency {
         let slice = order.slice.slice;
         let mut of_slice = self.slices.range((slice, ServerId(0))..=(slice, ServerId(u64::MAX)));
-        (self.keeps_failing(order.target), of_slice.next().is_some())
+        Urgency {
+            reason: order.reason,
+            target_keeps_failing: self.keeps_failing(order.target),
+            slice_has_failed: of_slice.next().is_some(),
+            spare: order.spare,
+        }
     }
 
     fn keeps_failing(&self, target: ServerId) -> bool {

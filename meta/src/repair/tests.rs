@@ -1,7 +1,7 @@
 //! Tests which parts are rebuilt, where, and in which order.
 
 use super::{
-    FREE_BYTES_MIN, Failures, Order, Reason, RepairLimits, RepairPlan, SliceCounts, forget_lost, note_damaged,
+    FREE_BYTES_MIN, Failures, Order, Reason, RepairPass, RepairPlan, SliceCounts, forget_lost, note_damaged,
 };
 use crate::fixtures::{at_second, with_bug};
 use crate::registry::{Registry, RegistryConfig, ServerSpace};
@@ -11,8 +11,6 @@ use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::{FileExtent, SliceInfo};
 use mooseng_core::time::Instant;
 use std::time::Duration;
-
-const WIDE: RepairLimits = RepairLimits { slices_max: 1_000, orders_max: 1_000 };
 
 /// Six registered servers in three racks, all alive at the start.
 pub(crate) struct Cluster {
@@ -76,16 +74,26 @@ impl Cluster {
     }
 
     fn plan(&self) -> RepairPlan {
-        self.plan_from(None, WIDE)
+        self.plan_from(None, usize::MAX)
     }
 
-    fn plan_from(&self, from: Option<SliceId>, limits: RepairLimits) -> RepairPlan {
-        super::plan(&self.state, &self.registry, &self.failures, self.now, from, limits)
+    fn first_orders(&self, count: usize) -> RepairPlan {
+        let mut plan = self.plan();
+        plan.orders.truncate(count);
+        plan
+    }
+
+    fn plan_from(&self, from: Option<SliceId>, slices_max: usize) -> RepairPlan {
+        super::plan(&self.state, &self.registry, &self.failures, self.now, from, slices_max)
     }
 
     /// Advances time by a second and executes the orders, except those for `failing` targets.
     fn execute(&mut self, plan: &RepairPlan, failing: &[u64]) {
         self.wait(1, &[1, 2, 3, 4, 5, 6]);
+        self.complete(plan, failing);
+    }
+
+    fn complete(&mut self, plan: &RepairPlan, failing: &[u64]) -> Vec<bool> {
         let succeeded: Vec<bool> =
             plan.orders.iter().map(|order| !failing.contains(&order.target.0)).collect();
         for (order, _) in plan.orders.iter().zip(&succeeded).filter(|(_, succeeded)| **succeeded) {
@@ -94,6 +102,24 @@ impl Cluster {
         }
         self.failures.record(&plan.orders, &succeeded, self.now);
         self.failures.expire(self.now);
+        succeeded
+    }
+
+    /// Runs rounds of four slices and at most three orders. Returns the slices that were repaired, in order.
+    fn run_rounds(&mut self, pass: &mut RepairPass, rounds: usize, failing: &[u64]) -> Vec<u64> {
+        let mut repaired = Vec::new();
+        for _ in 0..rounds {
+            let from = pass.begin_batch(super::lost_servers(&self.state, &self.registry, self.now));
+            let mut plan = self.plan_from(from, 4);
+            plan.orders = pass.select(&mut plan, &self.failures);
+            let selected = plan.orders.len();
+            plan.orders.truncate(3);
+            let succeeded = self.complete(&plan, failing);
+            pass.end_batch(plan.next, selected, &succeeded);
+            let done = plan.orders.iter().zip(succeeded).filter(|(_, succeeded)| *succeeded);
+            repaired.extend(done.map(|(order, _)| order.slice.slice.counter()));
+        }
+        repaired
     }
 }
 
@@ -165,8 +191,8 @@ fn slices_most_at_risk_are_repaired_first() {
     assert_ne!(plan.orders[1].target, plan.orders[2].target, "two parts of one slice go to two servers");
     let counts = SliceCounts { live: 4, under_replicated: 4, at_risk: 3, unavailable: 0, lost: 0 };
     assert_eq!(plan.counts, counts);
-    let few = cluster.plan_from(None, RepairLimits { orders_max: 1, ..WIDE });
-    assert_eq!(ordered_parts(&few), [(2, 0, lost)]);
+    let counted = super::count(&cluster.state, &cluster.registry, cluster.now, None, usize::MAX);
+    assert_eq!(counted, RepairPlan { orders: Vec::new(), ..plan });
 }
 
 #[test]
@@ -224,10 +250,9 @@ fn retired_server_counts_as_lost_and_is_not_a_target() {
 fn scan_resumes_where_the_last_one_ended() {
     let mut cluster = Cluster::new();
     (1..=5).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
-    let limits = RepairLimits { slices_max: 2, orders_max: 9 };
     let (mut from, mut seen) = (None, Vec::new());
     loop {
-        let plan = cluster.plan_from(from, limits);
+        let plan = cluster.plan_from(from, 2);
         seen.extend(ordered_parts(&plan).into_iter().map(|(counter, ..)| counter));
         from = plan.next;
         if from.is_none() {
@@ -313,7 +338,7 @@ fn failing_targets_do_not_block_repair() {
     let mut cluster = Cluster::new();
     (1..=50).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
     for round in 0.. {
-        let plan = cluster.plan_from(None, RepairLimits { orders_max: 2, ..WIDE });
+        let plan = cluster.first_orders(2);
         if plan.orders.is_empty() {
             break;
         }
@@ -329,7 +354,7 @@ fn a_slice_that_failed_lets_others_go_first_and_is_tried_again() {
     cluster.slice(1, "copies=5", &[1, 2, 4, 5, 0]);
     cluster.slice(2, "copies=5", &[1, 3, 4, 5, 0]);
     cluster.report_free(6, 0);
-    let first = cluster.plan_from(None, RepairLimits { orders_max: 1, ..WIDE });
+    let first = cluster.first_orders(1);
     assert_eq!((ordered_parts(&first), targets(&first)), (vec![(1, 4, None)], vec![3]));
     cluster.execute(&first, &[3]);
     cluster.report_free(6, 0);
@@ -378,7 +403,7 @@ fn unrepairable_slices_do_not_block_other_repairs() {
     }
     let slice = cluster.slice(lost + 1, "copies=2", &[1, 2]);
     cluster.damage(slice, 0, 1);
-    let plan = cluster.plan_from(None, RepairLimits { slices_max: 100_000, ..WIDE });
+    let plan = cluster.plan();
     assert_eq!(ordered_parts(&plan), [(lost + 1, 0, Some(1))]);
     let counts = SliceCounts { live: lost + 1, under_replicated: 1, at_risk: 1, unavailable: 0, lost };
     assert_eq!(plan.counts, counts);
@@ -433,8 +458,54 @@ fn salvage_from_damaged_copies_is_tried_once_per_other_server() {
     assert_eq!(tried, [3, 4, 5, 6]);
     cluster.slice(2, "copies=2", &[1, 0]);
     let plan = cluster.plan();
-    assert!(cluster.failures.rank(&plan.orders[0]) == (false, false), "no target is to blame");
+    assert!(!cluster.failures.urgency(&plan.orders[0]).has_failed(), "no target is to blame");
     cluster.wait(4, &[1, 3, 4, 5, 6]);
     cluster.failures = Failures::default();
     assert!(cluster.plan().orders.iter().all(|order| order.slice.slice != slice), "server 2 is silent");
+}
+
+#[test]
+fn the_slices_most_at_risk_come_first_whatever_their_batch() {
+    let order = || {
+        let mut cluster = Cluster::new();
+        (1..=4).for_each(|counter| _ = cluster.slice(counter, "copies=4", &[1, 2, 3, 0]));
+        (5..=8).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 0]));
+        (9..=12).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
+        let mut pass = RepairPass::default();
+        let repaired = cluster.run_rounds(&mut pass, 15, &[]);
+        assert!(!pass.is_busy(), "nothing is left");
+        repaired
+    };
+    assert_eq!(order(), [9, 10, 11, 12, 5, 6, 7, 8, 1, 2, 3, 4]);
+    assert_eq!(with_bug("repair-ranks-only-within-a-batch", order)[0], 1);
+}
+
+#[test]
+fn a_new_loss_interrupts_less_urgent_repairs() {
+    let next_after_loss = || {
+        let mut cluster = Cluster::new();
+        cluster.slice(1, "copies=2", &[4, 5]);
+        (2..=16).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 0]));
+        let mut pass = RepairPass::default();
+        assert_eq!(cluster.run_rounds(&mut pass, 5, &[]), [2, 3, 4]);
+        assert!(pass.is_busy());
+        cluster.wait(60, &[1, 2, 3, 5, 6]);
+        cluster.run_rounds(&mut pass, 1, &[])[0]
+    };
+    assert_eq!(next_after_loss(), 1);
+    assert_eq!(with_bug("repair-pass-ignores-new-losses", next_after_loss), 5);
+}
+
+/// Slices 1 to 4 can only be repaired at server 6, which fails.
+#[test]
+fn failing_repairs_neither_block_a_pass_nor_keep_it_busy() {
+    let mut cluster = Cluster::new();
+    (1..=4).for_each(|counter| _ = cluster.slice(counter, "ec=5+1", &[1, 2, 3, 4, 5, 0]));
+    cluster.slice(5, "copies=3", &[1, 2, 0]);
+    let mut pass = RepairPass::default();
+    assert_eq!(cluster.run_rounds(&mut pass, 6, &[6]), [5]);
+    for _ in 0..8 {
+        assert!(cluster.run_rounds(&mut pass, 1, &[6]).is_empty() && !pass.is_busy());
+    }
+    assert_eq!(cluster.run_rounds(&mut pass, 6, &[]).len(), 4);
 }

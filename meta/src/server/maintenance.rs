@@ -2,30 +2,33 @@
 //! inventory, and rebuilds lost parts, as planned by [`crate::collect`] and [`crate::repair`]. Garbage status
 //! and part locations are committed to the log, so overlapping leaders do no harm.
 
+mod health;
+mod rebuild;
 mod scan;
 
 use super::MetaServer;
 use super::chunk_servers::leads;
 use crate::collect::GarbageCollector;
-use crate::command::{CommandKind, Reply};
+use crate::command::CommandKind;
 use crate::files::FileServiceHandle;
-use crate::inventory::{self, StrayTracker};
+use crate::inventory::StrayTracker;
 use crate::registry::ServerLiveness;
-use crate::repair::{self, Failures, Order, RepairLimits, SliceCounts};
+use crate::repair::{Failures, RepairPass, SliceCounts};
 use crate::state::State;
 use futures::future::{join_all, select};
+use health::HealthCursor;
 use mooseng_core::env::{Address, Clock, Env, sleep};
-use mooseng_core::event::Event;
-use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use mooseng_net::convert::PARTS_MAX;
-use mooseng_net::proto::chunk::{
-    ChunkClient, DeletePartsRequest, PartName, PartOutcome, PartSource, RebuildMark, RebuildPartRequest,
-};
+use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The pause between rounds while repairs are waiting.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The limits of one round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,8 +41,11 @@ pub struct MaintenanceConfig {
     pub grace: Duration,
     /// Max parts listed per round.
     pub inventory_max: u32,
-    /// Max slices checked and parts rebuilt per round.
-    pub repair: RepairLimits,
+    /// Max slices checked per round.
+    pub slices_max: usize,
+    /// How long a round starts new rebuilds, and how many run at once on each chunk server.
+    pub repair_time: Duration,
+    pub rebuilds_max: usize,
     /// Timeout of all calls to chunk servers except rebuilds.
     pub call_timeout: Duration,
     pub rebuild_timeout: Duration,
@@ -52,7 +58,9 @@ impl Default for MaintenanceConfig {
             garbage_max: 1_024,
             grace: Duration::from_secs(10),
             inventory_max: PARTS_MAX as u32,
-            repair: RepairLimits { slices_max: 20_000, orders_max: 32 },
+            slices_max: 20_000,
+            repair_time: Duration::from_secs(2),
+            rebuilds_max: 16,
             call_timeout: Duration::from_secs(5),
             rebuild_timeout: Duration::from_secs(60),
         }
@@ -90,18 +98,15 @@ impl ScanCursor {
 struct Cursor {
     collector: GarbageCollector,
     scan: ScanCursor,
-    repair: Option<SliceId>,
+    health: HealthCursor,
+    repair: RepairPass,
     failures: Failures,
-    /// The counts of the current pass so far.
-    counts: SliceCounts,
-    /// The number of unreadable slices in the last round, to log only changes.
-    lost: usize,
 }
 
 pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
-    let mut cursor = Cursor::default();
+    let (mut cursor, mut pause) = (Cursor::default(), server.config.maintenance.pause);
     loop {
-        sleep(&server.env, server.config.maintenance.pause).await;
+        sleep(&server.env, std::mem::replace(&mut pause, server.config.maintenance.pause)).await;
         let Ok(handle) = server.group() else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
         if !leads(&view) {
@@ -113,7 +118,13 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
         let round = MaintenanceRound { server: &server, handle, state, term: view.answer.term };
         round.collect(&mut cursor.collector).await;
         round.scan_inventory(&mut cursor.scan).await;
-        round.repair(&mut cursor).await;
+        round.count(&mut cursor.health);
+        round.forget_stale_damage(&cursor.health);
+        let repair = round.repair(&mut cursor.repair, &mut cursor.failures);
+        select(pin!(repair), pin!(round.keep_counting(&mut cursor.health))).await;
+        if cursor.repair.is_busy() {
+            pause = BUSY_PAUSE;
+        }
     }
 }
 
@@ -177,90 +188,5 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let Some(client) = self.client(server) else { return false };
         let deadline = self.now() + self.server.config.maintenance.call_timeout;
         client.delete(&DeletePartsRequest { server: server.0, parts, mark }, deadline).await.is_ok()
-    }
-
-    async fn repair(&self, cursor: &mut Cursor) {
-        let registry = self.server.with_registry(|registry| registry.clone());
-        let (limits, now) = (self.server.config.maintenance.repair, self.now());
-        cursor.failures.expire(now);
-        let plan = repair::plan(&self.state, &registry, &cursor.failures, now, cursor.repair, limits);
-        cursor.repair = plan.next;
-        cursor.counts.add(plan.counts);
-        if plan.next.is_none() {
-            let counts = std::mem::take(&mut cursor.counts);
-            self.server.with_progress(|progress| progress.counts = Some(counts));
-            // Drop the damage reports for parts that are no longer assigned to their server.
-            let is_stale = |part, server| !inventory::is_assigned(&self.state, part, server);
-            self.server.with_registry(|registry| registry.forget(is_stale));
-        }
-        let count = plan.lost.len();
-        if count != cursor.lost
-            && let Some(slice) = plan.lost.first()
-        {
-            probe!("a slice has too few parts to be read");
-            let text = format!("{count} slices have too few parts to be read, {slice} among them");
-            self.server.env.note(Event::Note(text));
-        }
-        cursor.lost = count;
-        let rebuilds = join_all(plan.orders.iter().map(|order| self.rebuild(order)));
-        let (rebuilt, _) = select(pin!(rebuilds), pin!(self.keep_counting())).await.factor_first();
-        cursor.failures.record(&plan.orders, &rebuilt, self.now());
-    }
-
-    /// Keeps the number of unavailable slices current. A rebuild may wait a minute for a server that has just failed.
-    async fn keep_counting<T>(&self) -> T {
-        let config = &self.server.config.maintenance;
-        let (mut from, mut unavailable) = (None, 0);
-        loop {
-            sleep(&self.server.env, config.pause).await;
-            let registry = self.server.with_registry(|registry| registry.clone());
-            let plan =
-                repair::plan(&self.state, &registry, &Failures::default(), self.now(), from, config.repair);
-            (from, unavailable) = (plan.next, unavailable + plan.counts.unavailable);
-            if from.is_none() {
-                let unavailable = std::mem::take(&mut unavailable);
-                self.server.with_progress(|progress| {
-                    progress.counts = progress.counts.map(|counts| SliceCounts { unavailable, ..counts });
-                });
-            }
-        }
-    }
-
-    /// Rebuilds a part on the target server, then commits its location. Returns whether the rebuild
-    /// succeeded.
-    async fn rebuild(&self, order: &Order) -> bool {
-        let Some(client) = self.client(order.target) else { return false };
-        let address =
-            |server: ServerId| self.state.chunk_server(server).map(|record| record.address.to_string());
-        let source = |(index, server): &(u8, ServerId)| {
-            address(*server).map(|address| PartSource { index: u32::from(*index), address })
-        };
-        let request = RebuildPartRequest {
-            server: order.target.0,
-            slice: order.slice.slice.raw(),
-            index: u32::from(order.index),
-            class: order.slice.class.to_raw(),
-            slice_length: order.slice.length,
-            sources: order.from.iter().filter_map(source).collect(),
-        };
-        let deadline = self.now() + self.server.config.maintenance.rebuild_timeout;
-        let reply = client.rebuild(&request, deadline).await;
-        let rebuilt = reply.is_ok_and(|reply| reply.outcome == PartOutcome::Done as i32);
-        if !plant!("part-moved-before-rebuild", rebuilt, true) {
-            probe!("a part could not be rebuilt");
-            return false;
-        }
-        let (slice, index, source) = (order.slice.slice, order.index, order.source);
-        let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
-        let stays = source == Some(order.target);
-        if stays || matches!(self.handle.propose(moved).await, Ok((Reply::Done, _))) {
-            self.server.with_progress(|progress| progress.repaired += 1);
-            let part = PartId { slice, index };
-            self.server.with_registry(|registry| {
-                registry.clear_damage(part, order.target);
-                source.into_iter().for_each(|source| registry.clear_damage(part, source));
-            });
-        }
-        true
     }
 }

@@ -8,7 +8,7 @@
 use super::address::is_wildcard;
 use super::{MetaServer, MetaServerConfig};
 use crate::group::Members;
-use crate::group::driver::{Channels, inquire};
+use crate::group::driver::inquire;
 use crate::group::records::{GroupCheckpoint, encode_checkpoint, encode_fenced};
 use crate::group::recovery::{RecoveredReplica, Recovery, recover};
 use mooseng_core::env::{Address, Clock, Env, sleep};
@@ -19,6 +19,7 @@ use mooseng_core::{plant, probe};
 use mooseng_net::discovery;
 use mooseng_net::proto::cluster::{ClusterClient, JoinReplicaRequest};
 use mooseng_net::proto::raft::{InquireRequest, RaftClient};
+use mooseng_net::rpc::Channels;
 use mooseng_net::rpc::{CallError, Code};
 use mooseng_storage::{Journal, StreamId};
 use std::time::Duration;

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
-use mooseng_meta::group::driver::{self, Channels, DriverConfig, GroupInit, RaftGroup};
+use mooseng_meta::group::driver::{self, DriverConfig, GroupInit, RaftGroup};
 use mooseng_meta::group::handle::{Denied, Input, Responder};
 use mooseng_meta::group::inbox::Lane;
 use mooseng_meta::group::machine::{AppliedEntry, ReplicatedState, StateMachine};
 use mooseng_meta::group::records::{GroupCheckpoint, encode_checkpoint};
 use mooseng_meta::group::recovery::{Recovery, recover};
 use mooseng_meta::group::{Members, Replica};
+use mooseng_net::rpc::Channels;
 use mooseng_sim::machine::{MachineConfig, NodeConfig, Sim, SimEnv};
 use mooseng_storage::{Journal, JournalConfig, snapshot};
 use std::time::Duration;

@@ -11,37 +11,16 @@ use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::raft::{RaftClient, RaftMessage};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_net::rpc::{CallError, Channels};
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Buggify drops at most one in this many messages.
 const LOST_ONE_IN: u64 = 7;
 /// A peer is silent after this long without a message.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-
-/// One channel per address.
-#[derive(Clone)]
-pub struct Channels<E: Env> {
-    env: E,
-    config: ChannelConfig,
-    channels: Arc<Mutex<BTreeMap<Address, Channel<E>>>>,
-}
-
-impl<E: Env> Channels<E> {
-    pub fn new(env: E, config: ChannelConfig) -> Self {
-        Self { env, config, channels: Arc::default() }
-    }
-
-    pub fn to(&self, address: &Address) -> Channel<E> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let connect = || Channel::new(&self.env, address.clone(), self.config);
-        channels.entry(address.clone()).or_insert_with(connect).clone()
-    }
-}
 
 /// The replicas a group's task knows how to reach.
 pub(super) struct Peers<E: Env> {

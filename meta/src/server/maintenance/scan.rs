@@ -55,7 +55,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
             return;
         };
         let page = page(server, scan.after, &reply);
-        let found = inventory::compare(&self.state, &page, config.repair.slices_max);
+        let found = inventory::compare(&self.state, &page, config.slices_max);
         if !found.garbage.is_empty() {
             probe!("inventory scan finds garbage parts");
             self.delete_named(server, names(&found.garbage), None).await;

@@ -1,0 +1,99 @@
+//! Executes repairs. Each target server works through its own orders, several at a time.
+
+use super::MaintenanceRound;
+use crate::command::{CommandKind, Reply};
+use crate::repair::{self, Failures, Order, RepairPass, RepairPlan};
+use futures::future::{join_all, ready};
+use futures::stream::{self, StreamExt};
+use mooseng_core::env::Env;
+use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
+use mooseng_net::proto::chunk::{PartOutcome, PartSource, RebuildPartRequest};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Planning more slices than this would delay the group's task, so it runs on another thread.
+const INLINE_SLICES_MAX: usize = 1_000;
+/// The size of a slice's record, which determines the cost of planning.
+const SLICE_BYTES: usize = 40;
+
+impl<E: Env> MaintenanceRound<'_, E> {
+    /// Repairs one batch of slices. No rebuild outlasts the round: [`crate::inventory`] relies on that.
+    pub(super) async fn repair(&self, pass: &mut RepairPass, failures: &mut Failures) {
+        failures.expire(self.now());
+        let lost =
+            self.server.with_registry(|registry| repair::lost_servers(&self.state, registry, self.now()));
+        let mut plan = self.plan(pass.begin_batch(lost), failures.clone()).await;
+        let orders = pass.select(&mut plan, failures);
+        let (selected, end) = (orders.len(), self.now() + self.server.config.maintenance.repair_time);
+        let mut queues: BTreeMap<ServerId, Vec<Order>> = BTreeMap::new();
+        orders.into_iter().for_each(|order| queues.entry(order.target).or_default().push(order));
+        let results = join_all(queues.into_values().map(|queue| self.rebuild_queue(queue, end))).await;
+        let (started, succeeded): (Vec<Order>, Vec<bool>) = results.into_iter().flatten().unzip();
+        failures.record(&started, &succeeded, self.now());
+        pass.end_batch(plan.next, selected, &succeeded);
+    }
+
+    async fn plan(&self, from: Option<SliceId>, failures: Failures) -> RepairPlan {
+        let (state, registry) = (self.state.clone(), self.server.with_registry(|registry| registry.clone()));
+        let (now, slices_max) = (self.now(), self.server.config.maintenance.slices_max);
+        let plan = move || repair::plan(&state, &registry, &failures, now, from, slices_max);
+        if self.state.slices_from(from).nth(INLINE_SLICES_MAX).is_none() {
+            return plan();
+        }
+        self.server.env.compute(slices_max * SLICE_BYTES, plan).await
+    }
+
+    /// Starts the orders of one target until `end`, and returns their results. It also stops after a few failures.
+    /// Otherwise a dead target would fail all its slices, and the planner would rank them last.
+    async fn rebuild_queue(&self, queue: Vec<Order>, end: Instant) -> Vec<(Order, bool)> {
+        let (rebuilds_max, failed) = (self.server.config.maintenance.rebuilds_max, &AtomicUsize::new(0));
+        let may_start = move || self.now() < end && failed.load(Ordering::Relaxed) < rebuilds_max;
+        let rebuilds =
+            stream::iter(queue).take_while(move |_| ready(may_start())).map(move |order| async move {
+                let succeeded = self.rebuild(&order).await;
+                failed.fetch_add(usize::from(!succeeded), Ordering::Relaxed);
+                (order, succeeded)
+            });
+        rebuilds.buffer_unordered(rebuilds_max).collect().await
+    }
+
+    /// Rebuilds a part on the target server, then commits its location. Returns whether the rebuild
+    /// succeeded.
+    pub(super) async fn rebuild(&self, order: &Order) -> bool {
+        let Some(client) = self.client(order.target) else { return false };
+        let address =
+            |server: ServerId| self.state.chunk_server(server).map(|record| record.address.to_string());
+        let source = |(index, server): &(u8, ServerId)| {
+            address(*server).map(|address| PartSource { index: u32::from(*index), address })
+        };
+        let request = RebuildPartRequest {
+            server: order.target.0,
+            slice: order.slice.slice.raw(),
+            index: u32::from(order.index),
+            class: order.slice.class.to_raw(),
+            slice_length: order.slice.length,
+            sources: order.from.iter().filter_map(source).collect(),
+        };
+        let deadline = self.now() + self.server.config.maintenance.rebuild_timeout;
+        let reply = client.rebuild(&request, deadline).await;
+        let rebuilt = reply.is_ok_and(|reply| reply.outcome == PartOutcome::Done as i32);
+        if !plant!("part-moved-before-rebuild", rebuilt, true) {
+            probe!("a part could not be rebuilt");
+            return false;
+        }
+        let (slice, index, source) = (order.slice.slice, order.index, order.source);
+        let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
+        let stays = source == Some(order.target);
+        if stays || matches!(self.handle.propose(moved).await, Ok((Reply::Done, _))) {
+            self.server.with_progress(|progress| progress.repaired += 1);
+            let part = PartId { slice, index };
+            self.server.with_registry(|registry| {
+                registry.clear_damage(part, order.target);
+                source.into_iter().for_each(|source| registry.clear_damage(part, source));
+            });
+        }
+        true
+    }
+}
