@@ -31,11 +31,10 @@ impl<E: Env> ClusterService<E> {
         let state =
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
         match self.server.replicas.get(group) {
-            None => state(ReplicaState::Absent),
+            None | Some(HostedReplica::Lost(None)) => state(ReplicaState::Absent),
             Some(HostedReplica::Starting) => state(ReplicaState::Unspecified),
-            Some(HostedReplica::Lost(replica)) => {
-                let replica = replica.map_or(0, |replica| replica.0);
-                GroupStatus { replica, ..state(ReplicaState::Damaged) }
+            Some(HostedReplica::Lost(Some(replica))) => {
+                GroupStatus { replica: replica.0, ..state(ReplicaState::Damaged) }
             }
             Some(HostedReplica::Serving(handle)) => match handle.view().await {
                 Ok(view) => group_status(group, &view),

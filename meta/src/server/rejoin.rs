@@ -25,6 +25,8 @@ use mooseng_storage::{Journal, StreamId};
 use std::time::Duration;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A longer wait for a leader is logged once. An election takes less.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_JITTER_MS: u64 = 200;
 
@@ -55,12 +57,14 @@ pub(super) async fn rejoin<E: Env>(
         append(encode_fenced(&lost.why)).await?;
     }
     let seeds = seeds(&server.config, &lost.members);
-    if seeds.is_empty() {
-        env.note(Event::Note(format!(
-            "{group}: no other server is known; restart this one with --join to rejoin"
-        )));
-    }
-    if !server.config.rejoin || seeds.is_empty() {
+    let obstacle = match (server.config.rejoin, seeds.is_empty()) {
+        (true, false) => None,
+        (true, true) => Some(("no other server is known", "--join")),
+        (false, false) => Some(("rejoin is off", "--rejoin=true")),
+        (false, true) => Some(("rejoin is off, and no other server is known", "--rejoin=true and --join")),
+    };
+    if let Some((why, flags)) = obstacle {
+        env.note(Event::Note(format!("{group}: {why}; to join the group, restart this server with {flags}")));
         return None;
     }
     let old = plant!("rejoins-under-old-id", None, lost.old);
@@ -112,7 +116,8 @@ async fn ask_replica<E: Env>(
     let env = &server.env;
     // A server must never get the same id twice, so each incarnation needs a different nonce. The seed
     // therefore depends on the time.
-    let time = env.clock().now().as_nanos() ^ (env.clock().wall().0 as u64).rotate_left(32);
+    let began = env.clock().now();
+    let time = began.as_nanos() ^ (env.clock().wall().0 as u64).rotate_left(32);
     let mut rng = env.rng("join", time);
     let nonce = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
     let request = JoinReplicaRequest {
@@ -123,10 +128,20 @@ async fn ask_replica<E: Env>(
     };
     let mut next = rng.below(seeds.len() as u64) as usize;
     let mut hint: Option<Address> = None;
+    let mut is_reported = false;
     loop {
+        let now = env.clock().now();
+        if !is_reported && now.since(began) >= REPORT_AFTER {
+            is_reported = true;
+            let seeds = seeds.iter().map(Address::as_str).collect::<Vec<_>>().join(", ");
+            env.note(Event::Note(format!(
+                "{group}: waiting to join: found no leader through {seeds}; start the metadata servers, or \
+                 restart this one with their current addresses in --join"
+            )));
+        }
         let address = hint.take().unwrap_or_else(|| seeds[next % seeds.len()].clone());
         let client = ClusterClient::new(server.channels.to(&address));
-        match client.join_replica(&request, env.clock().now() + CALL_TIMEOUT).await {
+        match client.join_replica(&request, now + CALL_TIMEOUT).await {
             Ok(reply) if reply.replica != 0 => {
                 return (ReplicaId(reply.replica), ask_members(server, group, &address, seeds).await);
             }
