@@ -65,7 +65,8 @@ impl SyncFailures {
 }
 
 impl RealDisk {
-    /// Opens an existing directory and locks it exclusively. Must be called on a tokio runtime.
+    /// Opens an existing directory, locks it exclusively and makes its name durable. Must be called on a tokio
+    /// runtime.
     pub fn open(path: &Path) -> Result<Self, StartError> {
         let refuse =
             |what: String, remedy| StartError::Data { path: path.display().to_string(), what, remedy };
@@ -80,6 +81,9 @@ impl RealDisk {
                 "stop that process, or give each one a directory of its own",
             ),
             other => refuse(other.to_string(), "use a file system that supports flock"),
+        })?;
+        sync_ancestors(path).map_err(|error| {
+            refuse(format!("cannot sync the directories above it: {error}"), "check the disk")
         })?;
         let root = Root { path: path.to_owned(), directory, failures: SyncFailures::default() };
         Ok(Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) })
@@ -161,6 +165,20 @@ impl Root {
 fn open_directory(path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(File::from(rustix::fs::open(path, flags, Mode::empty())?))
+}
+
+/// Syncs the directories above `path` on its file system. If `path` is new, a power cut could otherwise remove it
+/// with all its synced files. Skips directories that this user may not read.
+fn sync_ancestors(path: &Path) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let device = path.metadata()?.dev();
+    for directory in path.ancestors().skip(1).flat_map(open_directory) {
+        if directory.metadata()?.dev() != device {
+            break;
+        }
+        directory.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Folds a UUID like `f399e1c2-18ea-4d8c-828b-470d781ef974` into 64 bits.
