@@ -6,7 +6,7 @@ use crate::group::machine::StateMachine;
 use crate::group::members::ReplicaLiveness;
 use crate::group::replica::{OutgoingMessage, Stepped};
 use bytes::Bytes;
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
@@ -36,6 +36,8 @@ pub(super) struct Peers<E: Env> {
     heard: BTreeMap<ReplicaId, Instant>,
     /// When this replica was elected, or resumed after a pause. A peer's silence counts from then.
     pub(super) listening_since: Instant,
+    /// When this replica last learned of a new member.
+    newest_member_at: Instant,
     sent: u64,
     /// The local disk is too full for the state to grow. `full_peers` have reported the same.
     pub(super) full: bool,
@@ -54,6 +56,7 @@ impl<E: Env> Peers<E> {
             unreachable: BTreeSet::new(),
             heard: BTreeMap::new(),
             listening_since: Instant::ZERO,
+            newest_member_at: Instant::ZERO,
             sent: 0,
             full: false,
             full_peers: BTreeSet::new(),
@@ -66,6 +69,7 @@ impl<E: Env> Peers<E> {
             if !known && replica != self.own {
                 let client = RaftClient::new(self.channels.to(&member.address));
                 self.addresses.insert(replica, (member.address.clone(), client));
+                self.newest_member_at = self.env.clock().now();
             }
         }
     }
@@ -98,8 +102,11 @@ impl<E: Env> Peers<E> {
         }
     }
 
+    /// A replica is alive only if it was heard after the newest member joined. Otherwise a replacement that
+    /// starts right after the old server stops would become an additional voter.
     pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> ReplicaLiveness {
-        if self.heard_within(replica, SILENT_AFTER, now) {
+        let is_heard_since_join = self.heard.get(&replica).is_some_and(|at| *at >= self.newest_member_at);
+        if is_heard_since_join && self.heard_within(replica, SILENT_AFTER, now) {
             ReplicaLiveness::Alive
         } else if self.heard_within(replica, dead_after, now) || now < self.listening_since + dead_after {
             ReplicaLiveness::Silent
