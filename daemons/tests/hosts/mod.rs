@@ -1,27 +1,60 @@
-//! Metadata servers that an operator starts one by one, as docs/operations.md describes.
+//! Servers that an operator starts one by one, as docs/operations.md describes.
+
+mod disk;
+mod power;
+mod replacement;
+mod site;
+mod writers;
 
 use crate::binary::{mooseng, run, stdout};
 use crate::support::{self, KillOnDrop, TempDir, wait_for};
+use disk::ForgetfulDisk;
 use serde_json::Value;
-use std::process::{Command, Output, Stdio};
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Output};
 
 struct Host {
     number: String,
     address: String,
     server: Option<KillOnDrop>,
-    data: TempDir,
+    disk: Option<ForgetfulDisk>,
+    /// Holds the server's log and the mount point of its disk.
+    directory: TempDir,
 }
 
 impl Host {
     fn new(number: u32) -> Self {
         let address = support::address().to_string();
-        Self { number: number.to_string(), address, data: TempDir::fresh(), server: None }
+        Self { number: number.to_string(), address, server: None, disk: None, directory: TempDir::fresh() }
+    }
+
+    fn with_forgetful_disk(number: u32) -> Self {
+        let mut host = Self::new(number);
+        let point = host.directory.path().join("disk");
+        fs::create_dir(&point).expect("mkdir");
+        host.disk = Some(ForgetfulDisk::mount(&point));
+        host
+    }
+
+    fn disk(&self) -> &ForgetfulDisk {
+        self.disk.as_ref().expect("a forgetful disk")
+    }
+
+    fn data(&self) -> PathBuf {
+        self.directory.path().join("disk/mooseng/data")
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
     fn command(&self, name: &str, options: &[&str]) -> Command {
-        let mut command =
-            mooseng(&[name, "--server", &self.number, "--listen", &self.address, "--lost-after", "3s"]);
-        command.args(["--journal-segment", "1MiB", "--data"]).arg(self.data.path()).args(options);
+        let mut command = mooseng(&[name, "--server", &self.number, "--listen", &self.address]);
+        if name != "chunk" {
+            command.args(["--journal-segment", "1MiB"]);
+        }
+        command.arg("--data").arg(self.data()).args(options);
         command
     }
 
@@ -29,28 +62,57 @@ impl Host {
         self.command("format", options).output().expect("the binary starts")
     }
 
+    /// Starts a metadata server.
     fn start(&mut self, options: &[&str]) {
-        let server = self.command("meta", options).stderr(Stdio::null()).spawn();
+        fs::create_dir_all(self.data()).expect("mkdir");
+        self.spawn("meta", options);
+    }
+
+    fn spawn(&mut self, role: &str, options: &[&str]) {
+        let log = fs::File::options().create(true).append(true).open(self.directory.path().join("log"));
+        let server = self.command(role, options).stderr(log.expect("open")).spawn();
         self.server = Some(KillOnDrop(server.expect("the binary starts")));
+    }
+
+    /// Sends SIGKILL to a server that must still be running, and does not wait.
+    fn kill(&mut self) {
+        let KillOnDrop(server) = self.server.as_mut().expect("a started server");
+        assert_eq!(server.try_wait().expect("try_wait"), None, "server {} has exited", self.number);
+        server.kill().expect("kill");
     }
 
     fn stop(&mut self) {
         self.server = None;
     }
 
+    /// This metadata server's view of its group; null if it does not respond.
+    fn group(&self) -> Value {
+        status(&self.address)["servers"][0]["groups"][0].clone()
+    }
+
     /// Waits until this server is one of three voters.
     fn wait_for_three_voters(&self) {
-        let status = || {
-            serde_json::from_slice(&run(&["status", "--json", "--metadata", &self.address]).stdout)
-                .expect("JSON")
-        };
-        wait_for("the server is one of three voters", status, |status: &Value| {
-            let group = &status["servers"][0]["groups"][0];
+        let is_voter = |group: &Value| {
             group["voters"]
                 .as_array()
                 .is_some_and(|voters| voters.len() == 3 && voters.contains(&group["replica"]))
-        });
+        };
+        wait_for("the server is one of three voters", || self.group(), is_voter);
     }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        // A server cannot die during a stalled sync.
+        self.disk.iter().for_each(ForgetfulDisk::power_off);
+        if std::thread::panicking() {
+            eprintln!("log of server {}:\n{}", self.number, self.log());
+        }
+    }
+}
+
+fn status(servers: &str) -> Value {
+    serde_json::from_slice(&run(&["status", "--json", "--metadata", servers]).stdout).expect("JSON")
 }
 
 /// Builds a cluster. Returns its hosts, their addresses and its ID.
@@ -60,7 +122,7 @@ fn three_hosts() -> ([Host; 3], String, String) {
     let printed = stdout(hosts[0].format(&[]));
     let cluster = printed.split_whitespace().last().expect("the cluster ID").to_owned();
     for host in &mut hosts {
-        host.start(&["--join", &all, "--cluster", &cluster]);
+        host.start(&["--join", &all, "--cluster", &cluster, "--lost-after", "3s"]);
     }
     hosts.iter().for_each(Host::wait_for_three_voters);
     (hosts, all, cluster)
@@ -75,12 +137,12 @@ fn ns(servers: &str, command: &str, path: &str) -> usize {
 #[test]
 fn a_server_with_a_new_disk_cannot_vote_acknowledged_changes_away() {
     let (mut hosts, all, cluster) = three_hosts();
-    let options = ["--join", &all, "--cluster", &cluster];
+    let options = ["--join", &all, "--cluster", &cluster, "--lost-after", "3s"];
     hosts[1].stop();
     (0..20).for_each(|number| _ = ns(&all, "mkdir", &format!("/d{number}")));
     hosts[2].stop();
     hosts[0].stop();
-    hosts[2].data = TempDir::fresh();
+    hosts[2].directory = TempDir::fresh();
     assert!(!hosts[2].format(&["--cluster", &cluster]).status.success());
     hosts[1].start(&options);
     hosts[2].start(&options);
@@ -97,9 +159,22 @@ fn all_servers_can_be_replaced_in_turn() {
     for (host, number) in hosts.iter_mut().zip(4..) {
         ns(&all, "mkdir", &format!("/d{number}"));
         *host = Host::new(number);
-        host.start(&["--join", &all, "--cluster", &cluster]);
+        host.start(&["--join", &all, "--cluster", &cluster, "--lost-after", "3s"]);
         host.wait_for_three_voters();
         all = format!("{},{}", all.split_once(',').expect("three addresses").1, host.address);
     }
     assert_eq!(ns(&all, "ls", "/"), 3);
+}
+
+#[test]
+fn a_server_that_cannot_join_logs_why() {
+    let (mut host, dead) = (Host::new(2), support::address().to_string());
+    let no_leader = format!("waiting to join: found no leader through {dead}; ");
+    let is_off = "rejoin is off; to join the group, restart this server with --rejoin=true\n";
+    for (rejoin, line) in [("--rejoin=true", no_leader.as_str()), ("--rejoin=false", is_off)] {
+        host.start(&["--join", &dead, "--cluster", "7", rejoin]);
+        wait_for("the server logs the reason", || host.log(), |log| log.contains(line));
+        wait_for("`status` shows no replica", || host.group(), |group| group["state"] == "absent");
+        host.stop();
+    }
 }

@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Prints the reason if mount tests cannot run here.
-fn can_mount(case: &str) -> bool {
+pub(crate) fn can_mount(case: &str) -> bool {
     let can_mount = rustix::process::geteuid().is_root() && Path::new("/dev/fuse").exists();
     if !can_mount {
         eprintln!("skipped: {case}: needs root and /dev/fuse");
@@ -116,8 +116,8 @@ impl Mounted {
 }
 
 /// An additional mount of the same cluster.
-struct ExtraMount {
-    point: TempDir,
+pub(crate) struct ExtraMount {
+    pub(crate) point: TempDir,
     process: Child,
 }
 
@@ -126,7 +126,7 @@ impl ExtraMount {
         Self::start_at(&cluster.addresses(), options)
     }
 
-    fn start_at(servers: &str, options: &[&str]) -> Self {
+    pub(crate) fn start_at(servers: &str, options: &[&str]) -> Self {
         let point = TempDir::fresh();
         let mut process = mooseng(&["mount", "--meta", servers])
             .args(options)

@@ -17,8 +17,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
-static COUNT: AtomicU32 = AtomicU32::new(0);
-
 /// A longer wait counts as a hang, even on a busy machine.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(120);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -77,6 +75,7 @@ impl TempDir {
     }
 
     pub(crate) fn beneath(parent: &Path) -> Self {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("mooseng-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let path = parent.join(name);
         std::fs::create_dir(&path).expect("create a temporary directory");
@@ -101,6 +100,7 @@ impl Drop for TempDir {
 /// A unique loopback address. It varies the host, because another process could take a port that was found
 /// free.
 pub(crate) fn address() -> Address {
+    static COUNT: AtomicU32 = AtomicU32::new(0);
     let (process, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
     let [a, b] = [process % 250 + 1, process / 250 % 250];
     assert!(count < 250, "out of loopback addresses");
