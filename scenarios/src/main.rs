@@ -300,7 +300,7 @@ fn replay(args: ReplayArgs) -> Result<bool, String> {
     if let Some(path) = args.html {
         let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
         let page =
-            report.html(&plan, format!("cargo sim {command}")).ok_or("no timeline: the run panicked")?;
+            report.html(&plan, format!("cargo sim {command}")).ok_or("no timeline: the set-up panicked")?;
         std::fs::write(&path, page).map_err(|error| format!("{}: {error}", path.display()))?;
         errln!("wrote {}", path.display());
     }

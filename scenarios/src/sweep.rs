@@ -10,9 +10,7 @@ use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{Report, RunOptions, run};
 use mooseng_sim::shrink::shrink;
-use std::cell::{Cell, RefCell};
 use std::io::IsTerminal;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -113,36 +111,10 @@ pub(crate) fn thread_time() -> Duration {
     Duration::from_nanos(nanos.unwrap_or(0))
 }
 
-thread_local! {
-    static CATCHING: Cell<bool> = const { Cell::new(false) };
-    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-}
-
-/// Runs a plan; a panic of the logic or the simulator becomes a failure of the oracle `panic`.
+/// Runs a plan. Unlike [`run`], also reports a panic while the cluster is set up or dropped.
 pub fn run_caught(plan: &Plan, options: &RunOptions) -> Report {
-    static HOOK: std::sync::Once = std::sync::Once::new();
-    HOOK.call_once(|| {
-        let previous_hook = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            if !CATCHING.get() {
-                return previous_hook(panic);
-            }
-            let place = panic.location().map(|location| format!("{}:{}", location.file(), location.line()));
-            let text =
-                format!("{} at {}", panic.payload_as_str().unwrap_or("a panic"), place.unwrap_or_default());
-            PANIC.set(Some(text));
-        }));
-    });
-    CATCHING.set(true);
-    let result = catch_unwind(AssertUnwindSafe(|| run(plan, options)));
-    CATCHING.set(false);
-    match result {
-        Ok(report) => report,
-        Err(_) => {
-            let what = PANIC.take().unwrap_or_else(|| "a panic without a message".to_owned());
-            Report { failure: Some(Violation::panic(what)), ..Report::default() }
-        }
-    }
+    mooseng_sim::panic::catch(|| run(plan, options))
+        .unwrap_or_else(|what| Report { failure: Some(Violation::panic(what)), ..Report::default() })
 }
 
 /// Shrinks a failing plan. Also returns the number of runs that this took.

@@ -9,6 +9,7 @@ pub mod history;
 pub mod machine;
 pub mod model;
 pub mod oracle;
+pub mod panic;
 pub mod plan;
 pub mod run;
 pub mod shrink;

@@ -159,7 +159,7 @@ impl Report {
     }
 }
 
-/// Runs a plan under each of its schedules until one fails.
+/// Runs a plan under each of its schedules until one fails. A panic is a failure of the oracle `panic`.
 pub fn run(plan: &Plan, options: &RunOptions) -> Report {
     let planted = plan.planted.as_deref().and_then(crate::bugs::find);
     let mut last = Report::default();

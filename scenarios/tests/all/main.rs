@@ -11,3 +11,4 @@ mod output;
 mod stories;
 mod swarm;
 mod testbed;
+mod traces;

@@ -15,6 +15,7 @@ mod workload;
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::parts::find_mismatch;
 use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation};
+use crate::panic;
 use crate::plan::{FaultBudget, NodeName, Plan, WIRE_VERSION};
 use crate::run::{Reached, Report, RunOptions, RunTrace, shortened};
 use crate::trace::TraceRecorder;
@@ -61,7 +62,16 @@ const POLLS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a plan under one schedule.
 pub(crate) fn run(plan: &Plan, schedule: u64, options: &RunOptions) -> Report {
-    ClusterRun::new(plan, schedule, options).execute()
+    let mut run = ClusterRun::new(plan, schedule, options);
+    match panic::catch(|| run.execute()) {
+        Ok(failure) => run.report(failure),
+        Err(message) => {
+            let report = run.report(Some(run.panicked(message)));
+            // Destructors may panic on what the first panic left behind. The first one is the cause.
+            let _ = panic::catch(|| drop(run));
+            report
+        }
+    }
 }
 
 struct ClusterRun<'a> {
@@ -145,7 +155,7 @@ impl<'a> ClusterRun<'a> {
         }
     }
 
-    fn execute(mut self) -> Report {
+    fn execute(&mut self) -> Option<Violation> {
         self.servers.boot(&mut self.sim, &self.record);
         self.chunk_servers.boot(&mut self.sim, self.compactors.as_ref());
         for (node, client) in &self.clients {
@@ -166,7 +176,16 @@ impl<'a> ClusterRun<'a> {
             self.lose_servers();
             failure = self.record.violation();
         }
-        self.report(failure.map(shortened))
+        failure
+    }
+
+    /// Adds the time, the node and the task to the message of a panic.
+    fn panicked(&self, message: String) -> Violation {
+        let what = match self.sim.polling() {
+            Some((node, task)) => format!("{}, task `{task}`: {message}", self.sim.name(node)),
+            None => message,
+        };
+        Violation { at: self.sim.now(), ..Violation::panic(what) }
     }
 
     fn has_failed(&self) -> bool {
@@ -433,7 +452,8 @@ impl<'a> ClusterRun<'a> {
         })
     }
 
-    fn report(mut self, failure: Option<Violation>) -> Report {
+    fn report(&mut self, failure: Option<Violation>) -> Report {
+        let failure = failure.map(shortened);
         let stats = self.sim.take_stats();
         let trace = self.options.trace.then(|| self.build_trace(failure.as_ref()));
         let (operations, failovers) =
