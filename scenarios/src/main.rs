@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "a command line reads and writes files")]
 
 use clap::{Args, Parser, Subcommand};
+use mooseng_scenarios::filter::TraceFilter;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
 use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, draw, errln, exhaustive, outln, output};
 use mooseng_sim::oracle::Violation;
@@ -124,6 +125,8 @@ struct ReplayArgs {
     /// Print one line per event.
     #[arg(long)]
     trace: bool,
+    #[command(flatten)]
+    filter: TraceFilter,
     /// Print every scheduler turn, including tasks and timers.
     #[arg(long)]
     turns: bool,
@@ -295,7 +298,7 @@ fn replay(args: ReplayArgs) -> Result<bool, String> {
         trace.turns.iter().for_each(|line| outln!("{line}"));
     }
     if let (true, Some(trace)) = (args.trace, &report.trace) {
-        trace.lines.iter().for_each(|line| outln!("{line}"));
+        trace.lines.iter().filter(|line| args.filter.matches(line)).for_each(|line| outln!("{line}"));
     }
     if let Some(path) = args.html {
         let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");

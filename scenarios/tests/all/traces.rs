@@ -22,3 +22,24 @@ fn a_panic_is_reported_with_its_node_time_and_events() {
     assert!(lines.last().unwrap().contains("VIOLATION: G9 panic: client-1"));
     assert!(report.html(&plan, String::new()).is_some());
 }
+
+#[test]
+fn filters_select_lines_by_node_kind_and_time() {
+    let trace = |options: &str| -> Vec<String> {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_cargo-sim"));
+        command.args("replay swarm --seed 1 --trace".split(' ')).args(options.split_whitespace());
+        let text = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        text.lines().filter(|line| line.starts_with('+')).map(str::to_owned).collect()
+    };
+    let all = trace("");
+    let by_kind = ["call", "state", "fault", "network,disk"].map(|kind| trace(&format!("--kind {kind}")));
+    assert!(by_kind.iter().all(|lines| !lines.is_empty()));
+    assert_eq!(by_kind.iter().map(Vec::len).sum::<usize>(), all.len());
+    let is_wanted = |line: &String| {
+        let seconds: f64 = line[1..11].trim().parse().unwrap();
+        (2.5..=9.0).contains(&seconds) && ["meta-1", "client-2", "-"].contains(&line[13..22].trim())
+    };
+    let wanted: Vec<String> = all.into_iter().filter(is_wanted).collect();
+    assert!(!wanted.is_empty());
+    assert_eq!(trace("--node meta-1,client-2 --since 2.5 --until 9"), wanted);
+}
