@@ -40,7 +40,7 @@ impl TraceFilter {
     pub fn matches(&self, line: &Line) -> bool {
         let kind = match &line.what {
             LineKind::Violation(_) => return true,
-            LineKind::Called { .. } | LineKind::Ended { .. } => TraceKind::Call,
+            LineKind::Called { .. } | LineKind::Ended { .. } | LineKind::File { .. } => TraceKind::Call,
             LineKind::Event(event) => match event {
                 SimEvent::Logic(_) | SimEvent::Poll { .. } | SimEvent::Timer => TraceKind::State,
                 SimEvent::Machine(_) => TraceKind::Fault,

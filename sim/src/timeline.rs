@@ -94,7 +94,7 @@ impl Timeline {
         if operation.is_none() && expected.is_none() {
             return String::new();
         }
-        let input = operation.map_or("The state at the end".to_owned(), |operation| {
+        let input = operation.map_or("The observation that failed the check".to_owned(), |operation| {
             let called = format!("called at {}", operation.called);
             let ended = operation.ended().map_or(String::new(), |at| format!(", ended at {at}"));
             let input = trace::describe_input(&operation.input);
@@ -144,6 +144,7 @@ const CANVAS: &str = "<section class=\"stage\"><div class=\"tools\">\
     <span id=\"hint\">drag to move, wheel to zoom, hover for details</span></div>\
     <canvas id=\"canvas\"></canvas><div id=\"tip\"></div>\
     <p class=\"legend\"><i class=\"changed\"></i>changed<i class=\"read\"></i>read\
+    <i class=\"file\"></i>file operation\
     <i class=\"refused\"></i>refused<i class=\"unknown\"></i>no reply<i class=\"failed\"></i>violation\
     <i class=\"leader\"></i>leader<i class=\"down\"></i>down<i class=\"paused\"></i>paused\
     <i class=\"fault\"></i>fault</p></section>";

@@ -21,6 +21,8 @@ pub enum LineKind {
     Called { number: usize, text: String },
     /// The call with this number ended.
     Ended { number: usize, text: String },
+    /// A client began an operation on an open file or a mount.
+    File { text: String, ended: Option<Instant> },
     /// A guarantee was violated.
     Violation(String),
 }
@@ -40,6 +42,11 @@ pub struct TraceRecorder {
 }
 
 impl TraceRecorder {
+    /// Starts with lines that were collected during the run.
+    pub fn new(lines: Vec<Line>) -> Self {
+        Self { lines }
+    }
+
     pub fn record(&mut self, at: Instant, who: Option<NodeName>, event: SimEvent<NodeName>) {
         self.lines.push(Line { at, who, what: LineKind::Event(event) });
     }
@@ -96,6 +103,8 @@ impl fmt::Display for LineKind {
             LineKind::Event(other) => other.fmt(f),
             LineKind::Called { number, text } => write!(f, "[{number}] {text}"),
             LineKind::Ended { number, text } => write!(f, "[{number}] = {text}"),
+            LineKind::File { text, ended: Some(at) } => write!(f, "{text} (ends at {at})"),
+            LineKind::File { text, ended: None } => write!(f, "{text} (does not end)"),
             LineKind::Violation(text) => write!(f, "VIOLATION: {text}"),
         }
     }

@@ -1,5 +1,10 @@
 //! What the trace and the timeline page show about a run.
 
+use mooseng_core::id::InodeId;
+use mooseng_core::time::Instant;
+use mooseng_scenarios::draw;
+use mooseng_sim::model::contents::{DataChange, SeenRead, bytes_of};
+use mooseng_sim::oracle::{Judge, RunSettings};
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{RunOptions, run};
 use std::time::Duration;
@@ -42,4 +47,37 @@ fn filters_select_lines_by_node_kind_and_time() {
     let wanted: Vec<String> = all.into_iter().filter(is_wanted).collect();
     assert!(!wanted.is_empty());
     assert_eq!(trace("--node meta-1,client-2 --since 2.5 --until 9"), wanted);
+}
+
+#[test]
+fn the_page_shows_file_operations() {
+    for scenario in ["cluster", "mounts"] {
+        let plan = draw(scenario, 1);
+        let page = run(&plan, &TRACED).html(&plan, String::new()).unwrap();
+        assert!(page.matches(r#""kind":"file""#).count() > 10, "{scenario}");
+        assert!(page.contains("read all files (ends at"), "{scenario}");
+    }
+}
+
+#[test]
+fn a_wrong_read_is_reported_with_the_expected_and_received_bytes() {
+    let (file, mut judge) = (InodeId::ROOT, Judge::new(&RunSettings::default()));
+    let model = judge.contents();
+    for _ in 0..2 {
+        let now = model.tick();
+        let id = model.begin(file, 0, 1, DataChange::Write { offset: 0, length: 4 }, now);
+        model.committed(file, id, now);
+    }
+    let (old, new, now) = (bytes_of(1, 0, 4), bytes_of(2, 0, 4), model.tick());
+    let mut report = |bytes: &[u8]| {
+        let read =
+            SeenRead { file, client: 1, opened: now, began: now, ended: now, offset: 0, wanted: 4, bytes };
+        judge.read(Instant::ZERO, &read, false).unwrap_err()
+    };
+    for wrong in [&old[..], b"junk"] {
+        let violation = report(wrong);
+        assert!(violation.what.contains(&format!("{wrong:02x?}")), "{violation}");
+        assert_eq!(violation.expected, Some(format!("{new:02x?} of change 2 at offset 0")));
+    }
+    assert_eq!(report(&new[..3]).expected.unwrap(), "more than 3 bytes from offset 0");
 }

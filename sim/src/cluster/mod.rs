@@ -487,7 +487,7 @@ impl<'a> ClusterRun<'a> {
     fn build_trace(&mut self, failure: Option<&Violation>) -> RunTrace {
         let history = self.record.judge(|judge| judge.history().clone());
         let lines = self.sim.take_lines();
-        let mut recorder = TraceRecorder::default();
+        let mut recorder = TraceRecorder::new(self.monitor.file_operations());
         recorder.machine(&lines, |node| self.monitor.member(node));
         recorder.history(&history);
         if let Some(failure) = failure {

@@ -8,9 +8,11 @@ use crate::lock;
 use crate::machine::{Control, Fault, MachineEvent, NodeId, SimEvent, TimedEvent};
 use crate::oracle::{Down, Fact};
 use crate::plan::{Harm, Milestone, NodeName, harm};
+use crate::trace::{Line, LineKind};
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(super) struct Monitor {
@@ -34,6 +36,23 @@ struct MonitorState {
     /// Nodes whose wire version was changed.
     version_changed: BTreeSet<String>,
     healed: bool,
+    /// Empty unless the run is traced.
+    file_operations: Vec<Line>,
+}
+
+/// A traced file operation. It ends when this is dropped.
+pub(super) struct FileOperationGuard<'a> {
+    monitor: &'a Monitor,
+    index: usize,
+}
+
+impl Drop for FileOperationGuard<'_> {
+    fn drop(&mut self) {
+        let now = self.monitor.record.now();
+        if let LineKind::File { ended, .. } = &mut self.monitor.lock().file_operations[self.index].what {
+            *ended = Some(now);
+        }
+    }
 }
 
 impl Monitor {
@@ -77,6 +96,21 @@ impl Monitor {
 
     pub(super) fn is_tracing(&self) -> bool {
         self.is_tracing
+    }
+
+    /// Traces a file operation of client `client` (from 0), which the history does not hold.
+    pub(super) fn trace_file(&self, client: usize, text: &dyn Display) -> Option<FileOperationGuard<'_>> {
+        if !self.is_tracing {
+            return None;
+        }
+        let (at, who) = (self.record.now(), Some(NodeName::Client(client as u32 + 1)));
+        let lines = &mut self.lock().file_operations;
+        lines.push(Line { at, who, what: LineKind::File { text: text.to_string(), ended: None } });
+        Some(FileOperationGuard { monitor: self, index: lines.len() - 1 })
+    }
+
+    pub(super) fn file_operations(&self) -> Vec<Line> {
+        self.lock().file_operations.clone()
     }
 
     /// Whether the safety phase has ended.

@@ -175,6 +175,7 @@ impl Client {
                     if step.action.uses_open_file()
                         || matches!(step.action, Action::Change(Op::CopyRange { .. })) =>
                 {
+                    let _traced = self.monitor.trace_file(self.number, &step.action);
                     files.act(&runner, &step.action).await
                 }
                 _ => runner.act(&step.action, step.label).await,
@@ -224,6 +225,7 @@ impl Client {
     /// Reads every file in full, as a fresh mount would. Returns true if it finished.
     pub(super) async fn read_all_files(self: Arc<Self>, env: SimEnv) -> bool {
         let Some(data) = self.data(&env) else { return true };
+        let _traced = self.monitor.trace_file(self.number, &"read all files");
         if self.mounts.is_some() {
             return self.read_all_files_as_mount(&env, &data).await;
         }

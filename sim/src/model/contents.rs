@@ -311,13 +311,8 @@ impl ContentModel {
 
     pub fn check_read(&self, read: &SeenRead<'_>) -> ReadVerdict {
         let changes = self.changes(read);
-        for (from, to) in segments(&changes, read) {
-            let observed = read.between(from, to);
-            let segment = ByteSegment::new(&changes, from, read);
-            let explained = self.explain(&segment, observed, read, &[]);
-            if let Some(place) = segment.unexplained(&explained, observed) {
-                return segment.diagnose(place, observed);
-            }
+        if let Some((segment, place, observed)) = self.first_invalid(&changes, read) {
+            return segment.diagnose(place, observed);
         }
         let end = read.offset + read.bytes.len() as u64;
         if (read.bytes.len() as u64) < read.wanted {
@@ -325,6 +320,27 @@ impl ContentModel {
         } else {
             ReadVerdict::Valid
         }
+    }
+
+    /// Describes what an invalid read should have returned.
+    pub fn expected(&self, read: &SeenRead<'_>) -> String {
+        match self.first_invalid(&self.changes(read), read) {
+            Some((segment, place, observed)) => segment.expected(place, excerpt(observed, place).len()),
+            None => format!("more than {} bytes from offset {}", read.bytes.len(), read.offset),
+        }
+    }
+
+    /// The first segment with an invalid byte, the index of that byte, and the segment's data.
+    fn first_invalid<'a>(
+        &self,
+        changes: &[&'a ChangeEntry],
+        read: &SeenRead<'a>,
+    ) -> Option<(ByteSegment<'a>, usize, &'a [u8])> {
+        segments(changes, read).into_iter().find_map(|(from, to)| {
+            let (segment, observed) = (ByteSegment::new(changes, from, read), read.between(from, to));
+            let place = segment.unexplained(&self.explain(&segment, observed, read, &[]), observed)?;
+            Some((segment, place, observed))
+        })
     }
 
     /// The changes that may be visible to a read.
@@ -395,6 +411,11 @@ fn segments(changes: &[&ChangeEntry], read: &SeenRead<'_>) -> Vec<(u64, u64)> {
     }
     let boundaries: Vec<u64> = boundaries.into_iter().collect();
     boundaries.windows(2).map(|pair| (pair[0], pair[1])).collect()
+}
+
+/// The bytes from index `place` on that a report shows.
+fn excerpt(observed: &[u8], place: usize) -> &[u8] {
+    &observed[place..observed.len().min(place + 8)]
 }
 
 /// Checks that the file may end at `at`.
@@ -515,14 +536,29 @@ impl<'a> ByteSegment<'a> {
         self.appends.iter().map(run).max().unwrap_or(0)
     }
 
+    /// Lists the valid values of `length` bytes from index `place` on.
+    fn expected(&self, place: usize, length: usize) -> String {
+        let at = self.at + place as u64;
+        let writes = self.writes.iter().filter(|(_, replaced)| replaced.is_none());
+        let mut valid: Vec<String> = writes
+            .map(|(write, _)| format!("{:02x?} of change {}", write.bytes(at, length), write.id))
+            .collect();
+        valid.extend(
+            self.copies.iter().chain(&self.appends).map(|entry| format!("data of change {}", entry.id)),
+        );
+        valid.extend(self.zeros.ok().map(|()| "zeros".to_owned()));
+        let valid = if valid.is_empty() { "no data".to_owned() } else { valid.join(" or ") };
+        format!("{valid} at offset {at}")
+    }
+
     fn diagnose(&self, place: usize, observed: &[u8]) -> ReadVerdict {
         let at = self.at + place as u64;
         let old =
             self.writes.iter().find(|(write, _)| write.bytes(at, 1) == observed[place..=place]).copied();
-        let run = &observed[place..observed.len().min(place + 8)];
+        let run = excerpt(observed, place);
         match (old, self.zeros) {
             (Some((write, Some(by))), _) => ReadVerdict::Stale(format!(
-                "offset {at} holds data of change {}, but change {} of client-{}, acknowledged before, replaced it",
+                "offset {at} holds {run:02x?} of change {}, but change {} of client-{}, acknowledged before, replaced it",
                 write.id,
                 by.id,
                 by.client + 1

@@ -210,6 +210,7 @@ impl Judge {
     pub fn read(&mut self, at: Instant, read: &SeenRead<'_>, last: bool) -> Result<(), Violation> {
         let verdict = self.contents.check_read(read);
         self.observe(at, Fact::Read { client: read.client, file: read.file, verdict: &verdict, last })
+            .map_err(|violation| Violation { expected: Some(self.contents.expected(read)), ..violation })
     }
 
     /// Runs the final checks. Returns all violations, the likely root cause first.

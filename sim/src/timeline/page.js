@@ -6,7 +6,7 @@
   const LEFT = 92, TOP = 30, LANE = 54, BAR = 12, LINES_SHOWN = 500;
   const COLOURS = {
     down: "#39424e", paused: "#8b7bb8", fault: "#e0902f", leader: "#2c6fbb",
-    changed: "#2f8f5b", read: "#8fc4a6", refused: "#d9b44a", unknown: "#9aa5b1", failed: "#c4342d",
+    changed: "#2f8f5b", read: "#8fc4a6", refused: "#d9b44a", unknown: "#9aa5b1", failed: "#c4342d", file: "#3d8f9e",
     elected: "#2c6fbb", "stepped-down": "#2c6fbb", applied: "#6d8fb3", event: "#7a8794"
   };
   const height = TOP + scene.lanes.length * LANE + 12;
@@ -126,7 +126,8 @@
     for (const bar of scene.operations) {
       if (!visible(bar.from, bar.to)) continue;
       const left = Math.max(x(bar.from), LEFT - 4), wide = Math.max(x(bar.to) - left, 3);
-      const failed = bar.kind === "failed", top = y(bar.lane) - BAR / 2 - (failed ? 3 : 0);
+      const failed = bar.kind === "failed", middle = y(bar.lane) - (bar.kind === "file" ? BAR + 4 : 0);
+      const top = middle - BAR / 2 - (failed ? 3 : 0);
       const high = BAR + (failed ? 6 : 0);
       pen.fillStyle = COLOURS[bar.kind];
       pen.fillRect(left, top, wide, high);
@@ -137,7 +138,7 @@
         pen.rect(left, top - 2, wide, high + 4);
         pen.clip();
         pen.fillStyle = bar.kind === "read" || bar.kind === "refused" ? "#1d2733" : "#fff";
-        pen.fillText(bar.text, left + 4, y(bar.lane) + 4);
+        pen.fillText(bar.text, left + 4, middle + 4);
         pen.restore();
       }
     }

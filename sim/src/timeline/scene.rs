@@ -54,7 +54,6 @@ struct Band {
 #[derive(Serialize)]
 struct Bar {
     lane: usize,
-    number: usize,
     from: u64,
     to: u64,
     kind: &'static str,
@@ -235,7 +234,6 @@ fn bars(timeline: &Timeline, builder: &SceneBuilder<'_>, end: u64) -> Vec<Bar> {
         };
         Some(Bar {
             lane: builder.lane(NodeName::Client(operation.client as u32 + 1))?,
-            number: operation.number,
             from: micros(operation.called),
             to: operation.ended().map_or(end, micros),
             kind,
@@ -247,5 +245,10 @@ fn bars(timeline: &Timeline, builder: &SceneBuilder<'_>, end: u64) -> Vec<Bar> {
             ),
         })
     };
-    operations.filter_map(bar).collect()
+    let file_bar = |line: &Line| {
+        let LineKind::File { text, ended } = &line.what else { return None };
+        let (from, to) = (micros(line.at), ended.map_or(end, micros));
+        Some(Bar { lane: builder.lane(line.who?)?, from, to, kind: "file", text: text.clone() })
+    };
+    operations.filter_map(bar).chain(timeline.lines.iter().filter_map(file_bar)).collect()
 }

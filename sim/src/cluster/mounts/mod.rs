@@ -316,7 +316,7 @@ impl MountClient {
         if self.mounts.model(|model| model.has_given_up()) == Some(true) {
             return Ok(());
         }
-        self.trace(|| step.to_string());
+        let _traced = self.mounts.monitor.trace_file(self.number, step);
         let act = self.act(&step.action, step.label);
         match step.within.filter(|_| !self.mounts.monitor.is_healed()) {
             None => act.await,
