@@ -7,11 +7,12 @@
 #[cfg(feature = "planted")]
 mod enabled {
     use std::cell::{Cell, RefCell};
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     thread_local! {
         static ACTIVE: Cell<Option<&'static str>> = const { Cell::new(None) };
         static REACHED: Cell<u64> = const { Cell::new(0) };
+        static PLACES: RefCell<Option<BTreeSet<&'static str>>> = const { RefCell::new(None) };
         static PROBES: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
     }
 
@@ -34,8 +35,15 @@ mod enabled {
         REACHED.get()
     }
 
+    /// Runs `test`, and returns the names of the planted bugs whose places it reached, active or not.
+    pub fn with_places<T>(test: impl FnOnce() -> T) -> (T, BTreeSet<&'static str>) {
+        PLACES.set(Some(BTreeSet::new()));
+        (test(), PLACES.take().expect("calls are not nested"))
+    }
+
     /// Whether this bug is active. If so, counts a hit.
     pub fn active(name: &'static str) -> bool {
+        PLACES.with_borrow_mut(|places| places.as_mut().map(|places| places.insert(name)));
         let active = ACTIVE.get() == Some(name);
         if active {
             REACHED.set(REACHED.get() + 1);
@@ -55,7 +63,7 @@ mod enabled {
 }
 
 #[cfg(feature = "planted")]
-pub use enabled::{activate, active, probe, reached, take_probes, with_bug};
+pub use enabled::{activate, active, probe, reached, take_probes, with_bug, with_places};
 
 /// `plant!("vote-not-persisted", right, wrong)`: see the module.
 #[cfg(feature = "planted")]

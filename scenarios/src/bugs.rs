@@ -1,20 +1,28 @@
 //! The scoreboard: plants each known bug and reports whether it was reached and caught, by which oracle and
 //! after how many seeds. A missed bug is a blind spot of the simulator. A reported control is a false
 //! positive.
+//!
+//! A planted bug changes nothing before its place is reached. So a run that never reaches its bug equals the run
+//! without a bug, and shows which other bugs that seed cannot catch. Their searches skip the seed.
 
 use crate::sweep::{run_caught, shrink_counting};
 use crate::{draw, errln};
+use mooseng_core::plant;
 use mooseng_sim::bugs::{BUGS, BUGS_OF_SCENARIOS, Bug, CONTROLS};
 use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::RunOptions;
 use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const SWARM: &str = "swarm";
 /// The seed that caught each bug last time: one line of scenario, bug and seed.
 const CATCHES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/catches.txt");
+
+/// The planted bugs whose places a run without a bug reaches, by scenario and seed.
+pub type Places = Mutex<BTreeMap<(&'static str, u64), BTreeSet<&'static str>>>;
 
 #[derive(Clone, Debug)]
 pub struct SearchConfig {
@@ -37,8 +45,10 @@ pub struct Score {
     pub reached: bool,
     pub caught_by: Option<String>,
     pub promise: Option<String>,
-    /// Seeds run, up to and including the one that caught the bug.
+    /// Seeds searched, up to and including the one that caught the bug.
     pub seeds: u64,
+    /// How many of them were not run, because they do not reach the bug.
+    pub skipped: u64,
     pub seed: Option<u64>,
     pub shrunk: Option<Shrunk>,
     pub passed: bool,
@@ -64,12 +74,12 @@ pub fn scoreboard(config: &SearchConfig) -> Vec<Score> {
         .filter(|(bug, ..)| wanted(bug))
         .collect();
     let next = AtomicUsize::new(0);
-    let scores = Mutex::new(Vec::new());
+    let (scores, places) = (Mutex::new(Vec::new()), Places::default());
     std::thread::scope(|scope| {
         for _ in 0..config.threads.max(1) {
             scope.spawn(|| {
                 while let Some((bug, control, scenario)) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let score = score(bug, *control, scenario, config);
+                    let score = score(bug, *control, scenario, config, &places);
                     errln!("{}", line(&score));
                     scores.lock().expect("the lock is not poisoned").push(score);
                 }
@@ -83,15 +93,30 @@ pub fn scoreboard(config: &SearchConfig) -> Vec<Score> {
     scores
 }
 
-fn score(bug: &Bug, control: bool, scenario: &'static str, config: &SearchConfig) -> Score {
+/// Searches for a seed that catches `bug`. Uses and extends `places`.
+pub fn score(
+    bug: &Bug,
+    control: bool,
+    scenario: &'static str,
+    config: &SearchConfig,
+    places: &Places,
+) -> Score {
+    let places = || places.lock().expect("the lock is not poisoned");
     let seeds = if control { config.control_seeds } else { config.seeds };
     let mut score =
         Score { bug: bug.name.to_owned(), scenario, control, passed: control, ..Score::default() };
     let first = recorded(scenario, bug.name).filter(|seed| config.recorded_first && *seed < seeds);
     for seed in first.into_iter().chain((0..seeds).filter(|seed| Some(*seed) != first)) {
-        let plan = draw(scenario, seed).with_bug(bug.name);
-        let report = run_caught(&plan, &RunOptions::default());
         score.seeds += 1;
+        if places().get(&(scenario, seed)).is_some_and(|reached| !reached.contains(bug.name)) {
+            score.skipped += 1;
+            continue;
+        }
+        let plan = draw(scenario, seed).with_bug(bug.name);
+        let (report, reached) = plant::with_places(|| run_caught(&plan, &RunOptions::default()));
+        if !reached.contains(bug.name) && report.failure.is_none() {
+            places().insert((scenario, seed), reached);
+        }
         score.reached |= report.bug_reached > 0;
         let Some(failure) = report.failure else { continue };
         // A failure of an unrelated oracle does not count as a catch. `cargo sim run` reports those.
@@ -140,9 +165,10 @@ pub fn line(score: &Score) -> String {
         (None, false) => format!("not caught in {} seeds", score.seeds),
     };
     let reached = if score.reached { "" } else { ", never reached" };
+    let skipped = if score.skipped > 0 { format!(", {} skipped", score.skipped) } else { String::new() };
     let shrunk = score.shrunk.map_or_else(String::new, |Shrunk { events_before, events, runs }| {
         format!(", shrunk from {events_before} events to {events} in {runs} runs")
     });
     let suffix = if score.scenario == SWARM { String::new() } else { format!(" ({})", score.scenario) };
-    format!("{mark} {:<36} {outcome}{reached}{shrunk}", format!("{}{suffix}", score.bug))
+    format!("{mark} {:<36} {outcome}{skipped}{reached}{shrunk}", format!("{}{suffix}", score.bug))
 }
