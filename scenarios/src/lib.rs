@@ -21,8 +21,9 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `stripes`, `cluster-beyond`: losses within or beyond what each storage class tolerates.
 /// - `failover`, `flaps`: one long or short failure at a time, with default settings.
 /// - `stalls`: ten minutes of load on stalling disks.
+/// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 10] = [
+pub const SCENARIOS: [&str; 11] = [
     "swarm",
     "cluster",
     "mounts",
@@ -31,6 +32,7 @@ pub const SCENARIOS: [&str; 10] = [
     "failover",
     "flaps",
     "stalls",
+    "minority",
     "beyond",
     "cluster-beyond",
 ];
@@ -46,6 +48,8 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "failover" => Plan::draw(seed, &Weights::failover()),
         "flaps" => Plan::draw(seed, &Weights::flaps()),
         "stalls" => Plan::draw(seed, &Weights::stalls()),
+        "minority" if seed % 4 == 3 => Plan::draw(seed, &Weights::cluster().with_dead_minority()),
+        "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

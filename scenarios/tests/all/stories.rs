@@ -2,7 +2,8 @@
 
 use mooseng_scenarios::story::Story;
 use mooseng_sim::machine::{Fault, OperationKind, Spot, Timing};
-use mooseng_sim::plan::{Milestone, When};
+use mooseng_sim::plan::{Milestone, Plan, PlannedFault, When};
+use mooseng_sim::run::{RunOptions, run};
 use std::time::Duration;
 
 fn crash(node: &str, restart_ms: u64) -> Fault {
@@ -70,6 +71,23 @@ fn a_power_cut_of_all_servers_loses_nothing() {
         story = story.at(millis, crash(&format!("meta-{number}"), 1_500));
     }
     story.check();
+}
+
+#[test]
+fn dead_servers_stay_dead_after_healing() {
+    let failed_oracle = |dead: &[&str]| {
+        let mut plan = Plan::quiet("servers die", 0);
+        plan.clients = vec![vec!["mkdir /a".parse().unwrap()]];
+        for node in dead {
+            // The restart that the crash schedules must not take place.
+            for fault in [crash(node, 500), Fault::Die { node: (*node).to_owned() }] {
+                plan.faults.push(PlannedFault { when: When::at(Duration::from_secs(3)), fault });
+            }
+        }
+        run(&plan, &RunOptions::default()).failure.map(|failure| failure.oracle)
+    };
+    assert_eq!(failed_oracle(&["leader"]), None);
+    assert_eq!(failed_oracle(&["meta-1", "meta-2"]), Some("progress"));
 }
 
 #[test]

@@ -73,6 +73,14 @@ fn losses_beyond_redundancy_are_contained_and_reported() {
 }
 
 #[test]
+fn a_majority_makes_progress_while_the_others_stay_dead() {
+    let tally = sweep(300, "minority");
+    assert!(tally.faults["die"] >= 300, "{tally}");
+    let revived = tally.probes.get("dead servers are revived").copied().unwrap_or(0);
+    assert!(revived < 30, "{revived} runs needed the dead servers");
+}
+
+#[test]
 fn a_lost_leader_is_replaced_within_a_second() {
     let tally = sweep(100, "failover");
     assert!(tally.failovers_ms.len() >= 90, "only {} were measured", tally.failovers_ms.len());

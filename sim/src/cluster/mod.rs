@@ -1,5 +1,6 @@
 //! Runs a whole cluster on the simulated machine: the servers, clients and faults of a plan. Faults are
-//! injected in the safety phase. In the liveness phase all faults are healed and the cluster must recover.
+//! injected in the safety phase. In the liveness phase all faults are healed and the cluster must recover,
+//! without the servers that died for good.
 
 mod chunks;
 mod compactors;
@@ -24,8 +25,8 @@ use compactors::Compactors;
 use files::DataConfig;
 use monitor::Monitor;
 use mooseng_core::id::InodeId;
-use mooseng_core::random;
 use mooseng_core::time::Instant;
+use mooseng_core::{probe, random};
 use mounts::SharedMounts;
 use operator::Operator;
 use record::RunRecord;
@@ -263,6 +264,7 @@ impl<'a> ClusterRun<'a> {
         self.record.report(Fact::Healed);
         self.run_until(now + STARTING_MAX);
         self.follow_remedies();
+        self.revive_if_needed();
         self.finish_removals();
         // Booting takes a scheduler step. The final check must run in the new incarnation.
         self.run_until(now + PROGRESS_MAX);
@@ -295,6 +297,15 @@ impl<'a> ClusterRun<'a> {
                 let remedy = Fault::Empty { node: name, restart_ms: Some(0) };
                 self.sim.apply(&remedy).expect("the node was added");
             }
+        }
+    }
+
+    /// Starts the dead servers again if a survivor has an uncertain log tail. By design it waits for all voters.
+    fn revive_if_needed(&mut self) {
+        let dead = self.servers.dead(&self.sim);
+        if !dead.is_empty() && self.monitor.has_uncertain_tail() {
+            probe!("dead servers are revived");
+            dead.into_iter().for_each(|node| self.sim.revive(node));
         }
     }
 
@@ -445,8 +456,9 @@ impl<'a> ClusterRun<'a> {
 
     fn judge(&mut self, replicas: &[FinalReplica], stored: &[FinalChunkServer]) -> Option<Violation> {
         self.record.violation().or_else(|| {
-            let serving =
-                if self.plan.budget == FaultBudget::Within { self.plan.topology.servers as usize } else { 0 };
+            let alive =
+                (self.plan.topology.servers as usize).saturating_sub(self.servers.dead(&self.sim).len());
+            let serving = if self.plan.budget == FaultBudget::Within { alive } else { 0 };
             let at = self.sim.now();
             self.record.judge(|judge| judge.finish(at, replicas, stored, serving)).into_iter().next()
         })

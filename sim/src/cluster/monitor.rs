@@ -35,6 +35,8 @@ struct MonitorState {
     swapped: BTreeSet<String>,
     /// Nodes whose wire version was changed.
     version_changed: BTreeSet<String>,
+    /// Running servers that cannot yet rule out that their log lost its tail.
+    uncertain: BTreeSet<NodeName>,
     healed: bool,
     /// Empty unless the run is traced.
     file_operations: Vec<Line>,
@@ -82,6 +84,10 @@ impl Monitor {
 
     pub(super) fn version_changed(&self) -> BTreeSet<String> {
         self.lock().version_changed.clone()
+    }
+
+    pub(super) fn has_uncertain_tail(&self) -> bool {
+        !self.lock().uncertain.is_empty()
     }
 
     /// When each fault of the plan became due, if it did.
@@ -185,6 +191,12 @@ impl Monitor {
             let entry = Committed { term: *term, request, outcome: None };
             self.record.check(|judge| judge.committed(at, *index, &entry));
         }
+        if let Event::Recovered { waits: true, .. } = event {
+            self.lock().uncertain.insert(node);
+        }
+        if let Event::Cleared { .. } | Event::Fenced { .. } = event {
+            self.lock().uncertain.remove(&node);
+        }
         if let Event::MapsFull { .. } = event {
             self.record.count_map_denial();
         }
@@ -209,6 +221,9 @@ impl Monitor {
     }
 
     fn on_machine_event(&self, at: Instant, node: Option<NodeName>, event: &MachineEvent) {
+        if let MachineEvent::Crashed | MachineEvent::Killed | MachineEvent::Halted { .. } = event {
+            self.lock().uncertain.retain(|other| Some(*other) != node);
+        }
         let went_down = |how| node.map(|node| Fact::WentDown { node, how });
         let fact = match event {
             MachineEvent::Crashed | MachineEvent::Killed => went_down(Down::Crashed),
@@ -287,6 +302,7 @@ enum FaultClass {
 fn classify(fault: &Fault) -> FaultClass {
     match fault {
         Fault::Crash { .. }
+        | Fault::Die { .. }
         | Fault::Kill { .. }
         | Fault::Restart { .. }
         | Fault::Pause { .. }

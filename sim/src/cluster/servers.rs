@@ -138,12 +138,16 @@ impl MetaServers {
         self.configs.iter().map(|config| config.address.clone()).collect()
     }
 
-    /// How many servers should be running. Excludes unstarted spares and removed servers.
+    /// How many servers should be running. Excludes unstarted spares, and removed or dead servers.
     pub(super) fn running(&self, sim: &Sim) -> usize {
         let voters = self.nodes.iter().take(self.voters);
-        let switched_off = |node: &NodeId| self.have_spares() && !sim.is_up(*node);
+        let switched_off = |node: &NodeId| sim.is_dead(*node) || self.have_spares() && !sim.is_up(*node);
         let spares = self.nodes.iter().skip(self.voters).filter(|node| sim.is_up(**node));
         voters.filter(|node| !switched_off(node)).count() + spares.count()
+    }
+
+    pub(super) fn dead(&self, sim: &Sim) -> Vec<NodeId> {
+        self.nodes.iter().copied().filter(|node| sim.is_dead(*node)).collect()
     }
 
     /// Copies the state of every running server.

@@ -68,6 +68,11 @@ impl Control {
         self.shared.lock().node(node).up
     }
 
+    /// Whether [`Fault::Die`] has hit the node.
+    pub fn is_dead(&self, node: NodeId) -> bool {
+        self.shared.lock().node(node).dead
+    }
+
     /// Whether the node has ever been started.
     pub fn has_booted(&self, node: NodeId) -> bool {
         self.shared.lock().node(node).incarnation > 0

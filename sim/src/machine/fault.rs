@@ -9,6 +9,8 @@ pub enum Fault {
     /// Power cut: tasks are dropped, peers are not notified, and any subset of the unsynced data survives.
     /// With `restart_ms` the node reboots after that delay.
     Crash { node: String, restart_ms: Option<u64> },
+    /// Power cut for good: no restart or healing boots the node again.
+    Die { node: String },
     /// Kills the process but not the kernel: written data survives and connections are reset.
     Kill { node: String, restart_ms: Option<u64> },
     /// Kills the process. It restarts with another wire protocol version.
@@ -107,6 +109,7 @@ impl Fault {
     pub fn kind(&self) -> &'static str {
         match self {
             Fault::Crash { .. } => "crash",
+            Fault::Die { .. } => "die",
             Fault::Kill { .. } => "kill",
             Fault::Version { .. } => "version",
             Fault::Restart { .. } => "restart",
@@ -176,6 +179,7 @@ impl Fault {
             Fault::Reset { left, right } | Fault::SwapDisks { left, right, .. } => vec![left, right],
             Fault::Partition { left, right, .. } => left.iter().chain(right).map(String::as_str).collect(),
             Fault::Crash { node, .. }
+            | Fault::Die { node }
             | Fault::Kill { node, .. }
             | Fault::Version { node, .. }
             | Fault::Restart { node }

@@ -49,6 +49,11 @@ impl SimWorld {
     fn inject_now(&mut self, fault: &Fault) -> bool {
         match fault {
             Fault::Crash { node, restart_ms } => self.stop_named(node, StopCause::Power, *restart_ms),
+            Fault::Die { node } => {
+                self.stop_named(node, StopCause::Power, None);
+                let node = self.named(node);
+                !std::mem::replace(&mut self.node_mut(node).dead, true)
+            }
             Fault::Kill { node, restart_ms } => self.stop_named(node, StopCause::Kill, *restart_ms),
             Fault::Version { node, wire_version, restart_ms } => {
                 let host = self.named(node);

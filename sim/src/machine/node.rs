@@ -42,6 +42,8 @@ pub(crate) struct SimNode {
     pub(crate) incarnation: u32,
     pub(crate) up: bool,
     pub(crate) powered: bool,
+    /// A `Die` fault hit it, so it does not boot.
+    pub(crate) dead: bool,
     /// Numbers of active `Pause` and `Suspend` faults.
     pub(crate) pauses: u32,
     pub(crate) suspensions: u32,

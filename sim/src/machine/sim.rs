@@ -216,11 +216,11 @@ impl Sim {
         self.shared.lock().take_stats()
     }
 
-    /// Starts an installed node unless it is already up.
+    /// Starts an installed node unless it is dead or already up.
     pub fn start(&mut self, node: NodeId) {
         let (epoch, process) = {
             let mut world = self.shared.lock();
-            if world.node(node).up {
+            if world.node(node).up || world.node(node).dead {
                 return;
             }
             let Some(process) = world.node(node).boot.clone() else { return };
@@ -233,6 +233,12 @@ impl Sim {
             env.finished();
         };
         self.add_task(Spawned { node, epoch, name: "main", future: future.boxed() });
+    }
+
+    /// Undoes [`Fault::Die`] and starts the node.
+    pub fn revive(&mut self, node: NodeId) {
+        self.shared.lock().node_mut(node).dead = false;
+        self.start(node);
     }
 
     fn add_task(&mut self, spawned: Spawned) {

@@ -174,6 +174,7 @@ impl SimWorld {
             incarnation: 0,
             up: false,
             powered: true,
+            dead: false,
             pauses: 0,
             suspensions: 0,
             clock: NodeClock::new(self.now, uptime, drift_ppm, wall),

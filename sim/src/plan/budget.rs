@@ -52,8 +52,8 @@ pub const EXCLUDED: &[Exclusion] = &[
         why: "leases are safe only within the bound; beyond the budget only",
     },
     Exclusion {
-        what: "a disk that stays full, a node that stays down, after the safety phase",
-        why: "the liveness phase requires progress only after faults are healed",
+        what: "a disk that stays full, a chunk server or client that stays down, after the safety phase",
+        why: "faults heal before the liveness phase; only `minority` leaves metadata servers dead",
     },
 ];
 
@@ -91,6 +91,7 @@ pub(crate) fn harm(fault: &Fault) -> Harm {
         | Fault::BitRot { .. }
         | Fault::MisdirectedWrite { .. }
         | Fault::MisdirectedRead { .. }
+        | Fault::Die { .. }
         | Fault::Empty { .. } => Harm::Damaged,
         // A temporary swap loses no state, so only a permanent one counts.
         Fault::SwapDisks { for_ms: None, .. } => Harm::Damaged,

@@ -161,7 +161,13 @@ impl Plan {
         for (number, planned) in self.faults.iter().enumerate() {
             for node in planned.nodes() {
                 let at_server = planned.when.after.is_some_and(|(milestone, _)| milestone.is_server_event());
+                let dies = matches!(&planned.fault, Fault::Die { node: dead } if dead == node);
                 match (node, at_server) {
+                    _ if dies
+                        && (node == "there" || node.starts_with("chunk-") || node.starts_with("client-")) =>
+                    {
+                        Err("only a metadata server can `die`: name one".to_owned())
+                    }
                     ("there", true) => Ok(()),
                     ("there", false) => {
                         Err("`there` requires a server milestone in `after`: add one".to_owned())

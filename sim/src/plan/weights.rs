@@ -195,6 +195,8 @@ pub struct Weights {
     pub end: Duration,
     /// The kinds of faults to draw from.
     pub faults: Vec<(&'static str, u32)>,
+    /// Whether a minority of the metadata servers dies for good.
+    pub deaths: bool,
     /// Probability in ppm that a milestone triggers a fault instead of a time.
     pub milestone_ppm: u32,
     /// Probability in ppm of an ordinary plan (all defaults), whose timings are also checked.
@@ -231,6 +233,7 @@ impl Weights {
             faults_end: Duration::from_secs(10),
             end: Duration::from_secs(20),
             faults: FAULTS.to_vec(),
+            deaths: false,
             milestone_ppm: 250_000,
             ordinary: 250_000,
             default_knobs: 150_000,
@@ -290,6 +293,13 @@ impl Weights {
             calm_machine: 700_000,
             ..Self::mounts()
         }
+    }
+
+    /// These weights, but a minority of the metadata servers dies for good, and no spare replaces it.
+    #[must_use]
+    pub fn with_dead_minority(self) -> Self {
+        let servers = vec![(3, 1), (5, 1)];
+        Self { story: "minority".to_owned(), servers, spares_ppm: 0, deaths: true, ..self }
     }
 
     /// Faults beyond the budget: undetectable loss, clocks that break their bound, and too many losses.

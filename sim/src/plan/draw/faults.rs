@@ -16,7 +16,8 @@ pub(super) fn draw(seed: u64, weights: &Weights, plan: &Plan) -> Vec<PlannedFaul
     let mut rng = random::stream(seed, "plan: faults", 0, 0);
     let count = rng.between(weights.faults_min, weights.faults_max);
     let (kinds, kind_weights) = random_subset(&weights.faults, &mut rng);
-    let mut faults: Vec<PlannedFault> = Vec::new();
+    // Deaths come first, so that the budget never drops them.
+    let mut faults = if weights.deaths { deaths(plan) } else { Vec::new() };
     for number in 0..count {
         let mut rng = random::stream(seed, "plan: fault", 0, number);
         let kind = kinds[rng.weighted(&kind_weights)];
@@ -38,6 +39,18 @@ pub(super) fn draw(seed: u64, weights: &Weights, plan: &Plan) -> Vec<PlannedFaul
     }
     faults.sort_by_key(|planned| (planned.when.after.is_some(), planned.when.wait));
     faults
+}
+
+/// Up to a minority of the metadata servers dies, each at any time of the safety phase.
+fn deaths(plan: &Plan) -> Vec<PlannedFault> {
+    let mut rng = random::stream(plan.seed, "plan: deaths", 0, 0);
+    let mut nodes: Vec<String> =
+        (1..=plan.topology.servers).map(|one| NodeName::Server(one).to_string()).collect();
+    nodes.push("leader".to_owned());
+    rng.shuffle(&mut nodes);
+    nodes.truncate(rng.between(1, u64::from(plan.topology.minority())) as usize);
+    let mut when = || When::at(Duration::from_millis(rng.below(plan.faults_end.as_millis() as u64)));
+    nodes.into_iter().map(|node| PlannedFault { when: when(), fault: Fault::Die { node } }).collect()
 }
 
 /// The kind of node that a fault hits.
