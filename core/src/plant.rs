@@ -14,6 +14,7 @@ mod enabled {
         static REACHED: Cell<u64> = const { Cell::new(0) };
         static PLACES: RefCell<Option<BTreeSet<&'static str>>> = const { RefCell::new(None) };
         static PROBES: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
+        static NEW_PROBES: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
     }
 
     /// Activates one planted bug, or none, on this thread and resets the hit count.
@@ -53,17 +54,29 @@ mod enabled {
 
     /// Counts a probe hit.
     pub fn probe(name: &'static str) {
-        PROBES.with_borrow_mut(|probes| *probes.entry(name).or_default() += 1);
+        PROBES.with_borrow_mut(|probes| {
+            let count = probes.entry(name).or_default();
+            *count += 1;
+            if *count == 1 {
+                NEW_PROBES.with_borrow_mut(|new| new.push(name));
+            }
+        });
+    }
+
+    /// Returns the probes that had their first hit since the last call.
+    pub fn take_new_probes() -> Vec<&'static str> {
+        NEW_PROBES.take()
     }
 
     /// Returns and resets this thread's probe counts.
     pub fn take_probes() -> BTreeMap<&'static str, u64> {
+        NEW_PROBES.take();
         PROBES.take()
     }
 }
 
 #[cfg(feature = "planted")]
-pub use enabled::{activate, active, probe, reached, take_probes, with_bug, with_places};
+pub use enabled::{activate, active, probe, reached, take_new_probes, take_probes, with_bug, with_places};
 
 /// `plant!("vote-not-persisted", right, wrong)`: see the module.
 #[cfg(feature = "planted")]

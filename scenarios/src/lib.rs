@@ -22,8 +22,9 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `failover`, `flaps`: one long or short failure at a time, with default settings.
 /// - `stalls`: ten minutes of load on stalling disks.
 /// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
+/// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 11] = [
+pub const SCENARIOS: [&str; 12] = [
     "swarm",
     "cluster",
     "mounts",
@@ -33,6 +34,7 @@ pub const SCENARIOS: [&str; 11] = [
     "flaps",
     "stalls",
     "minority",
+    "probes",
     "beyond",
     "cluster-beyond",
 ];
@@ -50,6 +52,9 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "stalls" => Plan::draw(seed, &Weights::stalls()),
         "minority" if seed % 4 == 3 => Plan::draw(seed, &Weights::cluster().with_dead_minority()),
         "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),
+        "probes" => {
+            draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
+        }
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

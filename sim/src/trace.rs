@@ -182,6 +182,7 @@ pub(crate) fn describe_machine_event(event: &MachineEvent) -> String {
         MachineEvent::Triggered(trigger) => {
             format!("trigger fired at {:?} number {}", trigger.kind, trigger.count)
         }
+        MachineEvent::Probe(name) => format!("reaches the probe `{name}`"),
         MachineEvent::Healed => "everything is healed".to_owned(),
         other => format!("{other:?}").to_lowercase(),
     }

@@ -81,6 +81,11 @@ fn a_majority_makes_progress_while_the_others_stay_dead() {
 }
 
 #[test]
+fn faults_at_probes_violate_no_guarantee() {
+    sweep(300, "probes");
+}
+
+#[test]
 fn a_lost_leader_is_replaced_within_a_second() {
     let tally = sweep(100, "failover");
     assert!(tally.failovers_ms.len() >= 90, "only {} were measured", tally.failovers_ms.len());

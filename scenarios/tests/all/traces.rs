@@ -3,9 +3,10 @@
 use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
 use mooseng_scenarios::draw;
+use mooseng_sim::machine::Fault;
 use mooseng_sim::model::contents::{DataChange, SeenRead, bytes_of};
 use mooseng_sim::oracle::{Judge, RunSettings};
-use mooseng_sim::plan::Plan;
+use mooseng_sim::plan::{Milestone, Plan, PlannedFault, When};
 use mooseng_sim::run::{RunOptions, run};
 use std::time::Duration;
 
@@ -80,4 +81,20 @@ fn a_wrong_read_is_reported_with_the_expected_and_received_bytes() {
         assert_eq!(violation.expected, Some(format!("{new:02x?} of change 2 at offset 0")));
     }
     assert_eq!(report(&new[..3]).expected.unwrap(), "more than 3 bytes from offset 0");
+}
+
+#[test]
+fn a_fault_at_a_probe_hits_its_node_before_any_task_runs_again() {
+    let fault = Fault::Kill { node: "there".to_owned(), restart_ms: Some(100) };
+    let faults = vec![PlannedFault { when: When::after(Milestone::Probe, 5), fault }];
+    let plan = Plan::from_text(&Plan { faults, ..Plan::swarm(1) }.to_text()).unwrap();
+    let report = run(&plan, &TRACED);
+    assert_eq!(report.failure, None);
+    let turns = report.trace.unwrap().turns;
+    let probes = turns.iter().enumerate().filter(|(_, turn)| turn.contains(" Probe("));
+    assert_eq!(probes.clone().count(), report.probes.len(), "each probe is reported once");
+    let (index, probe) = probes.clone().nth(4).unwrap();
+    let (time_and_node, _) = probe.split_once("Probe(").unwrap();
+    let mut before_next_poll = turns[index..].iter().take_while(|turn| !turn.contains(" poll "));
+    assert!(before_next_poll.any(|turn| *turn == format!("{time_and_node}Killed")), "{probe}");
 }

@@ -17,7 +17,7 @@ use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::parts::find_mismatch;
 use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation};
 use crate::panic;
-use crate::plan::{FaultBudget, NodeName, Plan, WIRE_VERSION};
+use crate::plan::{FaultBudget, Milestone, NodeName, Plan, WIRE_VERSION};
 use crate::run::{Reached, Report, RunOptions, RunTrace, shortened};
 use crate::trace::TraceRecorder;
 use chunks::{ChunkServers, Depth};
@@ -110,6 +110,9 @@ impl<'a> ClusterRun<'a> {
         let record = Arc::new(RunRecord::new(sim.control().clone(), Judge::new(&settings)));
         let count = plan.topology.chunk_servers;
         let faults = FaultSchedule::new(&plan.faults);
+        if faults.awaits(Milestone::Probe) {
+            sim.report_probes();
+        }
         let monitor = Monitor::new(record.clone(), faults, servers.names(), count, options.trace);
         let monitor = Arc::new(monitor);
         let observer = monitor.clone();

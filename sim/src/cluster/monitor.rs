@@ -242,6 +242,10 @@ impl Monitor {
                 self.lock().active_faults = 0;
                 Some(Fact::FaultsOver)
             }
+            MachineEvent::Probe(_) => {
+                self.on_milestone(Milestone::Probe, node, at);
+                None
+            }
             MachineEvent::Finished | MachineEvent::Triggered(_) => None,
         };
         if let Some(fact) = fact {

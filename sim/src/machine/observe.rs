@@ -108,6 +108,8 @@ pub enum MachineEvent {
     Struck { kind: &'static str, what: String },
     /// A trigger fired.
     Triggered(Trigger),
+    /// The node is the first of the run to reach this probe. Reported only after [`super::Sim::report_probes`].
+    Probe(&'static str),
     /// All links, clocks and disks work again.
     Healed,
 }

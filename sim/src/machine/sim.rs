@@ -15,6 +15,7 @@ use super::trace::{Tag, TraceLine};
 use super::world::{SharedWorld, SimWorld, Spawned};
 use crate::lock;
 use futures::FutureExt;
+use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::future::Future;
@@ -36,6 +37,7 @@ pub struct Sim {
     polls_at_instant: u32,
     polls_per_instant_max: u32,
     polling: Option<(NodeId, &'static str)>,
+    reports_probes: bool,
 }
 
 impl Deref for Sim {
@@ -65,6 +67,7 @@ impl Sim {
             polls_at_instant: 0,
             polls_per_instant_max,
             polling: None,
+            reports_probes: false,
         }
     }
 
@@ -196,6 +199,12 @@ impl Sim {
         }
     }
 
+    /// Starts reporting the first hit of each probe. Observers receive it before any task runs again.
+    pub fn report_probes(&mut self) {
+        drop(plant::take_new_probes());
+        self.reports_probes = true;
+    }
+
     /// Starts recording trace lines.
     pub fn record(&mut self) {
         self.shared.lock().trace.record();
@@ -305,6 +314,11 @@ impl Sim {
         task.state.clear_queued();
         let done = task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready();
         self.polling = None;
+        if self.reports_probes {
+            for name in plant::take_new_probes() {
+                self.control.shared.lock().emit(Some(task.node), MachineEvent::Probe(name));
+            }
+        }
         if done {
             // Dropped here, with no lock held.
             self.tasks.remove(key);

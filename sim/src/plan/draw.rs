@@ -5,6 +5,7 @@ mod faults;
 mod files;
 pub(super) mod kinds;
 mod mounts;
+mod probes;
 mod races;
 mod scenes;
 mod spares;

@@ -2,7 +2,7 @@
 //! sync after it was elected").
 //!
 //! A planned fault is a machine [`Fault`] that may also name a node by role: `leader`, `follower-1` (the
-//! other servers, in order), or `there` (the server that reached the fault's milestone).
+//! other servers, in order), or `there` (the node that reached the fault's milestone).
 
 use crate::machine::{Fault, OperationKind, Timing};
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,8 @@ pub enum Milestone {
     SnapshotInstalled,
     Members,
     Fenced,
+    /// A node of any kind reaches a `probe!` that the run has not reached before.
+    Probe,
     /// A client received the reply to a change.
     Answered,
 }

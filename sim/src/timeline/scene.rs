@@ -122,7 +122,7 @@ impl SceneBuilder<'_> {
                 let text = crate::trace::describe_machine_event(event);
                 self.marks.extend(lane.map(|lane| Mark { lane, at, kind: "fault", text }));
             }
-            MachineEvent::Triggered(_) => {}
+            MachineEvent::Triggered(_) | MachineEvent::Probe(_) => {}
             MachineEvent::Healed => {
                 let ended = self.open.extract_if(.., |(kind, _), _| *kind == "fault");
                 self.bands.extend(ended.map(|(_, band)| Band { to: at, ..band }));
