@@ -314,10 +314,14 @@ impl<'a> ClusterRun<'a> {
 
     /// Waits until all replicas have applied the last changes and the resulting garbage is collected: a
     /// heartbeat or two, plus one maintenance round. Also waits for orphans to be collected, which creates
-    /// more garbage, unless an abandoned session may hold them.
+    /// more garbage, unless an abandoned session may hold them. Clients that an outage has delayed may still make
+    /// garbage, so the time limit starts at their last reply.
     fn wait_for_replicas(&mut self) -> Vec<FinalReplica> {
         let mut progress_at = self.sim.now();
         let mut orphans_before = usize::MAX;
+        // The count of replies at the last check, if a client was still at work then.
+        let mut replies_before = None;
+        let clients_latest = progress_at + CLIENTS_MAX;
         loop {
             let replicas = self.servers.inspect(&mut self.sim);
             // The leader may commit entries of its own during the inspection.
@@ -330,6 +334,11 @@ impl<'a> ClusterRun<'a> {
             if orphans < orphans_before {
                 (orphans_before, progress_at) = (orphans, now);
             }
+            let replies = self.record.acknowledged();
+            if replies_before.is_some_and(|before| before < replies) && now < clients_latest {
+                progress_at = now;
+            }
+            replies_before = (!self.are_clients_idle()).then_some(replies);
             let collecting =
                 orphans > 0 && replicas.iter().all(|replica| self.clients_own_all_sessions(replica));
             let converged = all && replicas.iter().all(caught_up);
@@ -345,6 +354,10 @@ impl<'a> ClusterRun<'a> {
         }
     }
 
+    fn are_clients_idle(&self) -> bool {
+        self.clients.iter().all(|(_, client)| client.is_idle())
+    }
+
     fn clients_own_all_sessions(&self, replica: &FinalReplica) -> bool {
         let held: Vec<_> = self.clients.iter().filter_map(|(_, client)| client.session()).collect();
         replica.tree.sessions.iter().all(|session| held.contains(session))
@@ -355,8 +368,7 @@ impl<'a> ClusterRun<'a> {
         if self.chunk_servers.is_empty() {
             return;
         }
-        let are_idle = |run: &Self| run.clients.iter().all(|(_, client)| client.is_idle());
-        self.wait_until(CLIENTS_MAX, PARTS_CONVERGE_STEP, are_idle);
+        self.wait_until(CLIENTS_MAX, PARTS_CONVERGE_STEP, Self::are_clients_idle);
         self.run_until(self.sim.now() + WRITE_BACK_MAX);
         self.stop_compactors();
         self.wait_for_map_retries();
