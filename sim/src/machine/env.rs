@@ -35,6 +35,14 @@ impl SimEnv {
         Some(self.shared.lock()).filter(|world| world.is_alive(self.node, self.epoch))
     }
 
+    /// Whether the node has neither lost power nor booted since this process started. A power cut restarts the clock.
+    pub fn is_clock_valid(&self) -> bool {
+        let world = self.shared.lock();
+        let node = world.node(self.node);
+        // A stop and a boot each begin an epoch.
+        node.powered && node.epoch <= self.epoch + 1
+    }
+
     /// The wire protocol version that this node uses.
     pub fn wire_version(&self) -> u32 {
         self.shared.lock().node(self.node).config.wire_version

@@ -82,7 +82,10 @@ impl SharedMounts {
     fn any_other(&self, number: usize, test: impl Fn(&MountClient) -> bool) -> bool {
         let clients = lock(&self.clients);
         let others = clients.iter().filter(|(other, _)| **other != number);
-        others.filter_map(|(_, client)| client.upgrade()).any(|client| test(&client))
+        // A crashed mount stays here until its next start. On a restarted clock, its leases never seem to expire.
+        others
+            .filter_map(|(_, client)| client.upgrade())
+            .any(|client| client.env.is_clock_valid() && test(&client))
     }
 
     /// Calls `f` with the sequential model, if there is one.
