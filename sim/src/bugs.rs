@@ -110,6 +110,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("beyond", bug("lost-replica-not-reported", &["reported"])),
     ("flaps", bug("leader-never-resigns", &["failover"])),
     ("failover", bug("caching-never-disabled", &["failover"])),
+    ("cluster", bug("commit-needs-no-spare-part", &["linearizable"])),
     ("cluster", bug("close-does-not-wait", DATA_ORACLES)),
     ("cluster", bug("commit-before-parts-durable", DATA_ORACLES)),
     ("cluster", bug("compaction-covers-newer-write", &["linearizable", "contents"])),

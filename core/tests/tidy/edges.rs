@@ -89,6 +89,23 @@ fn a_raft_group_knows_nothing_of_files() {
 }
 
 #[test]
+fn the_model_calls_no_rule_of_the_product() {
+    let model = crate::root().join("sim/src/model");
+    let crates = ["mooseng_meta", "mooseng_client", "mooseng_chunk", "mooseng_storage"];
+    let classes = [".parts()", ".parts_to_commit(", ".losses_at_commit(", ".for_length(", ".is_met_by("];
+    let others = ["Permissions", "without_set_id", "set_range", "held_in", ".replaces(", ".grows()"];
+    crate::source::check("Write the rule again in the model, so that the two can disagree.", |path, text| {
+        let is_test = path.ends_with("tests.rs") || path.ends_with("agreement.rs");
+        let text = text
+            .split("#[cfg(test)]\nmod tests {")
+            .next()
+            .filter(|_| path.starts_with(&model) && !is_test)?;
+        let mut rules = crates.iter().chain(&classes).chain(&others);
+        rules.find(|rule| text.contains(**rule)).map(|rule| format!("uses `{rule}`"))
+    });
+}
+
+#[test]
 fn only_daemons_and_benches_use_system_crates() {
     let mut violations = Vec::new();
     for package in metadata().workspace_packages() {

@@ -1,9 +1,10 @@
 //! Model of extent maps. Each change adds a layer, either a slice range or a hole. The topmost layer that
 //! covers a byte defines it. Layers are never split.
 
+use super::class::{self, CHUNK_BYTES, SLICE_BYTES_MAX};
 use super::{Expected, Model, NodeKey, SIZE_MAX, TreeDump, wrong};
 use mooseng_core::checksum::crc32c;
-use mooseng_core::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Attr, FileExtent, FileKind, InlinePlace, NewSlice, Op, Refusal, SliceInfo};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ pub(super) struct Layer {
 /// A committed slice. An inline slice has no parts, and `inline` is the checksum of its data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Stored {
-    class: u32,
+    class: StorageClass,
     length: u32,
     parts: usize,
     inline: u32,
@@ -33,7 +34,7 @@ struct Stored {
 
 impl Stored {
     fn of(info: &SliceInfo) -> Self {
-        let (class, length, parts) = (info.class.to_raw(), info.length, info.parts.len());
+        let (class, length, parts) = (info.class, info.length, info.parts.len());
         Self { class, length, parts, inline: crc32c(&info.inline) }
     }
 }
@@ -202,10 +203,8 @@ impl Model {
     /// Does the slice have the layout that a new write to a file of this class would get?
     fn is_stored_as(&self, slice: SliceId, class: StorageClass) -> bool {
         let Some(Slice::Committed(stored)) = self.slices.0.get(&slice) else { return false };
-        // An inline slice keeps the file's class: `for_length` applies only on chunk servers.
-        let asked = if stored.parts == 0 { class } else { class.for_length(stored.length) };
-        // Mask out the `strict` bit, which does not affect the layout.
-        asked.to_raw() & 0xffff == stored.class & 0xffff
+        let length = (stored.parts > 0).then_some(stored.length);
+        class::layout(class, length) == (stored.class.data(), stored.class.parity())
     }
 
     pub(super) fn file_refusals(&self, inode: InodeId) -> Vec<Refusal> {
@@ -549,7 +548,7 @@ fn is_valid_slice(info: &NewSlice) -> bool {
     servers.sort();
     servers.dedup();
     servers.len() == count
-        && info.parts.len() == usize::from(info.class.parts())
+        && info.parts.len() == class::parts(info.class)
         && (1..=SLICE_BYTES_MAX).contains(&info.length)
         && info.inline.is_empty()
 }
@@ -579,7 +578,6 @@ fn cover_same_bytes(one: &[FileExtent], other: &[FileExtent]) -> bool {
 
 fn too_few_parts(slices: &[NewSlice]) -> Option<Refusal> {
     let durable = |info: &NewSlice| info.parts.iter().flatten().count();
-    let few =
-        |info: &NewSlice| !info.parts.is_empty() && durable(info) < usize::from(info.class.parts_to_commit());
+    let few = |info: &NewSlice| !info.parts.is_empty() && !class::may_commit(info.class, durable(info));
     slices.iter().any(few).then_some(Refusal::NoSpace)
 }

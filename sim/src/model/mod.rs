@@ -14,6 +14,7 @@
 //!
 //! If several errors apply, the model accepts any of them, as POSIX does.
 
+mod class;
 pub mod contents;
 mod data;
 mod listing;
@@ -372,7 +373,7 @@ impl ModelNode {
             gid,
             rdev: 0,
             size: 0,
-            class: StorageClass::default(),
+            class: class::TWO_COPIES,
             immutable: false,
             append_only: false,
             target: None,

@@ -118,6 +118,7 @@ impl Model {
         name: &Name,
         (uid, gid): (u32, u32),
     ) -> Vec<Refusal> {
+        let slot = parent.slot();
         let has_own_op = |kind: &FileKind| matches!(kind, FileKind::Directory | FileKind::Symlink);
         let mut reasons = self.directory_refusals(parent, |parent| {
             let mut reasons = self.add_refusals(caller, parent);
@@ -129,7 +130,7 @@ impl Model {
             if directory && self.links(parent) >= self.limits.links_max {
                 reasons.push(Refusal::TooManyLinks);
             }
-            if self.numbers.get(&operation.slot()).copied().unwrap_or(0) >= self.limits.numbers_max {
+            if self.numbers.get(&slot).copied().unwrap_or(0) >= self.limits.numbers_max {
                 reasons.push(Refusal::NoSpace);
             }
             reasons
