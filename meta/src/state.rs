@@ -437,7 +437,7 @@ impl State {
             self.targets.remove(&inode);
         }
         let keys: Vec<XattrKey> = self.xattrs_of(inode).map(|(key, _)| key.clone()).collect();
-        for key in keys {
+        for key in keys.into_iter().skip(plant!("removed-inode-keeps-an-xattr", 0, 1)) {
             self.xattrs.remove(&key);
         }
         self.forget_locks(inode);

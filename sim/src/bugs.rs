@@ -24,6 +24,7 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 pub const BUGS: &[Bug] = &[
     bug("damaged-batch-taken-for-torn", PERSISTENCE_ORACLES),
     bug("unapplied-timestamps-ignored", &["timestamps"]),
+    bug("removed-inode-keeps-an-xattr", &["state"]),
     bug("ambiguous-tail-votes-at-once", PERSISTENCE_ORACLES),
     bug("answer-to-wrong-call", CALLS_ORACLES),
     bug("answers-never-forgotten", RETRIES_ORACLES),

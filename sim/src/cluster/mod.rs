@@ -176,6 +176,7 @@ impl<'a> ClusterRun<'a> {
         let (replicas, stored) = self.converge();
         let mut failure = self.judge(&replicas, &stored);
         if failure.is_none() {
+            self.servers.check_states(&mut self.sim, &self.record);
             self.read_all_files();
             self.lose_servers();
             failure = self.record.violation();

@@ -5,7 +5,7 @@ use super::record::RunRecord;
 use crate::lock;
 use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{TreeDump, TreeEntry};
-use crate::oracle::FinalReplica;
+use crate::oracle::{Fact, FinalReplica};
 use crate::plan::{Knobs, NodeName, Plan, WIRE_VERSION};
 use bytes::Bytes;
 use mooseng_client::SessionConfig;
@@ -18,7 +18,7 @@ use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
-use mooseng_meta::state::{State, StateConfig};
+use mooseng_meta::state::{State, StateConfig, check};
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_storage::JournalConfig;
@@ -150,15 +150,28 @@ impl MetaServers {
         self.nodes.iter().copied().filter(|node| sim.is_dead(*node)).collect()
     }
 
-    /// Copies the state of every running server.
+    /// Dumps the state of every running server.
     pub(super) fn inspect(&self, sim: &mut Sim) -> Vec<FinalReplica> {
+        let copies = self.copies(sim);
+        copies.iter().filter_map(|(number, view, state)| final_replica(*number, view, state)).collect()
+    }
+
+    /// Checks the invariants of every running server's state.
+    pub(super) fn check_states(&self, sim: &mut Sim, record: &RunRecord) {
+        for (number, _, state) in self.copies(sim) {
+            record.report(Fact::StateChecked { node: NodeName::Server(number), result: &check(&state) });
+        }
+    }
+
+    /// Copies the state of every running server. Servers are numbered from 1.
+    fn copies(&self, sim: &mut Sim) -> Vec<(u32, GroupView, State)> {
         let mut found = Vec::new();
         for (node, number) in self.nodes.iter().zip(1..) {
             let handle = lock(&self.handles).get(node).map(|(handle, _)| handle.clone());
             let Some(handle) = handle.filter(|_| sim.is_up(*node)) else { continue };
             let copy = sim.run(*node, INSPECT_MAX, async move { handle.copy().await });
             if let Some(Ok((view, state))) = copy {
-                found.extend(final_replica(number, &view, &state));
+                found.push((number, view, state));
             }
         }
         found

@@ -4,7 +4,7 @@ use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
     live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, sessions, space,
-    spin, steady, timestamps, tree,
+    spin, state, steady, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -282,6 +282,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         FaultLevel::Detectable => Box::new(reported(Some(progress))),
         FaultLevel::Undetectable => Box::new(reported(None)),
     });
+    oracles.push(Box::new(state::StateInvariants));
     oracles
 }
 

@@ -28,6 +28,7 @@ pub mod reported;
 pub mod sessions;
 pub mod space;
 pub mod spin;
+pub mod state;
 pub mod steady;
 pub mod timestamps;
 pub mod tree;
@@ -162,6 +163,8 @@ pub enum Fact<'a> {
     Unreadable { client: usize, file: InodeId, what: &'a str, promised: bool, lost: bool, last: bool },
     /// A mount returned `what`. `expected` is set if the model requires a different result.
     MountReply { client: usize, what: &'a str, expected: Option<&'a str> },
+    /// The result of `state::check` on a replica's final state.
+    StateChecked { node: NodeName, result: &'a Result<(), String> },
     /// The current value of a quantity that must stay bounded.
     Measured { node: NodeName, what: &'static str, value: u64, limit: u64 },
 }
