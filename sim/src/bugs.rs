@@ -25,6 +25,8 @@ pub const BUGS: &[Bug] = &[
     bug("damaged-batch-taken-for-torn", PERSISTENCE_ORACLES),
     bug("unapplied-timestamps-ignored", &["timestamps"]),
     bug("removed-inode-keeps-an-xattr", &["state"]),
+    bug("no-sweep-after-serving-a-snapshot", &["snapshots"]),
+    bug("sweep-removes-newest-snapshot", &["snapshots"]),
     bug("ambiguous-tail-votes-at-once", PERSISTENCE_ORACLES),
     bug("answer-to-wrong-call", CALLS_ORACLES),
     bug("answers-never-forgotten", RETRIES_ORACLES),

@@ -177,6 +177,7 @@ impl<'a> ClusterRun<'a> {
         let mut failure = self.judge(&replicas, &stored);
         if failure.is_none() {
             self.servers.check_states(&mut self.sim, &self.record);
+            self.check_snapshots();
             self.read_all_files();
             self.lose_servers();
             failure = self.record.violation();
@@ -430,6 +431,22 @@ impl<'a> ClusterRun<'a> {
     fn parts_converged(&mut self, stored: &[FinalChunkServer]) -> bool {
         let replicas = self.servers.inspect(&mut self.sim);
         stored.len() == self.chunk_servers.names().len() && parts_match(&replicas, stored)
+    }
+
+    /// Reports each replica's snapshots. Waits first if a replica may be replacing its snapshot.
+    fn check_snapshots(&mut self) {
+        let latest = self.sim.now() + CONVERGE_MAX;
+        let mut found = self.servers.snapshots(&mut self.sim);
+        while !self.has_failed()
+            && self.sim.now() < latest
+            && found.iter().any(|(_, stored)| stored.defect(false).is_some())
+        {
+            self.run_until(self.sim.now() + PARTS_CONVERGE_STEP);
+            found = self.servers.snapshots(&mut self.sim);
+        }
+        for (node, stored) in &found {
+            self.record.report(Fact::Snapshots { node: *node, stored });
+        }
     }
 
     /// The first client reads every file, as a fresh mount would.

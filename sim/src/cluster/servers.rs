@@ -5,6 +5,7 @@ use super::record::RunRecord;
 use crate::lock;
 use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{TreeDump, TreeEntry};
+use crate::oracle::snapshots::StoredSnapshots;
 use crate::oracle::{Fact, FinalReplica};
 use crate::plan::{Knobs, NodeName, Plan, WIRE_VERSION};
 use bytes::Bytes;
@@ -17,12 +18,14 @@ use mooseng_core::namespace::Name;
 use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
+use mooseng_meta::group::stream;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig, check};
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
-use mooseng_storage::JournalConfig;
+use mooseng_storage::{JournalConfig, SnapshotReader, snapshot};
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +35,7 @@ const PORT: u16 = 9421;
 /// Timeouts for formatting a disk and for a reply from a group's task.
 const FORMAT_MAX: Duration = Duration::from_secs(30);
 const INSPECT_MAX: Duration = Duration::from_millis(100);
+const SNAPSHOT_READ_MAX: Duration = Duration::from_secs(10);
 
 /// How often each server's use of bounded resources is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -163,6 +167,25 @@ impl MetaServers {
         }
     }
 
+    /// Lists the snapshots of every running replica that has one, and reads the newest.
+    pub(super) fn snapshots(&self, sim: &mut Sim) -> Vec<(NodeName, StoredSnapshots)> {
+        let mut found = Vec::new();
+        for (number, view, _) in self.copies(sim) {
+            let (node, newest) = (self.nodes[number as usize - 1], view.snapshot);
+            if newest == 0 || view.answer.health != ReplicaHealth::Serving || !sim.is_up(node) {
+                continue;
+            }
+            let (env, directory) = (sim.env(node), format!("group-{}", GROUP.0));
+            let stored = sim.run(node, SNAPSHOT_READ_MAX, async move {
+                let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
+                let restored = restore(&env, &directory, newest).await.map_err(|error| error.to_string());
+                StoredSnapshots { newest, restored, indexes }
+            });
+            found.extend(stored.map(|stored| (NodeName::Server(number), stored)));
+        }
+        found
+    }
+
     /// Copies the state of every running server. Servers are numbered from 1.
     fn copies(&self, sim: &mut Sim) -> Vec<(u32, GroupView, State)> {
         let mut found = Vec::new();
@@ -176,6 +199,17 @@ impl MetaServers {
         }
         found
     }
+}
+
+/// Restores a state from a snapshot, as a restart would.
+async fn restore(env: &SimEnv, directory: &str, index: u64) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let (mut reader, manifest) = SnapshotReader::open(env, directory, index).await?;
+    let (hash, _) = stream::decode_meta(&manifest.meta)?;
+    let mut assembler = stream::Assembler::<State>::default();
+    while let Some(piece) = reader.next().await? {
+        assembler.piece(&piece)?;
+    }
+    Ok(check(&assembler.finish(hash)?)?)
 }
 
 fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalReplica> {

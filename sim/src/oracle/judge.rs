@@ -3,8 +3,8 @@
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
-    live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, sessions, space,
-    spin, state, steady, timestamps, tree,
+    live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, sessions,
+    snapshots, space, spin, state, steady, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -283,6 +283,9 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         FaultLevel::Undetectable => Box::new(reported(None)),
     });
     oracles.push(Box::new(state::StateInvariants));
+    if settings.fault_level != FaultLevel::Undetectable {
+        oracles.push(Box::new(snapshots::Snapshots::default()));
+    }
     oracles
 }
 

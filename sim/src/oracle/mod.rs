@@ -26,6 +26,7 @@ pub mod promises;
 pub mod replicas;
 pub mod reported;
 pub mod sessions;
+pub mod snapshots;
 pub mod space;
 pub mod spin;
 pub mod state;
@@ -165,6 +166,8 @@ pub enum Fact<'a> {
     MountReply { client: usize, what: &'a str, expected: Option<&'a str> },
     /// The result of `state::check` on a replica's final state.
     StateChecked { node: NodeName, result: &'a Result<(), String> },
+    /// The snapshots on a replica's disk, when the cluster is healed and idle.
+    Snapshots { node: NodeName, stored: &'a snapshots::StoredSnapshots },
     /// The current value of a quantity that must stay bounded.
     Measured { node: NodeName, what: &'static str, value: u64, limit: u64 },
 }

@@ -207,7 +207,9 @@ impl<M: StateMachine> RaftGroup<M> {
         self.snapshots.taking = false;
         self.replica.compacted(index, position, self.config.log_trailing_entries);
         self.release();
-        self.sweep_snapshots();
+        if plant!("no-sweep-after-serving-a-snapshot", true, self.snapshots.served.is_none()) {
+            self.sweep_snapshots();
+        }
     }
 
     /// Removes obsolete snapshots, except one that a peer is fetching.
@@ -216,7 +218,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let now = self.env.clock().now();
         let timeout = self.config.fetch_timeout;
         let served = self.snapshots.served.filter(|(_, at)| now < *at + timeout).map(|(index, _)| index);
-        let newest = self.replica.checkpoint();
+        let newest = self.replica.checkpoint() + plant!("sweep-removes-newest-snapshot", 0, 1);
         self.env.spawn("snapshots swept", async move {
             let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
             for index in indexes.into_iter().filter(|index| *index < newest && Some(*index) != served) {

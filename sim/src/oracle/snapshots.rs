@@ -1,0 +1,77 @@
+//! G10: an idle replica keeps at most two snapshots: its newest one, and an older one that a peer was fetching. The
+//! newest one is readable, or the next restart would lose the replica.
+//!
+//! A snapshot beyond the replica's checkpoint does not count, because it may be about to become the newest.
+
+use super::{Fact, Observation, Oracle, Promise, Violation};
+
+const SNAPSHOTS_MAX: usize = 2;
+
+/// The snapshots on a replica's disk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoredSnapshots {
+    /// The index of the snapshot that the journal points to.
+    pub newest: u64,
+    /// The result of restoring a state from that snapshot.
+    pub restored: Result<(), String>,
+    pub indexes: Vec<u64>,
+}
+
+impl StoredSnapshots {
+    /// Describes the first defect. `may_be_damaged` excuses an unreadable snapshot.
+    pub fn defect(&self, may_be_damaged: bool) -> Option<String> {
+        let Self { newest, restored, indexes } = self;
+        if let (Err(why), false) = (restored, may_be_damaged) {
+            return Some(format!("cannot restore its newest snapshot: {why}"));
+        }
+        let kept = indexes.iter().filter(|index| *index <= newest).count();
+        (kept > SNAPSHOTS_MAX).then(|| format!("keeps the snapshots {indexes:?}, but needs only {newest}"))
+    }
+}
+
+#[derive(Default)]
+pub struct Snapshots {
+    /// A fault may have damaged a disk. Swaps can carry the damage to any server.
+    may_be_damaged: bool,
+}
+
+impl Oracle for Snapshots {
+    fn identity(&self) -> (&'static str, Promise) {
+        ("snapshots", Promise(10))
+    }
+
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        self.may_be_damaged |= matches!(seen.fact, Fact::DiskFault { .. });
+        let Fact::Snapshots { node, stored } = seen.fact else { return Ok(()) };
+        let Some(defect) = stored.defect(self.may_be_damaged) else { return Ok(()) };
+        Err(self.violation(seen.at, format!("{node} {defect}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Script, feed};
+    use super::*;
+    use crate::plan::NodeName;
+
+    const NODE: NodeName = NodeName::Server(1);
+
+    fn passes(oracle: &mut Snapshots, indexes: &[u64], restored: Result<(), String>) -> bool {
+        let stored = StoredSnapshots { newest: 7, restored, indexes: indexes.to_vec() };
+        feed(oracle, &Script::new(), Fact::Snapshots { node: NODE, stored: &stored }).is_ok()
+    }
+
+    #[test]
+    fn a_third_snapshot_is_found() {
+        assert!(passes(&mut Snapshots::default(), &[5, 7, 9], Ok(())));
+        assert!(!passes(&mut Snapshots::default(), &[3, 5, 7], Ok(())));
+    }
+
+    #[test]
+    fn only_a_disk_fault_excuses_an_unreadable_snapshot() {
+        let mut oracle = Snapshots::default();
+        assert!(!passes(&mut oracle, &[7], Err("damaged".into())));
+        feed(&mut oracle, &Script::new(), Fact::DiskFault { node: NODE, silent: false }).unwrap();
+        assert!(passes(&mut oracle, &[7], Err("damaged".into())));
+    }
+}
