@@ -27,6 +27,7 @@ pub const BUGS: &[Bug] = &[
     bug("removed-inode-keeps-an-xattr", &["state"]),
     bug("no-sweep-after-serving-a-snapshot", &["snapshots"]),
     bug("sweep-removes-newest-snapshot", &["snapshots"]),
+    bug("refused-call-keeps-its-bytes", &["quota"]),
     bug("ambiguous-tail-votes-at-once", PERSISTENCE_ORACLES),
     bug("answer-to-wrong-call", CALLS_ORACLES),
     bug("answers-never-forgotten", RETRIES_ORACLES),

@@ -38,6 +38,11 @@ impl Admission {
         if control { &self.control } else { &self.clients }
     }
 
+    /// The calls and bytes that count against the quota of clients, and against that of servers.
+    pub fn in_flight(&self) -> [(usize, usize); 2] {
+        [&self.clients, &self.control].map(|pool| pool.limits.in_flight())
+    }
+
     pub fn loads(&self) -> Vec<Load> {
         let of = |pool: &SlotPool, what: [&'static str; 2]| {
             let calls =

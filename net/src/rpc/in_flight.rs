@@ -44,6 +44,11 @@ impl Limits {
         self.calls.load(Ordering::Relaxed)
     }
 
+    /// The number of ordinary and one-way calls, and their bytes.
+    pub(super) fn in_flight(&self) -> (usize, usize) {
+        (self.calls() + self.one_way.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+
     /// The shared counter and limit of a class; `None` if it is limited only per connection.
     fn count(&self, class: CallClass) -> Option<(&AtomicUsize, usize)> {
         match class {
@@ -54,7 +59,7 @@ impl Limits {
     }
 
     fn admit(self: &Arc<Self>, class: CallClass, bytes: usize) -> Option<Permit> {
-        let permit = Permit { limits: self.clone(), class, bytes };
+        let mut permit = Permit { limits: self.clone(), class, bytes };
         // Increment first, then check: two racing connections may both be refused, but are never both
         // admitted beyond the limit. Dropping the permit undoes the increment.
         let Some((count, count_max)) = self.count(class) else { return Some(permit) };
@@ -62,6 +67,7 @@ impl Limits {
         let bytes_after = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         // Always admit the first call; otherwise a body as large as the limit would never fit.
         let fits = before < count_max && (before == 0 || bytes_after <= self.quota.bytes_max);
+        permit.bytes = plant!("refused-call-keeps-its-bytes", bytes, if fits { bytes } else { 0 });
         fits.then_some(permit)
     }
 }

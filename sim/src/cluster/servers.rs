@@ -249,6 +249,9 @@ async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRec
         sleep(&env, SAMPLE_INTERVAL).await;
         let Some((handle, admission)) = lock(&handles).get(&node).cloned() else { continue };
         record.measured(member, &admission.loads());
+        for (calls, bytes) in admission.in_flight() {
+            record.report(Fact::InFlight { node: member, calls, bytes });
+        }
         if let Ok(view) = handle.view().await {
             record.measured(member, &view.loads);
         }

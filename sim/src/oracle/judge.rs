@@ -3,7 +3,7 @@
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
-    live_bytes, locks, mounts, open_files, parts, progress, promises, replicas, reported, sessions,
+    live_bytes, locks, mounts, open_files, parts, progress, promises, quota, replicas, reported, sessions,
     snapshots, space, spin, state, steady, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
@@ -286,6 +286,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(snapshots::Snapshots::default()));
     }
+    oracles.push(Box::new(quota::QuotaReturned));
     oracles
 }
 

@@ -23,6 +23,7 @@ pub mod open_files;
 pub mod parts;
 pub mod progress;
 pub mod promises;
+pub mod quota;
 pub mod replicas;
 pub mod reported;
 pub mod sessions;
@@ -168,6 +169,8 @@ pub enum Fact<'a> {
     StateChecked { node: NodeName, result: &'a Result<(), String> },
     /// The snapshots on a replica's disk, when the cluster is healed and idle.
     Snapshots { node: NodeName, stored: &'a snapshots::StoredSnapshots },
+    /// The calls and bytes that count against one of a server's quotas.
+    InFlight { node: NodeName, calls: usize, bytes: usize },
     /// The current value of a quantity that must stay bounded.
     Measured { node: NodeName, what: &'static str, value: u64, limit: u64 },
 }
