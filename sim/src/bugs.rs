@@ -28,6 +28,8 @@ pub const BUGS: &[Bug] = &[
     bug("no-sweep-after-serving-a-snapshot", &["snapshots"]),
     bug("sweep-removes-newest-snapshot", &["snapshots"]),
     bug("refused-call-keeps-its-bytes", &["quota"]),
+    bug("link-keeps-ctime", &["times"]),
+    bug("truncate-keeps-mtime", &["times"]),
     bug("ambiguous-tail-votes-at-once", PERSISTENCE_ORACLES),
     bug("answer-to-wrong-call", CALLS_ORACLES),
     bug("answers-never-forgotten", RETRIES_ORACLES),

@@ -40,7 +40,7 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         record.gid = change.gid.unwrap_or(record.gid);
         if let Some(size) = change.size {
             record.set_size(size);
-            record.mtime = ctx.time;
+            record.mtime = plant!("truncate-keeps-mtime", ctx.time, record.mtime);
         }
         record.atime = time(change.atime, record.atime);
         record.mtime = time(change.mtime, record.mtime);

@@ -46,7 +46,7 @@ pub(super) fn link(
     assert!(before.is_none(), "the entry key must be unused");
     state.inodes.change(&inode, |record| {
         record.links += 1;
-        record.changed(ctx.time);
+        record.changed(plant!("link-keeps-ctime", ctx.time, record.ctime));
     });
     touch(state, ctx, parent, 0);
     state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)

@@ -161,6 +161,9 @@ impl<E: Env> FileStateMachine<E> {
         }
         let before = self.group.state.usage();
         let applied = apply(&mut self.group.state, index, &command);
+        if let Some(hook) = &self.on_apply {
+            hook(index, &command, &applied, &self.group.state);
+        }
         let (request, pause) = match (&command.kind, &applied.reply) {
             // A retry's reply has the index of the first attempt.
             (CommandKind::Mutate { session, sequence, op, .. }, Reply::Outcome { outcome, index: first })

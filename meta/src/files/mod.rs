@@ -25,7 +25,7 @@ pub mod request;
 pub use config::FileServiceConfig;
 pub use request::FileServiceHandle;
 
-use crate::command::{CommandKind, Reply};
+use crate::command::{Applied, Command, CommandKind, Reply};
 use crate::group::driver::RaftGroup;
 use crate::group::handle::{Denied, Responder};
 use crate::group::machine::{AppliedEntry, StateMachine};
@@ -43,10 +43,14 @@ use mooseng_net::rpc::Load;
 use opens::Opens;
 use reads::PendingReads;
 use request::{ChangeReply, FileRequest, ReadReply};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The name of the [`Load`] that counts sessions.
 pub const SESSIONS: &str = "sessions";
+
+/// Receives each applied command with its log index, its result and the new state.
+pub type ApplyHook = Arc<dyn Fn(u64, &Command, &Applied, &State) + Send + Sync>;
 
 pub struct FileStateMachine<E: Env> {
     group: RaftGroup<Self>,
@@ -64,10 +68,11 @@ pub struct FileStateMachine<E: Env> {
     lock_waits: LockWaits<Responder<ReadReply>>,
     back_pressure: BackPressure,
     deletion: maps::Deletion,
+    on_apply: Option<ApplyHook>,
 }
 
 impl<E: Env> FileStateMachine<E> {
-    pub fn new(group: RaftGroup<Self>, config: FileServiceConfig) -> Self {
+    pub fn new(group: RaftGroup<Self>, config: FileServiceConfig, on_apply: Option<ApplyHook>) -> Self {
         let drift_ppm = group.config().group.drift_ppm;
         Self {
             group,
@@ -82,6 +87,7 @@ impl<E: Env> FileStateMachine<E> {
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
             deletion: maps::Deletion::default(),
+            on_apply,
             config,
         }
     }

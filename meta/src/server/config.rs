@@ -2,7 +2,7 @@
 
 use super::maintenance::MaintenanceConfig;
 use crate::compaction::CompactionConfig;
-use crate::files::{FileServiceConfig, FileServiceHandle};
+use crate::files::{ApplyHook, FileServiceConfig, FileServiceHandle};
 use crate::group::driver::DriverConfig;
 use crate::group::members::ADDRESS_BYTES_MAX;
 use crate::registry::RegistryConfig;
@@ -41,19 +41,22 @@ pub struct MetaServerConfig {
 }
 
 /// An optional hook through which oracles inspect replicas. When a group starts serving, it receives the
-/// group's handle and the server's admission control.
+/// group's handle and the server's admission control. `on_apply` receives every applied command.
 #[derive(Clone, Default)]
-pub struct Tap(Option<Arc<TapFn>>);
+pub struct Tap {
+    on_start: Option<Arc<TapFn>>,
+    pub on_apply: Option<ApplyHook>,
+}
 
 type TapFn = dyn Fn(FileServiceHandle, rpc::Admission) + Send + Sync;
 
 impl Tap {
     pub fn new(hook: impl Fn(FileServiceHandle, rpc::Admission) + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(hook)))
+        Self { on_start: Some(Arc::new(hook)), on_apply: None }
     }
 
     pub(super) fn notify(&self, handle: &FileServiceHandle, admission: &rpc::Admission) {
-        if let Some(hook) = &self.0 {
+        if let Some(hook) = &self.on_start {
             hook(handle.clone(), admission.clone());
         }
     }
@@ -61,7 +64,7 @@ impl Tap {
 
 impl fmt::Debug for Tap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Tap" } else { "no tap" })
+        f.write_str(if self.on_start.is_some() { "Tap" } else { "no tap" })
     }
 }
 

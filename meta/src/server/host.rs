@@ -181,7 +181,11 @@ fn new_service<E: Env>(
         segment_bytes: server.config.journal.segment_bytes,
         uncertain,
     };
-    FileStateMachine::new(RaftGroup::new(env.clone(), config, init), files)
+    FileStateMachine::new(
+        RaftGroup::new(env.clone(), config, init),
+        files,
+        server.config.tap.on_apply.clone(),
+    )
 }
 
 /// Why a replica's state could not be loaded.

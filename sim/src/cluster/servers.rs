@@ -15,7 +15,7 @@ use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::namespace::Name;
-use mooseng_meta::files::FileServiceHandle;
+use mooseng_meta::files::{ApplyHook, FileServiceHandle};
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
 use mooseng_meta::group::stream;
@@ -26,6 +26,7 @@ use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_storage::{JournalConfig, SnapshotReader, snapshot};
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -104,8 +105,10 @@ impl MetaServers {
     }
 
     pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<RunRecord>) {
+        let on_apply = report_commands(record.clone());
         for (node, config) in self.nodes.iter().zip(&self.configs) {
-            let (node, config) = (*node, config.clone());
+            let (node, mut config) = (*node, config.clone());
+            config.tap.on_apply = Some(on_apply.clone());
             let (handles, record) = (self.handles.clone(), record.clone());
             sim.install(node, move |env| {
                 // Drop the handle of the previous incarnation.
@@ -239,6 +242,17 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
         },
         slices: state.slices_from(None).collect(),
         referred: state.referred().collect(),
+    })
+}
+
+/// Reports each command when the first replica applies it.
+fn report_commands(record: Arc<RunRecord>) -> ApplyHook {
+    let reported = AtomicU64::new(0);
+    Arc::new(move |index, command, applied, state| {
+        if reported.fetch_max(index, Ordering::Relaxed) < index {
+            let inodes: Vec<_> = state.attrs().collect();
+            record.report(Fact::Command { command, applied, inodes: &inodes });
+        }
     })
 }
 

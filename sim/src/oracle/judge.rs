@@ -4,7 +4,7 @@ use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
     live_bytes, locks, mounts, open_files, parts, progress, promises, quota, replicas, reported, sessions,
-    snapshots, space, spin, state, steady, timestamps, tree,
+    snapshots, space, spin, state, steady, times, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -285,6 +285,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(snapshots::Snapshots::default()));
+        oracles.push(Box::new(times::InodeTimes::default()));
     }
     oracles.push(Box::new(quota::QuotaReturned));
     oracles

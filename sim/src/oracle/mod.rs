@@ -1,7 +1,7 @@
 //! The oracles. Each has its own file, checks one property, and has a test that violates the property on
 //! purpose. They run in every simulation, so they must be cheap.
 //!
-//! Oracles use only what clients observe and replicas report, never the internals of the system. The cluster
+//! Oracles use only what clients observe and what servers report, apply and store. The cluster
 //! passes each observation to a [`Judge`] as it happens, and the final state at the end.
 
 pub mod bounded;
@@ -32,6 +32,7 @@ pub mod space;
 pub mod spin;
 pub mod state;
 pub mod steady;
+pub mod times;
 pub mod timestamps;
 pub mod tree;
 
@@ -49,8 +50,9 @@ use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, InodeId, PartId, ReplicaId, ServerId, SessionId, SliceId};
-use mooseng_core::namespace::FileLock;
+use mooseng_core::namespace::{Attr, FileLock};
 use mooseng_core::time::Instant;
+use mooseng_meta::command::{Applied, Command};
 use std::fmt;
 use std::time::Duration;
 
@@ -171,6 +173,8 @@ pub enum Fact<'a> {
     Snapshots { node: NodeName, stored: &'a snapshots::StoredSnapshots },
     /// The calls and bytes that count against one of a server's quotas.
     InFlight { node: NodeName, calls: usize, bytes: usize },
+    /// The first replica applied a command. `inodes` are all inodes afterwards, sorted by id.
+    Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
     /// The current value of a quantity that must stay bounded.
     Measured { node: NodeName, what: &'static str, value: u64, limit: u64 },
 }
@@ -256,6 +260,11 @@ pub trait Oracle: Send {
         let (oracle, promise) = self.identity();
         Violation { oracle, promise, at, what, operation: None, expected: None }
     }
+}
+
+/// Finds an inode in a list that is sorted by id.
+fn find_inode(inodes: &[Attr], inode: InodeId) -> Option<&Attr> {
+    inodes.binary_search_by_key(&inode, |attr| attr.inode).ok().map(|at| &inodes[at])
 }
 
 fn seconds(span: Duration) -> String {

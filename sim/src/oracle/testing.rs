@@ -9,7 +9,8 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SessionId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Outcome, Query, RenameMode};
-use mooseng_core::time::{Instant, WallTime};
+use mooseng_core::time::{Instant, Stamp, WallTime};
+use mooseng_meta::command::{Applied, Command, CommandKind, Effect, Reply};
 use std::time::Duration;
 
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -231,6 +232,29 @@ impl Script {
 
 pub(crate) fn feed(oracle: &mut impl Oracle, script: &Script, fact: Fact<'_>) -> Result<(), Violation> {
     oracle.observe(&Observation { at: script.now, fact, history: &script.history })
+}
+
+/// Feeds a command that was applied at the script's time and left these inodes.
+pub(crate) fn apply(
+    oracle: &mut impl Oracle,
+    script: &Script,
+    (kind, reply): (CommandKind, Reply),
+    inodes: &[Attr],
+) -> Result<(), Violation> {
+    let time = WallTime(script.now.as_nanos().cast_signed());
+    let command = Command { time, stamp: Stamp(0), region: 0, deleted_max: 1, kind };
+    let effects = match reply {
+        Reply::Session { session } => vec![Effect::SessionOpened(session)],
+        _ => Vec::new(),
+    };
+    feed(oracle, script, Fact::Command { command: &command, applied: &Applied { reply, effects }, inodes })
+}
+
+/// The command and the reply of a session's request.
+pub(crate) fn request(sequence: u64, op: Op, outcome: Outcome) -> (CommandKind, Reply) {
+    let (session, slot, caller) = (SessionId(1), op.slot(), Caller::ROOT);
+    let kind = CommandKind::Mutate { session, sequence, low_water: 1, slot, op, caller };
+    (kind, Reply::Outcome { outcome, index: sequence })
 }
 
 pub(crate) fn observe(oracle: &mut impl Oracle, script: &Script, event: &Event) -> Result<(), Violation> {
