@@ -30,6 +30,7 @@ pub const BUGS: &[Bug] = &[
     bug("refused-call-keeps-its-bytes", &["quota"]),
     bug("link-keeps-ctime", &["times"]),
     bug("truncate-keeps-mtime", &["times"]),
+    bug("orphan-collected-under-a-lease", &["gone", "linearizable"]),
     bug("ambiguous-tail-votes-at-once", PERSISTENCE_ORACLES),
     bug("answer-to-wrong-call", CALLS_ORACLES),
     bug("answers-never-forgotten", RETRIES_ORACLES),

@@ -64,7 +64,9 @@ impl<E: Env> FileStateMachine<E> {
         let orphans =
             state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
         // Clients may serve an orphan from their cache until its leases are recalled.
-        let orphans = orphans.filter(|orphan| leases.is_idle() || leases.is_free(*orphan, now));
+        let orphans = orphans.filter(|orphan| {
+            leases.is_idle() || plant!("orphan-collected-under-a-lease", leases.is_free(*orphan, now), true)
+        });
         let mut free = self.opens.begin_collect(orphans, ids_max);
         if free.is_empty()
             && self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks * REPROPOSE_ROUNDS)

@@ -2,7 +2,7 @@
 
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
-    contents, data, durable, exactly_once, failover, fsynced, invented, kept, leaders, linearizable,
+    contents, data, durable, exactly_once, failover, fsynced, gone, invented, kept, leaders, linearizable,
     live_bytes, locks, mounts, open_files, parts, progress, promises, quota, replicas, reported, sessions,
     snapshots, space, spin, state, steady, times, timestamps, tree,
 };
@@ -288,6 +288,9 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         oracles.push(Box::new(times::InodeTimes::default()));
     }
     oracles.push(Box::new(quota::QuotaReturned));
+    if settings.fault_level != FaultLevel::Undetectable && settings.clocks_within_bound {
+        oracles.push(Box::new(gone::Gone::default()));
+    }
     oracles
 }
 

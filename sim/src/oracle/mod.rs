@@ -12,6 +12,7 @@ pub mod durable;
 pub mod exactly_once;
 pub mod failover;
 pub mod fsynced;
+pub mod gone;
 pub mod invented;
 pub mod kept;
 pub mod leaders;
