@@ -736,7 +736,7 @@ async fn keep_alive<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: Durat
         let Some(shared) = session.upgrade() else { return };
         let env = shared.env.clone();
         drop(shared);
-        sleep(&env, lifetime / 3).await;
+        sleep(&env, plant!("keep-alive-sent-too-late", lifetime / 3, lifetime * 3 / 2)).await;
         let Some(shared) = session.upgrade() else { return };
         let request = wire::KeepAliveRequest { session: shared.id.0 };
         let reply =

@@ -3,8 +3,8 @@
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, gone, invented, kept, leaders, linearizable,
-    live_bytes, locks, mounts, open_files, parts, progress, promises, quota, replicas, reported, sessions,
-    snapshots, space, spin, state, steady, times, timestamps, tree,
+    live_bytes, locks, mounts, open_files, parts, progress, promises, quota, renewed, replicas, reported,
+    sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -63,6 +63,8 @@ pub struct RunSettings {
     /// Whether the clients are mounts, whose calls the history does not record.
     pub mounts: bool,
     pub clocks_within_bound: bool,
+    /// Whether only faults can delay a call: the machine is calm, and no limit is tight.
+    pub calm: bool,
 }
 
 impl RunSettings {
@@ -85,6 +87,7 @@ impl RunSettings {
             failover_max: promised.then_some(FAILOVER_MAX),
             mounts: plan.topology.mounts,
             clocks_within_bound: plan.clocks_within_bound(),
+            calm: Plan { faults: Vec::new(), ..plan.clone() }.is_calm(),
             steady: plan.is_ordinary() && fixed_members,
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
@@ -110,6 +113,7 @@ impl Default for RunSettings {
             search_max: 12,
             mounts: false,
             clocks_within_bound: true,
+            calm: false,
         }
     }
 }
@@ -290,6 +294,9 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     oracles.push(Box::new(quota::QuotaReturned));
     if settings.fault_level != FaultLevel::Undetectable && settings.clocks_within_bound {
         oracles.push(Box::new(gone::Gone::default()));
+    }
+    if settings.fault_level == FaultLevel::Tolerated && settings.calm {
+        oracles.push(Box::new(renewed::Renewed::default()));
     }
     oracles
 }

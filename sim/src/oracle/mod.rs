@@ -25,6 +25,7 @@ pub mod parts;
 pub mod progress;
 pub mod promises;
 pub mod quota;
+pub mod renewed;
 pub mod replicas;
 pub mod reported;
 pub mod sessions;

@@ -243,8 +243,11 @@ pub(crate) fn apply(
 ) -> Result<(), Violation> {
     let time = WallTime(script.now.as_nanos().cast_signed());
     let command = Command { time, stamp: Stamp(0), region: 0, deleted_max: 1, kind };
-    let effects = match reply {
-        Reply::Session { session } => vec![Effect::SessionOpened(session)],
+    let effects = match (&command.kind, &reply) {
+        (_, Reply::Session { session }) => vec![Effect::SessionOpened(*session)],
+        (CommandKind::ExpireSessions { sessions }, _) => {
+            sessions.iter().copied().map(Effect::SessionEnded).collect()
+        }
         _ => Vec::new(),
     };
     feed(oracle, script, Fact::Command { command: &command, applied: &Applied { reply, effects }, inodes })
