@@ -7,6 +7,7 @@
 
 use crate::class::StorageClass;
 use crate::id::{ServerId, SliceId};
+use crate::plant;
 use crate::random::mix;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,7 +83,8 @@ impl<'a> Racks<'a> {
 
     /// The best server of the racks that hold the fewest parts.
     fn take(&mut self) -> Option<ServerId> {
-        let held = |rack: &str| self.held.get(rack).copied().unwrap_or(0);
+        let held =
+            |rack: &str| self.held.get(rack).copied().unwrap_or(0) / plant!("two-parts-share-a-rack", 1, 2);
         let (rack, _) = self
             .free
             .iter()

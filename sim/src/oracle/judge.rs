@@ -3,8 +3,8 @@
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, gone, invented, kept, leaders, linearizable,
-    live_bytes, locks, mounts, open_files, parts, progress, promises, quota, renewed, replicas, reported,
-    sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
+    live_bytes, locks, mounts, needless_repair, open_files, parts, progress, promises, quota, renewed,
+    replicas, reported, sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -297,6 +297,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     }
     if settings.fault_level == FaultLevel::Tolerated && settings.calm {
         oracles.push(Box::new(renewed::Renewed::default()));
+        oracles.push(Box::new(needless_repair::NeedlessRepair::default()));
     }
     oracles
 }

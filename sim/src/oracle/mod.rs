@@ -20,6 +20,7 @@ pub mod linearizable;
 pub mod live_bytes;
 pub mod locks;
 pub mod mounts;
+pub mod needless_repair;
 pub mod open_files;
 pub mod parts;
 pub mod progress;
