@@ -120,6 +120,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", bug("commit-needs-no-spare-part", &["linearizable"])),
     ("races", bug("keep-alive-sent-too-late", &["renewed"])),
     ("races", bug("two-parts-share-a-rack", &["needless-repair"])),
+    ("cluster", bug("rack-name-truncated", &["racks"])),
     ("cluster", bug("close-does-not-wait", DATA_ORACLES)),
     ("cluster", bug("commit-before-parts-durable", DATA_ORACLES)),
     ("cluster", bug("compaction-covers-newer-write", &["linearizable", "contents"])),

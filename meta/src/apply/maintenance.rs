@@ -17,6 +17,7 @@ pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack:
     if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
         return Reply::Refused(Refusal::NoSpace);
     }
+    let rack = plant!("rack-name-truncated", rack, rack.get(..4).unwrap_or(rack));
     state.chunk_servers.insert(server, ChunkServerRecord { address: address.into(), rack: rack.into() });
     Reply::Done
 }

@@ -16,6 +16,7 @@ use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartEntry, PartOutcome, ReadPartRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::{Identity, Role, StoreConfig};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +63,10 @@ impl ChunkServers {
 
     pub(super) fn names(&self) -> Vec<String> {
         (1..=self.nodes.len() as u32).map(name).collect()
+    }
+
+    pub(super) fn racks(&self) -> BTreeMap<ServerId, String> {
+        self.configs.iter().map(|config| (config.server, config.rack.clone())).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {

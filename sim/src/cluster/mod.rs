@@ -15,6 +15,7 @@ mod workload;
 
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::parts::find_mismatch;
+use crate::oracle::racks::{find_crowded, pairs_in_one_rack};
 use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation};
 use crate::panic;
 use crate::plan::{FaultBudget, Milestone, NodeName, Plan, WIRE_VERSION};
@@ -56,6 +57,8 @@ const MAP_RETRY_GAP_MAX: Duration = Duration::from_secs(3);
 /// Max time for every part to reach its proper chunk server, and the polling interval.
 const PARTS_CONVERGE_MAX: Duration = Duration::from_secs(30);
 const PARTS_CONVERGE_STEP: Duration = Duration::from_millis(500);
+/// Max restarts of the leader after which no part spreads. One is too few: a rebuild can fail without a fault.
+const LEADER_RESTARTS_MAX: u32 = 3;
 /// Max time for the final read of all files.
 const FINAL_READ_MAX: Duration = Duration::from_secs(30);
 /// How often the judge receives each node's poll count.
@@ -179,6 +182,7 @@ impl<'a> ClusterRun<'a> {
             self.servers.check_states(&mut self.sim, &self.record);
             self.check_snapshots();
             self.read_all_files();
+            self.check_racks();
             self.lose_servers();
             failure = self.record.violation();
         }
@@ -463,6 +467,37 @@ impl<'a> ClusterRun<'a> {
             let what = "the final read of all files did not finish in time";
             let fact = Fact::Unreadable { client: 0, file, what, promised: true, lost: false, last: true };
             self.record.report(fact);
+        }
+    }
+
+    /// Reports where the parts lie once repair stops spreading them. A leader avoids the target of a failed rebuild
+    /// for minutes. Restarting the leader ends that, and is much cheaper than simulating the wait.
+    fn check_racks(&mut self) {
+        if self.plan.budget == FaultBudget::Beyond || self.plan.topology.racks == 1 {
+            return;
+        }
+        let racks = self.chunk_servers.racks();
+        let (mut restarts, mut fewest) = (0, usize::MAX);
+        while !self.has_failed() {
+            let replicas = self.servers.inspect(&mut self.sim);
+            let Some(FinalReplica { slices, .. }) = replicas.iter().max_by_key(|replica| replica.applied)
+            else {
+                return;
+            };
+            let pairs = slices.iter().map(|info| pairs_in_one_rack(info, &racks)).sum();
+            if pairs < fewest {
+                (restarts, fewest) = (0, pairs);
+            }
+            if restarts == LEADER_RESTARTS_MAX
+                || slices.iter().all(|info| find_crowded(info, &racks).is_none())
+            {
+                return self.record.report(Fact::Placed { slices, racks: &racks });
+            }
+            if let Some(node) = self.monitor.leader() {
+                self.sim.apply(&Fault::Kill { node, restart_ms: Some(0) }).expect("the node was added");
+            }
+            restarts += 1;
+            self.run_until(self.sim.now() + PROGRESS_MAX);
         }
     }
 

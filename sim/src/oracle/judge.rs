@@ -3,7 +3,7 @@
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, gone, invented, kept, leaders, linearizable,
-    live_bytes, locks, mounts, needless_repair, open_files, parts, progress, promises, quota, renewed,
+    live_bytes, locks, mounts, needless_repair, open_files, parts, progress, promises, quota, racks, renewed,
     replicas, reported, sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
@@ -264,6 +264,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     oracles.push(Box::new(live_bytes::LiveBytes));
     if settings.fault_level == FaultLevel::Tolerated {
         oracles.push(Box::new(parts::Parts));
+        oracles.push(Box::new(racks::Racks));
         oracles.push(Box::new(kept::WritesKept { timeout: settings.call_max }));
     }
     oracles.push(Box::new(tree::WellFormed));

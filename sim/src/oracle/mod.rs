@@ -26,6 +26,7 @@ pub mod parts;
 pub mod progress;
 pub mod promises;
 pub mod quota;
+pub mod racks;
 pub mod renewed;
 pub mod replicas;
 pub mod reported;
@@ -56,6 +57,7 @@ use mooseng_core::id::{GroupId, InodeId, PartId, ReplicaId, ServerId, SessionId,
 use mooseng_core::namespace::{Attr, FileLock};
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{Applied, Command};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -178,6 +180,8 @@ pub enum Fact<'a> {
     InFlight { node: NodeName, calls: usize, bytes: usize },
     /// The first replica applied a command. `inodes` are all inodes afterwards, sorted by id.
     Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
+    /// The live slices after repair has had its time, and the rack of each chunk server.
+    Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
     /// The current value of a quantity that must stay bounded.
     Measured { node: NodeName, what: &'static str, value: u64, limit: u64 },
 }
