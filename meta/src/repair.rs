@@ -40,8 +40,8 @@ pub enum Reason {
     Crowded,
 }
 
-/// The sort key of an order. The smallest, which is the default, comes first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+/// The sort key of an order. The smallest comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Urgency {
     reason: Reason,
     target_keeps_failing: bool,

@@ -15,13 +15,15 @@ use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
     ChunkClient, PartOutcome, ReadPartRequest, RebuildPartReply, RebuildPartRequest, ReportBadRequest,
 };
-use mooseng_net::rpc::{CallError, Code, Status};
+use mooseng_net::rpc::{CallError, Channel, Code, Status};
 use mooseng_storage::store::{Health, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
 
 /// Bytes of each part held in memory at once. A multiple of the leaf size.
 const WINDOW_BYTES: u32 = 1 << 20;
+/// Sources with longer addresses are ignored, because the server keeps a channel per address.
+const ADDRESS_BYTES_MAX: usize = 1_024;
 
 /// A validated rebuild request.
 pub(super) struct RebuildJob {
@@ -43,7 +45,7 @@ impl RebuildJob {
         let mut addresses = BTreeMap::new();
         for source in &request.sources {
             if let Ok(index) = u8::try_from(source.index)
-                && !source.address.is_empty()
+                && (1..=ADDRESS_BYTES_MAX).contains(&source.address.len())
             {
                 addresses.entry(index).or_insert_with(|| Address::new(source.address.as_str()));
             }
@@ -165,9 +167,15 @@ impl RebuildJob {
         let source = PartId { slice: self.part.slice, index };
         let request = ReadPartRequest { slice: source.slice.raw(), index: u32::from(index), offset, length };
         let deadline = server.env.clock().now() + server.config.source_timeout;
-        let client =
-            ChunkClient::new(server.sources.to(self.addresses.get(&index).ok_or(SourceFault::Unreadable)?));
-        let (reply, bytes) = match client.read(&request, deadline).await {
+        let address = self.addresses.get(&index).ok_or(SourceFault::Unreadable)?;
+        let mut client = ChunkClient::new(server.sources.to(address));
+        let mut result = client.read(&request, deadline).await;
+        // An unreadable sector of another part may have closed the shared connection.
+        if matches!(result, Err(CallError::Lost(_) | CallError::Unreachable(_))) {
+            client = ChunkClient::new(Channel::new(&server.env, address.clone(), server.config.channel));
+            result = client.read(&request, deadline).await;
+        }
+        let (reply, bytes) = match result {
             Ok(reply) => reply,
             Err(CallError::Lost(_)) => {
                 report(server, client, source);

@@ -4,17 +4,24 @@
 //! most urgent deferred order sets the threshold of the next pass. So the memory needed does not depend on the
 //! number of repairs. Pure.
 
-use super::{Failures, Order, RepairPlan, Urgency};
+use super::{Failures, Order, Reason, RepairPlan};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::plant;
 use std::collections::BTreeSet;
+
+/// An order's reason, and how many more parts its slice can lose. Smaller is more urgent.
+type Level = (Reason, u8);
 
 #[derive(Debug, Default)]
 pub struct RepairPass {
     /// The first slice of the current batch.
     from: Option<SliceId>,
-    threshold: Urgency,
-    deferred: Option<Urgency>,
+    threshold: Level,
+    /// The most urgent order that this pass has deferred, and whether any of them has never been tried.
+    deferred: Option<Level>,
+    has_untried: bool,
+    has_failures: bool,
+    is_repeat: bool,
     lost: BTreeSet<ServerId>,
     is_busy: bool,
 }
@@ -32,29 +39,33 @@ impl RepairPass {
 
     /// Takes the orders to execute now. If the batch holds all slices, the plan's order is enough.
     pub fn select(&mut self, plan: &mut RepairPlan, failures: &Failures) -> Vec<Order> {
-        let mut orders = std::mem::take(&mut plan.orders);
-        if plant!("repair-ranks-only-within-a-batch", self.from.or(plan.next).is_some(), false) {
-            let urgent = orders.partition_point(|order| failures.urgency(order) <= self.threshold);
-            let first_deferred = orders.get(urgent).map(|order| failures.urgency(order));
-            self.deferred = self.deferred.into_iter().chain(first_deferred).min();
-            orders.truncate(urgent);
+        let orders = std::mem::take(&mut plan.orders);
+        if plant!("repair-ranks-only-within-a-batch", self.from.or(plan.next).is_none(), true) {
+            return orders;
         }
-        orders
+        let level = |order: &Order| (order.reason, order.spare);
+        let (urgent, deferred): (Vec<_>, Vec<_>) =
+            orders.into_iter().partition(|order| level(order) <= self.threshold);
+        self.deferred = deferred.iter().map(level).chain(self.deferred).min();
+        self.has_untried |= deferred.iter().any(|order| !failures.urgency(order).has_failed());
+        urgent
     }
 
     /// Moves on to the batch at `next`, unless the round ended before it had started all `selected` orders. A batch in
-    /// which everything fails does not hold up the others.
+    /// which everything fails does not hold up the others, but its pass is repeated once before the threshold rises.
     pub fn end_batch(&mut self, next: Option<SliceId>, selected: usize, succeeded: &[bool]) {
         let has_progressed = succeeded.contains(&true);
         self.is_busy |= has_progressed;
+        self.has_failures |= succeeded.contains(&false);
         if has_progressed && succeeded.len() < selected {
             return;
         }
         self.from = next;
         if next.is_none() {
-            let deferred = self.deferred.take();
-            self.is_busy = deferred.is_some_and(|urgency| !urgency.has_failed());
-            self.threshold = deferred.unwrap_or_default();
+            let is_repeat = self.has_failures && !self.is_repeat;
+            let threshold = if is_repeat { self.threshold } else { self.deferred.unwrap_or_default() };
+            let lost = std::mem::take(&mut self.lost);
+            *self = Self { threshold, is_repeat, is_busy: self.has_untried, lost, ..Self::default() };
         }
     }
 

@@ -503,9 +503,21 @@ fn failing_repairs_neither_block_a_pass_nor_keep_it_busy() {
     (1..=4).for_each(|counter| _ = cluster.slice(counter, "ec=5+1", &[1, 2, 3, 4, 5, 0]));
     cluster.slice(5, "copies=3", &[1, 2, 0]);
     let mut pass = RepairPass::default();
-    assert_eq!(cluster.run_rounds(&mut pass, 6, &[6]), [5]);
+    assert_eq!(cluster.run_rounds(&mut pass, 8, &[6]), [5]);
     for _ in 0..8 {
         assert!(cluster.run_rounds(&mut pass, 1, &[6]).is_empty() && !pass.is_busy());
     }
     assert_eq!(cluster.run_rounds(&mut pass, 6, &[]).len(), 4);
+}
+
+#[test]
+fn at_risk_repairs_that_failed_are_tried_again_before_safer_ones() {
+    let mut cluster = Cluster::new();
+    (1..=4).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 0]));
+    (5..=8).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
+    let mut pass = RepairPass::default();
+    assert!(cluster.run_rounds(&mut pass, 2, &[2, 3, 4, 5, 6]).is_empty());
+    let mut repaired = cluster.run_rounds(&mut pass, 3, &[]);
+    repaired.sort_unstable();
+    assert_eq!(repaired, [5, 6, 7, 8]);
 }

@@ -2,19 +2,24 @@
 
 use super::MaintenanceRound;
 use crate::command::{CommandKind, Reply};
+use crate::group::handle::Denied;
 use crate::repair::{self, Failures, Order, RepairPass, RepairPlan};
 use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
-use mooseng_core::env::Env;
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{PartOutcome, PartSource, RebuildPartRequest};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 /// Planning more slices than this would delay the group's task, so it runs on another thread.
 const INLINE_SLICES_MAX: usize = 1_000;
+/// How often, and at which interval, the new location of a part is offered to an overloaded group.
+const COMMIT_TRIES: u32 = 10;
+const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 /// The size of a slice's record, which determines the cost of planning.
 const SLICE_BYTES: usize = 40;
 
@@ -86,7 +91,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let (slice, index, source) = (order.slice.slice, order.index, order.source);
         let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
         let stays = source == Some(order.target);
-        if stays || matches!(self.handle.propose(moved).await, Ok((Reply::Done, _))) {
+        if stays || self.commit(moved).await {
             self.server.with_progress(|progress| progress.repaired += 1);
             let part = PartId { slice, index };
             self.server.with_registry(|registry| {
@@ -95,5 +100,16 @@ impl<E: Env> MaintenanceRound<'_, E> {
             });
         }
         true
+    }
+
+    /// Proposes a change, and returns whether it took effect. If not, the next pass plans it again.
+    async fn commit(&self, command: CommandKind) -> bool {
+        for _ in 0..COMMIT_TRIES {
+            match self.handle.propose(command.clone()).await {
+                Err(Denied::Overloaded) => sleep(&self.server.env, COMMIT_PAUSE).await,
+                result => return matches!(result, Ok((Reply::Done, _))),
+            }
+        }
+        false
     }
 }
