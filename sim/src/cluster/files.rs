@@ -132,6 +132,8 @@ struct OpenedFile {
     opened: Tick,
     /// Whether its storage class tolerates as many server losses as this run may cause.
     survives: bool,
+    /// The file had no name when it was opened.
+    is_orphan: bool,
 }
 
 /// The open files of one client incarnation.
@@ -245,7 +247,7 @@ impl ClientFiles {
         let handle = self.client.monitor.record.handle();
         self.trace(|| format!("opens {:?}, {} bytes, as handle {handle}", attr.inode, attr.size));
         let survives = usize::from(attr.class.parity()) >= self.damaged_max;
-        Arc::new(OpenedFile { file, handle, opened, survives })
+        Arc::new(OpenedFile { file, handle, opened, survives, is_orphan: attr.links == 0 })
     }
 
     /// Closes the file after an error. The next action on it reopens it.
@@ -331,6 +333,8 @@ impl ClientFiles {
             }
             // The file may have been removed.
             Err(FileError::Refused(_) | FileError::SessionLost) if !last => {}
+            // The final read holds no file open, so the leader may collect an orphan under it.
+            Err(FileError::Refused(Refusal::Stale)) if open.is_orphan => {}
             Err(error) => {
                 self.trace(|| format!("handle {}: read at {offset}: {error}", open.handle));
                 self.unreadable(open, &error.to_string(), matches!(error, FileError::Io { .. }), last);
