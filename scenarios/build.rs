@@ -8,7 +8,7 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     let mut source = String::new();
-    for folder in ["net", "storage", "meta", "chunk", "client"] {
+    for folder in ["core", "net", "storage", "meta", "chunk", "client"] {
         let folder = format!("../{folder}/src");
         println!("cargo::rerun-if-changed={folder}");
         read_all(Path::new(&folder), &mut source)?;
@@ -19,12 +19,12 @@ fn main() -> io::Result<()> {
     fs::write(Path::new(&env::var("OUT_DIR").expect("cargo sets OUT_DIR")).join("source.rs"), lists)
 }
 
-/// Appends the text of every Rust file below `path`.
+/// Appends the text of every Rust file below `path`, except the one that defines the macros.
 fn read_all(path: &Path, source: &mut String) -> io::Result<()> {
     if path.is_dir() {
         return fs::read_dir(path)?.try_for_each(|entry| read_all(&entry?.path(), source));
     }
-    if path.extension().is_some_and(|extension| extension == "rs") {
+    if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with("core/src/plant.rs") {
         *source += &fs::read_to_string(path)?;
     }
     Ok(())
