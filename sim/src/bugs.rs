@@ -141,7 +141,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", bug("read-keeps-old-length", DATA_ORACLES)),
     ("cluster", bug("read-skips-checksum", DATA_ORACLES)),
     ("cluster", bug("sets-committed-out-of-order", DATA_ORACLES)),
-    ("cluster", bug("set-larger-than-a-commit", &["linearizable"])),
+    ("cluster", bug("set-larger-than-a-commit", &["kept", "linearizable"])),
     ("cluster", bug("chunk-ack-before-sync", DATA_ORACLES)),
     ("cluster", bug("chunk-compaction-frees-before-durable", DATA_ORACLES)),
     ("cluster", bug("chunk-index-forgets-large-part", DATA_ORACLES)),
