@@ -264,7 +264,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     oracles.push(Box::new(live_bytes::LiveBytes));
     if settings.fault_level == FaultLevel::Tolerated {
         oracles.push(Box::new(parts::Parts));
-        oracles.push(Box::new(racks::Racks));
+        oracles.push(Box::new(racks::RackSpread));
         oracles.push(Box::new(kept::WritesKept { timeout: settings.call_max }));
     }
     oracles.push(Box::new(tree::WellFormed));
@@ -289,7 +289,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     });
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {
-        oracles.push(Box::new(snapshots::Snapshots::default()));
+        oracles.push(Box::new(snapshots::SnapshotFiles::default()));
         oracles.push(Box::new(times::InodeTimes::default()));
     }
     oracles.push(Box::new(quota::QuotaReturned));

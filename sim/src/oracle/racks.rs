@@ -5,9 +5,9 @@ use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::ServerId;
 use std::collections::BTreeMap;
 
-pub struct Racks;
+pub struct RackSpread;
 
-impl Oracle for Racks {
+impl Oracle for RackSpread {
     fn identity(&self) -> (&'static str, Promise) {
         ("racks", Promise(9))
     }
@@ -46,7 +46,7 @@ mod tests {
         let class = StorageClass::copies(servers.len() as u8).unwrap();
         let parts = servers.iter().map(|server| Some(ServerId(*server))).collect();
         let slices = [SliceInfo::stored(SliceId::from_raw(7).unwrap(), class, 9, parts)];
-        feed(&mut Racks, &Script::new(), Fact::Placed { slices: &slices, racks: &racks }).is_ok()
+        feed(&mut RackSpread, &Script::new(), Fact::Placed { slices: &slices, racks: &racks }).is_ok()
     }
 
     #[test]

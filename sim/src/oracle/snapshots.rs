@@ -30,12 +30,12 @@ impl StoredSnapshots {
 }
 
 #[derive(Default)]
-pub struct Snapshots {
+pub struct SnapshotFiles {
     /// A fault may have damaged a disk. Swaps can carry the damage to any server.
     may_be_damaged: bool,
 }
 
-impl Oracle for Snapshots {
+impl Oracle for SnapshotFiles {
     fn identity(&self) -> (&'static str, Promise) {
         ("snapshots", Promise(10))
     }
@@ -56,20 +56,20 @@ mod tests {
 
     const NODE: NodeName = NodeName::Server(1);
 
-    fn passes(oracle: &mut Snapshots, indexes: &[u64], restored: Result<(), String>) -> bool {
+    fn passes(oracle: &mut SnapshotFiles, indexes: &[u64], restored: Result<(), String>) -> bool {
         let stored = StoredSnapshots { newest: 7, restored, indexes: indexes.to_vec() };
         feed(oracle, &Script::new(), Fact::Snapshots { node: NODE, stored: &stored }).is_ok()
     }
 
     #[test]
     fn a_third_snapshot_is_found() {
-        assert!(passes(&mut Snapshots::default(), &[5, 7, 9], Ok(())));
-        assert!(!passes(&mut Snapshots::default(), &[3, 5, 7], Ok(())));
+        assert!(passes(&mut SnapshotFiles::default(), &[5, 7, 9], Ok(())));
+        assert!(!passes(&mut SnapshotFiles::default(), &[3, 5, 7], Ok(())));
     }
 
     #[test]
     fn only_a_disk_fault_excuses_an_unreadable_snapshot() {
-        let mut oracle = Snapshots::default();
+        let mut oracle = SnapshotFiles::default();
         assert!(!passes(&mut oracle, &[7], Err("damaged".into())));
         feed(&mut oracle, &Script::new(), Fact::DiskFault { node: NODE, silent: false }).unwrap();
         assert!(passes(&mut oracle, &[7], Err("damaged".into())));
