@@ -22,6 +22,7 @@ pub(super) struct RepairGate {
     paid_until: Mutex<Instant>,
     /// Each serializes the rebuilds, verifications and deletions of strays of some slices.
     locks: [Mutex<()>; LOCKS],
+    verifying: Mutex<()>,
 }
 
 impl RepairGate {
@@ -31,6 +32,7 @@ impl RepairGate {
             bytes_per_second,
             paid_until: Mutex::default(),
             locks: std::array::from_fn(|_| Mutex::new(())),
+            verifying: Mutex::new(()),
         }
     }
 
@@ -46,6 +48,11 @@ impl RepairGate {
 
     pub(super) async fn lock(&self, part: PartId) -> MutexGuard<'_, ()> {
         self.locks[lock_number(part)].lock().await
+    }
+
+    /// Locks a reported part. Only one is verified at a time, so that reports cannot overload the disk.
+    pub(super) async fn lock_to_verify(&self, part: PartId) -> [MutexGuard<'_, ()>; 2] {
+        [self.lock(part).await, self.verifying.lock().await]
     }
 
     /// Locks several parts, in an order that cannot deadlock.

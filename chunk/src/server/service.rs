@@ -244,8 +244,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
         let part = part(request.slice, request.index)?;
-        // Verify one part at a time, so that reports cannot overload the disk.
-        let _guard = self.server.repair_gate.lock(part).await;
+        let _guards = self.server.repair_gate.lock_to_verify(part).await;
         let store = &self.server.store;
         // Every reader of a damaged part reports it; verifying it once is enough.
         let health = if store.is_quarantined(part) { Ok(Health::Bad) } else { store.verify(part).await };
