@@ -71,8 +71,8 @@ impl Candidates {
         self.retain_matching(expanded, |model| model.apply_as(None, &Caller::ROOT, key, op, Some(observed)))
     }
 
-    /// Checks the reply to a query. Queries change nothing, so in-flight changes are applied only to
-    /// candidates that cannot otherwise explain the reply.
+    /// Checks the reply to a query. A candidate that predicts the whole reply leaves its changes in flight.
+    /// One that learns a version or a time from the reply may also have learned the result of such a change.
     pub(super) fn check_query(
         &mut self,
         mut answer: impl FnMut(&mut Model) -> Result<(), Expected>,
@@ -84,8 +84,10 @@ impl Candidates {
         }
         let (mut tried, mut left) = (Vec::new(), Vec::new());
         for candidate in &self.all {
-            if answer(&mut candidate.model.clone()).is_ok() { &mut tried } else { &mut left }
-                .push(candidate.clone());
+            let mut model = candidate.model.clone();
+            let predicted =
+                answer(&mut model).is_ok() && model.fingerprint() == candidate.model.fingerprint();
+            if predicted { &mut tried } else { &mut left }.push(candidate.clone());
         }
         let candidates = Self::expand(&left).map(|expanded| [tried, expanded].concat());
         self.retain_matching(candidates, answer)

@@ -69,6 +69,20 @@ fn uncertain_change_may_apply_late_but_never_reverts() {
 }
 
 #[test]
+fn observed_version_may_include_an_uncertain_change() {
+    let root = Query::GetAttr { inode: InodeId::ROOT };
+    let version = |version| shows(attr(InodeId::ROOT, 2, version));
+    let mut model = MountModel::new(100);
+    assert_eq!(model.answered(0, &root, &version(1)), Ok(()));
+    assert_eq!(model.changed(0, &create("a"), &shows(regular(2, 1, 1))), Ok(()));
+    model.mark_op_uncertain(&create("b"));
+    assert_eq!(model.answered(1, &root, &version(3)), Ok(()), "the first create explains a new version");
+    assert_eq!(model.answered(1, &lookup("b"), &shows(regular(3, 1, 1))), Ok(()));
+    assert_eq!(model.answered(1, &root, &version(3)), Ok(()), "the second create came before, too");
+    assert!(model.answered(1, &root, &version(4)).is_err(), "nothing is in flight any more");
+}
+
+#[test]
 fn model_gives_up_after_too_many_uncertain_changes() {
     let mut model = with_a_file();
     for child in ["b", "c", "d", "e", "f", "g", "h"] {
