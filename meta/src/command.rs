@@ -96,6 +96,14 @@ pub enum CommandKind {
     },
 }
 
+impl CommandKind {
+    /// The session and sequence number of a client's change.
+    pub fn request(&self) -> Option<(SessionId, u64)> {
+        let Self::Mutate { session, sequence, .. } = self else { return None };
+        Some((*session, *sequence))
+    }
+}
+
 /// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {

@@ -1,11 +1,10 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
-use super::opens::OpenUpdate;
-use super::request::{ChangeReply, ClientState, NO_SPACE, STORE_FIRST, TOO_LARGE};
+use super::request::{ChangeReply, ClientState, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE};
 use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Effect, Reply};
-use crate::group::handle::{Denied, Responder};
+use crate::group::handle::Denied;
 use crate::group::machine::{AppliedEntry, StateMachine};
 use crate::sessions::answered;
 use crate::state::Usage;
@@ -24,13 +23,8 @@ impl<E: Env> FileStateMachine<E> {
     /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an
     /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
     /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
-    pub(super) fn on_proposal(
-        &mut self,
-        mut kind: CommandKind,
-        client: ClientState,
-        open: Option<OpenUpdate>,
-        reply: Responder<ChangeReply>,
-    ) {
+    pub(super) fn on_proposal(&mut self, change: PendingChange) {
+        let PendingChange { mut kind, client, open, reply } = change;
         let leads = plant!("follower-answers-retries", self.group.leads(), true);
         if leads
             && let CommandKind::Mutate { session, sequence, .. } = &kind
@@ -47,6 +41,9 @@ impl<E: Env> FileStateMachine<E> {
         if self.is_full() {
             probe!("too many changes in flight");
             return drop(reply.send(Err(Denied::Overloaded)));
+        }
+        if self.group.leads() && self.awaited_file(&kind).is_some() {
+            return self.wait_for_deletion(PendingChange { kind, client, open, reply });
         }
         if leads && let Some(denied) = self.map_refusal(&kind) {
             return drop(reply.send(Err(denied)));

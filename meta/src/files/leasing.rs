@@ -56,9 +56,8 @@ impl ChangeInfo {
     /// Describes a change that the lease table does not track yet.
     pub(super) fn new(kind: &CommandKind, open: Option<OpenUpdate>) -> Self {
         let untracked = Self { open, ..Self::default() };
-        let CommandKind::Mutate { op, session, sequence, .. } = kind else { return untracked };
-        let request = Some((*session, *sequence));
-        Self { extents: added_max(op), inline: inline_memory(op), request, ..untracked }
+        let CommandKind::Mutate { op, .. } = kind else { return untracked };
+        Self { extents: added_max(op), inline: inline_memory(op), request: kind.request(), ..untracked }
     }
 }
 
@@ -115,8 +114,13 @@ impl Leasing {
 impl<E: Env> FileStateMachine<E> {
     /// The changes that this leader has accepted and not applied yet.
     pub(super) fn changes_in_flight(&self) -> impl Iterator<Item = &ChangeInfo> {
+        self.changes_proposed().chain(self.leasing.parked.iter().map(|proposal| &proposal.change))
+    }
+
+    /// The changes in flight that are not parked.
+    pub(super) fn changes_proposed(&self) -> impl Iterator<Item = &ChangeInfo> {
         let in_log = self.group.proposers().map(|(_, change)| change);
-        in_log.chain(self.proposals.iter().chain(&self.leasing.parked).map(|proposal| &proposal.change))
+        in_log.chain(self.proposals.iter().map(|proposal| &proposal.change))
     }
 
     /// Accepts a change, and parks it until no other session holds a lease on an inode that it touches. The

@@ -1,17 +1,18 @@
 //! Limits the cost of file maps: the memory of their extents, and the time spent deleting them.
 
-use super::FileStateMachine;
 use super::map_memory::{EXTENT_BYTES, added_max, fits_limit, used};
-use super::request::NO_SPACE;
+use super::request::{NO_SPACE, PendingChange};
+use super::{ChangeInfo, FileStateMachine};
 use crate::apply::waits_for_deletion;
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::Op;
 use mooseng_core::probe;
+use std::collections::VecDeque;
 
 /// Max entries in flight that delete extents while a write waits for them. With one at a time, the round trip
 /// to the followers would limit the deletion. Many more would delay heartbeats.
@@ -22,23 +23,26 @@ const URGENT_DELETIONS_MAX: u32 = 8;
 pub(super) struct Deletion {
     /// The entries that are proposed and not applied yet.
     pub(super) in_flight: u32,
-    /// The last file whose write was refused because it has too many cuts. Its cuts are deleted first,
-    /// because millions of extents of removed files may be ahead of them.
-    awaited: Option<InodeId>,
+    /// Writes to files that have too many cuts, in arrival order. If the leader refused them instead, a busy
+    /// writer could always reach the limit again before another one retries.
+    writes: VecDeque<PendingChange>,
+    /// The request that left `writes` last. It may add cuts, so the next one waits until it is applied.
+    resumed: Option<(SessionId, u64)>,
+}
+
+impl Deletion {
+    /// Fails the waiting writes after a loss of leadership. None of them was proposed.
+    pub(super) fn refuse(&mut self, denied: &Denied) {
+        self.writes.drain(..).for_each(|write| drop(write.reply.send(Err(denied.clone()))));
+    }
 }
 
 impl<E: Env> FileStateMachine<E> {
     /// Decides whether file maps force the leader to refuse a change:
-    /// - *Overloaded*: the extents that it overwrites are still being deleted, or changes in flight may fill
-    ///   the memory for extents.
+    /// - *Overloaded*: changes in flight may fill the memory for extents.
     /// - *No space*: that memory is full, and neither deletion nor compaction is freeing any.
     pub(super) fn map_refusal(&mut self, kind: &CommandKind) -> Option<Denied> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
-        if waits_for_deletion(&self.group.state, self.config.deleted_max, (*session, *sequence), op) {
-            probe!("a write waits until extents are deleted");
-            self.deletion.awaited = op.inodes()[0];
-            return Some(Denied::Overloaded);
-        }
         if self.has_map_memory(op) {
             return None;
         }
@@ -80,16 +84,60 @@ impl<E: Env> FileStateMachine<E> {
         self.changes_in_flight().map(|change| change.extents).sum()
     }
 
-    /// Deletes the extents that were cut out of files. Unless a write waits for it, one entry is in flight at a
-    /// time, so that other changes get their turn. Returns true if there is something to propose.
-    pub(super) fn propose_deletions(&mut self) -> bool {
-        let leads = self.group.is_ready_leader();
-        let window = if self.deletion.awaited.is_some() { URGENT_DELETIONS_MAX } else { 1 };
-        while leads && self.group.state.has_cuts() && self.deletion.in_flight < window && !self.is_full() {
+    /// The file whose cuts must be deleted before this change can run.
+    pub(super) fn awaited_file(&self, kind: &CommandKind) -> Option<InodeId> {
+        let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
+        let waits = waits_for_deletion(&self.group.state, self.config.deleted_max, (*session, *sequence), op);
+        op.inodes()[0].filter(|_| waits)
+    }
+
+    /// Queues a write until its file has fewer cuts. A retry takes the place of the earlier attempt.
+    pub(super) fn wait_for_deletion(&mut self, write: PendingChange) {
+        probe!("a write waits until extents are deleted");
+        let writes = &mut self.deletion.writes;
+        let request = write.kind.request();
+        let refused = if let Some(earlier) = writes.iter_mut().find(|other| other.kind.request() == request) {
+            std::mem::replace(earlier, write)
+        } else if writes.len() < self.group.config().requests_max {
+            return writes.push_back(write);
+        } else {
+            write
+        };
+        let _ = refused.reply.send(Err(Denied::Overloaded));
+    }
+
+    /// Resumes waiting writes, and deletes the extents that were cut out of files. Returns true if there is
+    /// something to propose.
+    pub(super) fn resume_deletion(&mut self) -> bool {
+        if !self.group.is_ready_leader() {
+            return !self.proposals.is_empty();
+        }
+        // The awaited file comes first, because millions of extents of removed files may be ahead of it.
+        // Otherwise one entry is in flight at a time, so that other changes get their turn.
+        let first = self.resume_writes();
+        let window = if first.is_some() { URGENT_DELETIONS_MAX } else { 1 };
+        while self.group.state.has_cuts() && self.deletion.in_flight < window && !self.is_full() {
             self.deletion.in_flight += 1;
-            self.propose_own(CommandKind::DeleteCut { first: self.deletion.awaited });
+            self.propose_own(CommandKind::DeleteCut { first });
         }
         !self.proposals.is_empty()
+    }
+
+    /// Resumes the first waiting write if its turn has come. Returns the file that it still waits for.
+    fn resume_writes(&mut self) -> Option<InodeId> {
+        loop {
+            let awaited = self.awaited_file(&self.deletion.writes.front()?.kind);
+            let resumed = self.deletion.resumed;
+            let is_resumed = |change: &ChangeInfo| resumed.is_some() && change.request == resumed;
+            if awaited.is_some() || self.is_full() || self.changes_proposed().any(is_resumed) {
+                return awaited;
+            }
+            let write = self.deletion.writes.pop_front()?;
+            if !write.reply.is_canceled() {
+                self.deletion.resumed = write.kind.request();
+                self.on_proposal(write);
+            }
+        }
     }
 
     /// Updates the deletion progress after a command was applied. If a `Collect` left orphans, proposes them again.
@@ -97,9 +145,6 @@ impl<E: Env> FileStateMachine<E> {
         match kind {
             CommandKind::DeleteCut { .. } => {
                 self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
-                self.deletion
-                    .awaited
-                    .take_if(|inode| !self.group.state.has_cuts_at_least(*inode, self.config.deleted_max));
             }
             CommandKind::Collect { orphans } if self.group.leads() => {
                 let left = orphans.into_iter().filter(|orphan| self.group.state.is_orphan(*orphan));

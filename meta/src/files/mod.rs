@@ -117,7 +117,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn request(&mut self, request: FileRequest) {
         match request {
-            FileRequest::Change { kind, client, open, reply } => self.on_proposal(kind, client, open, reply),
+            FileRequest::Change(change) => self.on_proposal(change),
             FileRequest::Read(read) => self.reads.push(read, self.group.config().requests_max),
             FileRequest::FindAnswer { session, sequence, reply } => {
                 let _ = reply.send(self.find_answer(session, sequence));
@@ -127,7 +127,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn refuse(request: FileRequest, denied: Denied) {
         match request {
-            FileRequest::Change { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::Change(change) => drop(change.reply.send(Err(denied))),
             FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
             FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
         }
@@ -163,7 +163,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         if !self.resume_polls() && !self.retry_parked() {
             self.finish_reads();
             // A poll may have returned a lease that a parked change waits for.
-            if !self.resume_polls() && !self.retry_parked() && !self.propose_deletions() {
+            if !self.resume_polls() && !self.retry_parked() && !self.resume_deletion() {
                 self.send_recalls();
                 return false;
             }
@@ -202,7 +202,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn elected(&mut self, term: u64) {
         let (state, now) = (&self.group.state, self.group.now());
-        self.deletion = maps::Deletion::default();
+        self.deletion.in_flight = 0;
         self.contacts.lead(state.sessions(), now);
         self.opens.lead(term, state.sessions());
         self.leasing.table.lead(term, state.caching_sessions(), now);
@@ -210,6 +210,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn stepped_down(&mut self, denied: &Denied) {
         self.leasing.refuse(denied);
+        self.deletion.refuse(denied);
         self.refuse_lock_waits(denied);
     }
 

@@ -24,9 +24,17 @@ pub(super) const STORE_FIRST: Denied =
     Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");
 
 pub enum FileRequest {
-    Change { kind: CommandKind, client: ClientState, open: Option<OpenUpdate>, reply: Responder<ChangeReply> },
+    Change(PendingChange),
     Read(PendingRead),
     FindAnswer { session: SessionId, sequence: u64, reply: Responder<RequestFate> },
+}
+
+/// A command that the file service has not accepted yet.
+pub struct PendingChange {
+    pub(super) kind: CommandKind,
+    pub(super) client: ClientState,
+    pub(super) open: Option<OpenUpdate>,
+    pub(super) reply: Responder<ChangeReply>,
 }
 
 /// Sends requests to the file service of a group.
@@ -46,8 +54,10 @@ impl FileServiceHandle {
         client: ClientState,
         open: Option<OpenUpdate>,
     ) -> Result<ChangeReply, Denied> {
-        self.ask(Lane::Request, |reply| Input::Request(FileRequest::Change { kind, client, open, reply }))
-            .await
+        self.ask(Lane::Request, |reply| {
+            Input::Request(FileRequest::Change(PendingChange { kind, client, open, reply }))
+        })
+        .await
     }
 
     pub async fn read(&self, session: SessionId, request: ReadRequest) -> Result<ReadReply, Denied> {
