@@ -48,7 +48,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         loop {
             match node {
                 TreeNode::Leaf(pairs) => {
-                    let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
+                    let at = node::search(pairs, key).ok()?;
                     return Some(&pairs[at].1);
                 }
                 TreeNode::Branch(children) => node = &children[node::child_of(children, key)].1,
@@ -67,7 +67,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         loop {
             match node {
                 TreeNode::Leaf(pairs) => {
-                    let at = pairs.partition_point(|(other, _)| other < key);
+                    let at = node::count_before(pairs, |(other, _)| other < key);
                     let pair = pairs.get(at).or_else(|| right.map(node::first_of))?;
                     return Some((&pair.0, &pair.1));
                 }
@@ -98,7 +98,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         loop {
             match node {
                 TreeNode::Leaf(pairs) => {
-                    let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
+                    let at = node::search(pairs, key).ok()?;
                     return Some(&mut pairs[at].1);
                 }
                 TreeNode::Branch(children) => {

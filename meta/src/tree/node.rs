@@ -30,9 +30,23 @@ impl<K, V> TreeNode<K, V> {
     }
 }
 
+/// Counts the leading items that satisfy `is_before`, like `partition_point`. It compares every fourth item and
+/// then three more. In a large tree most nodes are not in the processor's cache: these loads overlap, while each
+/// step of a binary search waits for the one before.
+pub(super) fn count_before<T>(items: &[T], is_before: impl Fn(&T) -> bool) -> usize {
+    let start = 4 * items.as_chunks::<4>().0.iter().filter(|four| is_before(&four[3])).count();
+    start + items[start..].iter().take(3).filter(|item| is_before(item)).count()
+}
+
+/// The position of a key in a leaf, or else the position where it belongs.
+pub(super) fn search<K: Ord, V>(pairs: &[(K, V)], key: &K) -> Result<usize, usize> {
+    let at = count_before(pairs, |(other, _)| other < key);
+    if pairs.get(at).is_some_and(|(other, _)| other == key) { Ok(at) } else { Err(at) }
+}
+
 /// The index of the child whose range contains the key.
 pub(super) fn child_of<K: Ord, C>(children: &[(K, C)], key: &K) -> usize {
-    children[1..].partition_point(|(bound, _)| bound <= key)
+    count_before(&children[1..], |(bound, _)| bound <= key)
 }
 
 /// The first pair under a node that is not empty.
@@ -51,7 +65,7 @@ pub(super) fn insert<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
     value: V,
 ) -> Inserted<K, V> {
     match node {
-        TreeNode::Leaf(pairs) => match pairs.binary_search_by(|(other, _)| other.cmp(&key)) {
+        TreeNode::Leaf(pairs) => match search(pairs, &key) {
             Ok(at) => Inserted::Replaced(std::mem::replace(&mut pairs[at].1, value)),
             Err(at) => match insert_or_split::<_, LEAF>(pairs, at, (key, value)) {
                 None => Inserted::Added,
@@ -120,7 +134,7 @@ pub(super) fn remove<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
 ) -> Option<V> {
     match node {
         TreeNode::Leaf(pairs) => {
-            let at = pairs.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
+            let at = search(pairs, key).ok()?;
             let (_, value) = pairs.remove(at);
             if pairs.capacity() - pairs.len() > 2 * step(LEAF) {
                 pairs.shrink_to(pairs.len() + step(LEAF));
