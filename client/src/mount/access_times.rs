@@ -17,6 +17,7 @@ use mooseng_core::namespace::{ACCESS_TIMES_MAX, AccessTime, Attr, Caller, Op};
 use mooseng_core::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -162,6 +163,8 @@ pub(super) struct AccessTimes<E: Env> {
     config: AtimeConfig,
     sessions: Arc<MountSessions<E>>,
     pending: Mutex<PendingTimes>,
+    /// Reads record no times. Those of earlier reads are still shown and reported.
+    paused: AtomicBool,
     /// Held while a report is in flight.
     reporting: futures::lock::Mutex<()>,
 }
@@ -169,15 +172,30 @@ pub(super) struct AccessTimes<E: Env> {
 impl<E: Env> AccessTimes<E> {
     pub(super) fn new(env: &E, config: AtimeConfig, sessions: Arc<MountSessions<E>>) -> Arc<Self> {
         let (pending, reporting) = (Mutex::default(), futures::lock::Mutex::default());
-        Arc::new(Self { env: env.clone(), config, sessions, pending, reporting })
+        Arc::new(Self {
+            env: env.clone(),
+            config,
+            sessions,
+            pending,
+            paused: AtomicBool::new(false),
+            reporting,
+        })
     }
 
     fn pending(&self) -> MutexGuard<'_, PendingTimes> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn is_off(&self) -> bool {
+    fn is_off(&self) -> bool {
         self.config.mode == AtimeMode::Never
+    }
+
+    pub(super) fn records_reads(&self) -> bool {
+        !self.is_off() && !self.paused.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_paused(&self, paused: bool) {
+        self.paused.store(paused, Ordering::Relaxed);
     }
 
     /// Records a read: see [`PendingTimes::read`].

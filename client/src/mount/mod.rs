@@ -146,6 +146,11 @@ impl<E: Env> Mount<E> {
         self.sessions.current().await?.close().await
     }
 
+    /// While paused, reads leave access times unchanged, also through files that are already open.
+    pub fn pause_access_times(&self, paused: bool) {
+        self.access_times.set_paused(paused);
+    }
+
     /// How long an operation may take.
     pub fn operation_timeout(&self) -> Duration {
         self.operation_timeout
@@ -212,7 +217,7 @@ impl<E: Env> Mount<E> {
 
     /// Records a read at time `at`. `committed`: attributes received from the service earlier.
     fn record_read(&self, committed: Attr, at: WallTime) {
-        if self.access_times.is_off() {
+        if !self.access_times.records_reads() {
             return;
         }
         let cached = self.cache().and_then(|cache| cache.attr(committed.inode));
