@@ -18,8 +18,12 @@ pub(super) enum CliError {
     Mount(#[from] MountError),
     #[error("{path}: {refusal}")]
     Refused { path: String, refusal: Refusal },
-    #[error("option {0}: unknown to mount(8) and `mooseng mount`; remove it")]
-    Option(String),
+    #[error("{0}")]
+    Usage(String),
+    #[error("{0}")]
+    Spawn(String),
+    #[error("a child process has failed, and has printed the reason")]
+    Reported,
     #[error("standard output is closed")]
     BrokenPipe,
     #[error("{0}")]
@@ -29,7 +33,7 @@ pub(super) enum CliError {
 impl CliError {
     pub(super) fn exit_code(&self) -> u8 {
         match self {
-            CliError::Settings(_) | CliError::Option(_) => 2,
+            CliError::Settings(_) | CliError::Usage(_) => 2,
             _ => 1,
         }
     }

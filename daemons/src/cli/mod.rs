@@ -58,22 +58,19 @@ fn command() -> Command {
 /// Runs a command line. The first argument is the program name.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.collect();
-    let command = if fstab::is_helper_call(&arguments) { fstab::command() } else { command() };
-    let matches = match command.try_get_matches_from(arguments) {
+    if fstab::is_helper_call(&arguments) {
+        return fstab::run(arguments);
+    }
+    let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return report_usage(&error),
     };
-    let result = match matches.subcommand() {
-        Some((name, matches)) => {
-            let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
-            let (_, run) = subcommand.expect("clap accepts only known subcommands");
-            run(matches)
-        }
-        None => fstab::run(&matches),
-    };
-    match result {
+    let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
+    let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
+    let (_, run) = subcommand.expect("clap accepts only known subcommands");
+    match run(matches) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(CliError::BrokenPipe) => ExitCode::FAILURE,
+        Err(CliError::BrokenPipe | CliError::Reported) => ExitCode::FAILURE,
         Err(failure) => {
             stderr::log(&failure);
             ExitCode::from(failure.exit_code())

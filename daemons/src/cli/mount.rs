@@ -3,6 +3,9 @@
 mod background;
 pub(super) mod fstab;
 mod health;
+mod log_file;
+mod request;
+mod source;
 
 use super::cluster;
 use super::failure::CliError;
@@ -11,25 +14,32 @@ use super::output::announce;
 use super::process::{
     exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
-use super::settings;
-use crate::fuse::{KernelOptions, MountPoint, Mounted};
+use crate::fuse::{MountPoint, Mounted, Subtree};
 use crate::http;
 use crate::machine::RealEnv;
-use crate::settings::{RoleSettings, SWITCH, Section, key};
+use crate::settings::{SWITCH, Section, key};
+use crate::stderr;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::{Either, select};
 use health::MountRole;
-use mooseng_client::mount::{Mount, MountConfig};
-use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
-use mooseng_core::checksum::crc32c;
+use log_file::LogFile;
+use mooseng_client::SessionConfig;
+use mooseng_client::mount::Mount;
+use mooseng_core::env::Env;
+use mooseng_core::event::Event;
+use request::MountRequest;
 use rustix::process::Signal;
+use source::MountSource;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Time limit for flushing dirty data after unmounting.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
+/// Time limit for ending the session.
+const CLOSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) static SECTION: Section = Section {
     name: "mount",
@@ -67,12 +77,13 @@ pub(super) static SECTION: Section = Section {
             "Where to save new addresses of the metadata servers",
         ),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
+        key("log-file", "FILE", None, "Once mounted, append the log to this file"),
     ],
 };
 
-const TIMEO_MIN: Duration = Duration::from_secs(1);
-
 pub(super) fn command() -> Command {
+    let source =
+        Arg::new("source").value_name("SOURCE").value_parser(value_parser!(MountSource)).help(source::HELP);
     let point = Arg::new("point")
         .value_name("MOUNTPOINT")
         .required(true)
@@ -81,85 +92,115 @@ pub(super) fn command() -> Command {
     let background = Arg::new("background")
         .long("background")
         .action(ArgAction::SetTrue)
-        .help("Run in the background once mounted and log to syslog; stop with umount");
+        .help("Run in the background once mounted and log to syslog or --log-file; stop with umount");
     let detached = Arg::new("detached").long("detached").action(ArgAction::SetTrue).hide(true);
     let command = Command::new("mount").about("Mount the file system, until Ctrl-C or umount");
-    SECTION.flags(command.args([point, background, detached, parent_argument()]))
+    let command =
+        command.allow_missing_positional(true).args([source, point, background, detached, parent_argument()]);
+    SECTION.flags(command).mut_arg("options", |options| options.short('o'))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let settings = settings(&SECTION, matches)?;
-    let mut config = mount_config(&settings)?;
-    let timeout = settings.at_least("timeo", TIMEO_MIN)?;
-    let expected = settings.find("cluster")?;
+    let request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
-    let options: KernelOptions = settings.find("options")?.unwrap_or_default();
-    config.atime.mode = options.atime_mode();
-    let mut addresses: Vec<_> = config.session.servers.iter().map(ToString::to_string).collect();
-    let source = addresses.join(",");
-    let state: PathBuf = settings.get("state")?;
-    // Mounts that list the same servers in another order share one file.
-    addresses.sort_unstable();
-    let path = state.join(format!("metadata-servers-{:08x}", crc32c(addresses.join(",").as_bytes())));
     let place = MountPoint::prepare(point)?;
-    if matches.get_flag("background") {
-        let arguments = std::env::args_os().skip(1).filter(|argument| argument != "--background");
-        return background::start(arguments, &place);
-    }
     let detached = matches.get_flag("detached");
-    if detached {
-        background::detach_terminal();
+    if matches.get_flag("background") && !detached {
+        return background::start(std::env::args_os().skip(2));
     }
+    let log_file = request.log_file.as_deref().map(LogFile::create).transpose()?;
     // SIGTERM instead of SIGKILL, so that the process unmounts first.
     exit_with_parent(matches, Signal::TERM)?;
     raise_open_files_limit();
     run_main(async {
         let env = RealEnv::without_disk()?;
         let role = Arc::new(MountRole::new(place.clone()));
-        if let Some(listener) = listen(&settings, "http").await? {
+        if let Some(listener) = listen(&request.settings, "http").await? {
             tokio::spawn(http::serve(listener, role.clone()));
         }
         let stop = stop_signal()?;
         let mut stop = pin!(stop);
-        let open = async {
-            let SessionConfig { servers, members, .. } = &mut config.session;
-            let found = cluster::rediscover(&env, servers, &path, expected, timeout).await?;
-            let cluster = Some(found.0);
-            *members = found.1;
-            tokio::spawn(members_file::keep(path, cluster, members.clone(), servers.clone()));
-            config.session.channel.cluster = cluster;
-            config.store.channel.cluster = cluster;
-            Ok::<_, CliError>(Mount::open(&env, config).await?)
-        };
-        let mount = match select(pin!(open), &mut stop).await {
-            Either::Left((mount, _)) => Arc::new(mount?),
+        let (mount, subtree) = match select(pin!(connect(&env, &request)), &mut stop).await {
+            Either::Left((connected, _)) => connected?,
             Either::Right(((), _)) => return Ok(()),
         };
         role.set_mount(mount.clone());
-        let mut mounted = Mounted::start(mount.clone(), &place, &source, &options)?;
-        announce(format_args!("mounted at {}; stop with umount or Ctrl-C", point.display()));
-        if detached {
-            background::release_parent()?;
-        }
-        select(pin!(mounted.ended()), stop).await;
-        mounted.end().await;
-        // Programs that were killed, or still have files open, leave dirty data behind.
-        let lost = mount.flush_all(FLUSH_MAX).await;
-        for inode in &lost {
-            announce(format_args!("inode {}: buffered data could not be stored and are lost", inode.raw()));
-        }
-        // Release the session's leases and locks now. If no server replies, they expire.
-        let _ = tokio::time::timeout(Duration::from_secs(1), mount.close()).await;
-        match lost.len() {
-            0 => Ok(()),
-            files => Err(CliError::Other(format!("files with lost data: {files}; write them again"))),
-        }
+        let served = async {
+            let mounted = Mounted::start(&env, subtree, &place, &request.name, &request.options)?;
+            let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
+            if announced.is_ok() {
+                select(pin!(mounted.ended()), stop).await;
+            }
+            mounted.end().await;
+            announced
+        };
+        let served = served.await;
+        finish(&mount).await?;
+        served.inspect(|()| stderr::log(format_args!("{} is unmounted", place.path().display())))
     })
 }
 
-fn mount_config(settings: &RoleSettings) -> Result<MountConfig, CliError> {
-    let timeout = settings.at_least("timeo", TIMEO_MIN)?;
-    let operation_timeout = if settings.get("soft")? { timeout } else { WITHOUT_LIMIT };
-    let session = SessionConfig { operation_timeout, ..SessionConfig::new(settings.get("meta")?) };
-    Ok(MountConfig::new(session))
+/// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.
+async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<RealEnv>>, Subtree), CliError> {
+    let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
+    let mut config = request.config.clone();
+    let SessionConfig { servers, members, .. } = &mut config.session;
+    let found = cluster::rediscover(env, servers, path, request.cluster, *limit).await?;
+    let cluster = Some(found.0);
+    *members = found.1;
+    tokio::spawn(members_file::keep(path.clone(), cluster, members.clone(), servers.clone()));
+    config.session.channel.cluster = cluster;
+    config.store.channel.cluster = cluster;
+    let deadline = Instant::now() + *limit;
+    let late =
+        |_| CliError::Other(format!("no metadata leader has replied within {limit:?}; see `mooseng status`"));
+    let mount = Arc::new(timeout_at(deadline, Mount::open(env, config)).await.map_err(late)??);
+    let subtree =
+        timeout_at(deadline, Subtree::find(mount.clone(), directory.names())).await.map_err(late)?;
+    match subtree {
+        Ok(subtree) => Ok((mount, subtree)),
+        Err(error) => {
+            finish(&mount).await?;
+            Err(CliError::Other(format!("{directory}: {error}; specify a directory of the cluster")))
+        }
+    }
+}
+
+/// Moves the log away from the terminal if requested, and reports that the mount serves.
+fn announce_mount(
+    env: &RealEnv,
+    request: &MountRequest,
+    place: &MountPoint,
+    log_file: Option<&LogFile>,
+    detached: bool,
+) -> Result<(), CliError> {
+    if detached {
+        background::detach()?;
+    }
+    match log_file {
+        Some(log_file) => log_file.redirect()?,
+        None if detached => background::log_to_syslog()?,
+        None => {}
+    }
+    let (name, point, process) = (&request.name, place.path().display(), std::process::id());
+    if detached || log_file.is_some() {
+        env.note(Event::Note(format!("{name} is mounted at {point} by process {process}")));
+    }
+    announce(format_args!("mounted at {point}; stop with umount or Ctrl-C"));
+    Ok(())
+}
+
+/// Stores buffered data and ends the session.
+async fn finish(mount: &Mount<RealEnv>) -> Result<(), CliError> {
+    // Programs that were killed, or still have files open, leave dirty data behind.
+    let lost = mount.flush_all(FLUSH_MAX).await;
+    for inode in &lost {
+        stderr::log(format_args!("inode {}: buffered data could not be stored and are lost", inode.raw()));
+    }
+    // Release the session's leases and locks now. If no server replies, they expire.
+    let _ = timeout(CLOSE_MAX, mount.close()).await;
+    match lost.len() {
+        0 => Ok(()),
+        files => Err(CliError::Other(format!("files with lost data: {files}; write them again"))),
+    }
 }

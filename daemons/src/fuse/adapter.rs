@@ -1,11 +1,11 @@
 //! Runs FUSE requests and turns their results into replies.
 
 use super::contents::cache_flags;
-use super::convert::{attributes, inode, number};
+use super::convert::attributes;
 use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
 use super::process::Process;
-use crate::machine::RealEnv;
+use super::subtree::Subtree;
 use bytes::Bytes;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyDirectoryPlus,
@@ -13,7 +13,7 @@ use fuser::{
 };
 use futures::FutureExt;
 use futures::future::{Either, select};
-use mooseng_client::mount::{FsError, HandleId, ListEntry, Mount};
+use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, Name, Op, Refusal};
 use std::ffi::OsStr;
@@ -53,7 +53,7 @@ const NEGATIVE_ENTRY: FileAttr = FileAttr {
     flags: 0,
 };
 
-pub(super) type MountRef = Arc<Mount<RealEnv>>;
+pub(super) type MountRef = Arc<Subtree>;
 
 pub(super) struct Adapter {
     pub(super) mount: MountRef,
@@ -65,7 +65,7 @@ pub(super) struct Adapter {
 
 impl Adapter {
     pub(super) fn new(mount: MountRef, runtime: runtime::Handle) -> Self {
-        let kernel = Arc::new(Kernel::new(runtime.clone()));
+        let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers()));
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
@@ -172,8 +172,8 @@ impl Adapter {
     pub(super) fn lookup_dot(&self, request: &Request, inode: INodeNo, parent: bool, reply: ReplyEntry) {
         let work = move |mount: MountRef, _| async move {
             match parent {
-                false => mount.lookup_inode(&Caller::ROOT, inode_id(inode)?).await,
-                true => mount.lookup_parent(&Caller::ROOT, inode_id(inode)?).await,
+                false => mount.lookup_inode(&Caller::ROOT, mount.inode(inode)?).await,
+                true => mount.parent(mount.inode(inode)?).await,
             }
         };
         let replier = self.replier();
@@ -207,14 +207,6 @@ where
 
 pub(super) type EntryKey = Result<(InodeId, Name), FsError>;
 
-pub(super) fn entry_key(parent: INodeNo, name: &OsStr) -> EntryKey {
-    Ok((inode_id(parent)?, Name::new(Bytes::copy_from_slice(name.as_bytes()))?))
-}
-
-pub(super) fn inode_id(inode_number: INodeNo) -> Result<InodeId, FsError> {
-    inode(inode_number).map_err(|_| FsError::Refused(Refusal::Stale))
-}
-
 /// Sends replies that the kernel may cache, with TTLs bounded by the mount's leases.
 #[derive(Clone)]
 pub(super) struct Replier {
@@ -235,7 +227,7 @@ impl Replier {
         match result {
             Ok(attr) => {
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
-                reply.entry_with_ttls(&attr_ttl, &entry_ttl, &attributes(&attr), GENERATION);
+                reply.entry_with_ttls(&attr_ttl, &entry_ttl, &self.attributes(&attr), GENERATION);
             }
             Err(error) if error == Errno::ENOENT => match self.entry_ttl(&mut guard, entry_key, None) {
                 Some(ttl) => {
@@ -253,7 +245,7 @@ impl Replier {
             Ok(attr) => {
                 let mut guard = self.kernel.begin_reply();
                 let attr_ttl = self.attr_ttl(&mut guard, &attr).unwrap_or(NO_CACHE);
-                reply.entry_with_ttls(&attr_ttl, &NO_CACHE, &attributes(&attr), GENERATION);
+                reply.entry_with_ttls(&attr_ttl, &NO_CACHE, &self.attributes(&attr), GENERATION);
             }
             Err(error) => reply.error(error),
         }
@@ -264,7 +256,7 @@ impl Replier {
             Ok(attr) => {
                 let mut guard = self.kernel.begin_reply();
                 let ttl = self.attr_ttl(&mut guard, &attr);
-                reply.attr(&ttl.unwrap_or(NO_CACHE), &attributes(&attr));
+                reply.attr(&ttl.unwrap_or(NO_CACHE), &self.attributes(&attr));
             }
             Err(error) => reply.error(error),
         }
@@ -283,7 +275,13 @@ impl Replier {
                 let mut guard = self.kernel.begin_reply();
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
                 let (ttl, handle) = (attr_ttl.min(entry_ttl), FileHandle(handle));
-                reply.created(&ttl, &attributes(&attr), GENERATION, handle, cache_flags(open_flags, false));
+                reply.created(
+                    &ttl,
+                    &self.attributes(&attr),
+                    GENERATION,
+                    handle,
+                    cache_flags(open_flags, false),
+                );
             }
             Err(error) => reply.error(error),
         }
@@ -298,11 +296,12 @@ impl Replier {
     ) {
         let mut guard = self.kernel.begin_reply();
         for (entry, attr) in entries {
-            let (inode, name) = (number(entry.inode), OsStr::from_bytes(&entry.name));
+            let (inode, name) =
+                (self.mount.numbers().listed(directory, entry), OsStr::from_bytes(&entry.name));
             let (ttl, attr) = match attr {
                 Some(attr) => {
-                    let ttls = self.ttls(&mut guard, &entry_key(directory, name), attr);
-                    (ttls.0.min(ttls.1), attributes(attr))
+                    let ttls = self.ttls(&mut guard, &self.mount.entry_key(directory, name), attr);
+                    (ttls.0.min(ttls.1), self.attributes(attr))
                 }
                 // The kernel uses only the name of these entries.
                 None => (NO_CACHE, FileAttr { ino: inode, kind: FileType::Directory, ..NEGATIVE_ENTRY }),
@@ -312,6 +311,10 @@ impl Replier {
             }
         }
         reply.ok();
+    }
+
+    fn attributes(&self, attr: &Attr) -> FileAttr {
+        attributes(self.mount.numbers(), attr)
     }
 
     /// Returns the attribute TTL and the entry TTL.

@@ -5,7 +5,7 @@
 //! overlaps an invalidation. So a handle opened while another client has the file open for writing bypasses
 //! the page cache.
 
-use super::adapter::{Adapter, MountRef, inode_id};
+use super::adapter::{Adapter, MountRef};
 use super::convert::open_mode;
 use super::errno::errno;
 use super::kernel::Kernel;
@@ -62,7 +62,7 @@ impl FileIo {
         }
         // Record first, then check: a recall that ends the lease after the check must find the pages.
         kernel.caches_pages(self.inode);
-        Ok(!mount.may_cache(inode_id(self.inode)?))
+        Ok(!mount.may_cache(mount.inode(self.inode)?))
     }
 }
 
@@ -71,7 +71,7 @@ impl Adapter {
     pub(super) fn open_file(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let (mode, may_bypass) = (open_mode(flags.0), self.maps_direct_handles);
         let work = move |mount: MountRef, caller| async move {
-            mount.open_file(&caller, inode_id(inode)?, mode).await
+            mount.open_file(&caller, mount.inode(inode)?, mode).await
         };
         self.serve(request, work, move |result| match result {
             Ok(file) => {

@@ -1,8 +1,8 @@
 //! Conversions between FUSE types and MooseNG types.
 
-use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
+use super::subtree::InodeNumbers;
+use fuser::{FileAttr, FileType, TimeOrNow};
 use mooseng_client::mount::{AccessMode, Reserve, Seek};
-use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, XattrMode};
 use mooseng_core::time::WallTime;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,27 +10,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Preferred I/O size (`st_blksize`). Stdio sizes its buffers by it.
 const BLOCK_BYTES: u32 = 128 << 10;
 
-/// FUSE requires the root to be inode 1, which is also a valid `InodeId`, so the two numbers are swapped.
-pub(super) fn number(inode: InodeId) -> INodeNo {
-    INodeNo(swap_root(inode.raw()))
-}
-
-pub(super) fn inode(number: INodeNo) -> Result<InodeId, Errno> {
-    InodeId::from_raw(swap_root(number.0)).ok_or(Errno::ESTALE)
-}
-
-fn swap_root(number: u64) -> u64 {
-    let (ours, theirs) = (InodeId::ROOT.raw(), INodeNo::ROOT.0);
-    match number {
-        number if number == ours => theirs,
-        number if number == theirs => ours,
-        number => number,
-    }
-}
-
-pub(super) fn attributes(attr: &Attr) -> FileAttr {
+pub(super) fn attributes(numbers: InodeNumbers, attr: &Attr) -> FileAttr {
     FileAttr {
-        ino: number(attr.inode),
+        ino: numbers.number(attr.inode),
         size: attr.size,
         blocks: attr.blocks,
         atime: system_time(attr.atime),
@@ -208,17 +190,6 @@ pub(super) fn new_time(time: TimeOrNow) -> NewTime {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn root_maps_to_inode_one_without_collisions() {
-        assert_eq!(number(InodeId::ROOT), INodeNo::ROOT);
-        let first_file = InodeId::from_raw(1).unwrap();
-        for id in [InodeId::ROOT, first_file, InodeId::from_raw(77).unwrap()] {
-            assert_eq!(inode(number(id)), Ok(id));
-        }
-        assert_ne!(number(first_file), INodeNo::ROOT);
-        assert_eq!(inode(INodeNo(0)), Err(Errno::ESTALE));
-    }
 
     #[test]
     fn timestamps_round_trip_or_clamp() {

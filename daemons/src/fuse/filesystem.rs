@@ -1,9 +1,9 @@
 //! The FUSE request handlers. Each calls the mount and replies.
 
-use super::adapter::{Adapter, MountRef, entry_key, inode_id, reply_empty, reply_xattr};
+use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
 use super::contents::{FileIo, IoRoute};
 use super::convert::{
-    FlagsArgument, file_type, kind_of, new_time, number, open_mode, permissions, reserve, seek, xattr_mode,
+    FlagsArgument, file_type, kind_of, new_time, open_mode, permissions, reserve, seek, xattr_mode,
 };
 use super::errno::errno;
 use super::locks::LockRequest;
@@ -75,12 +75,12 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.lookup(&caller, parent, name).await
         };
-        self.serve_entry(request, entry_key(parent, name), work, reply);
+        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let work = move |mount: MountRef, caller| async move {
-            let inode = inode_id(ino)?;
+            let inode = mount.inode(ino)?;
             match mount.getattr(&caller, inode).await {
                 Err(stale @ FsError::Refused(Refusal::Stale)) => mount.removed_directory(inode).ok_or(stale),
                 found => found,
@@ -125,7 +125,7 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, caller: Caller| async move {
             let groups = if needs_groups && !caller.is_root() { process.groups() } else { caller.groups };
             let caller = Caller { groups, ..caller };
-            mount.setattr(&caller, inode_id(ino)?, handle, change).await
+            mount.setattr(&caller, mount.inode(ino)?, handle, change).await
         };
         let replier = self.replier();
         self.serve(request, work, move |result| replier.attribute(reply, result));
@@ -133,7 +133,7 @@ impl Filesystem for Adapter {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let work =
-            move |mount: MountRef, caller| async move { mount.readlink(&caller, inode_id(ino)?).await };
+            move |mount: MountRef, caller| async move { mount.readlink(&caller, mount.inode(ino)?).await };
         self.serve(request, work, |result| match result {
             Ok(target) => reply.data(target.as_bytes()),
             Err(error) => reply.error(error),
@@ -155,7 +155,7 @@ impl Filesystem for Adapter {
             let (mode, uid, gid) = (permissions(mode), caller.uid, caller.gid);
             mount.change_inode(&caller, &Op::Mknod { parent, name, kind, mode, rdev, uid, gid }).await
         };
-        self.serve_entry(request, entry_key(parent, name), work, reply);
+        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
     }
 
     fn mkdir(
@@ -171,16 +171,16 @@ impl Filesystem for Adapter {
             let (mode, uid, gid) = (permissions(mode), caller.uid, caller.gid);
             mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, uid, gid }).await
         };
-        self.serve_entry(request, entry_key(parent, name), work, reply);
+        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let op = entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name });
+        let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name });
         self.serve_change(request, op, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let op = entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name });
+        let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name });
         self.serve_change(request, op, reply);
     }
 
@@ -198,7 +198,7 @@ impl Filesystem for Adapter {
             let op = target.clone().map(|target| Op::Symlink { parent, name, target, uid, gid });
             async move { mount.change_inode(&caller, &op?).await }
         };
-        self.serve_entry(request, entry_key(parent, link_name), work, reply);
+        self.serve_entry(request, self.mount.entry_key(parent, link_name), work, reply);
     }
 
     fn rename(
@@ -218,7 +218,8 @@ impl Filesystem for Adapter {
             // RENAME_WHITEOUT (for overlayfs) is unsupported, and flags cannot be combined.
             _ => Err(FsError::Refused(Refusal::Invalid)),
         };
-        let args = || Ok((entry_key(parent, name)?, entry_key(newparent, newname)?, mode?));
+        let args =
+            || Ok((self.mount.entry_key(parent, name)?, self.mount.entry_key(newparent, newname)?, mode?));
         let args: Result<_, FsError> = args();
         if let Ok((source, target, mode)) = &args {
             self.kernel.before_rename(source, target, *mode == RenameMode::Exchange);
@@ -235,9 +236,9 @@ impl Filesystem for Adapter {
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let work = move |mount: MountRef, caller, (parent, name)| async move {
-            mount.change_inode(&caller, &Op::Link { inode: inode_id(ino)?, parent, name }).await
+            mount.change_inode(&caller, &Op::Link { inode: mount.inode(ino)?, parent, name }).await
         };
-        self.serve_entry(request, entry_key(newparent, newname), work, reply);
+        self.serve_entry(request, self.mount.entry_key(newparent, newname), work, reply);
     }
 
     fn setxattr(
@@ -253,14 +254,19 @@ impl Filesystem for Adapter {
         let op = || {
             let mode = xattr_mode(flags).ok_or(FsError::Refused(Refusal::Invalid))?;
             let name = XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?;
-            Ok(Op::SetXattr { inode: inode_id(ino)?, name, value: Bytes::copy_from_slice(value), mode })
+            Ok(Op::SetXattr {
+                inode: self.mount.inode(ino)?,
+                name,
+                value: Bytes::copy_from_slice(value),
+                mode,
+            })
         };
         self.serve_change(request, op(), reply);
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let work = move |mount: MountRef, caller, name| async move {
-            mount.getxattr(&caller, inode_id(ino)?, name).await
+            mount.getxattr(&caller, mount.inode(ino)?, name).await
         };
         self.serve_with(request, xattr_lookup_name(name.as_bytes()), work, move |result| {
             reply_xattr(reply, size, result)
@@ -269,12 +275,14 @@ impl Filesystem for Adapter {
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let work =
-            move |mount: MountRef, caller| async move { mount.listxattr(&caller, inode_id(ino)?).await };
+            move |mount: MountRef, caller| async move { mount.listxattr(&caller, mount.inode(ino)?).await };
         self.serve(request, work, move |result| reply_xattr(reply, size, result));
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let op = || Ok(Op::RemoveXattr { name: xattr_lookup_name(name.as_bytes())?, inode: inode_id(ino)? });
+        let op = || {
+            Ok(Op::RemoveXattr { name: xattr_lookup_name(name.as_bytes())?, inode: self.mount.inode(ino)? })
+        };
         self.serve_change(request, op(), reply);
     }
 
@@ -293,7 +301,7 @@ impl Filesystem for Adapter {
         let Some(argument) = FlagsArgument::of(cmd) else { return reply.error(Errno::ENOTTY) };
         let wanted = (cmd != argument.get).then(|| argument.decode(in_data).ok_or(FsError::Unsupported));
         let work = move |mount: MountRef, caller, wanted| async move {
-            let inode = inode_id(ino)?;
+            let inode = mount.inode(ino)?;
             match wanted {
                 None => Ok(argument.encode(mount.getattr(&caller, inode).await?.flags)),
                 Some(flags) => {
@@ -311,7 +319,7 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, caller| async move {
             let bits = (mask.bits() & 7) as u8;
             let access = Access::new(bits).ok_or(FsError::Refused(Refusal::Invalid))?;
-            mount.access(&caller, inode_id(ino)?, access).await
+            mount.access(&caller, mount.inode(ino)?, access).await
         };
         self.serve(request, work, |result| reply_empty(reply, result));
     }
@@ -330,7 +338,7 @@ impl Filesystem for Adapter {
         flags: i32,
         reply: ReplyCreate,
     ) {
-        let entry_key = entry_key(parent, name);
+        let entry_key = self.mount.entry_key(parent, name);
         let (replier, key) = (self.replier(), entry_key.clone());
         let exclusive = flags & O_EXCL != 0;
         let work = move |mount: MountRef, caller, entry_key| async move {
@@ -519,7 +527,7 @@ impl Filesystem for Adapter {
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let keeps_atime = open_mode(flags.0).keeps_atime;
         let work = move |mount: MountRef, caller| async move {
-            mount.opendir(&caller, inode_id(ino)?, keeps_atime).await
+            mount.opendir(&caller, mount.inode(ino)?, keeps_atime).await
         };
         self.serve(request, work, move |result| match result {
             Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
@@ -530,7 +538,7 @@ impl Filesystem for Adapter {
     fn readdir(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         mut reply: ReplyDirectory,
@@ -538,11 +546,12 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, _| async move {
             mount.readdir(HandleId(fh.0), offset, READDIR_ENTRIES_MAX).await
         };
-        self.serve(request, work, |result| match result {
+        let numbers = self.mount.numbers();
+        self.serve(request, work, move |result| match result {
             Ok(entries) => {
                 for entry in entries {
                     let name = OsStr::from_bytes(&entry.name);
-                    if reply.add(number(entry.inode), entry.offset, file_type(entry.kind), name) {
+                    if reply.add(numbers.listed(ino, &entry), entry.offset, file_type(entry.kind), name) {
                         break;
                     }
                 }
@@ -583,7 +592,7 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let work = move |mount: MountRef, _| async move { mount.space(inode_id(ino)?).await };
+        let work = move |mount: MountRef, _| async move { mount.space(mount.inode(ino)?).await };
         self.serve(request, work, |result| match result {
             Ok((FsSpace { total, free }, inodes)) => {
                 let blocks = |bytes: u64| bytes / u64::from(SPACE_BLOCK_BYTES);

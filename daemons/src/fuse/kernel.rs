@@ -8,9 +8,9 @@
 //! That operation may itself wait for the recall to finish, so a recall waits at most [`INVALIDATE_TIMEOUT`].
 //! The entries then expire once the directory is unlocked or their TTL ends.
 
-use super::convert::{inode, number};
 use super::kernel_cache::{KernelCache, StaleItems};
 use super::notifier::Notifier;
+use super::subtree::InodeNumbers;
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
@@ -35,6 +35,7 @@ const READ_COUNTERS: usize = 1_021;
 
 pub(super) struct Kernel {
     runtime: runtime::Handle,
+    numbers: InodeNumbers,
     /// Replies are not cacheable until this is set.
     notifier: OnceLock<Arc<Notifier>>,
     cache: Mutex<KernelCache>,
@@ -42,9 +43,10 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    pub(super) fn new(runtime: runtime::Handle) -> Self {
+    pub(super) fn new(runtime: runtime::Handle, numbers: InodeNumbers) -> Self {
         Self {
             runtime,
+            numbers,
             notifier: OnceLock::new(),
             cache: Mutex::default(),
             page_reads: [const { AtomicUsize::new(0) }; _],
@@ -78,7 +80,7 @@ impl Kernel {
     /// Records that the kernel is about to cache pages of a file. They are invalidated when the mount returns
     /// the file's delegation.
     pub(super) fn caches_pages(&self, number: INodeNo) {
-        if let Ok(inode) = inode(number) {
+        if let Ok(inode) = self.numbers.inode(number) {
             self.lock().contents(inode);
         }
     }
@@ -89,7 +91,7 @@ impl Kernel {
     }
 
     pub(super) fn may_have_pages(&self, number: INodeNo) -> bool {
-        inode(number).is_ok_and(|inode| self.lock().has_contents(inode))
+        self.numbers.inode(number).is_ok_and(|inode| self.lock().has_contents(inode))
     }
 
     /// Drops a file's cached pages, then calls `after`. Uses a blocking thread, because the kernel waits for
@@ -148,14 +150,14 @@ impl ReplyGuard<'_> {
     }
 }
 
-fn expire(notifier: &Notifier, stale: &StaleItems) {
-    stale.attributes.iter().for_each(|inode| notifier.attributes(number(*inode)));
-    stale.names.iter().for_each(|(parent, name)| notifier.name(number(*parent), name));
+fn expire(notifier: &Notifier, numbers: InodeNumbers, stale: &StaleItems) {
+    stale.attributes.iter().for_each(|inode| notifier.attributes(numbers.number(*inode)));
+    stale.names.iter().for_each(|(parent, name)| notifier.name(numbers.number(*parent), name));
 }
 
 /// Drops the cached pages of files. The kernel first waits for a file's reads in flight, which hang while the
 /// mount is disconnected. So another thread takes over the remaining files whenever one file takes long.
-async fn drop_pages(notifier: Arc<Notifier>, files: Arc<[InodeId]>) {
+async fn drop_pages(notifier: Arc<Notifier>, numbers: InodeNumbers, files: Arc<[InodeId]>) {
     let (next, mut workers) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
     let mut taken_before = 0;
     while let taken = next.load(Ordering::Relaxed)
@@ -165,7 +167,7 @@ async fn drop_pages(notifier: Arc<Notifier>, files: Arc<[InodeId]>) {
             let (notifier, files, next) = (notifier.clone(), files.clone(), next.clone());
             workers.spawn_blocking(move || {
                 while let Some(inode) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    notifier.contents(number(*inode), 0, 0);
+                    notifier.contents(numbers.number(*inode), 0, 0);
                 }
             });
         }
@@ -178,7 +180,7 @@ impl CacheListener for Kernel {
     fn before_change(&self, inodes: &[InodeId]) {
         let stale = self.lock().take_attributes(inodes, Instant::now());
         if let Some(notifier) = self.notifier.get() {
-            stale.into_iter().for_each(|inode| notifier.attributes(number(inode)));
+            stale.into_iter().for_each(|inode| notifier.attributes(self.numbers.number(inode)));
         }
     }
 
@@ -193,19 +195,19 @@ impl CacheListener for Kernel {
             return ready(()).boxed();
         };
         let (files, is_fresh) = (Arc::<[InodeId]>::from(&stale.contents[..]), stale.is_fresh);
-        let for_pages = notifier.clone();
+        let (for_pages, numbers) = (notifier.clone(), self.numbers);
         let dropped = self.runtime.spawn(async move {
-            drop_pages(for_pages.clone(), files.clone()).await;
+            drop_pages(for_pages.clone(), numbers, files.clone()).await;
             if is_fresh {
                 sleep(REPEAT_AFTER).await;
-                drop_pages(for_pages, files).await;
+                drop_pages(for_pages, numbers, files).await;
             }
         });
         let expired = self.runtime.spawn_blocking(move || {
-            expire(&notifier, &stale);
+            expire(&notifier, numbers, &stale);
             if is_fresh {
                 std::thread::sleep(REPEAT_AFTER);
-                expire(&notifier, &stale);
+                expire(&notifier, numbers, &stale);
             }
         });
         async move {

@@ -18,25 +18,31 @@ mod kernel;
 mod kernel_cache;
 mod locks;
 mod mount_point;
+mod mount_table;
 mod notifier;
 mod options;
 mod process;
+mod remount;
+mod subtree;
 
 pub use mount_point::MountPoint;
 pub use options::KernelOptions;
+pub use subtree::Subtree;
 
 use crate::machine::RealEnv;
 use crate::stderr;
 use adapter::Adapter;
-use fuser::{Config, MountOption, Session, SessionACL};
+use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
+use futures::FutureExt;
 use futures::channel::oneshot;
-use mooseng_client::mount::Mount;
+use futures::future::Shared;
+use mount_table::MountTable;
 use notifier::Notifier;
 use rustix::io::Errno as SystemError;
 use rustix::mount::{UnmountFlags, unmount};
 use std::io;
 use std::os::fd::AsFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,18 +77,24 @@ fn mount_error_cause(message: &str) -> &str {
 /// A mounted file system.
 pub struct Mounted {
     point: PathBuf,
-    ended: oneshot::Receiver<()>,
+    /// The device number in the mount table. The kernel reuses it after the unmount.
+    device: Option<String>,
+    /// `Ok` after an unmount, and an error if the FUSE session has failed.
+    ended: Shared<oneshot::Receiver<()>>,
 }
 
 impl Mounted {
     /// Mounts `mount` at `mount_point`. `source` is the name that `df` shows. Must be called on a tokio
     /// runtime.
     pub fn start(
-        mount: Arc<Mount<RealEnv>>,
+        env: &RealEnv,
+        mount: Subtree,
         mount_point: &MountPoint,
         source: &str,
         options: &KernelOptions,
     ) -> Result<Self, MountError> {
+        // Another process may have mounted while this one waited for the servers.
+        mount_point.check_unused()?;
         let point = mount_point.path().to_owned();
         let failed = |error: io::Error| MountError::Refused {
             point: point.display().to_string(),
@@ -91,7 +103,7 @@ impl Mounted {
         let mut config = Config::default();
         let root = rustix::process::geteuid().is_root();
         // Other users mount through fusermount3, which ends the name at an unescaped comma.
-        let source = if root { source.to_owned() } else { source.replace(',', "\\,") };
+        let source = if root { source.to_owned() } else { source.replace('\\', "\\\\").replace(',', "\\,") };
         config.mount_options = vec![
             MountOption::FSName(source),
             MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
@@ -102,30 +114,31 @@ impl Mounted {
         config.acl = if root { SessionACL::All } else { SessionACL::Owner };
         config.n_threads = Some(THREADS);
         config.clone_fd = true;
-        let adapter = Adapter::new(mount, Handle::current());
+        let (mount, keeps_access_times) = (Arc::new(mount), options.keeps_access_times());
+        mount.pause_access_times(keeps_access_times);
+        let adapter = Adapter::new(mount.clone(), Handle::current());
         let kernel = adapter.kernel.clone();
         let session = Session::new(adapter, &point, &config).map_err(failed)?;
         kernel.connect(Notifier::new(session.as_fd().try_clone_to_owned().map_err(failed)?));
-        let session = session.spawn().map_err(failed)?;
-        let (notify_end, ended) = oneshot::channel();
-        std::thread::spawn(move || {
-            if let Err(error) = session.join() {
-                stderr::log(format_args!("FUSE session failed: {error}"));
-            }
-            // The receiver is gone if `Mounted` was dropped.
-            let _ = notify_end.send(());
-        });
-        Ok(Self { point, ended })
+        let ended = watch(session.spawn().map_err(failed)?);
+        let device = device_at(&point);
+        if let Some(device) = &device {
+            remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
+        }
+        Ok(Self { point, device, ended })
     }
 
-    /// Resolves when the file system is unmounted.
-    pub async fn ended(&mut self) {
-        // An error means that the thread is gone, and the mount with it.
-        let _ = (&mut self.ended).await;
+    /// Resolves when the file system is unmounted, or no longer served.
+    pub async fn ended(&self) {
+        let _ = self.ended.clone().await;
     }
 
     /// Unmounts. A busy mount is detached lazily; its open files fail once this process exits.
-    pub async fn end(mut self) {
+    pub async fn end(self) {
+        // After umount(8), the path leads to the file system below, or to a newer mount.
+        if self.ended.clone().now_or_never() == Some(Ok(())) || device_at(&self.point) != self.device {
+            return;
+        }
         match self.unmount(UnmountFlags::empty()) {
             Err(SystemError::BUSY) => {
                 stderr::log(format_args!(
@@ -146,6 +159,27 @@ impl Mounted {
     fn unmount(&self, flags: UnmountFlags) -> rustix::io::Result<()> {
         unmount(&self.point, flags)
     }
+}
+
+/// Waits in a thread for the end of a session.
+fn watch(mut session: BackgroundSession) -> Shared<oneshot::Receiver<()>> {
+    // If fuser 0.18 drops a session that has ended, it unmounts the path, which by then belongs to another file
+    // system. So only the thread is taken out, and the session is never dropped.
+    let thread = std::mem::replace(&mut session.guard, std::thread::spawn(|| Ok(())));
+    std::mem::forget(session);
+    let (notify_unmount, ended) = oneshot::channel();
+    std::thread::spawn(move || {
+        match thread.join().unwrap_or_else(|_| Err(io::Error::other("it panicked"))) {
+            // The receiver is gone if `Mounted` was dropped.
+            Ok(()) => _ = notify_unmount.send(()),
+            Err(error) => stderr::log(format_args!("FUSE session failed: {error}")),
+        }
+    });
+    ended.shared()
+}
+
+fn device_at(point: &Path) -> Option<String> {
+    MountTable::read().topmost(point).map(|entry| entry.device.to_owned())
 }
 
 #[cfg(test)]

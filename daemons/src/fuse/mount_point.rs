@@ -1,6 +1,7 @@
 //! Checks a mount point before mounting, and removes a stale mount left by a killed process.
 
 use super::MountError;
+use super::mount_table::MountTable;
 use crate::stderr;
 use rustix::fs::makedev;
 use rustix::io::Errno;
@@ -46,10 +47,18 @@ impl MountPoint {
         }
         let path = fs::canonicalize(point)
             .map_err(|error| refuse(&error.to_string(), "choose another directory".to_owned()))?;
-        if is_mooseng(&path) {
-            return Err(refuse("is already a MooseNG mount", format!("umount {shown}")));
+        let mount_point = Self(path);
+        mount_point.check_unused()?;
+        Ok(mount_point)
+    }
+
+    pub(super) fn check_unused(&self) -> Result<(), MountError> {
+        if !self.is_mounted() {
+            return Ok(());
         }
-        Ok(Self(path))
+        let point = self.0.display().to_string();
+        let (what, remedy) = ("is already a MooseNG mount".to_owned(), format!("umount {point}"));
+        Err(MountError::Point { point, what, remedy })
     }
 
     /// The mount point of an existing MooseNG mount.
@@ -116,59 +125,5 @@ fn remove_stale_mount(point: &Path) -> Result<(), String> {
 }
 
 fn is_mooseng(path: &Path) -> bool {
-    let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    type_of_mount(&mountinfo, path).as_deref() == Some(TYPE)
-}
-
-/// The file system type of the topmost mount at `path`.
-fn type_of_mount(mountinfo: &str, path: &Path) -> Option<String> {
-    let wanted = path.as_os_str().as_encoded_bytes();
-    let at = |line: &&str| {
-        let point = line.split(' ').nth(4).unwrap_or_default();
-        unescape(point) == wanted
-    };
-    let line = mountinfo.lines().rfind(at)?;
-    let (_, rest) = line.split_once(" - ")?;
-    rest.split(' ').next().map(str::to_owned)
-}
-
-/// Decodes the `\ooo` escapes that mountinfo uses for spaces, tabs, newlines and backslashes.
-fn unescape(text: &str) -> Vec<u8> {
-    let bytes = text.as_bytes();
-    let mut plain = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let octal = (bytes[at] == b'\\').then(|| text.get(at + 1..at + 4)).flatten();
-        match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                plain.push(byte);
-                at += 4;
-            }
-            None => {
-                plain.push(bytes[at]);
-                at += 1;
-            }
-        }
-    }
-    plain
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MOUNTS: &str = "\
-        22 1 0:20 / / rw,relatime shared:1 - ext4 /dev/vda1 rw\n\
-        40 22 0:35 / /mnt/a\\040b rw,nosuid,nodev - tmpfs tmpfs rw\n\
-        41 40 0:36 / /mnt/a\\040b rw,nosuid shared:9 - fuse.mooseng mooseng rw,user_id=0\n";
-
-    #[test]
-    fn the_topmost_mount_is_found_by_its_path() {
-        let kind = |path: &str| type_of_mount(MOUNTS, Path::new(path));
-        assert_eq!(kind("/mnt/a b").as_deref(), Some("fuse.mooseng"));
-        assert_eq!(kind("/").as_deref(), Some("ext4"));
-        assert_eq!(kind("/mnt"), None);
-        assert_eq!(type_of_mount("invalid\n\n1 2 3 4 /x", Path::new("/x")), None);
-        assert_eq!(unescape("a\\134b\\9"), b"a\\b\\9");
-    }
+    MountTable::read().topmost(path).is_some_and(|entry| entry.kind == TYPE)
 }

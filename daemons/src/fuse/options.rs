@@ -54,16 +54,23 @@ impl KernelOptions {
         true
     }
 
-    /// Which reads update access times. On a read-only mount, none do.
+    /// The names of all options.
+    pub fn names() -> impl Iterator<Item = &'static str> {
+        OPTIONS.iter().map(|spec| spec.name)
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|spec| spec.name == name)
+    }
+
+    /// Which reads update access times, unless the mount [keeps them](Self::keeps_access_times).
     pub fn atime_mode(&self) -> AtimeMode {
-        let has = |name: &str| self.0.iter().any(|spec| spec.name == name);
-        if has("noatime") || has("ro") {
-            AtimeMode::Never
-        } else if has("strictatime") {
-            AtimeMode::Strict
-        } else {
-            AtimeMode::Relative
-        }
+        if self.has("strictatime") { AtimeMode::Strict } else { AtimeMode::Relative }
+    }
+
+    /// Whether reads leave access times unchanged. A remount can change this.
+    pub(super) fn keeps_access_times(&self) -> bool {
+        self.has("noatime") || self.has("ro")
     }
 
     pub(super) fn for_mount(&self) -> impl Iterator<Item = MountOption> + '_ {
@@ -72,7 +79,9 @@ impl KernelOptions {
 
     /// Replaces the options of an existing mount.
     pub fn remount(&self, mount_point: &MountPoint) -> Result<(), MountError> {
-        let flags = self.0.iter().filter(|spec| spec.sets).map(|spec| spec.flag).collect();
+        let mut flags: MountFlags = self.0.iter().filter(|spec| spec.sets).map(|spec| spec.flag).collect();
+        // Without any atime flag, the kernel keeps `noatime`.
+        flags.set(MountFlags::RELATIME, self.0.iter().any(|spec| spec.option == MountOption::Atime));
         mount_remount(mount_point.path(), flags, "").map_err(|error| MountError::Refused {
             point: mount_point.path().display().to_string(),
             what: error.to_string(),
@@ -120,11 +129,9 @@ mod tests {
             ("strictatime,relatime", AtimeMode::Relative),
             ("strictatime,atime", AtimeMode::Relative),
         ] {
-            assert_eq!(
-                KernelOptions::from_text(text).map(|options| options.atime_mode()),
-                Ok(mode),
-                "{text}"
-            );
+            let options = KernelOptions::from_text(text).unwrap();
+            let found = if options.keeps_access_times() { AtimeMode::Never } else { options.atime_mode() };
+            assert_eq!(found, mode, "{text}");
         }
         assert_eq!(KernelOptions::default().atime_mode(), AtimeMode::Relative);
     }

@@ -48,7 +48,7 @@ impl SettingKey {
         Self { alias: Some(alias), ..self }
     }
 
-    fn names(&self) -> impl Iterator<Item = &'static str> {
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
         [Some(self.name), self.alias].into_iter().flatten()
     }
 }
@@ -133,26 +133,41 @@ impl RoleSettings {
         flags: &ArgMatches,
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, SettingsError> {
-        let file = match flags.get_one::<String>("config") {
-            Some(path) => ConfigFile::read(Path::new(path), sections)?,
-            None => ConfigFile::default(),
-        };
         let mut values = BTreeMap::new();
         for key in section.keys {
             let mut variables = key.names().map(|name| section.variable(name));
-            let found = if let Some(text) = flags.get_one::<String>(key.name) {
-                Some((text.clone(), Source::Flag))
-            } else if let Some(found) = variables.find_map(|name| Some((variable(&name)?, name))) {
-                let (text, name) = found;
-                Some((text, Source::Environment(name)))
-            } else if let Some(text) = file.value(section.name, key.name) {
-                Some((text.to_owned(), Source::File(file.path().to_owned())))
-            } else {
-                key.default.map(|text| (text.to_owned(), Source::Default))
+            let found = match flags.get_one::<String>(key.name) {
+                Some(text) => Some((text.clone(), Source::Flag)),
+                None => variables.find_map(|name| Some((variable(&name)?, Source::Environment(name)))),
             };
             values.extend(found.map(|found| (key.name, found)));
         }
-        Ok(Self { section, values })
+        Self { section, values }.with_file(flags.get_one::<String>("config").map(Path::new), sections)
+    }
+
+    /// Keeps the values of flags and variables, and takes all others from this file or from the defaults.
+    pub fn with_file(
+        mut self,
+        path: Option<&Path>,
+        sections: &[&'static Section],
+    ) -> Result<Self, SettingsError> {
+        let file = path.map(|path| ConfigFile::read(path, sections)).transpose()?.unwrap_or_default();
+        self.values.retain(|_, (_, source)| matches!(source, Source::Flag | Source::Environment(_)));
+        for key in self.section.keys {
+            let found = match file.value(self.section.name, key.name) {
+                Some(text) => Some((text, Source::File(file.path().to_owned()))),
+                None => key.default.map(|text| (text, Source::Default)),
+            };
+            if let Some((text, source)) = found {
+                self.values.entry(key.name).or_insert((text.to_owned(), source));
+            }
+        }
+        Ok(self)
+    }
+
+    /// Sets a value that the command line gives in another form than the key's flag.
+    pub fn set_from_command_line(&mut self, key: &'static str, text: String) {
+        self.values.insert(key, (text, Source::Flag));
     }
 
     /// The value of a key that must be set.

@@ -78,17 +78,17 @@ fn wait_until_ready(endpoint: &str) {
     );
 }
 
-/// Calls the binary as mount(8) does for an /etc/fstab entry: it detaches, and handles options and `remount`.
+/// Calls the binary as mount.fuse3(8) does for an /etc/fstab entry: it detaches, and handles options and `remount`.
 pub(super) fn mount_by_fstab(mounted: &Mounted) {
     let point = TempDir::fresh();
     let servers = mounted.cluster.addresses();
     let mount = |options: &str| failure(run(&[&servers, point.as_str(), "-o", options]));
     let absent =
         format!("mooseng: mount point {}: is not a MooseNG mount; mount it first\n", point.path().display());
-    assert_eq!(mount("remount,ro"), (Some(1), absent));
-    let unknown = "mooseng: option fast: unknown to mount(8) and `mooseng mount`; remove it\n";
-    assert_eq!(mount("rw,fast"), (Some(2), unknown.to_owned()));
-    assert_eq!(mount("rw,_netdev,noexec,timeo=120s"), (Some(0), String::new()));
+    assert_eq!(mount("remount,ro"), (Some(32), absent));
+    let unknown = "mooseng: option fast: unknown; remove it, or see mount.mooseng(8)\n";
+    assert_eq!(mount("rw,fast"), (Some(1), unknown.to_owned()));
+    assert_eq!(mount("rw,_netdev,nosuid,nodev,noexec,timeo=120s"), (Some(0), String::new()));
     let mounts = fs::read_to_string("/proc/mounts").expect("read");
     let line = format!("{servers} {} fuse.mooseng rw,nosuid,nodev,noexec,", point.path().display());
     assert!(mounts.lines().any(|mount| mount.starts_with(&line)), "{line} is not in\n{mounts}");

@@ -61,6 +61,15 @@ pub(super) fn handles_survive_inode_eviction(mounted: &Mounted) {
     let there = second.point.path();
     assert_eq!(handles.open(there), expected(there, "handles/other/moved"));
     drop(second);
+    // The handle of a directory opens only where its path is visible.
+    for (source, is_inside) in [("/handles/other", true), ("/handles/below", false)] {
+        let part = ExtraMount::start_with(&[&format!("{}:{source}", mounted.cluster.addresses())]);
+        let inside = format!("directory {}", part.point.path().join("moved").display());
+        assert_eq!(
+            handles.run("open", part.point.path(), NAMES[1]),
+            if is_inside { &inside } else { ESTALE }
+        );
+    }
     mounted.shell("rm -r handles");
     let second = ExtraMount::start(&mounted.cluster, &[]);
     for point in [here, second.point.path()] {
@@ -90,5 +99,9 @@ pub(super) fn parents_are_listed(mounted: &Mounted) {
     assert_eq!(listed_parent(&mounted.path("other/directory")), number("other"));
     assert_eq!(listed_parent(&mounted.path("other")), number("."));
     assert_eq!(listed_parent(mounted.point.path()), number("."), "the root is its own parent");
+    let part = ExtraMount::start_with(&[&format!("{}:/other/directory", mounted.cluster.addresses())]);
+    let own = fs::metadata(part.point.path()).expect("stat").ino();
+    assert_eq!(listed_parent(part.point.path()), Some(own), "so is a mounted subdirectory");
+    drop(part);
     mounted.shell("rm -r one other");
 }

@@ -4,10 +4,12 @@ mod access_times;
 mod admin;
 mod conform;
 mod flags;
+mod fstab;
 mod handles;
 mod kills;
 mod leases;
 mod locks;
+mod namespace;
 mod older;
 mod programs;
 mod verify;
@@ -127,9 +129,13 @@ impl ExtraMount {
     }
 
     pub(crate) fn start_at(servers: &str, options: &[&str]) -> Self {
+        Self::start_with(&[&["--meta", servers], options].concat())
+    }
+
+    fn start_with(arguments: &[&str]) -> Self {
         let point = TempDir::fresh();
-        let mut process = mooseng(&["mount", "--meta", servers])
-            .args(options)
+        let mut process = mooseng(&["mount"])
+            .args(arguments)
             .arg(point.path())
             .stdout(Stdio::piped())
             .spawn()

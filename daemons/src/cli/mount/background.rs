@@ -1,51 +1,51 @@
-//! Background mounts. `--background` returns once the file system is mounted, or reports the error.
+//! Background mounts. The command starts a mount process, and returns once that serves or has failed.
 
 use super::super::failure::CliError;
-use crate::fuse::MountPoint;
 use rustix::process::{set_parent_process_death_signal, setsid};
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader};
 use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-/// Spawns a mount process and waits until it has mounted. `arguments` are those of `mooseng mount`.
-pub(super) fn start(
-    arguments: impl IntoIterator<Item = OsString>,
-    place: &MountPoint,
-) -> Result<(), CliError> {
-    let failed = |error: io::Error| CliError::Other(format!("cannot start the mount process: {error}"));
+/// Spawns a mount process and waits until it has mounted. `arguments` follow `mooseng mount`.
+pub(super) fn start(arguments: impl IntoIterator<Item = OsString>) -> Result<(), CliError> {
+    let failed = |error: io::Error| CliError::Spawn(format!("cannot start the mount process: {error}"));
     let mut process = Command::new(std::env::current_exe().map_err(failed)?)
+        // The program may be a copy or hard link with the helper's name.
+        .arg0("mooseng")
+        .args(["mount", "--detached", "--parent", &std::process::id().to_string()])
         .args(arguments)
-        .args(["--detached", "--parent", &std::process::id().to_string()])
         .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
+        .stdout(Stdio::piped())
         .spawn()
         .map_err(failed)?;
-    let mut output = String::new();
-    // The child closes its standard error once mounted, and exits on failure.
-    process.stderr.take().map(|mut stderr| stderr.read_to_string(&mut output)).transpose().map_err(failed)?;
-    if place.is_mounted() {
+    // The child prints one line once mounted. Until then it shares this process's standard error.
+    let mut output = BufReader::new(process.stdout.take().expect("piped"));
+    if output.skip_until(b'\n').map_err(failed)? > 0 {
         return Ok(());
     }
     let status = process.wait().map_err(failed)?;
-    let line = output.lines().last().map(|line| line.trim_start_matches("mooseng: ").to_owned());
-    Err(CliError::Other(line.unwrap_or_else(|| format!("the mount process exited: {status}"))))
+    match status.code() {
+        Some(1..) => Err(CliError::Reported),
+        _ => Err(CliError::Other(format!("the mount process was stopped before it had mounted ({status})"))),
+    }
 }
 
-/// Detaches the child that `start` spawned from its parent's terminal.
-pub(super) fn detach_terminal() {
+/// Detaches the child of `start` from its parent, terminal and working directory. Call this after mounting: an
+/// automounter blocks all other process groups at the mount point until then.
+pub(super) fn detach() -> Result<(), CliError> {
+    set_parent_process_death_signal(None).map_err(failed)?;
     // Fails if the process is already a session leader, which is fine.
     let _ = setsid();
+    std::env::set_current_dir("/").map_err(failed)
 }
 
-/// Lets the waiting parent exit, and redirects log lines to syslog.
-pub(super) fn release_parent() -> Result<(), CliError> {
-    let failed = |error: io::Error| CliError::Other(format!("cannot go to the background: {error}"));
-    set_parent_process_death_signal(None).map_err(|error| failed(error.into()))?;
+/// Redirects standard error to syslog, or discards it if logger(1) is not installed.
+pub(super) fn log_to_syslog() -> Result<(), CliError> {
     let logger = Command::new("logger")
-        .args(["--tag", "mooseng"])
+        .args(["--tag", "mooseng", "--priority", "daemon.notice", &format!("--id={}", std::process::id())])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -54,5 +54,9 @@ pub(super) fn release_parent() -> Result<(), CliError> {
         Some(log) => OwnedFd::from(log),
         None => OwnedFd::from(File::options().write(true).open("/dev/null").map_err(failed)?),
     };
-    rustix::stdio::dup2_stderr(log).map_err(|error| failed(error.into()))
+    rustix::stdio::dup2_stderr(log).map_err(failed)
+}
+
+fn failed(error: impl Into<io::Error>) -> CliError {
+    CliError::Other(format!("cannot go to the background: {}", error.into()))
 }

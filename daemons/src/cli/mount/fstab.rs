@@ -1,99 +1,113 @@
-//! The mount(8) helper, used for /etc/fstab entries and `mount -t`. mount(8) runs
-//! `mooseng SOURCE MOUNTPOINT -o OPTIONS`, possibly under the name `mount.fuse.mooseng`.
+//! The mount(8) helper, used for /etc/fstab entries and `mount -t mooseng`. It translates its arguments into those
+//! of `mooseng mount`, and has the exit codes of mount(8).
+//!
+//! mount(8) runs it as `mount.mooseng` or `mount.fuse.mooseng`. Without the latter, mount.fuse3(8) runs
+//! `mooseng SOURCE MOUNTPOINT -o OPTIONS`.
+
+mod options;
 
 use super::super::failure::CliError;
-use super::{SECTION, background};
-use crate::fuse::{KernelOptions, MountPoint};
+use super::super::output::announce;
+use super::super::{SUBCOMMANDS, one_line, report_usage};
+use super::background;
+use super::request::MountRequest;
+use super::source::{self, MountSource};
+use crate::fuse::MountPoint;
+use crate::stderr;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use options::FstabOptions;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
-/// Options for mount(8) itself, and those that are always in force.
-const IGNORED: [&str; 12] = [
-    "defaults",
-    "auto",
-    "noauto",
-    "user",
-    "nouser",
-    "users",
-    "group",
-    "owner",
-    "nofail",
-    "_netdev",
-    "allow_other",
-    "default_permissions",
-];
-/// Options with a value that appear in the mount table but are not MooseNG settings.
-const IGNORED_WITH_VALUE: [&str; 6] = ["user", "comment", "user_id", "group_id", "fsname", "subtype"];
+const EXIT_USAGE: u8 = 1;
+const EXIT_SYSTEM: u8 = 2;
+const EXIT_MOUNT_FAILED: u8 = 32;
 
-/// Whether mount(8) invoked this process. No subcommand has a `-o` flag.
+/// Whether mount(8) invoked this process.
 pub(in super::super) fn is_helper_call(arguments: &[OsString]) -> bool {
     let name = arguments.first().and_then(|program| Path::new(program).file_name());
     let by_name = name.is_some_and(|name| name.as_encoded_bytes().starts_with(b"mount."));
-    by_name || arguments.get(3).is_some_and(|argument| argument == "-o")
+    let has_subcommand = || SUBCOMMANDS.iter().any(|(command, _)| arguments[1] == command().get_name());
+    by_name || arguments.get(3).is_some_and(|argument| argument == "-o") && !has_subcommand()
 }
 
 pub(in super::super) fn command() -> Command {
-    let flag = |(name, letter)| Arg::new(name).short(letter).action(ArgAction::Count);
-    Command::new("mount.fuse.mooseng")
-        .about("Mount the file system (mount(8) helper)")
-        .arg(Arg::new("source").value_name("HOST:PORT,…").required(true))
-        .arg(Arg::new("point").value_name("MOUNTPOINT").required(true).value_parser(value_parser!(PathBuf)))
-        .arg(Arg::new("options").short('o').value_name("OPTION,…").action(ArgAction::Append))
-        .arg(Arg::new("type").short('t').value_name("TYPE"))
-        .arg(Arg::new("namespace").short('N').value_name("NAMESPACE"))
-        .args([("fake", 'f'), ("no-mtab", 'n'), ("sloppy", 's'), ("verbose", 'v')].map(flag))
+    let flag = |(name, letter, help)| Arg::new(name).short(letter).action(ArgAction::SetTrue).help(help);
+    let required = |name, value_name, help| Arg::new(name).value_name(value_name).required(true).help(help);
+    let valued = |name, letter, value_name| Arg::new(name).short(letter).value_name(value_name);
+    Command::new("mount.mooseng")
+        .about("Mount a MooseNG file system, for mount(8) and /etc/fstab")
+        .override_usage("mount.mooseng SOURCE MOUNTPOINT [-sfnv] [-o OPTION,…] [-t TYPE]")
+        .args_override_self(true)
+        .arg(required("source", "SOURCE", source::HELP).value_parser(value_parser!(MountSource)))
+        .arg(
+            required("point", "MOUNTPOINT", "The directory to mount on").value_parser(value_parser!(PathBuf)),
+        )
+        .args(
+            [
+                ("sloppy", 's', "Ignore unknown options"),
+                ("fake", 'f', "Check the source and the options, but do not mount"),
+                ("no-mtab", 'n', "No effect: /etc/mtab is never written"),
+                ("verbose", 'v', "Print what was mounted"),
+            ]
+            .map(flag),
+        )
+        .arg(valued("options", 'o', "OPTION,…").action(ArgAction::Append).help("Mount options"))
+        .arg(valued("type", 't', "TYPE").help("No effect"))
+        .arg(valued("namespace", 'N', "NAMESPACE").hide(true))
 }
 
-pub(in super::super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let source: &String = matches.get_one("source").expect("a required argument");
+pub(in super::super) fn run(arguments: Vec<OsString>) -> ExitCode {
+    let matches = match command().try_get_matches_from(arguments) {
+        Ok(matches) => matches,
+        Err(error) => {
+            report_usage(&error);
+            return if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS };
+        }
+    };
+    let Err(failure) = mount(&matches) else { return ExitCode::SUCCESS };
+    if !matches!(failure, CliError::Reported) {
+        stderr::log(&failure);
+    }
+    ExitCode::from(match failure {
+        CliError::Settings(_) | CliError::Usage(_) => EXIT_USAGE,
+        CliError::Spawn(_) => EXIT_SYSTEM,
+        _ => EXIT_MOUNT_FAILED,
+    })
+}
+
+fn mount(matches: &ArgMatches) -> Result<(), CliError> {
+    if matches.contains_id("namespace") {
+        return Err(CliError::Usage("-N: not supported; run mount with nsenter --mount".to_owned()));
+    }
+    let source: &MountSource = matches.get_one("source").expect("a required argument");
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let options = matches.get_many::<String>("options").into_iter().flatten();
-    let options = FstabOptions::read(options.flat_map(|options| options.split(',')))?;
-    if options.remount {
-        return Ok(options.kernel.remount(&MountPoint::mounted(point)?)?);
+    let options = options.flat_map(|options| options.split(','));
+    // mount(8) passes `nosuid` and `nodev`, but omits their opposites, which are its defaults.
+    let defaults = ["suid", "dev"].into_iter().filter(|_| rustix::process::geteuid().is_root());
+    let options = FstabOptions::read(defaults.chain(options), matches.get_flag("sloppy"))?;
+    let arguments = options.flags().chain([source.text.clone()]).map(OsString::from);
+    let arguments: Vec<_> = arguments.chain([point.into()]).collect();
+    // A remount uses no settings, so a damaged file cannot prevent it.
+    if !options.remount {
+        let parsed = super::command().no_binary_name(true).try_get_matches_from(&arguments);
+        MountRequest::read(&parsed.map_err(|error| CliError::Usage(one_line(&error.to_string())))?)?;
     }
-    // `-f` is a dry run.
-    if matches.get_count("fake") > 0 {
-        return Ok(());
+    let outcome = if matches.get_flag("fake") {
+        "would be mounted"
+    } else if options.remount {
+        options.kernel.remount(&MountPoint::mounted(point)?)?;
+        "is remounted"
+    } else {
+        background::start(arguments)?;
+        "is mounted"
+    };
+    if matches.get_flag("verbose") {
+        announce(format_args!("{} {outcome} at {}", source.text, point.display()));
     }
-    let place = MountPoint::prepare(point)?;
-    let arguments = ["mount".to_owned(), format!("--meta={source}")].into_iter().chain(options.flags);
-    let kernel = options.kernel.to_string();
-    let kernel = (!kernel.is_empty()).then(|| format!("--options={kernel}"));
-    let arguments = arguments.chain(kernel).map(OsString::from);
-    background::start(arguments.chain([place.path().into()]), &place)
-}
-
-#[derive(Default)]
-struct FstabOptions {
-    remount: bool,
-    kernel: KernelOptions,
-    /// The remaining options, as flags of `mooseng mount`.
-    flags: Vec<String>,
-}
-
-impl FstabOptions {
-    fn read<'a>(options: impl Iterator<Item = &'a str>) -> Result<Self, CliError> {
-        let mut read = Self::default();
-        for option in options.filter(|option| !option.is_empty()) {
-            let (name, ignored) = match option.split_once('=') {
-                Some((name, _)) => (name, IGNORED_WITH_VALUE.contains(&name)),
-                None => (option, IGNORED.contains(&option)),
-            };
-            if ignored || option.starts_with("x-") || read.kernel.add(option) {
-                continue;
-            }
-            match option {
-                "remount" => read.remount = true,
-                _ if SECTION.keys.iter().any(|key| key.name == name) => {
-                    read.flags.push(format!("--{option}"))
-                }
-                _ => return Err(CliError::Option(name.to_owned())),
-            }
-        }
-        Ok(read)
-    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -105,19 +119,10 @@ mod tests {
         let detected = |line: &str| is_helper_call(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         assert!(detected("mooseng a:1,b:1 /mnt -o rw,soft"));
         assert!(detected("/sbin/mount.fuse.mooseng a:1 /mnt"));
+        assert!(detected("/sbin/mount.mooseng mooseng:/ /mnt -v"));
         assert!(!detected("mooseng mount /mnt"));
+        assert!(!detected("mooseng mount /mnt -o ro"));
         assert!(!detected("mooseng ns ls -l /"));
-    }
-
-    #[test]
-    fn options_are_split_into_kernel_options_and_flags() {
-        let options =
-            "rw,relatime,_netdev,x-systemd.automount,noexec,soft,timeo=5s,user_id=0,strictatime,,ro";
-        let read = FstabOptions::read(options.split(',')).unwrap();
-        assert!(!read.remount);
-        assert_eq!(read.kernel.to_string(), "noexec,strictatime,ro");
-        assert_eq!(read.flags, ["--soft", "--timeo=5s"]);
-        assert!(FstabOptions::read(["remount", "ro"].into_iter()).unwrap().remount);
-        assert!(FstabOptions::read(["fast=1"].into_iter()).is_err());
+        command().debug_assert();
     }
 }

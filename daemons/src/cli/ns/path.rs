@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The components of an absolute path; empty for the root.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(in crate::cli) struct NsPath(Vec<Name>);
 
 impl NsPath {

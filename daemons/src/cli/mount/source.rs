@@ -1,0 +1,75 @@
+//! What to mount: the first field of a line in /etc/fstab.
+
+use super::super::ns::path::NsPath;
+use crate::settings::FromText;
+use mooseng_core::env::Address;
+use std::str::FromStr;
+
+pub(super) const HELP: &str = "A directory of the cluster. `mooseng:/PATH` takes the metadata servers from the settings, \
+                               by default those in /etc/mooseng/node.toml. `HOST[:PORT],…:/PATH` names them";
+/// Stands for the metadata servers of the settings.
+const CONFIGURED: &str = "mooseng";
+const DEFAULT_PORT: u16 = 9421;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct MountSource {
+    /// As written. `mount -a` finds an existing mount by this text in the mount table.
+    pub(super) text: String,
+    /// `HOST:PORT,…`; `None` for the servers of the settings.
+    pub(super) servers: Option<String>,
+    pub(super) directory: NsPath,
+}
+
+impl FromStr for MountSource {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = |why: &str| format!("`{text}` {why}; use mooseng:/PATH or HOST[:PORT],…:/PATH");
+        let (hosts, path) = match text.find(":/") {
+            Some(colon) => (&text[..colon], &text[colon + 1..]),
+            None if text == CONFIGURED || <Vec<Address>>::from_text(text).is_ok() => (text, "/"),
+            None => return Err(invalid("has no `:/`")),
+        };
+        let directory = path.parse().map_err(|why| format!("`{text}`: {why}"))?;
+        let servers =
+            (hosts != CONFIGURED).then(|| hosts.split(',').map(with_port).collect::<Vec<_>>().join(","));
+        servers.as_deref().map(<Vec<Address>>::from_text).transpose().map_err(|why| invalid(&why))?;
+        Ok(Self { text: text.to_owned(), servers, directory })
+    }
+}
+
+fn with_port(host: &str) -> String {
+    // An IPv6 address has colons within its brackets.
+    if host.contains(':') && !host.ends_with(']') {
+        host.to_owned()
+    } else {
+        format!("{host}:{DEFAULT_PORT}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_names_servers_and_a_directory() {
+        for (text, servers, directory) in [
+            ("mooseng", None, "/"),
+            ("mooseng:/", None, "/"),
+            ("mooseng:/a b/c:/d/", None, "/a b/c:/d"),
+            ("mooseng:9421:/a", Some("mooseng:9421"), "/a"),
+            ("a:1,b:2", Some("a:1,b:2"), "/"),
+            ("a,b:2,[::1],[::2]:3:/c", Some("a:9421,b:2,[::1]:9421,[::2]:3"), "/c"),
+        ] {
+            let source: MountSource = text.parse().unwrap();
+            assert_eq!(
+                (source.servers.as_deref(), &*source.directory.to_string()),
+                (servers, directory),
+                "{text}"
+            );
+        }
+        for text in ["", "a", "/dev/sda", ":/", "a,:/", "a:0:/", "mooseng:a", "mooseng:/a/.."] {
+            assert!(text.parse::<MountSource>().is_err(), "{text}");
+        }
+    }
+}

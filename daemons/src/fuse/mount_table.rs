@@ -1,0 +1,98 @@
+//! The kernel's table of mounts. Reading it sends no request to any file system, so it cannot hang.
+
+use std::fs;
+use std::path::Path;
+
+pub(super) const PATH: &str = "/proc/self/mountinfo";
+
+pub(super) struct MountTable(String);
+
+/// One line of the table.
+pub(super) struct MountEntry<'a> {
+    /// `MAJOR:MINOR`. Bind mounts of one file system share it.
+    pub(super) device: &'a str,
+    point: &'a str,
+    options: &'a str,
+    pub(super) kind: &'a str,
+    /// The options of the file system, which hold for all its bind mounts.
+    shared_options: &'a str,
+}
+
+impl MountTable {
+    /// Empty if /proc is not mounted.
+    pub(super) fn read() -> Self {
+        Self(String::from_utf8_lossy(&fs::read(PATH).unwrap_or_default()).into_owned())
+    }
+
+    pub(super) fn entries(&self) -> impl DoubleEndedIterator<Item = MountEntry<'_>> {
+        self.0.lines().filter_map(MountEntry::parse)
+    }
+
+    /// The mount that programs see at `path`.
+    pub(super) fn topmost(&self, path: &Path) -> Option<MountEntry<'_>> {
+        let wanted = path.to_string_lossy();
+        self.entries().rfind(|entry| unescape(entry.point) == wanted.as_bytes())
+    }
+}
+
+impl<'a> MountEntry<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let (own, shared) = line.split_once(" - ")?;
+        let (mut own, mut shared) = (own.split(' '), shared.split(' '));
+        let (device, point, options) = (own.nth(2)?, own.nth(1)?, own.next()?);
+        Some(Self { device, point, options, kind: shared.next()?, shared_options: shared.nth(1)? })
+    }
+
+    pub(super) fn has_option(&self, name: &str) -> bool {
+        self.options.split(',').chain(self.shared_options.split(',')).any(|option| option == name)
+    }
+}
+
+/// Decodes the `\ooo` escapes that mountinfo uses for spaces, tabs, newlines and backslashes.
+fn unescape(text: &str) -> Vec<u8> {
+    let bytes = text.as_bytes();
+    let mut plain = Vec::with_capacity(bytes.len());
+    let mut at = 0;
+    while at < bytes.len() {
+        let octal = (bytes[at] == b'\\').then(|| text.get(at + 1..at + 4)).flatten();
+        match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+            Some(byte) => {
+                plain.push(byte);
+                at += 4;
+            }
+            None => {
+                plain.push(bytes[at]);
+                at += 1;
+            }
+        }
+    }
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MOUNTS: &str = "\
+        22 1 0:20 / / rw,relatime shared:1 - ext4 /dev/vda1 rw\n\
+        40 22 0:35 / /mnt/a\\040b rw,nosuid,nodev - tmpfs tmpfs rw\n\
+        41 40 0:36 / /mnt/a\\040b rw,nosuid shared:9 - fuse.mooseng mooseng ro,user_id=0\n\
+        invalid\n\n1 2 3 4 /x";
+
+    #[test]
+    fn the_topmost_mount_is_found_by_its_path() {
+        let table = MountTable(MOUNTS.to_owned());
+        let found = |path: &str| table.topmost(Path::new(path)).map(|entry| (entry.kind, entry.device));
+        assert_eq!(found("/mnt/a b"), Some(("fuse.mooseng", "0:36")));
+        assert_eq!(found("/"), Some(("ext4", "0:20")));
+        assert_eq!((found("/mnt"), found("/x")), (None, None));
+        assert_eq!(unescape("a\\134b\\9"), b"a\\b\\9");
+    }
+
+    #[test]
+    fn options_of_the_mount_and_of_its_file_system_count() {
+        let table = MountTable(MOUNTS.to_owned());
+        let entry = table.topmost(Path::new("/mnt/a b")).unwrap();
+        assert_eq!(["nosuid", "ro", "nodev"].map(|name| entry.has_option(name)), [true, true, false]);
+    }
+}
