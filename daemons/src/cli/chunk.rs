@@ -9,6 +9,7 @@ use super::process::{
     create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main,
     run_until_signal,
 };
+use super::reload::{self, LOG_LEVEL, Reloader};
 use super::settings;
 use crate::http;
 use crate::machine::RealEnv;
@@ -16,6 +17,7 @@ use crate::settings::{ByteSize, RoleSettings, Section, key};
 use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
+use mooseng_core::env::Address;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,11 +55,14 @@ pub(super) static SECTION: Section = Section {
             Some("100"),
             "Max share of time spent moving live data out of mostly dead slices; 0 disables compaction",
         ),
+        LOG_LEVEL,
     ],
 };
 
 pub(super) fn command() -> Command {
-    SECTION.flags(Command::new("chunk").about("Run a chunk server").arg(parent_argument()))
+    SECTION
+        .flags(Command::new("chunk").about("Run a chunk server").arg(parent_argument()))
+        .after_help(reload::HELP)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -65,14 +70,13 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings)?;
     let compaction: u64 = settings.get("compaction")?;
-    if compaction > 100 {
-        return Err(settings.invalid("compaction", "is out of range", "a number from 0 to 100").into());
-    }
     exit_with_parent(matches, Signal::KILL)?;
     create_data_dir(&data)?;
     raise_open_files_limit();
     run_main(async {
+        let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
+        reloader.start(&env);
         config.disk = env.file_system();
         if let Some(listener) = listen(&settings, "http").await? {
             let role = Arc::new(health::ChunkRole::new(&env, &config.address));
@@ -96,6 +100,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
+/// Also checks the keys that the server itself does not use.
 fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError> {
     let mut config = ChunkServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.metadata = settings.get("metadata")?;
@@ -129,5 +134,11 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
         return Err(settings.invalid("repair-rate", "would let rebuilds time out", "4MiB or more").into());
     }
     config.scrub_pause = settings.at_least("scrub-pause", Duration::from_secs(1))?;
+    if settings.get::<u64>("compaction")? > 100 {
+        return Err(settings.invalid("compaction", "is out of range", "a number from 0 to 100").into());
+    }
+    settings.get::<PathBuf>("data")?;
+    settings.find::<Address>("http")?;
+    reload::log_level(settings)?;
     Ok(config)
 }

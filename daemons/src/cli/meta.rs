@@ -8,6 +8,7 @@ use super::process::{
     create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main,
     run_until_signal, runtime,
 };
+use super::reload::{self, LOG_LEVEL, Reloader};
 use super::settings;
 use crate::grpc;
 use crate::http;
@@ -66,6 +67,7 @@ pub(super) static SECTION: Section = Section {
             "Do not wait for these voters to confirm a damaged journal tail; may lose its changes",
         ),
         key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
+        LOG_LEVEL,
     ],
 };
 
@@ -81,7 +83,7 @@ pub(super) const LOST_AFTER: SettingKey = key(
 const FIRST_GROUP: GroupId = GroupId(1);
 
 /// Keys that only a running server uses. `format` validates them but hides them from its help.
-const RUNTIME_KEYS: [&str; 10] = [
+const RUNTIME_KEYS: [&str; 11] = [
     "dead-replicas",
     "join",
     "rejoin",
@@ -92,10 +94,13 @@ const RUNTIME_KEYS: [&str; 10] = [
     "inline-budget",
     LOST_AFTER.name,
     "cluster",
+    LOG_LEVEL.name,
 ];
 
 pub(super) fn command() -> Command {
-    SECTION.flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()))
+    SECTION
+        .flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()))
+        .after_help(reload::HELP)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -105,7 +110,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     exit_with_parent(matches, Signal::KILL)?;
     raise_open_files_limit();
     run_main(async {
+        let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
+        reloader.start(&env);
         // The seed only staggers elections; correctness does not depend on it.
         config.driver.group.seed = env.rng("elections", 0).word();
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
@@ -126,6 +133,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
+/// Also checks the keys that the server itself does not use.
 fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
     let mut config = MetaServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.advertise = settings.find("advertise")?;
@@ -147,6 +155,11 @@ fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> 
     config.journal = journal_config(settings)?;
     config.registry.lost_after = lost_after(settings)?;
     config.driver.voter_dead_after = config.registry.lost_after;
+    settings.get::<PathBuf>("data")?;
+    for key in ["http", "grpc"] {
+        settings.find::<Address>(key)?;
+    }
+    reload::log_level(settings)?;
     Ok(config)
 }
 
@@ -192,9 +205,6 @@ pub(super) fn run_format(matches: &ArgMatches) -> Result<(), CliError> {
 /// Rejects settings that the server would refuse at startup, or that belong to an existing cluster.
 fn check_before_format(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
     let config = server_config(settings)?;
-    for key in ["http", "grpc"] {
-        settings.find::<Address>(key)?;
-    }
     for (key, is_set) in [("join", config.join.is_some()), ("cluster", config.cluster.is_some())] {
         if is_set {
             let why = "names an existing cluster, but `format` creates a new one";

@@ -16,6 +16,7 @@ mod mount;
 mod ns;
 mod output;
 mod process;
+mod reload;
 mod status;
 mod up;
 

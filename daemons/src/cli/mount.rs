@@ -14,9 +14,10 @@ use super::output::announce;
 use super::process::{
     exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
+use super::reload::{self, LOG_LEVEL, Reloader};
 use crate::fuse::{MountPoint, Mounted, Subtree};
 use crate::http;
-use crate::machine::RealEnv;
+use crate::machine::{LogLevel, RealEnv};
 use crate::settings::{SWITCH, Section, key};
 use crate::stderr;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -25,8 +26,6 @@ use health::MountRole;
 use log_file::LogFile;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::Mount;
-use mooseng_core::env::Env;
-use mooseng_core::event::Event;
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -77,7 +76,8 @@ pub(super) static SECTION: Section = Section {
             "Where to save new addresses of the metadata servers",
         ),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
-        key("log-file", "FILE", None, "Once mounted, append the log to this file"),
+        key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
+        LOG_LEVEL,
     ],
 };
 
@@ -97,7 +97,7 @@ pub(super) fn command() -> Command {
     let command = Command::new("mount").about("Mount the file system, until Ctrl-C or umount");
     let command =
         command.allow_missing_positional(true).args([source, point, background, detached, parent_argument()]);
-    SECTION.flags(command).mut_arg("options", |options| options.short('o'))
+    SECTION.flags(command).mut_arg("options", |options| options.short('o')).after_help(reload::HELP)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -113,7 +113,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     exit_with_parent(matches, Signal::TERM)?;
     raise_open_files_limit();
     run_main(async {
+        let reloader = Reloader::new(&request.settings, |settings| {
+            MountRequest::check(settings.clone(), None).map(drop)
+        })?;
         let env = RealEnv::without_disk()?;
+        let reopened = log_file.clone();
+        reloader.start_with(&env, move || reopened.as_ref().map_or(Ok(()), LogFile::redirect));
         let role = Arc::new(MountRole::new(place.clone()));
         if let Some(listener) = listen(&request.settings, "http").await? {
             tokio::spawn(http::serve(listener, role.clone()));
@@ -184,7 +189,7 @@ fn announce_mount(
     }
     let (name, point, process) = (&request.name, place.path().display(), std::process::id());
     if detached || log_file.is_some() {
-        env.note(Event::Note(format!("{name} is mounted at {point} by process {process}")));
+        env.log(LogLevel::Info, format_args!("{name} is mounted at {point} by process {process}"));
     }
     announce(format_args!("mounted at {point}; stop with umount or Ctrl-C"));
     Ok(())

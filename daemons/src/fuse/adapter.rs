@@ -6,6 +6,7 @@ use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
 use super::process::Process;
 use super::subtree::Subtree;
+use crate::machine::{LogLevel, RealEnv};
 use bytes::Bytes;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyDirectoryPlus,
@@ -56,6 +57,7 @@ const NEGATIVE_ENTRY: FileAttr = FileAttr {
 pub(super) type MountRef = Arc<Subtree>;
 
 pub(super) struct Adapter {
+    env: RealEnv,
     pub(super) mount: MountRef,
     pub(super) kernel: Arc<Kernel>,
     /// The kernel allows shared `mmap` of direct I/O handles (`FUSE_DIRECT_IO_ALLOW_MMAP`).
@@ -64,12 +66,12 @@ pub(super) struct Adapter {
 }
 
 impl Adapter {
-    pub(super) fn new(mount: MountRef, runtime: runtime::Handle) -> Self {
+    pub(super) fn new(env: RealEnv, mount: MountRef, runtime: runtime::Handle) -> Self {
         let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers()));
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
-        Self { mount, kernel, maps_direct_handles: false, runtime }
+        Self { env, mount, kernel, maps_direct_handles: false, runtime }
     }
 
     /// Runs `work` and replies with its result, or with EINTR if the caller gets a termination signal.
@@ -113,12 +115,13 @@ impl Adapter {
         // A panic must fail only this request, as it would in a task, and not kill the FUSE thread.
         match catch_unwind(AssertUnwindSafe(|| work.as_mut().now_or_never())) {
             Ok(None) => {}
-            Ok(Some(result)) => return respond(result.map_err(|error| errno(&error))),
+            Ok(Some(result)) => return respond(result.map_err(|error| failed(&self.env, process, &error))),
             Err(_) => return respond(Err(Errno::EIO)),
         }
+        let env = self.env.clone();
         self.runtime.spawn(async move {
             let result = match select(work, pin!(interrupted)).await {
-                Either::Left((result, _)) => result.map_err(|error| errno(&error)),
+                Either::Left((result, _)) => result.map_err(|error| failed(&env, process, &error)),
                 Either::Right((error, _)) => Err(error),
             };
             respond(result);
@@ -179,6 +182,12 @@ impl Adapter {
         let replier = self.replier();
         self.serve(request, work, move |result| replier.dot(reply, result));
     }
+}
+
+/// Logs the reason for a failed request, of which the program sees only the errno.
+fn failed(env: &RealEnv, process: Process, error: &FsError) -> Errno {
+    env.log(LogLevel::Debug, format_args!("a request of {process} failed: {error}"));
+    errno(error)
 }
 
 /// Runs `work`, and retries with the caller's supplementary groups if permission is denied. FUSE requests do

@@ -116,7 +116,7 @@ impl Mounted {
         config.clone_fd = true;
         let (mount, keeps_access_times) = (Arc::new(mount), options.keeps_access_times());
         mount.pause_access_times(keeps_access_times);
-        let adapter = Adapter::new(mount.clone(), Handle::current());
+        let adapter = Adapter::new(env.clone(), mount.clone(), Handle::current());
         let kernel = adapter.kernel.clone();
         let session = Session::new(adapter, &point, &config).map_err(failed)?;
         kernel.connect(Notifier::new(session.as_fd().try_clone_to_owned().map_err(failed)?));

@@ -6,6 +6,7 @@
 
 use fuser::Request;
 use mooseng_core::namespace::LockKind;
+use std::fmt;
 use std::time::Duration;
 
 /// Delay before the first poll for signals, so that fast requests pay nothing.
@@ -29,6 +30,12 @@ const TERMINATION_SIGNALS: u64 = 1 << 0 | 1 << 1 | 1 << 2 | 1 << 8 | 1 << 14;
 /// The caller of a request. 0 means the kernel itself, as in page write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Process(u32);
+
+impl fmt::Display for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "thread {}", self.0)
+    }
+}
 
 impl Process {
     pub(super) fn of(request: &Request) -> Self {

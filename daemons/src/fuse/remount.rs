@@ -3,9 +3,7 @@
 
 use super::adapter::MountRef;
 use super::mount_table::{self, MountTable};
-use crate::machine::RealEnv;
-use mooseng_core::env::Env;
-use mooseng_core::event::Event;
+use crate::machine::{LogLevel, RealEnv};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use std::fs::File;
@@ -19,7 +17,7 @@ pub(super) fn follow(env: RealEnv, mount: MountRef, device: String, mut paused: 
                 paused = !paused;
                 mount.pause_access_times(paused);
                 let effect = if paused { "no longer change" } else { "now change" };
-                env.note(Event::Note(format!("remounted: reads {effect} access times")));
+                env.log(LogLevel::Info, format_args!("remounted: reads {effect} access times"));
             }
             if !matches!(poll(&mut [PollFd::new(&changes, PollFlags::PRI)], None), Ok(_) | Err(Errno::INTR)) {
                 return;

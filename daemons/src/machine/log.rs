@@ -3,16 +3,43 @@
 
 use super::BootClock;
 use crate::calendar::utc;
+use crate::settings::FromText;
 use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
+use std::fmt::{self, Display};
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 const LINES_MAX: usize = 1_024;
 
+/// How much is logged. Each level includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogLevel {
+    Error,
+    Warning,
+    Info,
+    Debug,
+}
+
+impl Display for LogLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+impl FromText for LogLevel {
+    const FORM: &'static str = "error, warning, info or debug";
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        let mut levels = [Self::Error, Self::Warning, Self::Info, Self::Debug].into_iter();
+        levels.find(|level| level.to_string() == text).ok_or("is not a log level".to_owned())
+    }
+}
+
 pub(super) struct Log {
+    level: AtomicU8,
     lines: SyncSender<String>,
     lost: Arc<AtomicU64>,
 }
@@ -23,14 +50,28 @@ impl Log {
         let lost = Arc::new(AtomicU64::new(0));
         let shared = lost.clone();
         std::thread::spawn(move || write_out(&source, &shared));
-        Self { lines, lost }
+        Self { level: AtomicU8::new(LogLevel::Info as u8), lines, lost }
+    }
+
+    pub(super) fn set_level(&self, level: LogLevel) {
+        self.level.store(level as u8, Ordering::Relaxed);
+    }
+
+    fn includes(&self, level: LogLevel) -> bool {
+        level as u8 <= self.level.load(Ordering::Relaxed)
     }
 
     pub(super) fn write(&self, event: &Event) {
-        let Some(line) = format_event(event) else {
-            return;
-        };
-        if self.lines.try_send(format!("{} {line}", utc(BootClock.wall()))).is_err() {
+        let level = level_of(event);
+        if self.includes(level)
+            && let Some(line) = format_event(event)
+        {
+            self.write_line(level, line);
+        }
+    }
+
+    pub(super) fn write_line(&self, level: LogLevel, line: impl Display) {
+        if self.includes(level) && self.lines.try_send(format!("{} {line}", utc(BootClock.wall()))).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -48,15 +89,34 @@ fn write_out(source: &Receiver<String>, lost: &AtomicU64) {
     }
 }
 
+fn level_of(event: &Event) -> LogLevel {
+    match event {
+        Event::Fenced { .. } | Event::WriteBackFailed { .. } => LogLevel::Error,
+        // Notes have no level, and most of them report a problem.
+        Event::Note(_)
+        | Event::DiskSpace { .. }
+        | Event::Recovered { waits: true, .. }
+        | Event::Cleared { .. } => LogLevel::Warning,
+        Event::Applied { .. } | Event::SessionEnded { .. } | Event::MapsFull { .. } => LogLevel::Debug,
+        _ => LogLevel::Info,
+    }
+}
+
 /// Formats an event; `None` for events too frequent to log.
 fn format_event(event: &Event) -> Option<String> {
     Some(match event {
-        Event::Applied { .. }
-        | Event::LeaseRead { .. }
-        | Event::MapsFull { .. }
-        | Event::Acknowledged { .. }
-        | Event::Committed { .. }
-        | Event::SessionEnded { .. } => return None,
+        Event::LeaseRead { .. } | Event::Acknowledged { .. } | Event::Committed { .. } => return None,
+        Event::Applied { group, replica, index, term, .. } => {
+            format!("{group}/{replica} applied index {index} of term {term}")
+        }
+        Event::SessionEnded { group, replica, index, session } => {
+            format!("{group}/{replica} ended {session:?} at index {index}")
+        }
+        Event::MapsFull { session, sequence, extents } => {
+            format!(
+                "request {sequence} of {session:?} is delayed or refused: file maps are full ({extents} extents)"
+            )
+        }
         Event::Voted { group, replica, term, candidate } => {
             format!("{group}/{replica} voted for {candidate} in term {term}")
         }
@@ -114,5 +174,23 @@ mod tests {
         assert_eq!(format_event(&elected).as_deref(), Some("g0/r3 became leader in term 7"));
         let lease = Event::LeaseRead { group, replica, term: 7, applied: 1 };
         assert_eq!(format_event(&lease), None);
+    }
+
+    #[test]
+    fn a_level_includes_the_more_severe_ones() {
+        let (lines, written) = sync_channel(LINES_MAX);
+        let log = Log { level: AtomicU8::default(), lines, lost: Arc::default() };
+        let (group, replica) = (GroupId(0), ReplicaId(3));
+        let events = [
+            Event::Fenced { group, replica, reason: String::new() },
+            Event::Note(String::new()),
+            Event::Elected { group, replica, term: 7 },
+            Event::Applied { group, replica, index: 1, term: 7, hash: 0, request: None, stamp: None },
+        ];
+        for (name, expected) in [("error", 1), ("warning", 2), ("info", 3), ("debug", 4)] {
+            log.set_level(LogLevel::from_text(name).unwrap());
+            events.iter().for_each(|event| log.write(event));
+            assert_eq!(written.try_iter().count(), expected, "{name}");
+        }
     }
 }

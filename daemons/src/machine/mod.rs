@@ -15,6 +15,7 @@ mod pool;
 
 pub use clock::BootClock;
 pub use disk::{RealDisk, RealExtent, RealFile};
+pub use log::LogLevel;
 pub(crate) use net::describe_listen_error;
 pub use net::{Halves, Streams, Tcp, TcpNet, TcpReceiver, TcpSender};
 
@@ -26,6 +27,7 @@ use pool::ThreadPool;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 use rustix::rand::{GetRandomFlags, getrandom};
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -81,6 +83,15 @@ impl RealEnv {
     /// unknown.
     pub fn file_system(&self) -> u64 {
         self.0.disk.file_system()
+    }
+
+    pub fn set_log_level(&self, level: LogLevel) {
+        self.0.log.set_level(level);
+    }
+
+    /// Logs a line with its time, without blocking.
+    pub fn log(&self, level: LogLevel, line: impl Display) {
+        self.0.log.write_line(level, line);
     }
 
     fn assemble(disk: RealDisk, halt: Halt) -> Result<Self, StartError> {

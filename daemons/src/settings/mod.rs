@@ -16,7 +16,7 @@ use clap::{Arg, ArgMatches, Command};
 use file::ConfigFile;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The definition of a setting.
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +95,7 @@ pub enum SettingsError {
 pub struct RoleSettings {
     section: &'static Section,
     values: BTreeMap<&'static str, (String, Source)>,
+    file: Option<PathBuf>,
 }
 
 impl Section {
@@ -142,7 +143,8 @@ impl RoleSettings {
             };
             values.extend(found.map(|found| (key.name, found)));
         }
-        Self { section, values }.with_file(flags.get_one::<String>("config").map(Path::new), sections)
+        Self { section, values, file: None }
+            .with_file(flags.get_one::<String>("config").map(Path::new), sections)
     }
 
     /// Keeps the values of flags and variables, and takes all others from this file or from the defaults.
@@ -162,7 +164,20 @@ impl RoleSettings {
                 self.values.entry(key.name).or_insert((text.to_owned(), source));
             }
         }
+        self.file = path.map(|path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
         Ok(self)
+    }
+
+    /// The absolute path of the file that was read.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// The keys that have another text in `other`.
+    pub fn differences(&self, other: &Self) -> Vec<&'static str> {
+        let text = |settings: &Self, name| settings.values.get(name).map(|(text, _)| text.clone());
+        let names = self.section.keys.iter().map(|key| key.name);
+        names.filter(|name| text(self, *name) != text(other, *name)).collect()
     }
 
     /// Sets a value that the command line gives in another form than the key's flag.

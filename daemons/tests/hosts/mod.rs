@@ -2,6 +2,7 @@
 
 mod disk;
 mod power;
+mod reload;
 mod replacement;
 mod site;
 mod writers;

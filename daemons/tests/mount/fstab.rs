@@ -34,6 +34,7 @@ fn mount_and_umount_work_as_for_any_file_system() {
     remount_changes_options(&host);
     sources_and_flags_are_understood(&host, &cluster);
     failures_have_one_line_and_an_exit_code(&host, &cluster);
+    sighup_reloads_settings_and_reopens_the_log(&host, &cluster);
     umount_ends_the_process_after_a_flush(&host, &cluster);
     a_process_unmounts_only_its_own_mount(&host);
     host.shell("umount all anna reader");
@@ -187,6 +188,35 @@ fn failures_have_one_line_and_an_exit_code(host: &MountNamespace, cluster: &Clus
     resume(paused);
     assert_eq!(code, Some(32), "{text}");
     assert_eq!(host.shell("findmnt -rnt fuse.mooseng -o TARGET"), "/mnt/all\n/mnt/anna\n/mnt/reader\n");
+    wait_for_exit(host, "/mnt/other");
+}
+
+fn sighup_reloads_settings_and_reopens_the_log(host: &MountNamespace, cluster: &Cluster) {
+    let servers = cluster.addresses();
+    // The paths are relative to a directory that the process leaves.
+    host.shell(&format!(
+        "echo [mount] > own.toml; mount -t mooseng -o config=own.toml,log-file=log {servers}:/ other"
+    ));
+    let process = host.processes_with("/mnt/other")[0];
+    let wait_for_line =
+        |text: &str| wait_for(text, || host.failure("cat log >&2").1, |log| log.contains(text));
+    let reload = |script: &str, expected: &str| {
+        host.shell(script);
+        [Signal::USR1, Signal::HUP]
+            .into_iter()
+            .for_each(|signal| kill_process(process, signal).expect("kill"));
+        wait_for_line(expected)
+    };
+    host.shell("test ! -e other/first");
+    let log =
+        reload("echo \"log-level = 'debug'\" >> own.toml", "reloaded /mnt/own.toml: log-level is debug\n");
+    assert!(!log.contains("no such entry"), "{log}");
+    let log =
+        reload("mv log log.old; printf '[mount]\ntimeo = 5' > own.toml", "settings are unchanged: timeo: ");
+    assert_eq!(log.lines().count(), 1, "{log}");
+    host.shell("test ! -e other/second");
+    wait_for_line("failed: no such entry");
+    host.shell("umount other");
     wait_for_exit(host, "/mnt/other");
 }
 

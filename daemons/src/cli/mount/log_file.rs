@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+#[derive(Clone)]
 pub(super) struct LogFile(PathBuf);
 
 impl LogFile {

@@ -2,7 +2,7 @@
 
 use super::super::failure::CliError;
 use super::super::ns::path::NsPath;
-use super::super::{SECTIONS, settings};
+use super::super::{SECTIONS, reload, settings};
 use super::SECTION;
 use super::source::MountSource;
 use crate::fuse::KernelOptions;
@@ -11,6 +11,7 @@ use clap::ArgMatches;
 use mooseng_client::mount::MountConfig;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::checksum::crc32c;
+use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -52,7 +53,7 @@ impl MountRequest {
         Self::check(settings, source)
     }
 
-    fn check(settings: RoleSettings, source: Option<&MountSource>) -> Result<Self, CliError> {
+    pub(super) fn check(settings: RoleSettings, source: Option<&MountSource>) -> Result<Self, CliError> {
         let timeout = settings.at_least("timeo", TIMEO_MIN)?;
         let operation_timeout = if settings.get("soft")? { timeout } else { WITHOUT_LIMIT };
         let mut config = MountConfig::new(SessionConfig {
@@ -61,6 +62,8 @@ impl MountRequest {
         });
         let options: KernelOptions = settings.find("options")?.unwrap_or_default();
         config.atime.mode = options.atime_mode();
+        settings.find::<Address>("http")?;
+        reload::log_level(&settings)?;
         let mut addresses: Vec<_> = config.session.servers.iter().map(ToString::to_string).collect();
         let name = source.map_or_else(|| addresses.join(","), |source| source.text.clone());
         // Mounts that list the same servers in another order share one file.
