@@ -8,8 +8,10 @@ mod chunk;
 mod class;
 mod client;
 mod cluster;
+mod completion;
 mod failure;
 mod file;
+mod manual;
 mod members_file;
 mod meta;
 mod mount;
@@ -35,7 +37,7 @@ const SECTIONS: [&Section; 5] =
 
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
 
-const SUBCOMMANDS: [Subcommand; 9] = [
+const SUBCOMMANDS: [Subcommand; 11] = [
     (up::command, up::run),
     (meta::format_command, meta::run_format),
     (meta::command, meta::run),
@@ -45,6 +47,8 @@ const SUBCOMMANDS: [Subcommand; 9] = [
     (ns::command, ns::run),
     (file::command, file::run),
     (class::command, class::run),
+    (manual::command, manual::run),
+    (completion::command, completion::run),
 ];
 
 fn command() -> Command {

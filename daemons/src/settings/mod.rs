@@ -12,7 +12,7 @@ mod value;
 
 pub use value::{ByteSize, FromText};
 
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, ValueHint};
 use file::ConfigFile;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -102,7 +102,7 @@ impl Section {
     /// The flags of this section, and `--config`.
     pub fn flags(&self, command: Command) -> Command {
         let config = Arg::new("config").long("config").value_name("FILE").help("TOML configuration file");
-        let config = config.global(true);
+        let config = config.global(true).value_hint(ValueHint::FilePath);
         self.keys.iter().fold(command.arg(config), |command, key| {
             let help = match key.default {
                 Some(default) => format!("{} [default: {default}]", key.help),
@@ -114,7 +114,9 @@ impl Section {
             // `--soft` alone, or `--soft=false`.
             let flag = match key.value_name {
                 SWITCH => flag.num_args(0..=1).require_equals(true).default_missing_value("true"),
-                _ => flag,
+                "FILE" => flag.value_hint(ValueHint::FilePath),
+                "DIRECTORY" => flag.value_hint(ValueHint::DirPath),
+                _ => flag.value_hint(ValueHint::Other),
             };
             command.arg(flag.visible_aliases(key.alias.as_slice().to_vec()))
         })

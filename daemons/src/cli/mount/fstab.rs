@@ -4,7 +4,10 @@
 //! mount(8) runs it as `mount.mooseng` or `mount.fuse.mooseng`. Without the latter, mount.fuse3(8) runs
 //! `mooseng SOURCE MOUNTPOINT -o OPTIONS`.
 
+mod manual;
 mod options;
+
+pub(in super::super) use manual::manual_sections;
 
 use super::super::failure::CliError;
 use super::super::output::announce;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The settings of a `mooseng:/PATH` source, if this file exists and no other is given.
-const DEFAULT_FILE: &str = "/etc/mooseng/node.toml";
+pub(super) const DEFAULT_FILE: &str = "/etc/mooseng/node.toml";
 const TIMEO_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct MountRequest {

@@ -8,7 +8,7 @@ use mooseng_core::env::Address;
 use std::collections::BTreeMap;
 
 /// Options for mount(8) itself, and those that are always in force.
-const IGNORED: [&str; 13] = [
+pub(super) const IGNORED: [&str; 13] = [
     "defaults",
     "auto",
     "noauto",
