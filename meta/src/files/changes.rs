@@ -42,8 +42,10 @@ impl<E: Env> FileStateMachine<E> {
             probe!("too many changes in flight");
             return drop(reply.send(Err(Denied::Overloaded)));
         }
-        if self.group.leads() && self.awaited_file(&kind).is_some() {
-            return self.wait_for_deletion(PendingChange { kind, client, open, reply });
+        if self.group.leads()
+            && let Some(file) = self.awaited_file(&kind)
+        {
+            return self.wait_for_deletion(file, PendingChange { kind, client, open, reply });
         }
         if leads && let Some(denied) = self.map_refusal(&kind) {
             return drop(reply.send(Err(denied)));

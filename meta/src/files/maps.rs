@@ -6,13 +6,16 @@ use super::{ChangeInfo, FileStateMachine};
 use crate::apply::waits_for_deletion;
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
+use futures::channel::oneshot;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::Op;
 use mooseng_core::probe;
+use mooseng_core::time::Instant;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// Max entries in flight that delete extents while a write waits for them. With one at a time, the round trip
 /// to the followers would limit the deletion. Many more would delay heartbeats.
@@ -25,15 +28,40 @@ pub(super) struct Deletion {
     pub(super) in_flight: u32,
     /// Writes to files that have too many cuts, in arrival order. If the leader refused them instead, a busy
     /// writer could always reach the limit again before another one retries.
-    writes: VecDeque<PendingChange>,
+    writes: VecDeque<WaitingWrite>,
     /// The request that left `writes` last. It may add cuts, so the next one waits until it is applied.
     resumed: Option<(SessionId, u64)>,
 }
 
+struct WaitingWrite {
+    change: PendingChange,
+    file: InodeId,
+    arrived: Instant,
+}
+
+impl WaitingWrite {
+    /// Is `other` another attempt at this write? After a refusal, the client may choose a new sequence number.
+    fn is_retried_by(&self, other: &Self) -> bool {
+        let [earlier, later] = [self, other].map(|write| write.change.kind.request());
+        let same_session = earlier.zip(later).is_some_and(|(earlier, later)| earlier.0 == later.0);
+        earlier == later || (same_session && self.file == other.file && self.change.reply.is_canceled())
+    }
+}
+
 impl Deletion {
+    /// Refuses writes that have waited for `hold`, because their clients may need their sequence numbers for
+    /// other files. Each write keeps its place for the retry.
+    pub(super) fn time_out(&mut self, now: Instant, hold: Duration) {
+        let is_late = |write: &WaitingWrite| now >= write.arrived + hold && !write.change.reply.is_canceled();
+        for write in self.writes.iter_mut().filter(|write| is_late(write)) {
+            let (canceled, _) = oneshot::channel();
+            let _ = std::mem::replace(&mut write.change.reply, canceled).send(Err(Denied::Overloaded));
+        }
+    }
+
     /// Fails the waiting writes after a loss of leadership. None of them was proposed.
     pub(super) fn refuse(&mut self, denied: &Denied) {
-        self.writes.drain(..).for_each(|write| drop(write.reply.send(Err(denied.clone()))));
+        self.writes.drain(..).for_each(|write| drop(write.change.reply.send(Err(denied.clone()))));
     }
 }
 
@@ -92,18 +120,18 @@ impl<E: Env> FileStateMachine<E> {
     }
 
     /// Queues a write until its file has fewer cuts. A retry takes the place of the earlier attempt.
-    pub(super) fn wait_for_deletion(&mut self, write: PendingChange) {
+    pub(super) fn wait_for_deletion(&mut self, file: InodeId, change: PendingChange) {
         probe!("a write waits until extents are deleted");
         let writes = &mut self.deletion.writes;
-        let request = write.kind.request();
-        let refused = if let Some(earlier) = writes.iter_mut().find(|other| other.kind.request() == request) {
+        let write = WaitingWrite { change, file, arrived: self.group.now() };
+        let refused = if let Some(earlier) = writes.iter_mut().find(|other| other.is_retried_by(&write)) {
             std::mem::replace(earlier, write)
         } else if writes.len() < self.group.config().requests_max {
             return writes.push_back(write);
         } else {
             write
         };
-        let _ = refused.reply.send(Err(Denied::Overloaded));
+        let _ = refused.change.reply.send(Err(Denied::Overloaded));
     }
 
     /// Resumes waiting writes, and deletes the extents that were cut out of files. Returns true if there is
@@ -126,13 +154,13 @@ impl<E: Env> FileStateMachine<E> {
     /// Resumes the first waiting write if its turn has come. Returns the file that it still waits for.
     fn resume_writes(&mut self) -> Option<InodeId> {
         loop {
-            let awaited = self.awaited_file(&self.deletion.writes.front()?.kind);
+            let awaited = self.awaited_file(&self.deletion.writes.front()?.change.kind);
             let resumed = self.deletion.resumed;
             let is_resumed = |change: &ChangeInfo| resumed.is_some() && change.request == resumed;
             if awaited.is_some() || self.is_full() || self.changes_proposed().any(is_resumed) {
                 return awaited;
             }
-            let write = self.deletion.writes.pop_front()?;
+            let write = self.deletion.writes.pop_front()?.change;
             if !write.reply.is_canceled() {
                 self.deletion.resumed = write.kind.request();
                 self.on_proposal(write);

@@ -187,6 +187,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         if self.group.leads() {
             self.tick_leases();
             self.tick_lock_waits();
+            self.deletion.time_out(self.group.now(), self.leasing.table.config().hold());
         }
     }
 
