@@ -38,10 +38,11 @@ use futures::channel::oneshot;
 use futures::future::Shared;
 use mount_table::MountTable;
 use notifier::Notifier;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno as SystemError;
 use rustix::mount::{UnmountFlags, unmount};
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -79,7 +80,9 @@ pub struct Mounted {
     point: PathBuf,
     /// The device number in the mount table. The kernel reuses it after the unmount.
     device: Option<String>,
-    /// `Ok` after an unmount, and an error if the FUSE session has failed.
+    /// The open /dev/fuse.
+    connection: OwnedFd,
+    /// Resolves when the FUSE session ends.
     ended: Shared<oneshot::Receiver<()>>,
 }
 
@@ -119,13 +122,14 @@ impl Mounted {
         let adapter = Adapter::new(env.clone(), mount.clone(), Handle::current());
         let kernel = adapter.kernel.clone();
         let session = Session::new(adapter, &point, &config).map_err(failed)?;
-        kernel.connect(Notifier::new(session.as_fd().try_clone_to_owned().map_err(failed)?));
+        let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
+        kernel.connect(Notifier::new(connection.try_clone().map_err(failed)?));
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);
         if let Some(device) = &device {
             remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
         }
-        Ok(Self { point, device, ended })
+        Ok(Self { point, device, connection, ended })
     }
 
     /// Resolves when the file system is unmounted, or no longer served.
@@ -136,7 +140,7 @@ impl Mounted {
     /// Unmounts. A busy mount is detached lazily; its open files fail once this process exits.
     pub async fn end(self) {
         // After umount(8), the path leads to the file system below, or to a newer mount.
-        if self.ended.clone().now_or_never() == Some(Ok(())) || device_at(&self.point) != self.device {
+        if device_at(&self.point) != self.device || !(self.is_connected() || self.is_aborted().await) {
             return;
         }
         match self.unmount(UnmountFlags::empty()) {
@@ -154,6 +158,21 @@ impl Mounted {
             _ => {}
         }
         let _ = tokio::time::timeout(UNMOUNT_TIMEOUT, self.ended()).await;
+    }
+
+    /// The kernel ends the connection before it reuses the device number.
+    fn is_connected(&self) -> bool {
+        let mut polled = [PollFd::new(&self.connection, PollFlags::empty())];
+        let _ = poll(&mut polled, Some(&Timespec::default()));
+        !polled[0].revents().contains(PollFlags::ERR)
+    }
+
+    /// `umount -f` aborts the connection of a busy mount, but leaves it mounted.
+    async fn is_aborted(&self) -> bool {
+        let (point, (sender, error)) = (self.point.clone(), oneshot::channel());
+        // A newer mount at this path may not reply.
+        std::thread::spawn(move || sender.send(rustix::fs::statfs(point).err()));
+        tokio::time::timeout(UNMOUNT_TIMEOUT, error).await == Ok(Ok(Some(SystemError::NOTCONN)))
     }
 
     fn unmount(&self, flags: UnmountFlags) -> rustix::io::Result<()> {
