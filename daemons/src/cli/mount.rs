@@ -118,7 +118,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         })?;
         let env = RealEnv::without_disk()?;
         let reopened = log_file.clone();
-        reloader.start_with(&env, move || reopened.as_ref().map_or(Ok(()), LogFile::redirect));
+        reloader.start_with(&env, move || reopened.as_ref().map_or(Ok(()), LogFile::reopen));
         let role = Arc::new(MountRole::new(place.clone()));
         if let Some(listener) = listen(&request.settings, "http").await? {
             tokio::spawn(http::serve(listener, role.clone()));

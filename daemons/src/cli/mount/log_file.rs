@@ -4,28 +4,39 @@ use super::super::failure::CliError;
 use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 #[derive(Clone)]
-pub(super) struct LogFile(PathBuf);
+pub(super) struct LogFile {
+    path: PathBuf,
+    in_use: Arc<AtomicBool>,
+}
 
 impl LogFile {
     /// Creates the file, so that a wrong path fails before anything is mounted.
     pub(super) fn create(path: &Path) -> Result<Self, CliError> {
-        let log_file = Self(path.to_owned());
+        let log_file = Self { path: path.to_owned(), in_use: Arc::default() };
         log_file.open()?;
         Ok(log_file)
     }
 
     /// Appends standard error to the file that has this path now.
     pub(super) fn redirect(&self) -> Result<(), CliError> {
+        self.in_use.store(true, Ordering::Relaxed);
         rustix::stdio::dup2_stderr(self.open()?).map_err(|error| self.failed(error))
     }
 
+    /// Follows a rotation of the file. Before the first `redirect`, errors still belong on the terminal.
+    pub(super) fn reopen(&self) -> Result<(), CliError> {
+        if self.in_use.load(Ordering::Relaxed) { self.redirect() } else { Ok(()) }
+    }
+
     fn open(&self) -> Result<File, CliError> {
-        File::options().create(true).append(true).open(&self.0).map_err(|error| self.failed(error))
+        File::options().create(true).append(true).open(&self.path).map_err(|error| self.failed(error))
     }
 
     fn failed(&self, error: impl Display) -> CliError {
-        CliError::Other(format!("log-file: {}: {error}; specify a writable file", self.0.display()))
+        CliError::Other(format!("log-file: {}: {error}; specify a writable file", self.path.display()))
     }
 }
