@@ -9,7 +9,7 @@ use mooseng_core::event::Event;
 use std::fmt::{self, Display};
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 const LINES_MAX: usize = 1_024;
@@ -41,16 +41,22 @@ impl FromText for LogLevel {
 pub(super) struct Log {
     level: AtomicU8,
     lines: SyncSender<String>,
-    lost: Arc<AtomicU64>,
+    counts: Arc<LineCounts>,
+}
+
+#[derive(Default)]
+struct LineCounts {
+    queued: AtomicUsize,
+    lost: AtomicU64,
 }
 
 impl Log {
     pub(super) fn start() -> Self {
         let (lines, source) = sync_channel(LINES_MAX);
-        let lost = Arc::new(AtomicU64::new(0));
-        let shared = lost.clone();
+        let counts = Arc::new(LineCounts::default());
+        let shared = counts.clone();
         std::thread::spawn(move || write_out(&source, &shared));
-        Self { level: AtomicU8::new(LogLevel::Info as u8), lines, lost }
+        Self { level: AtomicU8::new(LogLevel::Info as u8), lines, counts }
     }
 
     pub(super) fn set_level(&self, level: LogLevel) {
@@ -71,16 +77,24 @@ impl Log {
     }
 
     pub(super) fn write_line(&self, level: LogLevel, line: impl Display) {
-        if self.includes(level) && self.lines.try_send(format!("{} {line}", utc(BootClock.wall()))).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+        if !self.includes(level) {
+            return;
+        }
+        // Any user can cause debug lines. They must not displace a report of lost data.
+        let limit = if level == LogLevel::Debug { LINES_MAX / 2 } else { LINES_MAX };
+        let fits = self.counts.queued.fetch_add(1, Ordering::Relaxed) < limit;
+        if !fits || self.lines.try_send(format!("{} {line}", utc(BootClock.wall()))).is_err() {
+            self.counts.queued.fetch_sub(1, Ordering::Relaxed);
+            self.counts.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-fn write_out(source: &Receiver<String>, lost: &AtomicU64) {
+fn write_out(source: &Receiver<String>, counts: &LineCounts) {
     let mut target = std::io::stderr();
     while let Ok(line) = source.recv() {
-        let lost = lost.swap(0, Ordering::Relaxed);
+        counts.queued.fetch_sub(1, Ordering::Relaxed);
+        let lost = counts.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let _ = writeln!(target, "dropped {lost} log lines: standard error is read too slowly");
         }
@@ -179,7 +193,7 @@ mod tests {
     #[test]
     fn a_level_includes_the_more_severe_ones() {
         let (lines, written) = sync_channel(LINES_MAX);
-        let log = Log { level: AtomicU8::default(), lines, lost: Arc::default() };
+        let log = Log { level: AtomicU8::default(), lines, counts: Arc::default() };
         let (group, replica) = (GroupId(0), ReplicaId(3));
         let events = [
             Event::Fenced { group, replica, reason: String::new() },
@@ -192,5 +206,14 @@ mod tests {
             events.iter().for_each(|event| log.write(event));
             assert_eq!(written.try_iter().count(), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn debug_lines_do_not_displace_an_error() {
+        let (lines, written) = sync_channel(LINES_MAX);
+        let log = Log { level: AtomicU8::new(LogLevel::Debug as u8), lines, counts: Arc::default() };
+        (0..LINES_MAX).for_each(|_| log.write_line(LogLevel::Debug, "no such entry"));
+        log.write_line(LogLevel::Error, "data are lost");
+        assert!(written.try_iter().last().unwrap().ends_with("data are lost"));
     }
 }
