@@ -1,9 +1,9 @@
 //! Compares the creates per second of a cluster that holds many files with those of an empty one.
 //!
-//! `creates BINARY [FILES]` starts its own clusters in the temporary directory. It fills one with `FILES` files, a
-//! million by default, and measures half as many more: a shorter run could fall between two snapshots. The baseline is
-//! the first twentieth of `FILES` on new clusters, before and after. It uses a session, not a mount, so that the
-//! metadata servers are the bottleneck.
+//! `creates [--mount] BINARY [FILES]` starts its own clusters in the temporary directory. It fills one with `FILES`
+//! files, a million by default, and measures half as many more: a shorter run could fall between two snapshots. The
+//! baseline is the first twentieth of `FILES` on new clusters, before and after. A session makes the creates, so that
+//! the metadata servers are the bottleneck. With `--mount`, ten threads make the measured ones on a mount.
 
 #![allow(
     clippy::disallowed_methods,
@@ -20,8 +20,10 @@ use mooseng_core::namespace::{Answer, Name, Op};
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use rustix::process::{Pid, Signal, kill_process};
+use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
@@ -30,21 +32,25 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 const PORT: u16 = 9781;
 /// Creates in flight. In each step, each of these streams fills a new directory.
 const STREAMS: u64 = 100;
+/// On a mount, this many threads share the streams.
+const THREADS: usize = 10;
 const FILL_STEPS: u64 = 20;
 const FULL_STEPS: u64 = 10;
 /// New clusters that are measured before the full one, and again after it.
 const EMPTY_CLUSTERS: u64 = 2;
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let mut arguments: Vec<String> = std::env::args().skip(1).collect();
+    let on_mount = arguments.extract_if(.., |argument| argument == "--mount").count() > 0;
     let files = arguments.get(1).map_or(Ok(1_000_000), |text| text.parse::<u64>());
     let files = files.ok().filter(|files| *files > 0 && files.is_multiple_of(STREAMS * FILL_STEPS));
     let (1..=2, Some(files)) = (arguments.len(), files) else {
-        eprintln!("usage: creates BINARY [FILES], where FILES is a multiple of {}", STREAMS * FILL_STEPS);
+        let multiple = STREAMS * FILL_STEPS;
+        eprintln!("usage: creates [--mount] BINARY [FILES], where FILES is a multiple of {multiple}");
         return ExitCode::from(2);
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    match runtime.block_on(compare(&arguments[0], files / FILL_STEPS)) {
+    match runtime.block_on(compare(&arguments[0], files / FILL_STEPS, on_mount)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("creates: {error}");
@@ -53,14 +59,14 @@ fn main() -> ExitCode {
     }
 }
 
-async fn compare(binary: &str, step_files: u64) -> Result<()> {
+async fn compare(binary: &str, step_files: u64, on_mount: bool) -> Result<()> {
     println!("files before  creates/s  newest snapshot at");
     let (mut empty, mut full) = (Vec::new(), Vec::new());
     for cluster in 0..=2 * EMPTY_CLUSTERS {
         if cluster == EMPTY_CLUSTERS {
-            full = measure(binary, step_files, FILL_STEPS + FULL_STEPS).await?.split_off(FILL_STEPS as usize);
+            full = measure(binary, step_files, FILL_STEPS..FILL_STEPS + FULL_STEPS, on_mount).await?;
         } else {
-            empty.extend(measure(binary, step_files, 1).await?);
+            empty.extend(measure(binary, step_files, 0..1, on_mount).await?);
         }
     }
     let rate = |steps: &[Duration]| {
@@ -74,18 +80,29 @@ async fn compare(binary: &str, step_files: u64) -> Result<()> {
     Ok(())
 }
 
-/// Creates files on a new cluster. Prints a line for each step, and returns the steps' durations.
-async fn measure(binary: &str, step_files: u64, steps: u64) -> Result<Vec<Duration>> {
-    let _cluster = LocalCluster::start(binary)?;
+/// Creates files on a new cluster. Prints a line for each step, and returns the durations of the `measured` ones.
+async fn measure(
+    binary: &str,
+    step_files: u64,
+    measured: Range<u64>,
+    on_mount: bool,
+) -> Result<Vec<Duration>> {
+    let cluster = LocalCluster::start(binary, on_mount)?;
     let env = RealEnv::without_disk()?;
     let servers: Vec<_> = (PORT..PORT + 3).map(|port| Address::new(format!("127.0.0.1:{port}"))).collect();
     let first = ClusterClient::new(Channel::new(&env, servers[0].clone(), ChannelConfig::default()));
     let session = Session::open(&env, SessionConfig::new(servers)).await?;
     let mut times = Vec::new();
-    for step in 0..steps {
+    for step in 0..measured.end {
         let began = Instant::now();
-        let fill = |stream| fill_directory(&session, format!("{step}-{stream}"), step_files / STREAMS);
-        try_join_all((0..STREAMS).map(fill)).await?;
+        let names: Vec<String> = (0..STREAMS).map(|stream| format!("{step}-{stream}")).collect();
+        let files = step_files / STREAMS;
+        if on_mount && measured.contains(&step) {
+            let mount = cluster.data.join("mount");
+            tokio::task::spawn_blocking(move || fill_on_mount(&mount, &names, files)).await??;
+        } else {
+            try_join_all(names.into_iter().map(|name| fill_directory(&session, name, files))).await?;
+        }
         let time = began.elapsed();
         let status = first.status(&StatusRequest {}, env.clock().now() + Duration::from_secs(60)).await?;
         let snapshot = status.groups.first().map_or(0, |group| group.snapshot_index);
@@ -93,7 +110,20 @@ async fn measure(binary: &str, step_files: u64, steps: u64) -> Result<Vec<Durati
         times.push(time);
     }
     session.close().await?;
-    Ok(times)
+    Ok(times.split_off(measured.start as usize))
+}
+
+fn fill_on_mount(mount: &Path, names: &[String], files: u64) -> std::io::Result<()> {
+    let fill = |name: &String| {
+        let directory = mount.join(name);
+        std::fs::create_dir(&directory)?;
+        (0..files).try_for_each(|file| File::create(directory.join(format!("file-{file:06}"))).map(drop))
+    };
+    std::thread::scope(|scope| {
+        let shares = names.chunks(names.len() / THREADS);
+        let threads: Vec<_> = shares.map(|share| scope.spawn(|| share.iter().try_for_each(fill))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("the thread does not panic"))
+    })
 }
 
 async fn fill_directory(session: &Session<RealEnv>, name: String, files: u64) -> Result<()> {
@@ -117,15 +147,18 @@ struct LocalCluster {
 }
 
 impl LocalCluster {
-    fn start(binary: &str) -> Result<Self> {
+    fn start(binary: &str, on_mount: bool) -> Result<Self> {
         let data = std::env::temp_dir().join(format!("mooseng-creates-{}", std::process::id()));
+        std::fs::create_dir_all(data.join("mount"))?;
         let mut command = Command::new(binary);
-        command.args(["up", "--mount", "none", "--chunks", "1", "--data"]).arg(&data);
+        command.args(["up", "--chunks", "1", "--data"]).arg(&data);
+        command.arg("--mount").arg(if on_mount { data.join("mount") } else { "none".into() });
         command.args(["--port", &PORT.to_string(), "--chunk-port", &(PORT + 3).to_string()]);
         let up = command.stdout(Stdio::piped()).spawn().map_err(|error| format!("{binary}: {error}"))?;
         let mut cluster = Self { up, data };
         let lines = BufReader::new(cluster.up.stdout.as_mut().expect("piped")).lines();
-        if !lines.map_while(std::io::Result::ok).any(|line| line.starts_with("ready: ")) {
+        let last = if on_mount { "mounted at " } else { "ready: " };
+        if !lines.map_while(std::io::Result::ok).any(|line| line.starts_with(last)) {
             return Err("the cluster did not start".into());
         }
         Ok(cluster)
