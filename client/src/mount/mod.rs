@@ -40,6 +40,7 @@ use crate::{ClientError, SessionConfig};
 use access_times::AccessTimes;
 use directories::OpenDir;
 use files::MountFile;
+use futures::future::select;
 use handles::Handles;
 use locks::MountLocks;
 use mooseng_core::env::{Clock, Env, sleep, timeout};
@@ -48,6 +49,7 @@ use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use sessions::MountSessions;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use write_back::WriteBack;
@@ -129,15 +131,15 @@ impl<E: Env> Mount<E> {
     }
 
     /// Flushes all files, waiting for space if necessary. Returns the files whose data were dropped meanwhile, or
-    /// are still unwritten after `limit`.
-    pub async fn flush_all(&self, limit: Duration) -> Vec<InodeId> {
+    /// are still unwritten when `give_up` resolves.
+    pub async fn flush_all(&self, give_up: impl Future<Output = ()>) -> Vec<InodeId> {
         let flush = async {
             self.open_files.flush_all().await;
             while self.open_files.unwritten_bytes() > 0 {
                 sleep(&self.env, FLUSH_POLL).await;
             }
         };
-        self.open_files.lost_during(timeout(&self.env, limit, flush)).await
+        self.open_files.lost_during(select(pin!(flush), pin!(give_up))).await
     }
 
     /// Reports the last access times and ends the session, which releases its resources immediately.

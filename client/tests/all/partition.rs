@@ -133,7 +133,7 @@ fn the_last_flush_reports_data_that_it_drops() {
     let unmount = move |host: Arc<Host>| async move {
         host.pause(1).await;
         host.write(file, 0, b"late").await.unwrap();
-        host.mount.flush_all(Duration::from_secs(60)).await
+        host.mount.flush_all(host.pause(60_000)).await
     };
     assert_eq!(across_partition(&mut world, Duration::ZERO, unmount, |_| {}).len(), 1);
 }
@@ -270,7 +270,7 @@ pub(crate) fn the_kernel_forgets_the_size_of_dropped_data() -> bool {
         mount.write(file, 0, &[7; 100_000], WriteMode::default()).await.unwrap();
         let kernel = Arc::new(CachedSize(Mutex::new(Some(100_000))));
         mount.cache().unwrap().set_listener(kernel.clone());
-        mount.flush_all(Duration::from_secs(60)).await.len() == 1 && kernel.0.lock().unwrap().is_none()
+        mount.flush_all(hosts[0].pause(60_000)).await.len() == 1 && kernel.0.lock().unwrap().is_none()
     })
 }
 

@@ -21,11 +21,12 @@ use crate::machine::{LogLevel, RealEnv};
 use crate::settings::{SWITCH, Section, key};
 use crate::stderr;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use futures::FutureExt;
 use futures::future::{Either, select};
 use health::MountRole;
 use log_file::LogFile;
-use mooseng_client::SessionConfig;
 use mooseng_client::mount::Mount;
+use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -33,9 +34,9 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// Time limit for flushing dirty data after unmounting.
+/// Time limit for flushing dirty data after a stop signal, and after a soft mount is unmounted.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
 /// Time limit for ending the session.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
@@ -108,7 +109,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     if matches.get_flag("background") && !detached {
         return background::start(std::env::args_os().skip(2));
     }
-    let log_file = request.log_file.as_deref().map(LogFile::create).transpose()?;
+    let log_file = request.log_file.as_deref().map(|path| LogFile::create(path, place.path())).transpose()?;
     // SIGTERM instead of SIGKILL, so that the process unmounts first.
     exit_with_parent(matches, Signal::TERM)?;
     raise_open_files_limit();
@@ -123,9 +124,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         if let Some(listener) = listen(&request.settings, "http").await? {
             tokio::spawn(http::serve(listener, role.clone()));
         }
-        let stop = stop_signal()?;
-        let mut stop = pin!(stop);
-        let (mount, subtree) = match select(pin!(connect(&env, &request)), &mut stop).await {
+        let stop = stop_signal()?.boxed().shared();
+        let (mount, subtree) = match select(pin!(connect(&env, &request)), stop.clone()).await {
             Either::Left((connected, _)) => connected?,
             Either::Right(((), _)) => return Ok(()),
         };
@@ -134,13 +134,19 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             let mounted = Mounted::start(&env, subtree, &place, &request.name, &request.options)?;
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
-                select(pin!(mounted.ended()), stop).await;
+                select(pin!(mounted.ended()), stop.clone()).await;
             }
             mounted.end().await;
             announced
         };
         let served = served.await;
-        finish(&mount).await?;
+        let give_up = async {
+            if mount.operation_timeout() == WITHOUT_LIMIT {
+                stop.await;
+            }
+            sleep(FLUSH_MAX).await;
+        };
+        finish(&mount, give_up).await?;
         served.inspect(|()| stderr::log(format_args!("{} is unmounted", place.path().display())))
     })
 }
@@ -165,7 +171,7 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     match subtree {
         Ok(subtree) => Ok((mount, subtree)),
         Err(error) => {
-            finish(&mount).await?;
+            finish(&mount, sleep(FLUSH_MAX)).await?;
             Err(CliError::Other(format!("{directory}: {error}; specify a directory of the cluster")))
         }
     }
@@ -195,10 +201,10 @@ fn announce_mount(
     Ok(())
 }
 
-/// Stores buffered data and ends the session.
-async fn finish(mount: &Mount<RealEnv>) -> Result<(), CliError> {
+/// Stores buffered data until `give_up` resolves, and ends the session.
+async fn finish(mount: &Mount<RealEnv>, give_up: impl Future<Output = ()>) -> Result<(), CliError> {
     // Programs that were killed, or still have files open, leave dirty data behind.
-    let lost = mount.flush_all(FLUSH_MAX).await;
+    let lost = mount.flush_all(give_up).await;
     for inode in &lost {
         stderr::log(format_args!("inode {}: buffered data could not be stored and are lost", inode.raw()));
     }

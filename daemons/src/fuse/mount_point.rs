@@ -43,6 +43,9 @@ impl MountPoint {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(refuse("does not exist", format!("mkdir -p {shown}")));
             }
+            Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => {
+                return Err(refuse("is the mount of a removed directory", format!("umount {shown}")));
+            }
             Err(error) => return Err(refuse(&error.to_string(), "choose another directory".to_owned())),
         }
         let path = fs::canonicalize(point)

@@ -82,9 +82,14 @@ impl KernelOptions {
         let mut flags: MountFlags = self.0.iter().filter(|spec| spec.sets).map(|spec| spec.flag).collect();
         // Without any atime flag, the kernel keeps `noatime`.
         flags.set(MountFlags::RELATIME, self.0.iter().any(|spec| spec.option == MountOption::Atime));
-        mount_remount(mount_point.path(), flags, "").map_err(|error| MountError::Refused {
-            point: mount_point.path().display().to_string(),
-            what: error.to_string(),
+        let point = mount_point.path().display().to_string();
+        mount_remount(mount_point.path(), flags, "").map_err(|error| match error {
+            rustix::io::Errno::BUSY => MountError::Point {
+                what: "has files that are open for writing".to_owned(),
+                remedy: format!("close them; `fuser -vm {point}` lists the processes"),
+                point,
+            },
+            _ => MountError::Refused { point, what: error.to_string() },
         })
     }
 }

@@ -80,6 +80,7 @@ fn a_subdirectory_is_the_root(host: &MountNamespace) {
     host.shell("mkdir all/gone; mount -t mooseng mooseng:/gone other; rmdir all/gone");
     let is_stale = |(_, line): &(_, String)| line.contains("Stale file handle");
     wait_for("the removed directory is stale", || host.failure("touch other/file"), is_stale);
+    assert!(host.failure("mount -t mooseng mooseng:/ other").1.contains("; umount /mnt/other"));
     host.shell("umount other");
     wait_for_exit(host, "/mnt/other");
 }
@@ -123,6 +124,7 @@ fn remount_changes_options(host: &MountNamespace) {
     let atimes = || host.shell("cd other; cat link > /dev/null; ls > /dev/null; stat -c %X . file link");
     host.shell("mount -t mooseng -o nosuid mooseng:/home/anna/remounted other; mount -f -o remount,ro other");
     assert_eq!(options(), "rw,nosuid,relatime\n");
+    assert!(host.failure("exec 3>> other/file; mount -o remount,ro other").1.contains("open for writing"));
     host.shell("mount -o remount,ro other");
     assert_eq!(options(), "ro,nosuid,relatime\n");
     assert!(host.failure("touch other/new").1.contains("Read-only file system"));
@@ -174,6 +176,7 @@ fn failures_have_one_line_and_an_exit_code(host: &MountNamespace, cluster: &Clus
         ("mooseng:/ /mnt/none", 32, "mount point /mnt/none: does not exist"),
         ("mooseng:/none other", 32, "/none: no such entry; specify a directory of the cluster"),
         ("mooseng:/home/anna/true other", 32, "/home/anna/true: not a directory; specify "),
+        ("-o log-file=other/log mooseng:/ other", 32, "log-file: /mnt/other/log: is below the mount point"),
         ("-o log-file=/none/log mooseng:/ other", 32, "log-file: /none/log: No such file or directory"),
     ] {
         let (found, text) = host.failure(&format!("mount -t mooseng {arguments}"));

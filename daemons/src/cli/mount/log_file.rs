@@ -15,8 +15,14 @@ pub(super) struct LogFile {
 
 impl LogFile {
     /// Creates the file, so that a wrong path fails before anything is mounted.
-    pub(super) fn create(path: &Path) -> Result<Self, CliError> {
+    pub(super) fn create(path: &Path, mount_point: &Path) -> Result<Self, CliError> {
         let log_file = Self { path: path.to_owned(), in_use: Arc::default() };
+        let directory = path.parent().and_then(|parent| parent.canonicalize().ok());
+        if directory.is_some_and(|directory| directory.starts_with(mount_point)) {
+            let line =
+                format!("log-file: {}: is below the mount point; specify a local file", path.display());
+            return Err(CliError::Other(line));
+        }
         log_file.open()?;
         Ok(log_file)
     }
