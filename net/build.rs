@@ -10,7 +10,8 @@ use std::error::Error;
 use std::fs;
 use std::path::PathBuf;
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
+    "mooseng/v1/admin.proto",
     "mooseng/v1/chunk.proto",
     "mooseng/v1/cluster.proto",
     "mooseng/v1/log.proto",

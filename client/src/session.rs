@@ -64,6 +64,8 @@ pub struct SessionConfig {
     pub channel: ChannelConfig,
     /// Limits of the metadata cache; `None` disables it.
     pub cache: Option<CacheConfig>,
+    /// Describes this client to operators.
+    pub client: Option<wire::ClientInfo>,
 }
 
 impl SessionConfig {
@@ -77,6 +79,7 @@ impl SessionConfig {
             retries: RetryConfig::default(),
             channel: ChannelConfig::default(),
             cache: None,
+            client: None,
         }
     }
 }
@@ -90,8 +93,8 @@ pub struct Answered {
     pub cached: bool,
 }
 
-/// The timing of a session loss, by the local clock. A correct service never ends a session before its
-/// granted lifetime expires.
+/// The timing of a session loss, by the local clock. Unless an operator evicts it, a session never ends
+/// before its granted lifetime expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionLoss {
     /// When the service reported the loss.
@@ -193,7 +196,8 @@ impl<E: Env> Session<E> {
         };
         let (env, inner) = (env.clone(), Mutex::new(inner));
         let mut shared = SessionShared { env, config, id: SessionId(0), inner, holds, cache_owner: None };
-        let request = wire::OpenSessionRequest { nonce: nonce.into(), caches: cache.is_some() };
+        let (caches, client) = (cache.is_some(), shared.config.client.clone());
+        let request = wire::OpenSessionRequest { nonce: nonce.into(), caches, client };
         let TimedReply { reply, at, .. } = shared
             .call(|client, deadline| {
                 let request = request.clone();
@@ -738,9 +742,9 @@ async fn keep_alive<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: Durat
         drop(shared);
         sleep(&env, plant!("keep-alive-sent-too-late", lifetime / 3, lifetime * 3 / 2)).await;
         let Some(shared) = session.upgrade() else { return };
-        let request = wire::KeepAliveRequest { session: shared.id.0 };
+        let request = &wire::KeepAliveRequest { session: shared.id.0, client: shared.config.client.clone() };
         let reply =
-            shared.call(|client, deadline| async move { client.keep_alive(&request, deadline).await }).await;
+            shared.call(|client, deadline| async move { client.keep_alive(request, deadline).await }).await;
         match reply {
             Ok(TimedReply { reply, at, .. }) => {
                 lifetime = Duration::from_millis(reply.lifetime_ms);

@@ -8,6 +8,7 @@ pub mod files;
 #[cfg(test)]
 mod fixtures;
 pub mod group;
+pub mod health;
 pub mod image;
 pub mod inventory;
 mod permission;

@@ -91,6 +91,10 @@ impl Registry {
         &self.config
     }
 
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
     /// Sets the leader's term. A new term resets the registry.
     pub fn lead(&mut self, term: u64, now: Instant) {
         if term != self.term {
@@ -174,7 +178,7 @@ impl Registry {
     }
 
     /// The time since the server's last heartbeat, or else since the start of this leader's term.
-    fn silence(&self, server: ServerId, now: Instant) -> Duration {
+    pub fn silence(&self, server: ServerId, now: Instant) -> Duration {
         now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at))
     }
 
@@ -187,6 +191,12 @@ impl Registry {
         } else {
             ServerLiveness::Alive
         }
+    }
+
+    /// Like [`Self::liveness`], but `None` while a new leader waits for the server's first heartbeat.
+    pub fn known_liveness(&self, server: ServerId, now: Instant) -> Option<ServerLiveness> {
+        let is_known = self.heartbeats.contains_key(&server) || !self.awaits_first_heartbeats(now);
+        is_known.then(|| self.liveness(server, now))
     }
 
     /// Is this leader so new that a live server may not have reported to it yet?

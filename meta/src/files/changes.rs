@@ -204,6 +204,7 @@ impl<E: Env> FileStateMachine<E> {
                         (self.group.replica().group(), self.group.replica().id(), *session);
                     self.group.env.note(Event::SessionEnded { group, replica, index, session });
                     self.contacts.ended(session);
+                    self.clients.remove(&session);
                     self.opens.ended(session);
                     self.end_leases(session);
                     self.end_lock_waits(session);

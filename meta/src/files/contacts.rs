@@ -24,6 +24,8 @@ pub struct Contacts {
     last_contact: BTreeMap<SessionId, Instant>,
     /// Sessions whose expiry this leader has proposed. Kept until it is applied or leadership changes.
     ending: BTreeSet<SessionId>,
+    /// Sessions that an operator evicts. They are not renewed, and expire as soon as they are not spared.
+    evicted: BTreeSet<SessionId>,
 }
 
 impl Contacts {
@@ -42,6 +44,7 @@ impl Contacts {
         self.last_contact =
             sessions.map(|session| (session, previous.get(&session).copied().unwrap_or(now))).collect();
         self.ending.clear();
+        self.evicted.clear();
     }
 
     /// Restarts all lifetimes after a pause in which sessions could not reach the leader.
@@ -64,6 +67,21 @@ impl Contacts {
     pub fn ended(&mut self, session: SessionId) {
         self.last_contact.remove(&session);
         self.ending.remove(&session);
+        self.evicted.remove(&session);
+    }
+
+    /// The time since a session's timer was last restarted.
+    pub fn idle(&self, session: SessionId, now: Instant) -> Duration {
+        self.last_contact.get(&session).map_or(Duration::ZERO, |at| now.since(*at))
+    }
+
+    /// Cuts a session's lifetime short. Returns false if it is evicted already.
+    pub fn evict(&mut self, session: SessionId) -> bool {
+        self.evicted.insert(session)
+    }
+
+    pub fn is_evicted(&self, session: SessionId) -> bool {
+        self.evicted.contains(&session)
     }
 
     /// Returns up to `count_max` expired sessions that are not `spared`. Restarts their timers, so that they
@@ -74,11 +92,14 @@ impl Contacts {
         count_max: usize,
         spared: impl Fn(SessionId) -> bool,
     ) -> Vec<SessionId> {
-        let end = |last_contact: &Instant| *last_contact + self.lifetime + self.grace;
+        let is_due = |session: &SessionId, last_contact: &Instant| {
+            *last_contact + self.lifetime + self.grace <= now
+                || (self.evicted.contains(session) && !self.ending.contains(session))
+        };
         let over = self
             .last_contact
             .iter()
-            .filter(|(session, last_contact)| end(last_contact) <= now && !spared(**session));
+            .filter(|(session, last_contact)| is_due(session, last_contact) && !spared(**session));
         let out: Vec<SessionId> = over.map(|(session, _)| *session).take(count_max).collect();
         for session in &out {
             self.last_contact.insert(*session, now);
@@ -106,6 +127,19 @@ mod tests {
         contacts.ended(SessionId(1));
         assert!(!contacts.is_ending(SessionId(1)));
         assert_eq!(contacts.expire(at_second(400), 9, |_| false), [SessionId(2)]);
+    }
+
+    #[test]
+    fn an_evicted_session_expires_once_it_is_not_spared() {
+        let mut contacts = Contacts::new(Duration::from_secs(100), 0);
+        contacts.lead([SessionId(1), SessionId(2)].into_iter(), at_second(0));
+        assert!(contacts.evict(SessionId(1)) && !contacts.evict(SessionId(1)));
+        assert_eq!(contacts.expire(at_second(1), 9, |_| true), [], "it may hold leases");
+        assert!(!contacts.is_ending(SessionId(1)));
+        assert_eq!(contacts.expire(at_second(6), 9, |_| false), [SessionId(1)]);
+        assert_eq!(contacts.expire(at_second(7), 9, |_| false), [], "its expiry is already in flight");
+        contacts.lead([SessionId(1)].into_iter(), at_second(8));
+        assert!(!contacts.is_evicted(SessionId(1)), "a new leader forgets evictions");
     }
 
     #[test]

@@ -97,6 +97,18 @@ impl Leasing {
         self.waiting.len() + self.deferred.len()
     }
 
+    /// Fails a session's polls without renewing its leases.
+    pub(super) fn refuse_polls(&mut self, session: SessionId, denied: &Denied) {
+        for poll in self.take_polls(session) {
+            let _ = poll.reply.send(Err(denied.clone()));
+        }
+    }
+
+    fn take_polls(&mut self, session: SessionId) -> impl Iterator<Item = PendingPoll> {
+        let deferred = self.deferred.remove(&session).map(|entry| entry.waiting);
+        self.waiting.remove(&session).into_iter().chain(deferred)
+    }
+
     /// Fails all parked changes and polls after a loss of leadership. None of the changes was proposed.
     pub(super) fn refuse(&mut self, denied: &Denied) {
         self.table.clear();
@@ -412,8 +424,7 @@ impl<E: Env> FileStateMachine<E> {
     pub(super) fn end_leases(&mut self, session: SessionId) {
         self.reads.unpark();
         self.leasing.table.ended(session);
-        let entry = self.leasing.deferred.remove(&session).map(|entry| entry.waiting);
-        for poll in self.leasing.waiting.remove(&session).into_iter().chain(entry) {
+        for poll in self.leasing.take_polls(session) {
             let _ = poll.reply.send(Ok(ReadReply::UnknownSession));
         }
     }

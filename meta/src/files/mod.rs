@@ -5,6 +5,7 @@
 
 pub mod back_pressure;
 mod changes;
+pub mod clients;
 mod config;
 pub mod contacts;
 mod expired;
@@ -32,17 +33,20 @@ use crate::group::machine::{AppliedEntry, StateMachine};
 use crate::state::State;
 use back_pressure::BackPressure;
 use bytes::Bytes;
+use clients::ClientRecord;
 use contacts::Contacts;
 use expired::ExpiredSessions;
 use leases::LeaseTable;
 use leasing::{ChangeInfo, Leasing, Proposal};
 use lock_waits::{LockWaits, WAITS_MAX};
 use mooseng_core::env::Env;
+use mooseng_core::id::SessionId;
 use mooseng_core::time::HybridClock;
 use mooseng_net::rpc::Load;
 use opens::Opens;
 use reads::PendingReads;
 use request::{ChangeReply, FileRequest, ReadReply};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +66,7 @@ pub struct FileStateMachine<E: Env> {
     clock_term: u64,
     reads: PendingReads,
     contacts: Contacts,
+    clients: BTreeMap<SessionId, ClientRecord>,
     expired: ExpiredSessions,
     opens: Opens,
     leasing: Leasing,
@@ -81,6 +86,7 @@ impl<E: Env> FileStateMachine<E> {
             clock_term: 0,
             reads: PendingReads::default(),
             contacts: Contacts::new(config.session_lifetime, drift_ppm),
+            clients: BTreeMap::new(),
             expired: ExpiredSessions::default(),
             opens: Opens::default(),
             leasing: Leasing::new(LeaseTable::new(config.leases, drift_ppm)),
@@ -122,6 +128,9 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             FileRequest::FindAnswer { session, sequence, reply } => {
                 let _ = reply.send(self.find_answer(session, sequence));
             }
+            FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
+            FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
+            FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
         }
     }
 
@@ -130,6 +139,9 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             FileRequest::Change(change) => drop(change.reply.send(Err(denied))),
             FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
             FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::DescribeClient { .. } => {}
+            FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),
         }
     }
 
@@ -222,6 +234,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn installed(&mut self) {
+        self.clients.clear();
         self.contacts = Contacts::new(self.config.session_lifetime, self.group.config().group.drift_ppm);
     }
 

@@ -108,6 +108,11 @@ impl Opens {
         self.term
     }
 
+    /// How many inodes a session has open; `None` until it has attached.
+    pub fn count(&self, session: SessionId) -> Option<usize> {
+        self.sessions.get(&session).filter(|opens| opens.attached).map(|opens| opens.open.len())
+    }
+
     pub fn is_attached(&self, session: SessionId) -> bool {
         self.sessions.get(&session).is_none_or(|entry| entry.attached)
     }

@@ -1,6 +1,7 @@
 //! Serves the requests that need no log entry: queries, opens, keep-alives and polls.
 
 use super::FileStateMachine;
+use super::clients::being_evicted;
 use super::leases::Grant;
 use super::leases::touched::covering;
 use super::opens::Opens;
@@ -155,6 +156,9 @@ impl<E: Env> FileStateMachine<E> {
     fn complete_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
         self.reads.keep_alives -= usize::from(read.request.is_high_priority());
         if matches!(result, ReadReply::Alive(_)) {
+            if self.contacts.is_evicted(read.session) {
+                return drop(read.reply.send(Err(being_evicted())));
+            }
             self.contacts.heard(read.session, now);
             if let ReadRequest::Recalls(poll) = read.request {
                 return self.on_poll(read.session, poll, read.reply);

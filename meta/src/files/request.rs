@@ -1,5 +1,6 @@
 //! The requests that the file service takes, and their replies.
 
+use super::clients::ClientRecord;
 use super::leases::{Grant, Recalls};
 use super::lock_waits::WaitRequest;
 use super::opens::{AttachTarget, OpenUpdate};
@@ -10,6 +11,7 @@ use crate::state::State;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
+use mooseng_net::proto::admin::SessionStatus;
 use mooseng_net::rpc::Code;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,6 +29,9 @@ pub enum FileRequest {
     Change(PendingChange),
     Read(PendingRead),
     FindAnswer { session: SessionId, sequence: u64, reply: Responder<RequestFate> },
+    DescribeClient { session: SessionId, client: Box<ClientRecord> },
+    ListSessions { after: SessionId, reply: Responder<Vec<SessionStatus>> },
+    Evict { session: SessionId, reply: Responder<bool> },
 }
 
 /// A command that the file service has not accepted yet.
@@ -70,6 +75,21 @@ impl FileServiceHandle {
     pub async fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
         self.ask(Lane::Request, |reply| Input::Request(FileRequest::FindAnswer { session, sequence, reply }))
             .await
+    }
+
+    /// Records a session's client, unless the group is overloaded.
+    pub fn describe_client(&self, session: SessionId, client: ClientRecord) {
+        self.notify(Input::Request(FileRequest::DescribeClient { session, client: Box::new(client) }));
+    }
+
+    /// Lists the next page of sessions.
+    pub async fn list_sessions(&self, after: SessionId) -> Result<Vec<SessionStatus>, Denied> {
+        self.ask(Lane::Request, |reply| Input::Request(FileRequest::ListSessions { after, reply })).await
+    }
+
+    /// Starts to evict a session. Returns whether it exists.
+    pub async fn evict(&self, session: SessionId) -> Result<bool, Denied> {
+        self.ask(Lane::Request, |reply| Input::Request(FileRequest::Evict { session, reply })).await
     }
 }
 

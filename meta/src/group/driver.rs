@@ -254,6 +254,7 @@ impl<M: StateMachine> RaftGroup<M> {
             state_hash: self.state.hash(),
             space_level: self.space.level(),
             loads,
+            heard: self.peers.last_heard(self.replica.members()),
         }
     }
 

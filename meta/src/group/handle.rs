@@ -8,10 +8,16 @@ use super::members::{Members, Newcomer};
 use futures::channel::oneshot;
 use mooseng_core::env::Address;
 use mooseng_core::id::ReplicaId;
+use mooseng_core::time::Instant;
 use mooseng_net::rpc::{Code, Load, Status};
 use mooseng_storage::Manifest;
 use raft::eraftpb::Message;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A peer is silent after this long without a message.
+pub(super) const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Why a request was not served.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,6 +67,15 @@ pub struct GroupView {
     pub space_level: SpaceLevel,
     /// Usage and limit of each bounded resource.
     pub loads: Vec<Load>,
+    /// When each other member was last heard, or else when this replica began to listen.
+    pub heard: BTreeMap<ReplicaId, Instant>,
+}
+
+impl GroupView {
+    /// For how long another member has been silent; `None` if it is not. Only a leader hears from all members.
+    pub fn silence(&self, replica: ReplicaId, now: Instant) -> Option<Duration> {
+        self.heard.get(&replica).map(|at| now.since(*at)).filter(|span| *span >= SILENT_AFTER)
+    }
 }
 
 /// A durable snapshot of this replica's own state.

@@ -22,7 +22,7 @@ use std::sync::PoisonError;
 
 impl<E: Env> MetaServer<E> {
     /// Returns the group's state if this server leads. Only the leader receives heartbeats.
-    async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
+    pub(super) async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
         let handle = self.group()?;
         let (view, state) = handle.copy().await?;
         if !leads(&view) {
@@ -108,13 +108,8 @@ impl<E: Env> MetaServer<E> {
         let servers = self.with_registry(|registry| {
             let each = state.chunk_servers().map(|(server, held)| {
                 let ServerSpace { total, free, disk } = registry.space(server);
-                let liveness = match registry.liveness(server, now) {
-                    ServerLiveness::Alive => ChunkServerLiveness::Alive,
-                    ServerLiveness::Silent => ChunkServerLiveness::Silent,
-                    ServerLiveness::Lost => ChunkServerLiveness::Lost,
-                };
                 let (address, rack) = (held.address.to_string(), held.rack.to_string());
-                let liveness = liveness as i32;
+                let liveness = wire_liveness(registry.liveness(server, now)) as i32;
                 ChunkServerStatus { server: server.0, address, rack, total, free, liveness, disk }
             });
             each.collect()
@@ -162,6 +157,14 @@ impl<E: Env> MetaServer<E> {
         let (job, body) = job.map(convert::put_job).unzip();
         let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
         Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, scanning }, body))
+    }
+}
+
+pub(super) fn wire_liveness(liveness: ServerLiveness) -> ChunkServerLiveness {
+    match liveness {
+        ServerLiveness::Alive => ChunkServerLiveness::Alive,
+        ServerLiveness::Silent => ChunkServerLiveness::Silent,
+        ServerLiveness::Lost => ChunkServerLiveness::Lost,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::MetaServer;
 use crate::command::{CommandKind, Reply};
+use crate::files::clients::ClientRecord;
 use crate::files::leases::Grant;
 use crate::files::lock_waits::WaitRequest;
 use crate::files::opens::{AttachTarget, OpenUpdate};
@@ -13,8 +14,8 @@ use mooseng_core::namespace::{Op, Query, RequestFate};
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
 use mooseng_net::proto::metadata::{
-    CloseSessionReply, CloseSessionRequest, FindAnswerReply, FindAnswerRequest, HoldReply, HoldRequest,
-    KeepAliveReply, KeepAliveRequest, Metadata, MutateReply, MutateRequest, OpenSessionReply,
+    ClientInfo, CloseSessionReply, CloseSessionRequest, FindAnswerReply, FindAnswerRequest, HoldReply,
+    HoldRequest, KeepAliveReply, KeepAliveRequest, Metadata, MutateReply, MutateRequest, OpenSessionReply,
     OpenSessionRequest, QueryReply, QueryRequest, RecallsReply, RecallsRequest, WaitForLockReply,
     WaitForLockRequest,
 };
@@ -34,6 +35,15 @@ impl<E: Env> MetadataService<E> {
             ReadReply::Unattached(reply, term) => (*reply, term),
             reply => (reply, 0),
         })
+    }
+
+    /// Passes a client's description of itself to the group, if it sent one.
+    fn describe(&self, session: SessionId, call: Call, info: Option<ClientInfo>) {
+        if let Some(info) = info
+            && let Ok(group) = self.server.group()
+        {
+            group.describe_client(session, ClientRecord::new(call.peer, &info));
+        }
     }
 }
 
@@ -62,11 +72,16 @@ fn milliseconds(lifetime: Duration) -> u64 {
 }
 
 impl<E: Env> Metadata<E> for MetadataService<E> {
-    async fn open_session(&self, _: Call, request: OpenSessionRequest) -> Result<OpenSessionReply, Status> {
+    async fn open_session(
+        &self,
+        call: Call,
+        request: OpenSessionRequest,
+    ) -> Result<OpenSessionReply, Status> {
         let nonce = convert::nonce("nonce", &request.nonce)?;
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
         match self.server.group()?.propose(kind).await? {
             (Reply::Session { session }, index) => {
+                self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
                 Ok(OpenSessionReply { session: session.0, lifetime_ms, index })
             }
@@ -74,10 +89,11 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         }
     }
 
-    async fn keep_alive(&self, _: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
+    async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
         match self.read(session, ReadRequest::KeepAlive).await? {
             (ReadReply::Alive(lifetime), attach_term) => {
+                self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(lifetime);
                 Ok(KeepAliveReply { lifetime_ms, attach_wanted: attach_term != 0, attach_term })
             }

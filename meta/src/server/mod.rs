@@ -8,6 +8,7 @@
 //! This module has no Raft, namespace or session logic. It forwards requests to the group's task.
 
 mod address;
+mod admin;
 mod chunk_servers;
 mod cluster;
 mod config;
@@ -29,9 +30,11 @@ use crate::compaction::{CompactionConfig, Planner};
 use crate::files::FileServiceHandle;
 use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::disk_space::DiskUsage;
+use crate::health::HealthCounter;
 use crate::registry::Registry;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
+use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
@@ -67,6 +70,7 @@ struct MetaServer<E: Env> {
     admission: rpc::Admission,
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
+    health: Arc<Mutex<HealthCounter>>,
     planner: Arc<Mutex<Planner>>,
     disk: Arc<DiskUsage>,
 }
@@ -108,6 +112,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         admission: admission.clone(),
         registry: Mutex::new(Registry::new(config.registry)),
         progress: Mutex::default(),
+        health: Arc::default(),
         planner: Arc::new(Mutex::new(planner)),
         disk: Arc::default(),
         config,
@@ -115,7 +120,8 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
     let raft = RaftHandler::new(raft::RaftService { server: server.clone() });
     let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
-    let services = (raft, (metadata, cluster));
+    let admin = AdminHandler::new(admin::AdminService { server: server.clone() });
+    let services = (raft, (metadata, (cluster, admin)));
     env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));

@@ -2,6 +2,7 @@
 
 use super::RaftGroup;
 use crate::group::Members;
+use crate::group::handle::SILENT_AFTER;
 use crate::group::machine::StateMachine;
 use crate::group::members::ReplicaLiveness;
 use crate::group::replica::{OutgoingMessage, Stepped};
@@ -19,8 +20,6 @@ use std::time::Duration;
 
 /// Buggify drops at most one in this many messages.
 const LOST_ONE_IN: u64 = 7;
-/// A peer is silent after this long without a message.
-const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// The replicas a group's task knows how to reach.
 pub(super) struct Peers<E: Env> {
@@ -118,6 +117,13 @@ impl<E: Env> Peers<E> {
     /// Did a message of this replica arrive within the last `span`?
     pub(super) fn heard_within(&self, replica: ReplicaId, span: Duration, now: Instant) -> bool {
         self.heard.get(&replica).is_some_and(|at| now < *at + span)
+    }
+
+    /// The time from which each other member's silence counts. A member without any message may be the newest one.
+    pub(super) fn last_heard(&self, members: &Members) -> BTreeMap<ReplicaId, Instant> {
+        let others = members.iter().map(|(replica, _)| replica).filter(|replica| *replica != self.own);
+        let heard = |replica| self.heard.get(&replica).copied().unwrap_or(self.newest_member_at);
+        others.map(|replica| (replica, heard(replica).max(self.listening_since))).collect()
     }
 
     /// Has this replica reported a full disk?

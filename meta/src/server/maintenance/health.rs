@@ -1,4 +1,4 @@
-//! Counts the slices by health, for `status` and metrics. It has its own cursor, because a repair pass can take hours.
+//! Counts the slices as repair sees them, and logs losses. It has its own cursor, because a repair pass can take hours.
 
 use super::MaintenanceRound;
 use crate::inventory;

@@ -1,0 +1,178 @@
+//! The `Admin` service: the health of the cluster, the files that it affects, and sessions.
+
+use super::MetaServer;
+use super::chunk_servers::{leads, wire_liveness};
+use crate::files::request::ReadRequest;
+use crate::group::handle::{Denied, GroupView};
+use crate::health::{self, HealthPass, HealthView, SliceHealth};
+use crate::registry::{Registry, ServerSpace};
+use crate::state::State;
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::id::{ServerId, SessionId};
+use mooseng_core::time::Instant;
+use mooseng_net::convert;
+use mooseng_net::proto::admin::{
+    Admin, ChunkServerHealth, EvictSessionReply, EvictSessionRequest, FileFilter, FindFilesReply,
+    FindFilesRequest, HealthReply, HealthRequest, LeaderReport, ListSessionsReply, ListSessionsRequest,
+    MemberHealth, SliceHealthCounts, TreePosition,
+};
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::{Arc, PoisonError};
+
+/// Max slices, or directory entries and extents, that one call visits.
+const RECORDS_MAX: usize = 20_000;
+/// The approximate size of such a record. It determines whether the work runs on another thread.
+const RECORD_BYTES: usize = 48;
+
+#[derive(Clone)]
+pub(super) struct AdminService<E: Env> {
+    pub(super) server: Arc<MetaServer<E>>,
+}
+
+impl<E: Env> AdminService<E> {
+    /// A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
+    async fn confirm_leadership(&self) -> Result<(), Status> {
+        self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        Ok(())
+    }
+
+    fn registry(&self) -> (Registry, Instant) {
+        self.server.with_registry(|registry| (registry.clone(), self.server.env.clock().now()))
+    }
+
+    async fn leader_health(&self) -> Result<HealthReply, Status> {
+        self.confirm_leadership().await?;
+        let (_, group, state) = self.server.leading().await?;
+        let (registry, now) = self.registry();
+        let mut report = LeaderReport {
+            server: self.server.identity.server.0,
+            term: group.answer.term,
+            chunk_servers: chunk_servers(&state, &registry, now),
+            garbage: state.garbage_count() as u64,
+            repaired: self.server.with_progress(|progress| progress.repaired),
+            bytes: state.usage().stored,
+            bytes_dead: state.usage().dead,
+            ..LeaderReport::default()
+        };
+        if let Some(view) = HealthView::new(&state, registry, now) {
+            let (counter, bytes) =
+                (self.server.health.clone(), state.live.len().min(RECORDS_MAX) * RECORD_BYTES);
+            let count = move || {
+                counter.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX)
+            };
+            match self.server.env.compute(bytes, count).await {
+                Some(pass) => add_counts(&mut report, pass, now),
+                None => report.counting = true,
+            }
+        }
+        Ok(HealthReply { members: members(&group, Some(now)), report: Some(report) })
+    }
+}
+
+/// Lists the members. Only a leader hears from all of them, and passes the time.
+fn members(group: &GroupView, now: Option<Instant>) -> Vec<MemberHealth> {
+    let members = group.answer.members.iter().map(|(replica, member)| MemberHealth {
+        replica: replica.0,
+        server: member.server.0,
+        address: member.address.to_string(),
+        votes: member.votes(),
+        silent_ms: now.and_then(|now| group.silence(replica, now)).map_or(0, |span| span.as_millis() as u64),
+    });
+    members.collect()
+}
+
+fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkServerHealth> {
+    let servers = state.chunk_servers().map(|(server, record)| {
+        let ServerSpace { total, free, disk } = registry.space(server);
+        let liveness = registry.known_liveness(server, now);
+        ChunkServerHealth {
+            server: server.0,
+            address: record.address.to_string(),
+            rack: record.rack.to_string(),
+            liveness: liveness.map_or(ChunkServerLiveness::Unspecified, wire_liveness) as i32,
+            silent_ms: registry.silence(server, now).as_millis() as u64,
+            total,
+            free,
+            disk,
+            parts_expected: 0,
+        }
+    });
+    servers.collect()
+}
+
+fn add_counts(report: &mut LeaderReport, HealthPass { counts, parts, begun }: HealthPass, now: Instant) {
+    for chunk in &mut report.chunk_servers {
+        chunk.parts_expected = parts.get(&ServerId(chunk.server)).copied().unwrap_or(0);
+    }
+    report.slices = Some(SliceHealthCounts {
+        live: counts.live,
+        under_replicated: counts.under_replicated,
+        at_risk: counts.at_risk,
+        repairing: counts.repairing,
+        short_of_servers: counts.short_of_servers,
+        unavailable: counts.unavailable,
+        lost: counts.lost,
+        age_ms: now.since(begun).as_millis() as u64,
+    });
+}
+
+impl<E: Env> Admin<E> for AdminService<E> {
+    async fn health(&self, _: Call, _: HealthRequest) -> Result<HealthReply, Status> {
+        // Unlike `view`, this does not queue behind the requests of clients.
+        let (group, _) = self.server.group()?.copy().await?;
+        if leads(&group) {
+            match self.leader_health().await {
+                Err(status) if status.code == Code::NotLeader => {}
+                result => return result,
+            }
+        }
+        Ok(HealthReply { members: members(&group, None), report: None })
+    }
+
+    async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
+        let wanted: fn(SliceHealth) -> bool = match request.filter() {
+            FileFilter::Unreadable => SliceHealth::is_unreadable,
+            FileFilter::AtRisk => |health| health == SliceHealth::AtRisk,
+            FileFilter::Unspecified => return Err(Status::new(Code::Invalid, "filter: missing or unknown")),
+        };
+        let TreePosition { cookies, offset } = request.from.unwrap_or_default();
+        self.confirm_leadership().await?;
+        let (_, _, state) = self.server.leading().await?;
+        let (registry, now) = self.registry();
+        let Some(view) = HealthView::new(&state, registry, now) else {
+            return Err(
+                Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()).into()
+            );
+        };
+        let from = health::TreePosition { cookies, offset };
+        let find = move || health::find_files(&state, &view, wanted, &from, RECORDS_MAX);
+        let found = self.server.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
+        Ok(FindFilesReply {
+            paths: found.paths.into_iter().map(Into::into).collect(),
+            next: found.next.map(|next| TreePosition { cookies: next.cookies, offset: next.offset }),
+            skipped: found.skipped,
+        })
+    }
+
+    async fn list_sessions(
+        &self,
+        _: Call,
+        request: ListSessionsRequest,
+    ) -> Result<ListSessionsReply, Status> {
+        self.confirm_leadership().await?;
+        Ok(ListSessionsReply {
+            sessions: self.server.group()?.list_sessions(SessionId(request.after)).await?,
+        })
+    }
+
+    async fn evict_session(
+        &self,
+        _: Call,
+        request: EvictSessionRequest,
+    ) -> Result<EvictSessionReply, Status> {
+        let session = convert::session("session", request.session)?;
+        self.confirm_leadership().await?;
+        Ok(EvictSessionReply { exists: self.server.group()?.evict(session).await? })
+    }
+}
