@@ -32,16 +32,16 @@ def sample():
     os.fsync(log)
     latency = (time.monotonic() - start) * 1000
     status = subprocess.run([binary, "status", "--json", "--metadata", "127.0.0.1:9741"], capture_output=True)
-    return latency, json.loads(status.stdout)["slices"]
+    return latency, json.loads(status.stdout)["slices"] or sample()[1]
 
 
 before = [sample()[0] for _ in range(30)]
 victim = int(subprocess.check_output(["pgrep", "-P", cluster, "-f", " chunk --"]).split()[0])
 os.kill(victim, signal.SIGSTOP)
-while not (last := sample())[1]["under_replicated"]:
+while not (last := sample())[1]["repairing"]:
     pass
 start, during = time.monotonic(), []
-while (last := sample())[1]["under_replicated"]:
+while (last := sample())[1]["repairing"]:
     during.append(last[0])
 seconds, parts = time.monotonic() - start, last[1]["repaired"]
 os.kill(victim, signal.SIGCONT)

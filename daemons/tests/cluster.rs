@@ -29,7 +29,7 @@ use support::{KillOnDrop, TempDir, WAIT_MAX, wait_for, wait_until};
 
 const SERVERS: u32 = 3;
 /// Max tests in this binary that start a cluster.
-const CASES_MAX: u32 = 20;
+const CASES_MAX: u32 = 30;
 const CHUNKS: u32 = 2;
 /// Max chunk servers in any test.
 const CHUNKS_MAX: u32 = 6;
@@ -94,7 +94,13 @@ impl Cluster {
     }
 
     fn status(&self) -> Value {
-        self.json(&["status"])
+        serde_json::from_slice(&self.run(&["status", "--json"]).stdout).expect("JSON")
+    }
+
+    /// The text of `status --verbose` as one line, whatever the exit code.
+    fn status_text(&self) -> String {
+        let output = self.run(&["status", "--verbose"]);
+        String::from_utf8_lossy(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
@@ -157,7 +163,7 @@ fn free_port() -> u32 {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     assert!(count < CASES_MAX, "out of port ranges; raise CASES_MAX");
-    10_000 + (std::process::id() % 90 * CASES_MAX + count) * (SERVERS + CHUNKS_MAX + SERVERS)
+    10_000 + (std::process::id() % 60 * CASES_MAX + count) * (SERVERS + CHUNKS_MAX + SERVERS)
 }
 
 /// The process of this role that has this path among its arguments.
@@ -269,9 +275,10 @@ fn chunk_servers_register(cluster: &Cluster) {
     let chunks =
         &wait_for("all chunk servers register", || cluster.status(), all_registered)["chunk_servers"];
     assert_ne!(chunks[0]["rack"], chunks[1]["rack"], "each in a rack of its own");
-    let lines = ["chunk server 102 in rack b alive; ", "slices: 0 live, 0 under-replicated"];
+    let row = format!("102 127.0.0.1:{} b alive ", chunk_port(cluster.port) + 1);
+    let lines = ["HEALTHY ", &row, "0 slices under-replicated", "0 B in 0 slices"];
     let has_lines = |text: &String| lines.iter().all(|line| text.contains(line));
-    wait_for("`status` shows them", || cluster.run_ok(&["status"]), has_lines);
+    wait_for("`status` shows them", || cluster.status_text(), has_lines);
 }
 
 /// The server may have acknowledged entries that it has since lost, so it rejoins with a new replica ID.
@@ -353,7 +360,7 @@ fn a_full_disk_refuses_growth_and_nothing_else() {
     wait_for_space("full");
     // The disk counts as full before free space reaches 0. Free space is measured four times a second.
     let shows_zero = |text: &String| text.contains("disk full, growth refused: 0 B of 320.0 MiB free");
-    wait_for("`status` shows a full disk", || cluster.run_ok(&["status"]), shows_zero);
+    wait_for("`status` shows a full disk", || cluster.status_text(), shows_zero);
     // A command that waits for its timeout takes five minutes.
     let run_without_timeout = |arguments: &[&str]| {
         let began = Instant::now();
@@ -407,7 +414,8 @@ fn closed_stdout_exits_silently(cluster: &Cluster) {
         drop(reader);
         let output =
             mooseng(arguments).args(["--servers", &server, "--timeout", "5m"]).stdout(writer).output();
-        assert_eq!(failure(output.expect("the binary starts")), (Some(1), String::new()), "{arguments:?}");
+        let code = if arguments[0] == "status" { 3 } else { 1 };
+        assert_eq!(failure(output.expect("the binary starts")), (Some(code), String::new()), "{arguments:?}");
     }
 }
 

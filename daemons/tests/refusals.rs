@@ -50,11 +50,12 @@ fn assert_fails(arguments: &[&str], expected: &str) {
     assert_refused(arguments, 1, &format!("mooseng: {expected}"));
 }
 
-/// Each case is a command line that must end with exit code 2, and its message.
+/// Each case is a command line that must end with exit code 2 (3 for `status`), and its message.
 #[track_caller]
 fn assert_usage_errors(cases: &[(&str, &str)]) {
     for (line, expected) in cases {
-        assert_refused(&line.split(' ').collect::<Vec<_>>(), 2, &format!("mooseng: {expected}"));
+        let code = if line.starts_with("status ") { 3 } else { 2 };
+        assert_refused(&line.split(' ').collect::<Vec<_>>(), code, &format!("mooseng: {expected}"));
     }
 }
 
@@ -185,7 +186,7 @@ fn unknown_config_keys_are_rejected() {
     std::fs::write(&file, "[up]\nport = 1\n\n[client]\ntimout = \"1s\"\n").expect("the file is written");
     let path = file.to_str().expect("UTF-8");
     let expected = format!("mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout");
-    assert_refused(&["status", "--config", path], 2, &expected);
+    assert_refused(&["status", "--config", path], 3, &expected);
     assert_refused(&["up", "--config", path], 2, &expected);
 }
 
@@ -222,12 +223,12 @@ fn invalid_config_files_are_rejected() {
     let folder = directory.as_str();
     assert_refused(
         &["status", "--config", folder],
-        2,
+        3,
         &format!("mooseng: {folder}: is a directory; specify a file"),
     );
     let expected =
         format!("mooseng: {path}: No such file or directory (os error 2); specify a readable file");
-    assert_refused(&["status", "--config", path], 2, &expected);
+    assert_refused(&["status", "--config", path], 3, &expected);
 }
 
 #[test]

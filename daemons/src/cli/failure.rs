@@ -22,10 +22,11 @@ pub(super) enum CliError {
     Usage(String),
     #[error("{0}")]
     Spawn(String),
-    #[error("a child process has failed, and has printed the reason")]
-    Reported,
     #[error("standard output is closed")]
     BrokenPipe,
+    /// The output or a child process has said what is wrong. Nothing more is printed.
+    #[error("exit code {exit_code}")]
+    Reported { exit_code: u8 },
     #[error("{0}")]
     Other(String),
 }

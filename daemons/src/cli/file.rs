@@ -1,4 +1,6 @@
-//! `mooseng file info`: shows a file's layout and where its parts are stored.
+//! `mooseng file`. Its `info` shows a file's layout and where its parts are stored.
+
+mod ls;
 
 use super::client::{liveness_name, parse_subcommand, with_subcommands};
 use super::failure::CliError;
@@ -22,14 +24,19 @@ enum FileCommand {
         #[arg(long)]
         json: bool,
     },
+    /// List the paths of files whose data are unreadable or at risk
+    Ls(ls::LsOptions),
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<FileCommand>("file", "Inspect a file's layout")
+    with_subcommands::<FileCommand>("file", "Inspect a file's layout, or list files whose data are in danger")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, FileCommand::Info { path, json }) = parse_subcommand(matches)?;
+    let (settings, path, json) = match parse_subcommand(matches)? {
+        (settings, FileCommand::Info { path, json }) => (settings, path, json),
+        (settings, FileCommand::Ls(options)) => return ls::run(settings, &options),
+    };
     with_namespace(settings, async |namespace| {
         let info = FileInfo::fetch(namespace, &path).await?;
         if json {

@@ -1,5 +1,6 @@
 //! `mooseng meta` runs a metadata server. `mooseng format` creates a new cluster with its first server.
 
+mod changes;
 mod health;
 
 use super::failure::CliError;
@@ -116,6 +117,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         // The seed only staggers elections; correctness does not depend on it.
         config.driver.group.seed = env.rng("elections", 0).word();
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
+        tokio::spawn(role.clone().log_changes());
         if let Some(listener) = listen(&settings, "http").await? {
             tokio::spawn(http::serve(listener, role.clone()));
         }

@@ -1,5 +1,5 @@
 //! The command line. Each subcommand reads its settings, runs and prints its result. An error is one line on
-//! standard error. Exit codes: 0 success, 1 failure, 2 usage error.
+//! standard error. Exit codes: 0 success, 1 failure, 2 usage error. [`status`] has its own.
 
 #![warn(clippy::print_stdout, reason = "panics on a closed pipe: use `output::print_line`")]
 #![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
@@ -11,6 +11,7 @@ mod cluster;
 mod completion;
 mod failure;
 mod file;
+mod leader;
 mod manual;
 mod members_file;
 mod meta;
@@ -19,6 +20,7 @@ mod ns;
 mod output;
 mod process;
 mod reload;
+mod session;
 mod status;
 mod up;
 
@@ -37,7 +39,7 @@ const SECTIONS: [&Section; 5] =
 
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
 
-const SUBCOMMANDS: [Subcommand; 11] = [
+const SUBCOMMANDS: [Subcommand; 12] = [
     (up::command, up::run),
     (meta::format_command, meta::run_format),
     (meta::command, meta::run),
@@ -47,6 +49,7 @@ const SUBCOMMANDS: [Subcommand; 11] = [
     (ns::command, ns::run),
     (file::command, file::run),
     (class::command, class::run),
+    (session::command, session::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
 ];
@@ -66,38 +69,41 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     if fstab::is_helper_call(&arguments) {
         return fstab::run(arguments);
     }
+    let is_status = arguments.get(1).is_some_and(|name| name == status::NAME);
+    let exit = |code| ExitCode::from(if is_status && code != 0 { status::EXIT_UNKNOWN } else { code });
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
-        Err(error) => return report_usage(&error),
+        Err(error) => return exit(report_usage(&error)),
     };
     let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
     let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
     let (_, run) = subcommand.expect("clap accepts only known subcommands");
     match run(matches) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(CliError::BrokenPipe | CliError::Reported) => ExitCode::FAILURE,
+        Err(CliError::Reported { exit_code }) => ExitCode::from(exit_code),
+        Err(CliError::BrokenPipe) => exit(1),
         Err(failure) => {
             stderr::log(&failure);
-            ExitCode::from(failure.exit_code())
+            exit(failure.exit_code())
         }
     }
 }
 
-/// Prints a usage error as one line, or help text unchanged.
-fn report_usage(error: &clap::Error) -> ExitCode {
+/// Prints a usage error as one line, or help text unchanged. Returns the exit code.
+fn report_usage(error: &clap::Error) -> u8 {
     use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
     match error.kind() {
         DisplayHelp | DisplayVersion => {
             let _ = error.print();
-            ExitCode::SUCCESS
+            0
         }
         DisplayHelpOnMissingArgumentOrSubcommand => {
             let _ = error.print();
-            ExitCode::from(2)
+            2
         }
         _ => {
             stderr::log(value_error(error).unwrap_or_else(|| one_line(&error.to_string())));
-            ExitCode::from(2)
+            2
         }
     }
 }

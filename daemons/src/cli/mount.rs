@@ -102,9 +102,10 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let request = MountRequest::read(matches)?;
+    let mut request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let place = MountPoint::prepare(point)?;
+    request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));
     let detached = matches.get_flag("detached");
     if matches.get_flag("background") && !detached {
         return background::start(std::env::args_os().skip(2));

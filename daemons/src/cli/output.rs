@@ -6,10 +6,19 @@ use std::fmt::Display;
 use std::io::{self, Write};
 
 pub(super) fn print_line(line: impl Display) -> Result<(), CliError> {
-    writeln!(io::stdout().lock(), "{line}").map_err(|error| match error.kind() {
+    writeln!(io::stdout().lock(), "{line}").map_err(write_error)
+}
+
+pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(write_error)
+}
+
+fn write_error(error: io::Error) -> CliError {
+    match error.kind() {
         io::ErrorKind::BrokenPipe => CliError::BrokenPipe,
         _ => CliError::Other(format!("standard output: {error}")),
-    })
+    }
 }
 
 /// Escapes control characters, so that text from a peer cannot break the line or control the terminal.
@@ -27,6 +36,38 @@ pub(super) fn human_size(bytes: u64) -> String {
         0 => format!("{bytes} B"),
         power => format!("{:.1} {}", bytes as f64 / 1024_u64.pow(power) as f64, UNITS[power as usize]),
     }
+}
+
+/// Formats milliseconds in one unit, rounded down, such as `12 min`.
+pub(super) fn human_duration(milliseconds: u64) -> String {
+    let seconds = milliseconds / 1_000;
+    let larger = [(86_400, "d"), (3_600, "h"), (60, "min")].into_iter().find(|(unit, _)| seconds >= 2 * unit);
+    let (unit, name) = larger.unwrap_or((1, "s"));
+    format!("{} {name}", seconds / unit)
+}
+
+/// Formats a table cell whose value may be unknown.
+pub(super) fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Aligns escaped cells in columns.
+pub(super) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> Vec<String> {
+    let rows = rows.map(|row| row.map(|cell| escaped(&cell)));
+    let rows: Vec<[String; N]> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: [usize; N] = std::array::from_fn(width);
+    let line = |row: &[String; N]| {
+        let cells = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell}{}", " ".repeat(width - cell.chars().count())));
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
 }
 
 /// Formats a count with a singular or plural noun.
@@ -56,5 +97,6 @@ mod tests {
     fn counts_and_sizes_are_formatted() {
         assert_eq!([count(0, "part"), count(1, "part"), count(2, "part")], ["0 parts", "1 part", "2 parts"]);
         assert_eq!([0, 1023, 1536, u64::MAX].map(human_size), ["0 B", "1023 B", "1.5 KiB", "16.0 EiB"]);
+        assert_eq!([999, 119_999, 120_000, 7_200_000].map(human_duration), ["0 s", "119 s", "2 min", "2 h"]);
     }
 }

@@ -1,6 +1,7 @@
 //! Servers that an operator starts one by one, as docs/operations.md describes.
 
 mod disk;
+mod monitoring;
 mod power;
 mod reload;
 mod replacement;

@@ -249,7 +249,7 @@ fn is_healthy(cluster: &Cluster) -> bool {
     let with_leader = cluster.groups().values().filter(|group| group["leader"].as_u64() > Some(0)).count();
     with_leader == crate::SERVERS as usize
         && chunks_alive(cluster) == CHUNK_SERVERS as usize
-        && (&slices["under_replicated"], &slices["lost"]) == (&0.into(), &0.into())
+        && ["under_replicated", "unavailable", "lost"].iter().all(|key| slices[key] == 0)
 }
 
 /// Kills the victim and waits until all workers make progress. Returns the longest stall.

@@ -44,7 +44,7 @@ pub(crate) fn can_mount(case: &str) -> bool {
 
 /// Sends SIGSTOP and waits until every thread has stopped. On a busy machine, a process can run on briefly
 /// after the signal is sent.
-fn pause(processes: &[Pid]) {
+pub(crate) fn pause(processes: &[Pid]) {
     let is_stopped = |thread: io::Result<fs::DirEntry>| {
         let stat =
             thread.and_then(|thread| fs::read_to_string(thread.path().join("stat"))).unwrap_or_default();
@@ -58,7 +58,7 @@ fn pause(processes: &[Pid]) {
     }
 }
 
-fn resume(processes: &[Pid]) {
+pub(crate) fn resume(processes: &[Pid]) {
     processes.iter().for_each(|process| kill_process(*process, Signal::CONT).expect("SIGCONT"));
 }
 

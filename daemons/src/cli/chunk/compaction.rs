@@ -1,6 +1,7 @@
 //! The compaction worker in a chunk server's process. It is an ordinary client, independent of the chunk
 //! server.
 
+use crate::cli::session::client_info;
 use crate::machine::RealEnv;
 use crate::stderr;
 use mooseng_chunk::ChunkServerConfig;
@@ -43,6 +44,7 @@ async fn work(env: RealEnv, server: ChunkServerConfig, busy_permille_max: u32) {
     };
     let mut session = SessionConfig { members: server.members, ..SessionConfig::new(server.metadata) };
     session.channel.cluster = Some(cluster);
+    session.client = Some(client_info("compaction", None));
     let store = SliceStoreConfig {
         rack: server.rack.as_str().into(),
         channel: session.channel,

@@ -1,17 +1,27 @@
-//! Readiness and metrics of a metadata server. Both call `Status` on the server's RPC port, so they reflect
-//! what clients see.
+//! Readiness, metrics and the log of health changes of a metadata server. All call the server's RPC port, so they
+//! reflect what clients see.
 
+use super::changes::HealthChanges;
 use crate::cli::status::space_warning;
 use crate::http::{Metrics, Monitored};
 use crate::machine::RealEnv;
 use futures::FutureExt;
-use futures::future::BoxFuture;
-use mooseng_core::env::{Address, Clock, Env};
-use mooseng_net::proto::cluster::{ClusterClient, GroupStatus, StatusReply, StatusRequest};
+use futures::future::{BoxFuture, join};
+use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::event::Event;
+use mooseng_net::proto::admin::{AdminClient, HealthReply, HealthRequest, SliceHealthCounts};
+use mooseng_net::proto::cluster::{
+    ChunkServerLiveness, ClusterClient, DiskSpaceLevel, GroupStatus, StatusReply, StatusRequest,
+};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use std::sync::Arc;
 use std::time::Duration;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two looks for changes.
+const CHANGES_PAUSE: Duration = Duration::from_secs(1);
+/// The pause while the leader has no valid count. Each call counts one batch of slices.
+const COUNTING_PAUSE: Duration = Duration::from_millis(10);
 
 pub(super) struct MetaRole {
     env: RealEnv,
@@ -27,6 +37,28 @@ impl MetaRole {
     async fn status(&self) -> Result<StatusReply, CallError> {
         self.client.status(&StatusRequest {}, self.env.clock().now() + STATUS_TIMEOUT).await
     }
+
+    async fn status_and_health(&self) -> (Option<StatusReply>, Option<HealthReply>) {
+        let admin = AdminClient::new(self.client.channel().clone());
+        let health = admin.health(&HealthRequest {}, self.env.clock().now() + STATUS_TIMEOUT);
+        let (status, health) = join(self.status(), health).await;
+        (status.ok(), health.ok())
+    }
+
+    /// Logs one line for each change of the cluster's health. Never returns.
+    pub(super) async fn log_changes(self: Arc<Self>) {
+        let (mut changes, mut is_counting) = (HealthChanges::default(), false);
+        loop {
+            sleep(&self.env, if is_counting { COUNTING_PAUSE } else { CHANGES_PAUSE }).await;
+            let (status, health) = self.status_and_health().await;
+            is_counting = health.iter().flat_map(|health| &health.report).any(|report| report.counting);
+            if let (Some(group), Some(health)) =
+                (status.as_ref().and_then(|status| status.groups.first()), &health)
+            {
+                changes.observe(group, health).into_iter().for_each(|line| self.env.note(Event::Note(line)));
+            }
+        }
+    }
 }
 
 impl Monitored for MetaRole {
@@ -41,7 +73,11 @@ impl Monitored for MetaRole {
     }
 
     fn metrics(&self) -> BoxFuture<'_, String> {
-        async { metrics(self.status().await.as_ref().ok()) }.boxed()
+        async {
+            let (status, health) = self.status_and_health().await;
+            metrics(status.as_ref()) + &health.as_ref().map(cluster_metrics).unwrap_or_default()
+        }
+        .boxed()
     }
 }
 
@@ -58,7 +94,7 @@ fn ready(reply: &StatusReply) -> Result<(), String> {
 
 type Getter = fn(&GroupStatus) -> u64;
 
-const GAUGES: [(&str, Getter); 7] = [
+const GAUGES: [(&str, Getter); 8] = [
     ("term", |group| group.term),
     ("is_leader", |group| u64::from(group.leader != 0 && group.leader == group.replica)),
     ("log_last_index", |group| group.last_index),
@@ -66,6 +102,7 @@ const GAUGES: [(&str, Getter); 7] = [
     ("log_applied_index", |group| group.applied),
     ("snapshot_index", |group| group.snapshot_index),
     ("sessions", |group| group.sessions),
+    ("disk_full", |group| u64::from(group.space_level() > DiskSpaceLevel::Enough)),
 ];
 
 fn metrics(reply: Option<&StatusReply>) -> String {
@@ -81,10 +118,49 @@ fn metrics(reply: Option<&StatusReply>) -> String {
     metrics.into_text()
 }
 
+type CountGetter = fn(&SliceHealthCounts) -> u64;
+
+const SLICE_GAUGES: [(&str, CountGetter); 6] = [
+    ("slices", |counts| counts.live),
+    ("slices_under_replicated", |counts| counts.under_replicated),
+    ("slices_at_risk", |counts| counts.at_risk),
+    ("slices_repairing", |counts| counts.repairing),
+    ("slices_unavailable", |counts| counts.unavailable),
+    ("slices_lost", |counts| counts.lost),
+];
+
+/// The facts behind `mooseng status`. Only a confirmed leader has any.
+fn cluster_metrics(health: &HealthReply) -> String {
+    let Some(report) = &health.report else { return String::new() };
+    let voters = || health.members.iter().filter(|member| member.votes);
+    let chunks =
+        |liveness| report.chunk_servers.iter().filter(|chunk| chunk.liveness() == liveness).count() as u64;
+    let mut metrics = Metrics::default();
+    for (name, value) in [
+        ("voters", voters().count() as u64),
+        ("voters_silent", voters().filter(|voter| voter.silent_ms > 0).count() as u64),
+        ("chunk_servers", report.chunk_servers.len() as u64),
+        ("chunk_servers_alive", chunks(ChunkServerLiveness::Alive)),
+        ("chunk_servers_silent", chunks(ChunkServerLiveness::Silent)),
+        ("chunk_servers_lost", chunks(ChunkServerLiveness::Lost)),
+        ("data_bytes", report.bytes),
+        ("dead_bytes", report.bytes_dead),
+        ("slices_garbage", report.garbage),
+        ("slices_counted", u64::from(report.slices.is_some())),
+    ] {
+        metrics.gauge(&format!("mooseng_cluster_{name}"), [value]);
+    }
+    for (name, get) in SLICE_GAUGES {
+        metrics.gauge(&format!("mooseng_cluster_{name}"), report.slices.as_ref().map(get));
+    }
+    metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(String::new(), report.repaired)]);
+    metrics.into_text()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_net::proto::cluster::DiskSpaceLevel;
+    use mooseng_net::proto::admin::LeaderReport;
 
     fn reply(leader: u64) -> StatusReply {
         let group =
@@ -100,6 +176,19 @@ mod tests {
         let mut short = reply(2);
         short.groups[0].space_level = DiskSpaceLevel::NearlyFull as i32;
         assert_eq!(ready(&short), Err("disk nearly full, growth refused".to_owned()));
+    }
+
+    #[test]
+    fn slices_that_are_not_counted_have_no_samples() {
+        assert_eq!(cluster_metrics(&HealthReply::default()), "");
+        let text = |slices| {
+            let report = Some(LeaderReport { slices, ..LeaderReport::default() });
+            cluster_metrics(&HealthReply { members: Vec::new(), report })
+        };
+        assert!(text(None).contains("\nmooseng_cluster_slices_counted 0\n"));
+        assert!(!text(None).contains("\nmooseng_cluster_slices_lost "));
+        let counts = SliceHealthCounts { lost: 3, ..SliceHealthCounts::default() };
+        assert!(text(Some(counts)).contains("\nmooseng_cluster_slices_lost 3\n"));
     }
 
     #[test]

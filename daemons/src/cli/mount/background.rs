@@ -28,7 +28,7 @@ pub(super) fn start(arguments: impl IntoIterator<Item = OsString>) -> Result<(),
     }
     let status = process.wait().map_err(failed)?;
     match status.code() {
-        Some(1..) => Err(CliError::Reported),
+        Some(1..) => Err(CliError::Reported { exit_code: 1 }),
         _ => Err(CliError::Other(format!("the mount process was stopped before it had mounted ({status})"))),
     }
 }

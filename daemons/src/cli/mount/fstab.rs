@@ -70,7 +70,7 @@ pub(in super::super) fn run(arguments: Vec<OsString>) -> ExitCode {
         }
     };
     let Err(failure) = mount(&matches) else { return ExitCode::SUCCESS };
-    if !matches!(failure, CliError::Reported) {
+    if !matches!(failure, CliError::Reported { .. }) {
         stderr::log(&failure);
     }
     ExitCode::from(match failure {

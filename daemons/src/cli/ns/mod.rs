@@ -103,8 +103,12 @@ pub(super) fn with_namespace(
     subcommand: impl AsyncFnOnce(&Namespace) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     run_client(async |env| {
-        let config =
-            SessionConfig { operation_timeout: settings.timeout, ..SessionConfig::new(settings.servers) };
+        let client = Some(super::session::client_info("command", None));
+        let config = SessionConfig {
+            operation_timeout: settings.timeout,
+            client,
+            ..SessionConfig::new(settings.servers)
+        };
         let namespace = Namespace { session: Session::open(&env, config).await? };
         let result = subcommand(&namespace).await;
         // Only the subcommand's result matters. If closing fails, the session expires.

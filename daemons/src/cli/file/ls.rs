@@ -1,0 +1,50 @@
+//! `mooseng file ls`: lists the paths of files whose data are unreadable or at risk.
+
+use crate::cli::client::{ClientSettings, run_client};
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::output::{escaped, print_bytes, print_line};
+use clap::{ArgGroup, Args};
+use mooseng_net::proto::admin::{FileFilter, FindFilesRequest};
+
+#[derive(Args)]
+#[command(group(ArgGroup::new("filter").required(true)))]
+pub(super) struct LsOptions {
+    /// List files with data that cannot be read now
+    #[arg(long, group = "filter")]
+    unreadable: bool,
+    /// List files with data that have lost parts and cannot survive another loss
+    #[arg(long, group = "filter")]
+    at_risk: bool,
+    /// Print paths unescaped, and end each with a null byte, for `xargs -0`
+    #[arg(long, short = '0')]
+    null: bool,
+}
+
+pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), CliError> {
+    let filter = if options.unreadable { FileFilter::Unreadable } else { FileFilter::AtRisk };
+    run_client(async |env| {
+        let (mut leader, mut skipped) = (Leader::new(&env, settings), 0_u64);
+        let mut request = FindFilesRequest { filter: filter as i32, from: None };
+        loop {
+            let reply =
+                leader.call(async |admin, deadline| admin.find_files(&request, deadline).await).await?;
+            for path in reply.paths {
+                match options.null {
+                    true => print_bytes(&[&path[..], b"\0"].concat())?,
+                    false => print_line(escaped(&String::from_utf8_lossy(&path)))?,
+                }
+            }
+            (skipped, request.from) = (skipped.saturating_add(reply.skipped), reply.next);
+            if request.from.is_none() {
+                break;
+            }
+        }
+        if skipped > 0 {
+            let why =
+                format!("the list is incomplete; directories whose paths are too long to search: {skipped}");
+            return Err(CliError::Other(why));
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,143 @@
+//! `mooseng session`: lists the clients of a cluster, and evicts them.
+
+use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::failure::CliError;
+use super::leader::Leader;
+use super::output::{human_duration, or_dash, print_line, table};
+use clap::{ArgMatches, Command, Subcommand, value_parser};
+use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
+use mooseng_net::proto::metadata::ClientInfo;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+
+const EVICT_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Subcommand)]
+enum SessionCommand {
+    /// List the sessions: which program runs where, and in which version
+    Ls {
+        /// Print JSON, with more details
+        #[arg(long)]
+        json: bool,
+    },
+    /// End a session as soon as its leases have expired, and release its locks and open files
+    Evict {
+        /// The number that `session ls` shows
+        #[arg(value_parser = value_parser!(u64).range(1..))]
+        session: u64,
+    },
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<SessionCommand>("session", "List or evict mounts and other clients")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    run_client(async |env| {
+        let mut leader = Leader::new(&env, settings);
+        match subcommand {
+            SessionCommand::Ls { json: true } => {
+                let sessions: Value = list(&mut leader).await?.iter().map(session_json).collect();
+                print_line(format_args!("{sessions:#}"))
+            }
+            SessionCommand::Ls { json: false } => {
+                lines(&list(&mut leader).await?).iter().try_for_each(print_line)
+            }
+            SessionCommand::Evict { session } => evict(&mut leader, session).await,
+        }
+    })
+}
+
+/// Describes this process for `session ls`.
+pub(super) fn client_info(program: &str, mount_point: Option<&Path>) -> ClientInfo {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    ClientInfo {
+        program: program.to_owned(),
+        build: env!("CARGO_PKG_VERSION").to_owned(),
+        host: host.trim().to_owned(),
+        process: std::process::id(),
+        mount_point: mount_point.map(|path| path.display().to_string()).unwrap_or_default(),
+    }
+}
+
+async fn list(leader: &mut Leader) -> Result<Vec<SessionStatus>, CliError> {
+    let mut sessions = Vec::<SessionStatus>::new();
+    loop {
+        let request = ListSessionsRequest { after: sessions.last().map_or(0, |last| last.session) };
+        let page = leader.call(async |admin, deadline| admin.list_sessions(&request, deadline).await).await?;
+        if page.sessions.is_empty() {
+            return Ok(sessions);
+        }
+        sessions.extend(page.sessions);
+    }
+}
+
+/// Repeats the request until the session is gone, because a new leader does not know of it.
+async fn evict(leader: &mut Leader, session: u64) -> Result<(), CliError> {
+    let (request, mut existed) = (EvictSessionRequest { session }, false);
+    while leader.call(async |admin, deadline| admin.evict_session(&request, deadline).await).await?.exists {
+        existed = true;
+        tokio::time::sleep(EVICT_PAUSE).await;
+    }
+    if !existed {
+        return Err(CliError::Other(format!("session {session} does not exist; see `mooseng session ls`")));
+    }
+    print_line(format_args!("session {session} has ended; a client that still runs opens a new one"))
+}
+
+fn lines(sessions: &[SessionStatus]) -> Vec<String> {
+    let rows = sessions.iter().map(|status| {
+        let client = status.client.as_ref();
+        let program = client.map(|client| format!("{} {}", client.program, client.mount_point));
+        [
+            status.session.to_string(),
+            or_dash(client.map(|client| &client.host)),
+            or_dash(status.peer.rsplit_once(':').map(|(host, _port)| host)),
+            or_dash(client.map(|client| &client.build)),
+            if status.evicting { "evicting".to_owned() } else { human_duration(status.idle_ms) },
+            or_dash(status.open_files),
+            status.locks.to_string(),
+            or_dash(program),
+        ]
+    });
+    table(["SESSION", "HOST", "ADDRESS", "BUILD", "IDLE", "OPEN", "LOCKS", "CLIENT"], rows)
+}
+
+fn session_json(status: &SessionStatus) -> Value {
+    let client = status.client.as_ref();
+    json!({
+        "session": status.session,
+        "program": client.map(|client| &client.program),
+        "mount_point": client.map(|client| &client.mount_point).filter(|path| !path.is_empty()),
+        "host": client.map(|client| &client.host),
+        "process": client.map(|client| client.process),
+        "address": client.map(|_| &status.peer),
+        "build": client.map(|client| &client.build),
+        "idle_ms": status.idle_ms,
+        "open_files": status.open_files,
+        "locks": status.locks,
+        "evicting": status.evicting,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_print_as_pinned() {
+        let info = client_info("mount", Some(Path::new("/mnt/a\nb")));
+        let client = Some(ClientInfo { host: "laptop".into(), build: "0.4.0".into(), ..info });
+        let peer = "10.0.0.7:40112".to_owned();
+        let mount =
+            SessionStatus { session: 7, client, peer, open_files: Some(12), locks: 1, ..Default::default() };
+        let unknown = SessionStatus { session: 19, idle_ms: 14_000, ..Default::default() };
+        let expected = "\
+SESSION  HOST    ADDRESS   BUILD  IDLE  OPEN  LOCKS  CLIENT
+7        laptop  10.0.0.7  0.4.0  0 s   12    1      mount /mnt/a\\nb
+19       -       -         -      14 s  -     0      -";
+        assert_eq!(lines(&[mount, unknown]).join("\n"), expected);
+    }
+}

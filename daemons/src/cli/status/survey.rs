@@ -1,0 +1,110 @@
+//! Collects the replies of all servers. One address is enough: a metadata server names the others, and the leader
+//! names the chunk servers.
+
+use crate::cli::client::ClientSettings;
+use crate::machine::RealEnv;
+use futures::future::{join, join_all};
+use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::time::Instant;
+use mooseng_net::proto::admin::{AdminClient, HealthReply, HealthRequest, LeaderReport, MemberHealth};
+use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
+use mooseng_net::proto::cluster::{
+    ChunkServerLiveness, ClusterClient, GroupStatus, StatusReply, StatusRequest,
+};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Asks the configured servers, the members that they name, and the members that only the leader knows.
+const ROUNDS: usize = 3;
+
+/// The replies from one metadata server's address.
+pub(super) struct MetaReplies {
+    pub(super) address: Address,
+    pub(super) status: Result<StatusReply, CallError>,
+    pub(super) health: Result<HealthReply, CallError>,
+}
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The configured addresses come first.
+    pub(super) servers: Vec<MetaReplies>,
+    /// The replies of the chunk servers that the leader counts as alive, by server ID.
+    pub(super) chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
+}
+
+impl MetaReplies {
+    pub(super) fn server(&self) -> Option<u64> {
+        Some(self.status.as_ref().ok()?.server)
+    }
+
+    pub(super) fn group(&self) -> Option<&GroupStatus> {
+        self.status.as_ref().ok()?.groups.first()
+    }
+
+    fn report(&self) -> Option<&LeaderReport> {
+        self.health.as_ref().ok()?.report.as_ref()
+    }
+
+    async fn fetch(env: &RealEnv, address: Address, deadline: Instant) -> Self {
+        let channel = Channel::new(env, address.clone(), ChannelConfig::default());
+        let (cluster, admin) = (ClusterClient::new(channel.clone()), AdminClient::new(channel));
+        let (status, health) =
+            join(cluster.status(&StatusRequest {}, deadline), admin.health(&HealthRequest {}, deadline))
+                .await;
+        let mut replies = Self { address, status, health };
+        // Each call counts one batch of slices.
+        while replies.report().is_some_and(|report| report.counting) && env.clock().now() < deadline {
+            let Ok(health) = admin.health(&HealthRequest {}, deadline).await else { break };
+            replies.health = Ok(health);
+        }
+        replies
+    }
+}
+
+impl Survey {
+    pub(super) async fn take(env: &RealEnv, settings: &ClientSettings) -> Self {
+        let deadline = || env.clock().now() + settings.timeout;
+        let (mut survey, mut addresses) = (Self::default(), settings.servers.clone());
+        for _ in 0..ROUNDS {
+            let replies = addresses.into_iter().map(|address| MetaReplies::fetch(env, address, deadline()));
+            survey.servers.extend(join_all(replies).await);
+            addresses = survey.unasked();
+        }
+        let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
+        let alive = chunks.filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
+        let replies = alive.map(|chunk| async move {
+            let channel = Channel::new(env, Address::new(chunk.address.as_str()), ChannelConfig::default());
+            (chunk.server, ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline()).await)
+        });
+        let replies = join_all(replies).await;
+        survey.chunks = replies.into_iter().collect();
+        survey
+    }
+
+    /// The addresses of members that have neither replied nor been asked.
+    fn unasked(&self) -> Vec<Address> {
+        let members = self.members().iter().filter(|member| self.replies_of(member).is_none());
+        let addresses: BTreeSet<_> = members.map(|member| Address::new(member.address.as_str())).collect();
+        addresses.into_iter().collect()
+    }
+
+    /// The report of the confirmed leader with the highest term.
+    pub(super) fn report(&self) -> Option<&LeaderReport> {
+        self.servers.iter().filter_map(MetaReplies::report).max_by_key(|report| report.term)
+    }
+
+    /// The members according to that leader, or else to the server that has applied the most.
+    pub(super) fn members(&self) -> &[MemberHealth] {
+        let lists = self.servers.iter().filter_map(|replies| {
+            let rank = (replies.report().map(|report| report.term), replies.group()?.applied);
+            Some((rank, &replies.health.as_ref().ok()?.members[..]))
+        });
+        lists.max_by_key(|(rank, _)| *rank).map_or(&[], |(_, members)| members)
+    }
+
+    /// A member's replies, under whichever address it was reached; or else the result from its own address.
+    pub(super) fn replies_of(&self, member: &MemberHealth) -> Option<&MetaReplies> {
+        let by_id = self.servers.iter().find(|replies| replies.server() == Some(member.server));
+        by_id.or_else(|| self.servers.iter().find(|replies| replies.address.as_str() == member.address))
+    }
+}

@@ -1,0 +1,261 @@
+//! Tests the verdict and its text on made-up replies.
+
+use super::survey::{MetaReplies, Survey};
+use super::verdict::{Level, Verdict};
+use super::{json, text};
+use mooseng_core::env::Address;
+use mooseng_net::proto::admin::{
+    ChunkServerHealth, HealthReply, LeaderReport, MemberHealth, SliceHealthCounts,
+};
+use mooseng_net::proto::chunk::ChunkStatusReply;
+use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel, GroupStatus, StatusReply};
+use mooseng_net::proto::raft::ReplicaState;
+use mooseng_net::rpc::{CallError, Status};
+
+fn address(server: u64) -> String {
+    format!("10.0.0.{server}:9421")
+}
+
+fn meta_server(server: u64) -> MetaReplies {
+    let (state, voters) = (ReplicaState::Serving as i32, vec![1, 2, 3]);
+    let group =
+        GroupStatus { replica: server, state, leader: 1, term: 4, applied: 77, voters, ..Default::default() };
+    let status =
+        StatusReply { cluster: 7, server, build: "0.1.0".into(), groups: vec![group], ..Default::default() };
+    let member =
+        |id| MemberHealth { replica: id, server: id, address: address(id), votes: true, silent_ms: 0 };
+    let health = HealthReply { members: (1..=3).map(member).collect(), report: None };
+    MetaReplies { address: Address::new(address(server)), status: Ok(status), health: Ok(health) }
+}
+
+/// Three voters, of which the first leads, and three chunk servers, of which two share a disk.
+fn healthy() -> Survey {
+    let chunk = |server| ChunkServerHealth {
+        server,
+        address: address(server),
+        rack: "a".into(),
+        liveness: ChunkServerLiveness::Alive as i32,
+        total: 4 << 40,
+        free: 3 << 40,
+        disk: server / 2,
+        ..Default::default()
+    };
+    let reply = |server| (server, Ok(ChunkStatusReply { parts: 122, ..Default::default() }));
+    let mut survey =
+        Survey { servers: (1..=3).map(meta_server).collect(), chunks: (101..=103).map(reply).collect() };
+    health(&mut survey).report = Some(LeaderReport {
+        server: 1,
+        term: 4,
+        chunk_servers: (101..=103).map(chunk).collect(),
+        slices: Some(SliceHealthCounts { live: 183, ..Default::default() }),
+        bytes: 348 << 20,
+        bytes_dead: 92 << 20,
+        ..Default::default()
+    });
+    survey
+}
+
+fn health(survey: &mut Survey) -> &mut HealthReply {
+    survey.servers[0].health.as_mut().unwrap()
+}
+
+fn report(survey: &mut Survey) -> &mut LeaderReport {
+    health(survey).report.as_mut().unwrap()
+}
+
+fn counts(survey: &mut Survey) -> &mut SliceHealthCounts {
+    report(survey).slices.as_mut().unwrap()
+}
+
+fn status(survey: &mut Survey, index: usize) -> &mut StatusReply {
+    survey.servers[index].status.as_mut().unwrap()
+}
+
+fn stop(survey: &mut Survey, index: usize) {
+    let server = &mut survey.servers[index];
+    (server.status, server.health) = (Err(CallError::Deadline), Err(CallError::Deadline));
+}
+
+fn set_liveness(survey: &mut Survey, liveness: ChunkServerLiveness) {
+    let chunk = &mut report(survey).chunk_servers[0];
+    (chunk.liveness, chunk.silent_ms) = (liveness as i32, 12_000);
+    survey.chunks.remove(&101);
+}
+
+fn printed(survey: &Survey) -> String {
+    [text::summary(&Verdict::of(survey)), text::servers(survey)].concat().join("\n")
+}
+
+#[test]
+fn a_healthy_cluster_prints_as_pinned() {
+    let expected = "\
+HEALTHY
+metadata       3 of 3 voters available, server 1 leads; 1 more may fail
+chunk servers  3 of 3 alive, 6.0 TiB of 8.0 TiB free
+               servers 102, 103 share a disk
+data           0 slices under-replicated, 0 at risk, 0 unreadable
+               348.0 MiB in 183 slices, 92.0 MiB reclaimable";
+    assert_eq!(text::summary(&Verdict::of(&healthy())).join("\n"), expected);
+}
+
+#[test]
+fn a_degraded_cluster_prints_as_pinned() {
+    let mut survey = healthy();
+    stop(&mut survey, 1);
+    health(&mut survey).members[1].silent_ms = 12_000;
+    set_liveness(&mut survey, ChunkServerLiveness::Silent);
+    *counts(&mut survey) =
+        SliceHealthCounts { under_replicated: 90, at_risk: 90, unavailable: 1, ..*counts(&mut survey) };
+    let expected = "\
+ERROR
+metadata       2 of 3 voters available, server 1 leads; 0 more may fail
+               warning: server 2 at 10.0.0.2:9421 has been silent for 12 s;
+                 start it with `mooseng meta`, or replace it
+chunk servers  2 of 3 alive, 3.0 TiB of 4.0 TiB free
+               servers 102, 103 share a disk
+               warning: server 101 at 10.0.0.101:9421 has been silent for 12 s;
+                 start it with `mooseng chunk`
+data           90 slices under-replicated, 90 at risk, 1 unreadable
+               348.0 MiB in 183 slices, 92.0 MiB reclaimable
+               error: 1 slice cannot be read until silent servers return;
+                 `mooseng file ls --unreadable` lists the files
+               warning: one more failure can make 90 slices unreadable;
+                 `mooseng file ls --at-risk` lists the files
+               warning: silent servers hold parts of 90 slices; repair begins
+                 when they count as lost
+
+META  ADDRESS        REPLICA  ROLE       TERM  APPLIED  BUILD
+1     10.0.0.1:9421  1        leader     4     77       0.1.0
+2     10.0.0.2:9421  2        no answer  -     -        -
+3     10.0.0.3:9421  3        voter      4     77       0.1.0
+
+CHUNK  ADDRESS          RACK  STATE   FREE     PARTS  DAMAGED
+101    10.0.0.101:9421  a     silent  3.0 TiB  -      -
+102    10.0.0.102:9421  a     alive   3.0 TiB  122    0
+103    10.0.0.103:9421  a     alive   3.0 TiB  122    0";
+    assert_eq!(printed(&survey), expected);
+}
+
+/// Applies a fault to a healthy cluster. Checks the level, a phrase, the width, and that the advice can be run.
+#[track_caller]
+fn check(level: Level, phrase: &str, fault: impl FnOnce(&mut Survey)) {
+    let mut survey = healthy();
+    fault(&mut survey);
+    let (verdict, text) = (Verdict::of(&survey), printed(&survey));
+    assert_eq!((verdict.level(), text.lines().next()), (level, Some(level.word())), "{text}");
+    assert_eq!(json::report(&survey, &verdict)["health"], level.word());
+    assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(phrase), "{text}");
+    assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+    for command in text.split('`').skip(1).step_by(2) {
+        assert!(crate::cli::command().try_get_matches_from(command.split(' ')).is_ok(), "{command:?}");
+    }
+}
+
+#[test]
+fn no_answer_no_quorum_and_no_leader_are_errors() {
+    check(Level::Error, "no server answers 10.0.0.1:9421: no reply", |survey| {
+        (0..3).for_each(|index| stop(survey, index));
+    });
+    check(Level::Error, "1 of 3 voters available error: no quorum", |survey| {
+        (0..2).for_each(|index| stop(survey, index));
+    });
+    // The leader's lease outlasts its followers for a short time.
+    check(Level::Error, "no quorum", |survey| (1..3).for_each(|index| stop(survey, index)));
+    check(Level::Error, "no leader answers", |survey| health(survey).report = None);
+    check(Level::Error, "data unknown without a leader", |survey| stop(survey, 0));
+    check(Level::Error, "10.0.0.2:9421 is in cluster-8", |survey| status(survey, 1).cluster = 8);
+    check(Level::Error, "does not report its health (Unimplemented", |survey| {
+        survey.servers.iter_mut().for_each(|server| server.health = Err(Status::unimplemented(501).into()));
+    });
+}
+
+#[test]
+fn a_voter_that_cannot_help_is_a_warning() {
+    check(Level::Warning, "server 2 at 10.0.0.2:9421 does not answer", |survey| stop(survey, 1));
+    check(Level::Warning, "the leader has not heard it for 3 s", |survey| {
+        health(survey).members[1].silent_ms = 3_000;
+    });
+    for state in
+        [ReplicaState::Unspecified, ReplicaState::Waiting, ReplicaState::Damaged, ReplicaState::Absent]
+    {
+        check(Level::Warning, "2 of 3 voters", |survey| status(survey, 1).groups[0].set_state(state));
+    }
+    check(Level::Warning, "has lost replica 2", |survey| status(survey, 1).groups[0].replica = 1_000);
+    check(Level::Warning, "server 9 has its address", |survey| status(survey, 1).server = 9);
+    check(Level::Warning, "--dead-replicas", |survey| {
+        status(survey, 1).groups[0].set_state(ReplicaState::Waiting);
+        status(survey, 1).groups[0].leader = 0;
+    });
+    check(Level::Warning, "disk full, growth refused", |survey| {
+        status(survey, 2).groups[0].set_space_level(DiskSpaceLevel::Full);
+    });
+    check(Level::Warning, "has not joined yet", |survey| survey.servers.push(meta_server(4)));
+}
+
+#[test]
+fn an_outdated_or_second_address_does_not_change_the_level() {
+    check(Level::Healthy, "10.0.0.4:9421 does not answer", |survey| {
+        survey.servers.push(meta_server(4));
+        stop(survey, 3);
+    });
+    check(Level::Healthy, "3 of 3 voters", |survey| survey.servers[1].address = Address::new("node2:9421"));
+}
+
+#[test]
+fn a_chunk_server_that_cannot_help_is_a_warning() {
+    check(Level::Warning, "is lost", |survey| set_liveness(survey, ChunkServerLiveness::Lost));
+    check(Level::Warning, "has not reported", |survey| {
+        set_liveness(survey, ChunkServerLiveness::Unspecified)
+    });
+    check(Level::Warning, "does not answer", |survey| {
+        _ = survey.chunks.insert(102, Err(CallError::Deadline))
+    });
+    check(Level::Warning, "has only 9 B free", |survey| report(survey).chunk_servers[0].free = 9);
+    check(Level::Warning, "cannot be stored", |survey| report(survey).chunk_servers.clear());
+}
+
+#[test]
+fn a_chunk_server_with_fewer_parts_than_counted_is_a_warning() {
+    for (parts_expected, age_ms, level, phrase) in [
+        (122, 0, Level::Healthy, ""),
+        (123, 0, Level::Warning, "stores only 122 of 123 parts"),
+        (200, 60_000, Level::Healthy, ""),
+        (300, 60_000, Level::Warning, "stores only 122 of 300 parts"),
+    ] {
+        check(level, phrase, |survey| {
+            report(survey).chunk_servers[0].parts_expected = parts_expected;
+            counts(survey).age_ms = age_ms;
+        });
+    }
+}
+
+#[test]
+fn only_counted_and_complete_data_are_healthy() {
+    for counting in [false, true] {
+        check(Level::Warning, "not counted yet", |survey| {
+            (report(survey).slices, report(survey).counting) = (None, counting);
+        });
+    }
+    for (short_of_servers, phrase) in [(0, "repair is pending for 5 slices"), (5, "too few servers")] {
+        check(Level::Warning, phrase, |survey| {
+            *counts(survey) = SliceHealthCounts {
+                under_replicated: 5,
+                repairing: 5,
+                short_of_servers,
+                ..Default::default()
+            };
+        });
+    }
+    check(Level::Error, "2 slices cannot be read: too many parts", |survey| counts(survey).lost = 2);
+    check(Level::Healthy, "this count began 4 min ago", |survey| counts(survey).age_ms = 250_000);
+}
+
+#[test]
+fn text_from_a_server_cannot_break_a_line() {
+    check(Level::Warning, "server 101 at a\\nHEALTHY is lost", |survey| {
+        set_liveness(survey, ChunkServerLiveness::Lost);
+        report(survey).chunk_servers[0].address = "a\nHEALTHY".into();
+        report(survey).chunk_servers[0].rack = "a\nb".into();
+        assert!(printed(survey).contains("  a\\nb  "));
+    });
+}

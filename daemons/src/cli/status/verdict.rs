@@ -1,0 +1,77 @@
+//! Judges the servers' replies. Pure. The cluster is healthy only if a confirmed leader has counted all slices, and
+//! no server or slice gives a reason against it.
+
+mod metadata;
+mod storage;
+
+pub(in crate::cli) use metadata::space_warning;
+
+use super::survey::Survey;
+
+/// The values are the exit codes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Level {
+    Healthy = 0,
+    /// Redundancy is reduced or unknown, or a disk is full.
+    Warning = 1,
+    /// There is no quorum or no answer, or data cannot be read.
+    Error = 2,
+}
+
+impl Level {
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Level::Healthy => "HEALTHY",
+            Level::Warning => "WARNING",
+            Level::Error => "ERROR",
+        }
+    }
+}
+
+/// The findings on one subject.
+pub(super) struct Topic {
+    pub(super) name: &'static str,
+    pub(super) facts: Vec<String>,
+    /// Each says what is wrong and what helps.
+    pub(super) reasons: Vec<(Level, String)>,
+}
+
+impl Topic {
+    fn new(name: &'static str) -> Self {
+        Self { name, facts: Vec::new(), reasons: Vec::new() }
+    }
+
+    fn warn(&mut self, reason: impl Into<String>) {
+        self.reasons.push((Level::Warning, reason.into()));
+    }
+
+    fn error(&mut self, reason: impl Into<String>) {
+        self.reasons.push((Level::Error, reason.into()));
+    }
+}
+
+pub(super) struct Verdict {
+    pub(super) topics: [Topic; 3],
+}
+
+impl Verdict {
+    pub(super) fn of(survey: &Survey) -> Self {
+        let mut topics = ["metadata", "chunk servers", "data"].map(Topic::new);
+        let [of_metadata, of_chunk_servers, of_data] = &mut topics;
+        metadata::judge(of_metadata, survey);
+        if let Some(report) = survey.report() {
+            storage::judge_servers(of_chunk_servers, survey, report);
+            storage::judge_data(of_data, report);
+        } else {
+            of_chunk_servers.facts.push("unknown without a leader".to_owned());
+            of_data.facts.push("unknown without a leader".to_owned());
+        }
+        topics.iter_mut().for_each(|topic| topic.reasons.sort_by_key(|(level, _)| std::cmp::Reverse(*level)));
+        Self { topics }
+    }
+
+    pub(super) fn level(&self) -> Level {
+        let levels = self.topics.iter().flat_map(|topic| &topic.reasons).map(|(level, _)| *level);
+        levels.max().unwrap_or(Level::Healthy)
+    }
+}

@@ -1,0 +1,147 @@
+//! Judges the metadata servers. A voter is available if it replies, can vote, and the leader hears it.
+
+use super::Topic;
+use crate::cli::output::{human_duration, human_size};
+use crate::cli::status::survey::{MetaReplies, Survey};
+use mooseng_core::id::ClusterId;
+use mooseng_net::proto::admin::MemberHealth;
+use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
+use mooseng_net::proto::raft::ReplicaState;
+use std::collections::BTreeSet;
+
+const UNCERTAIN_TAIL: &str = "cannot read its last journal write, and votes again when all other voters have \
+    replied. If one is lost for good, restart this server with `mooseng meta --dead-replicas NUMBER`; that may lose \
+    the changes in that write";
+
+pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
+    let replies = || survey.servers.iter().filter_map(|server| Some((server, server.status.as_ref().ok()?)));
+    if replies().next().is_none() {
+        topic.facts.push("no server answers".to_owned());
+        topic.facts.extend(survey.servers.iter().filter_map(failure));
+        return topic.error(
+            "start the metadata servers with `mooseng meta` or `mooseng up`, or name them with \
+             `mooseng status --metadata HOST:PORT`",
+        );
+    }
+    if replies().map(|(_, status)| status.cluster).collect::<BTreeSet<_>>().len() > 1 {
+        let each = replies()
+            .map(|(server, status)| format!("{} is in {}", server.address, ClusterId(status.cluster)));
+        topic.facts.extend(each);
+        return topic.error(
+            "these servers belong to different clusters; name only one cluster with \
+             `mooseng status --metadata HOST:PORT`",
+        );
+    }
+    judge_quorum(topic, survey);
+    for member in survey.members() {
+        let name = format!("server {} at {}", member.server, member.address);
+        match problem(survey, member) {
+            Some(problem) => topic.warn(format!("{name} {problem}")),
+            None if member.votes => {}
+            None => topic.facts.push(format!("{name} copies the log and does not vote yet")),
+        }
+    }
+    survey.servers.iter().for_each(|server| judge_address(topic, survey, server));
+}
+
+fn failure(server: &MetaReplies) -> Option<String> {
+    server.status.as_ref().err().map(|error| format!("{}: {error}", server.address))
+}
+
+fn judge_quorum(topic: &mut Topic, survey: &Survey) {
+    let voters = || survey.members().iter().filter(|member| member.votes);
+    let (all, available) =
+        (voters().count(), voters().filter(|voter| problem(survey, voter).is_none()).count());
+    let (mut fact, needed) = (format!("{available} of {all} voters available"), all / 2 + 1);
+    match survey.report() {
+        _ if all == 0 => {
+            fact = "the voters are unknown".to_owned();
+            topic.error("no server reports a leader; start the voters with `mooseng meta`");
+        }
+        _ if available < needed => {
+            topic
+                .error(format!("no quorum: it takes {needed} of the voters; start them with `mooseng meta`"));
+        }
+        None => topic
+            .error("no leader answers; if `mooseng status --watch` shows none soon, read the servers' logs"),
+        Some(report) => {
+            fact += &format!(", server {} leads; {} more may fail", report.server, available - needed)
+        }
+    }
+    topic.facts.push(fact);
+}
+
+/// Why a member is not available, and what helps.
+fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
+    let silence = human_duration(member.silent_ms);
+    let Some(replies) = survey.replies_of(member) else {
+        return Some("has only just joined; run `mooseng status` again".to_owned());
+    };
+    let group = match (&replies.status, replies.group()) {
+        (Err(_), _) if member.silent_ms > 0 => {
+            return Some(format!(
+                "has been silent for {silence}; start it with `mooseng meta`, or replace it"
+            ));
+        }
+        (Err(error), _) => {
+            return Some(format!(
+                "does not answer ({error}); start it with `mooseng meta`, or check the network"
+            ));
+        }
+        (Ok(status), _) if status.server != member.server => {
+            return Some(format!("is gone: server {} has its address, and will replace it", status.server));
+        }
+        (Ok(_), None) => return Some("is starting".to_owned()),
+        (Ok(_), Some(group)) => group,
+    };
+    Some(match group.state() {
+        ReplicaState::Unspecified => "is starting, or overloaded".to_owned(),
+        ReplicaState::Waiting if group.leader == 0 => UNCERTAIN_TAIL.to_owned(),
+        ReplicaState::Waiting => "does not vote until the group has confirmed its log".to_owned(),
+        ReplicaState::Serving if group.replica == member.replica && member.silent_ms == 0 => return None,
+        ReplicaState::Serving if group.replica == member.replica => {
+            format!("runs, but the leader has not heard it for {silence}; check the network between them")
+        }
+        ReplicaState::Serving | ReplicaState::Damaged | ReplicaState::Absent => {
+            format!(
+                "has lost replica {}, and must rejoin through a leader; its log has details",
+                member.replica
+            )
+        }
+    })
+}
+
+/// Judges what the list of members does not show.
+fn judge_address(topic: &mut Topic, survey: &Survey, server: &MetaReplies) {
+    let address = &server.address;
+    let Ok(status) = &server.status else {
+        if survey.members().iter().all(|member| member.address != address.as_str()) {
+            topic.facts.push(format!("{address} does not answer, and is no known member's address"));
+        }
+        return;
+    };
+    let name = format!("server {} at {address}", status.server);
+    let is_member = survey.members().iter().any(|member| member.server == status.server);
+    let serves = server.group().is_some_and(|group| group.state() == ReplicaState::Serving);
+    match &server.health {
+        Err(error) if serves => {
+            topic.warn(format!("{name} does not report its health ({error}); read its log"))
+        }
+        _ if is_member => {}
+        _ => topic.warn(format!("{name} has not joined yet, or was removed; read its log")),
+    }
+    if let Some(warning) = space_warning(status) {
+        let (free, total) = (human_size(status.disk_bytes_free), human_size(status.disk_bytes));
+        topic.warn(format!("{name}: {warning}: {free} of {total} free; add space, or remove files"));
+    }
+}
+
+/// A warning if the disk is too full for the metadata to grow.
+pub(in crate::cli) fn space_warning(reply: &StatusReply) -> Option<&'static str> {
+    let warning = |group: &GroupStatus| match group.space_level() {
+        DiskSpaceLevel::NearlyFull => Some("disk nearly full, growth refused"),
+        DiskSpaceLevel::Full => Some("disk full, growth refused"),
+        DiskSpaceLevel::Enough | DiskSpaceLevel::Unspecified => None,
+    };
+    reply.groups.iter().find_map(warning)
+}

@@ -1,0 +1,124 @@
+//! Judges the chunk servers and the slices by the leader's report.
+
+use super::Topic;
+use crate::cli::output::{count, human_duration, human_size};
+use crate::cli::status::survey::Survey;
+use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use std::collections::BTreeMap;
+
+/// A chunk server with less free space than two of the largest parts counts as full.
+const FREE_BYTES_MIN: u64 = 128 << 20;
+/// The age of older counts is shown. Parts in a newer count still exist, because deletion waits twice as long.
+const FRESH_MS_MAX: u64 = 5_000;
+
+pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
+    let all = &report.chunk_servers;
+    if all.is_empty() {
+        topic.facts.push("none".to_owned());
+        return topic.warn("file data cannot be stored; start chunk servers with `mooseng chunk`");
+    }
+    let alive = || all.iter().filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
+    // Servers on one disk share its space, and fail together. A disk of 0 is unknown.
+    let mut disks = BTreeMap::<_, Vec<&ChunkServerHealth>>::new();
+    for chunk in alive() {
+        disks.entry((chunk.disk, (chunk.disk == 0).then_some(chunk.server))).or_default().push(chunk);
+    }
+    let sum = |bytes: fn(&ChunkServerHealth) -> u64| {
+        human_size(disks.values().map(|servers| bytes(servers[0])).fold(0, u64::saturating_add))
+    };
+    let (free, total) = (sum(|chunk| chunk.free), sum(|chunk| chunk.total));
+    topic.facts.push(format!("{} of {} alive, {free} of {total} free", alive().count(), all.len()));
+    for servers in disks.values().filter(|servers| servers.len() > 1) {
+        let numbers: Vec<String> = servers.iter().map(|chunk| chunk.server.to_string()).collect();
+        topic.facts.push(format!("servers {} share a disk", numbers.join(", ")));
+    }
+    for chunk in all {
+        if let Some(problem) = problem(survey, report, chunk) {
+            topic.warn(format!("server {} at {} {problem}", chunk.server, chunk.address));
+        }
+    }
+}
+
+fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) -> Option<String> {
+    // The leader's scans may take hours to notice an emptied disk. An old count includes parts deleted since.
+    let is_fresh = report.slices.is_some_and(|counts| counts.age_ms <= FRESH_MS_MAX);
+    let parts_min = if is_fresh { chunk.parts_expected } else { chunk.parts_expected / 2 };
+    let silence = human_duration(chunk.silent_ms);
+    Some(match (chunk.liveness(), survey.chunks.get(&chunk.server)) {
+        (ChunkServerLiveness::Unspecified, _) => "has not reported to the new leader yet".to_owned(),
+        (ChunkServerLiveness::Silent, _) => {
+            format!("has been silent for {silence}; start it with `mooseng chunk`")
+        }
+        (ChunkServerLiveness::Lost, _) => {
+            format!("is lost after {silence} of silence; start it with `mooseng chunk`")
+        }
+        (ChunkServerLiveness::Alive, Some(Err(error))) => {
+            format!("does not answer ({error}); start it with `mooseng chunk`, or check the network")
+        }
+        (ChunkServerLiveness::Alive, Some(Ok(reply))) if reply.parts < parts_min => format!(
+            "stores only {} of {}; the counts below miss that until the leader has scanned it",
+            reply.parts,
+            count(chunk.parts_expected, "part")
+        ),
+        (ChunkServerLiveness::Alive, _) if chunk.free < FREE_BYTES_MIN => {
+            format!("has only {} free; add space, or remove files", human_size(chunk.free))
+        }
+        (ChunkServerLiveness::Alive, _) => return None,
+    })
+}
+
+pub(super) fn judge_data(topic: &mut Topic, report: &LeaderReport) {
+    let Some(counts) = &report.slices else {
+        topic.facts.push("not counted yet".to_owned());
+        let why = if report.counting { "is still counting" } else { "waits for heartbeats before it counts" };
+        return topic.warn(format!("the leader {why}; follow it with `mooseng status --watch`"));
+    };
+    let SliceHealthCounts {
+        live,
+        under_replicated,
+        at_risk,
+        repairing,
+        short_of_servers,
+        unavailable,
+        lost,
+        age_ms,
+    } = *counts;
+    let (slices, unreadable) = (|number| count(number, "slice"), unavailable.saturating_add(lost));
+    topic.facts.push(format!(
+        "{} under-replicated, {at_risk} at risk, {unreadable} unreadable",
+        slices(under_replicated)
+    ));
+    let (stored, dead) = (human_size(report.bytes), human_size(report.bytes_dead));
+    topic.facts.push(format!("{stored} in {}, {dead} reclaimable", slices(live)));
+    if age_ms > FRESH_MS_MAX {
+        topic.facts.push(format!("this count began {} ago", human_duration(age_ms)));
+    }
+    let list = "`mooseng file ls --unreadable` lists the files";
+    if lost > 0 {
+        topic.error(format!(
+            "{} cannot be read: too many parts are damaged or on lost servers; bring those servers back with \
+             their disks; {list}",
+            slices(lost)
+        ));
+    }
+    if unavailable > 0 {
+        topic.error(format!("{} cannot be read until silent servers return; {list}", slices(unavailable)));
+    }
+    if at_risk > 0 {
+        let list = "`mooseng file ls --at-risk` lists the files";
+        topic.warn(format!("one more failure can make {} unreadable; {list}", slices(at_risk)));
+    }
+    if short_of_servers > 0 {
+        let slices = slices(short_of_servers);
+        topic.warn(format!("too few servers are alive to complete {slices}; add one with `mooseng chunk`"));
+    }
+    if repairing > short_of_servers {
+        let (slices, parts) = (slices(repairing - short_of_servers), count(report.repaired, "part"));
+        topic.warn(format!("repair is pending for {slices}; this leader has rebuilt {parts}"));
+    }
+    if under_replicated > repairing {
+        let slices = slices(under_replicated - repairing);
+        topic.warn(format!("silent servers hold parts of {slices}; repair begins when they count as lost"));
+    }
+}

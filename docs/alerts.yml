@@ -1,0 +1,54 @@
+# Alert rules for Prometheus. Scrape the `--http` port of every server and mount, and list this file under `rule_files`.
+# Only the leader exports `mooseng_cluster_*`. If one Prometheus watches several clusters, copy the first rule for each,
+# with a label that selects the cluster.
+groups:
+  - name: mooseng
+    rules:
+      - alert: MooseNGNoLeader
+        expr: absent(mooseng_cluster_voters)
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "No metadata leader answers. Run `mooseng status`."}
+      - alert: MooseNGDataUnreadable
+        expr: mooseng_cluster_slices_unavailable + mooseng_cluster_slices_lost > 0
+        labels: {severity: critical}
+        annotations: {summary: "{{ $value }} slices cannot be read. Run `mooseng file ls --unreadable`."}
+      - alert: MooseNGDataAtRisk
+        expr: mooseng_cluster_slices_at_risk > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} slices survive no further loss. Run `mooseng file ls --at-risk`."}
+      - alert: MooseNGDataUnderReplicated
+        expr: mooseng_cluster_slices_under_replicated > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} slices are still missing parts. Run `mooseng status`."}
+      - alert: MooseNGDataNotCounted
+        expr: mooseng_cluster_slices_counted == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The leader has no current count of the slices. Run `mooseng status`."}
+      - alert: MooseNGVoterSilent
+        expr: mooseng_cluster_voters_silent > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} metadata servers are silent. Run `mooseng status`."}
+      - alert: MooseNGChunkServerDown
+        expr: mooseng_cluster_chunk_servers - mooseng_cluster_chunk_servers_alive > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} chunk servers are silent or lost. Run `mooseng status`."}
+      - alert: MooseNGMetadataDiskFull
+        expr: mooseng_group_disk_full == 1
+        labels: {severity: warning}
+        annotations: {summary: "The metadata on {{ $labels.instance }} cannot grow. Add space, or remove files."}
+      - alert: MooseNGChunkDiskNearlyFull
+        expr: mooseng_chunk_disk_free_bytes / mooseng_chunk_disk_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Less than 10 % of the disk of {{ $labels.instance }} is free."}
+      - alert: MooseNGMountDisconnected
+        expr: mooseng_mount_metadata_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "The mount on {{ $labels.instance }} does not reach the metadata servers."}
