@@ -5,7 +5,7 @@
 //!
 //! Locks end with their session. One lock often guards many files, as a database's lock file does. So if another
 //! client holds a lock that was lost here, the mount fences its buffered data and every file that it has open for
-//! writing.
+//! writing. After an eviction it does so even if the lock is still free, because its next holder is about to come.
 
 use super::locks::OwnerTable;
 use super::pages::PageVersions;
@@ -32,6 +32,8 @@ struct Current<E: Env> {
     session: Session<E>,
     /// Queries for the locks of lost sessions. No change is sent before they are answered.
     takeover_queries: Vec<Query>,
+    /// An operator has evicted the session of those locks.
+    evicted: bool,
 }
 
 pub(super) struct MountSessions<E: Env> {
@@ -54,7 +56,7 @@ impl<E: Env> MountSessions<E> {
         Ok(Self {
             env: env.clone(),
             holds: session.holds(),
-            current: Mutex::new(Current { session, takeover_queries: Vec::new() }),
+            current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
             takeover_index: AtomicU64::new(0),
             cache,
@@ -74,19 +76,22 @@ impl<E: Env> MountSessions<E> {
 
     /// Returns the current session. Opens a new one if the last was lost.
     pub(super) async fn current(&self) -> Result<Session<E>, ClientError> {
-        let Current { session, takeover_queries } = &mut *self.current.lock().await;
+        let Current { session, takeover_queries, evicted } = &mut *self.current.lock().await;
         loop {
-            if session.is_lost() {
+            if let Some(loss) = session.loss() {
                 // First, because the next call may time out, and the owners may unlock before another attempt.
                 if takeover_queries.is_empty() {
                     *takeover_queries = self.locks.takeover_queries(session.id());
+                    *evicted = loss.at < loss.granted_until;
                 }
                 *session = session.open_successor().await?;
                 self.lost.fetch_add(1, Ordering::Relaxed);
             }
             let Some(query) = takeover_queries.last() else { return Ok(session.clone()) };
             match session.query(query).await {
-                Ok(Answered { outcome: Ok(Answer::Lock(Some(_))), index, .. }) => {
+                Ok(Answered { outcome, index, .. })
+                    if *evicted || matches!(outcome, Ok(Answer::Lock(Some(_)))) =>
+                {
                     plant!("takeover-not-fenced", self.fence(query.inode(), index), ());
                     takeover_queries.clear();
                 }
@@ -101,7 +106,7 @@ impl<E: Env> MountSessions<E> {
         self.takeover_index.store(index, Ordering::Relaxed);
         let count = self.holds().fence_writers();
         self.env.note(Event::Note(format!(
-            "another client has taken over the lock on {locked:?}; writes to {count} open files fail until they are closed"
+            "another client may hold the lost lock on {locked:?}; writes to {count} open files fail until they are closed"
         )));
     }
 

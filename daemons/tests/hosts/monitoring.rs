@@ -329,4 +329,15 @@ fn eviction_frees_locks_and_leaves_no_stale_cache() {
             format!("mooseng: session {} does not exist; see `mooseng session ls`\n", listed["session"]);
         assert_eq!(failure(evict(&listed)), (Some(1), unknown));
     }
+    // The mount reconnects while the lock is still free. Its holder must not write again.
+    let script = "exec 3> lock 4> guarded; flock 3; read line; echo late >&4 && sync guarded";
+    let mut holder = Command::new("sh");
+    holder.args(["-c", script]).current_dir(evicted.point.path());
+    let mut holder =
+        KillOnDrop(holder.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("sh starts"));
+    let listed = wait_for("the mount has the lock", session, |session| session["locks"] == 1);
+    assert!(stdout(evict(&listed)).contains(" has ended"));
+    drop(holder.0.stdin.take());
+    assert!(!holder.0.wait().expect("wait").success());
+    assert_eq!(fs::read_to_string(path(&other, "guarded")).expect("read"), "");
 }
