@@ -9,6 +9,9 @@ use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// When to propose the end of an evicted session again. The group may have refused the first proposal.
+const EVICTION_RETRY: Duration = Duration::from_secs(2);
+
 /// How much longer than `span` the leader must wait until `span` has certainly passed on a client's clock.
 pub(super) fn drift_margin(span: Duration, drift_ppm: u32) -> Duration {
     // A slow client clock stretches the span by 1 / (1 - drift), and a fast leader clock measures that as
@@ -93,8 +96,9 @@ impl Contacts {
         spared: impl Fn(SessionId) -> bool,
     ) -> Vec<SessionId> {
         let is_due = |session: &SessionId, last_contact: &Instant| {
+            let in_flight = self.ending.contains(session) && now < *last_contact + EVICTION_RETRY;
             *last_contact + self.lifetime + self.grace <= now
-                || (self.evicted.contains(session) && !self.ending.contains(session))
+                || (self.evicted.contains(session) && !in_flight)
         };
         let over = self
             .last_contact
@@ -138,6 +142,7 @@ mod tests {
         assert!(!contacts.is_ending(SessionId(1)));
         assert_eq!(contacts.expire(at_second(6), 9, |_| false), [SessionId(1)]);
         assert_eq!(contacts.expire(at_second(7), 9, |_| false), [], "its expiry is already in flight");
+        assert_eq!(contacts.expire(at_second(8), 9, |_| false), [SessionId(1)], "it may have been refused");
         contacts.lead([SessionId(1)].into_iter(), at_second(8));
         assert!(!contacts.is_evicted(SessionId(1)), "a new leader forgets evictions");
     }
