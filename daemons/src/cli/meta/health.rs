@@ -6,7 +6,7 @@ use crate::cli::status::space_warning;
 use crate::http::{Metrics, Monitored};
 use crate::machine::RealEnv;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join};
+use futures::future::BoxFuture;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_net::proto::admin::{AdminClient, HealthReply, HealthRequest, SliceHealthCounts};
@@ -40,8 +40,9 @@ impl MetaRole {
 
     async fn status_and_health(&self) -> (Option<StatusReply>, Option<HealthReply>) {
         let admin = AdminClient::new(self.client.channel().clone());
-        let health = admin.health(&HealthRequest {}, self.env.clock().now() + STATUS_TIMEOUT);
-        let (status, health) = join(self.status(), health).await;
+        // An overloaded server runs only one call per connection.
+        let status = self.status().await;
+        let health = admin.health(&HealthRequest {}, self.env.clock().now() + STATUS_TIMEOUT).await;
         (status.ok(), health.ok())
     }
 

@@ -3,7 +3,7 @@
 
 use crate::cli::client::ClientSettings;
 use crate::machine::RealEnv;
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::admin::{AdminClient, HealthReply, HealthRequest, LeaderReport, MemberHealth};
@@ -13,6 +13,7 @@ use mooseng_net::proto::cluster::{
 };
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Asks the configured servers, the members that they name, and the members that only the leader knows.
 const ROUNDS: usize = 3;
@@ -45,19 +46,28 @@ impl MetaReplies {
         self.health.as_ref().ok()?.report.as_ref()
     }
 
-    async fn fetch(env: &RealEnv, address: Address, deadline: Instant) -> Self {
+    /// Also returns when the last reply arrived.
+    async fn fetch(env: &RealEnv, address: Address, deadline: Instant) -> (Self, Instant) {
         let channel = Channel::new(env, address.clone(), ChannelConfig::default());
         let (cluster, admin) = (ClusterClient::new(channel.clone()), AdminClient::new(channel));
-        let (status, health) =
-            join(cluster.status(&StatusRequest {}, deadline), admin.health(&HealthRequest {}, deadline))
-                .await;
+        // An overloaded server runs only one call per connection.
+        let status = cluster.status(&StatusRequest {}, deadline).await;
+        let health = admin.health(&HealthRequest {}, deadline).await;
         let mut replies = Self { address, status, health };
         // Each call counts one batch of slices.
         while replies.report().is_some_and(|report| report.counting) && env.clock().now() < deadline {
             let Ok(health) = admin.health(&HealthRequest {}, deadline).await else { break };
             replies.health = Ok(health);
         }
-        replies
+        (replies, env.clock().now())
+    }
+
+    /// Adds the time that the rest of the survey took to the age of the counts.
+    fn age_by(&mut self, elapsed: Duration) {
+        let report = self.health.as_mut().ok().and_then(|health| health.report.as_mut());
+        if let Some(counts) = report.and_then(|report| report.slices.as_mut()) {
+            counts.age_ms = counts.age_ms.saturating_add(elapsed.as_millis() as u64);
+        }
     }
 }
 
@@ -65,9 +75,13 @@ impl Survey {
     pub(super) async fn take(env: &RealEnv, settings: &ClientSettings) -> Self {
         let deadline = || env.clock().now() + settings.timeout;
         let (mut survey, mut addresses) = (Self::default(), settings.servers.clone());
+        let mut arrivals = Vec::new();
         for _ in 0..ROUNDS {
             let replies = addresses.into_iter().map(|address| MetaReplies::fetch(env, address, deadline()));
-            survey.servers.extend(join_all(replies).await);
+            for (replies, arrived) in join_all(replies).await {
+                survey.servers.push(replies);
+                arrivals.push(arrived);
+            }
             addresses = survey.unasked();
         }
         let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
@@ -78,6 +92,9 @@ impl Survey {
         });
         let replies = join_all(replies).await;
         survey.chunks = replies.into_iter().collect();
+        for (replies, arrived) in survey.servers.iter_mut().zip(arrivals) {
+            replies.age_by(env.clock().now().since(arrived));
+        }
         survey
     }
 

@@ -210,6 +210,9 @@ fn a_chunk_server_that_cannot_help_is_a_warning() {
     check(Level::Warning, "does not answer", |survey| {
         _ = survey.chunks.insert(102, Err(CallError::Deadline))
     });
+    check(Level::Warning, "has found 1 damaged part", |survey| {
+        survey.chunks.values_mut().flatten().for_each(|reply| reply.damaged = 1)
+    });
     check(Level::Warning, "has only 9 B free", |survey| report(survey).chunk_servers[0].free = 9);
     check(Level::Warning, "cannot be stored", |survey| report(survey).chunk_servers.clear());
 }

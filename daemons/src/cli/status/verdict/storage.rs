@@ -61,6 +61,10 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
             reply.parts,
             count(chunk.parts_expected, "part")
         ),
+        // With millions of slices, the counts take minutes to include new damage.
+        (ChunkServerLiveness::Alive, Some(Ok(reply))) if reply.damaged > 0 => {
+            format!("has found {}; check its disk", count(reply.damaged, "damaged part"))
+        }
         (ChunkServerLiveness::Alive, _) if chunk.free < FREE_BYTES_MIN => {
             format!("has only {} free; add space, or remove files", human_size(chunk.free))
         }
