@@ -175,6 +175,11 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("mounts", bug("write-ignores-flags", &["kept"])),
     ("mounts", bug("unwritten-time-not-shown", MOUNT_ORACLES)),
     ("mounts", bug("cache-outlives-its-leases", MOUNT_ORACLES)),
+    ("mounts", bug("absent-name-shown-to-all", &["mounts"])),
+    ("mounts", bug("xattr-names-of-a-user-cached-for-root", &["mounts"])),
+    ("mounts", bug("last-writer-decides-set-id", &["mounts"])),
+    ("mounts", bug("open-file-truncated-by-all", &["mounts"])),
+    ("mounts", bug("reopen-skips-permissions", &["mounts"])),
 ];
 
 /// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.

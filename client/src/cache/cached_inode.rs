@@ -7,6 +7,7 @@ use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, Caller, Op, Outcome, Permissions, Refusal, Target, XattrName,
     XattrNamespace,
 };
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -144,7 +145,7 @@ impl CachedInode {
             xattrs.bytes += 2 * bytes;
         }
         xattrs.non_root_names = Some(others);
-        if caller.is_root() {
+        if plant!("xattr-names-of-a-user-cached-for-root", caller.is_root(), true) {
             xattrs.names = Some(names.to_vec());
         }
     }

@@ -171,13 +171,14 @@ impl CacheTable {
 
     fn lookup(&self, caller: &Caller, parent: &CachedInode, name: &Name) -> Option<(Outcome, u64)> {
         let directory = parent.directory.as_ref()?;
-        if let Err(refusal) = parent.may(caller, Access::EXECUTE)? {
-            return Some((Err(refusal), parent.index));
-        }
-        match directory.find(name) {
-            NameState::Unknown => None,
-            NameState::Absent => Some((Err(Refusal::NotFound), parent.index)),
-            NameState::Present(inode) => {
+        match (parent.may(caller, Access::EXECUTE)?, directory.find(name)) {
+            (Err(refusal), NameState::Absent) => {
+                Some((Err(plant!("absent-name-shown-to-all", refusal, Refusal::NotFound)), parent.index))
+            }
+            (Err(refusal), _) => Some((Err(refusal), parent.index)),
+            (Ok(()), NameState::Unknown) => None,
+            (Ok(()), NameState::Absent) => Some((Err(Refusal::NotFound), parent.index)),
+            (Ok(()), NameState::Present(inode)) => {
                 let child = self.cached(inode)?;
                 Some((Ok(Answer::Attr(child.recent_attr(self.now)?)), parent.index.max(child.index)))
             }

@@ -234,7 +234,8 @@ impl FileState {
             (self.open_delegation, self.open_continues) = (delegation, piece.continues);
         }
         self.open.write(piece.offset, piece.bytes);
-        self.open_clears_set_id |= piece.clear_set_id;
+        let clears_set_id = self.open_clears_set_id || piece.clear_set_id;
+        self.open_clears_set_id = plant!("last-writer-decides-set-id", clears_set_id, piece.clear_set_id);
         self.open.bytes() - before
     }
 

@@ -330,7 +330,8 @@ impl<E: Env> Mount<E> {
 
     /// Truncates by path a file that is also open on this mount.
     pub(super) async fn resize(&self, caller: &Caller, inode: InodeId, to: u64) -> Result<(), FsError> {
-        let attr = attr(self.sessions.query(caller, &Query::Access { inode, access: Access::WRITE }).await?)?;
+        let access = plant!("open-file-truncated-by-all", Access::WRITE, Access::default());
+        let attr = attr(self.sessions.query(caller, &Query::Access { inode, access }).await?)?;
         Ok(self.open_files.open(inode, attr.class, (&attr).into()).truncate(to).await?)
     }
 }

@@ -12,7 +12,8 @@
 //! A change must increase the version, and makes the affected times unknown until they are next observed.
 //! Unaffected values must stay the same. Directory sizes are not compared.
 //!
-//! If several errors apply, the model accepts any of them, as POSIX does.
+//! If several errors apply, the model accepts any of them, as POSIX does. Only a lookup must check search
+//! permission first.
 
 mod class;
 pub mod contents;

@@ -1,5 +1,6 @@
 //! Checks the attributes in replies against the model, and learns the values that the system chooses.
 
+use super::permission::with_set_id_cleared;
 use super::{Expected, Model, NodeKey};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{AccessTime, Attr, FileKind};
@@ -27,6 +28,8 @@ pub(super) struct Observed {
     reads: BTreeSet<WallTime>,
     pub(super) mtime: Option<WallTime>,
     ctime: Option<WallTime>,
+    /// The next reply may show the set-id bits that a write clears, or not.
+    pub(super) is_set_id_uncertain: bool,
 }
 
 impl Observed {
@@ -121,7 +124,8 @@ impl Model {
         let node = self.node(key);
         same("kind", node.kind, attr.kind)?;
         same("links", links, attr.links)?;
-        same("mode", node.mode, attr.mode)?;
+        let known = |mode| if node.observed.is_set_id_uncertain { with_set_id_cleared(mode) } else { mode };
+        same("mode", known(node.mode), known(attr.mode))?;
         same("uid", node.uid, attr.uid)?;
         same("gid", node.gid, attr.gid)?;
         same("rdev", node.rdev, attr.rdev)?;
@@ -154,6 +158,7 @@ impl Model {
             reads: std::mem::take(&mut node.observed.reads),
             mtime: Some(attr.mtime),
             ctime: Some(attr.ctime),
+            is_set_id_uncertain: false,
         };
         Ok(())
     }

@@ -7,6 +7,11 @@ pub(super) const READ: u16 = 4;
 pub(super) const WRITE: u16 = 2;
 const SEARCH: u16 = 1;
 
+/// Clears set-uid, and set-gid if the group may execute the file.
+pub(super) fn with_set_id_cleared(mode: u16) -> u16 {
+    mode & if mode & 0o0010 == 0 { !0o4000 } else { !0o6000 }
+}
+
 impl Model {
     fn grants(&self, caller: &Caller, node: NodeKey, wanted: u16) -> bool {
         let node = &self.nodes[&node];
@@ -157,7 +162,7 @@ impl Model {
         {
             let node = self.live(*inode);
             let node = self.node(node);
-            node.mode &= if node.mode & 0o0010 == 0 { !0o4000 } else { !0o6000 };
+            node.mode = with_set_id_cleared(node.mode);
         }
     }
 
@@ -172,7 +177,7 @@ impl Model {
         let is_chown = change.uid.is_some() || change.gid.is_some();
         let written = change.size.is_some() && caller.uid != 0;
         if (is_chown && node.kind != FileKind::Directory) || written {
-            mode &= if mode & 0o0010 == 0 { !0o4000 } else { !0o6000 };
+            mode = with_set_id_cleared(mode);
         }
         mode
     }

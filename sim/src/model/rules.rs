@@ -79,8 +79,10 @@ impl Model {
     pub(super) fn refusals_of_query(&self, caller: &Caller, query: &Query) -> Vec<Refusal> {
         match query {
             Query::Lookup { parent, name } => self.directory_refusals(*parent, |parent| {
-                let missing = self.child(parent, name).map_or(vec![Refusal::NotFound], |_| vec![]);
-                [self.search_refusals(caller, parent), missing].concat()
+                // Without search permission, the reply must not reveal whether the name exists.
+                let denied = self.search_refusals(caller, parent);
+                let is_missing = denied.is_empty() && self.child(parent, name).is_none();
+                if is_missing { vec![Refusal::NotFound] } else { denied }
             }),
             Query::ReadDir { directory, .. } => {
                 self.directory_refusals(*directory, |directory| self.list_refusals(caller, directory))

@@ -175,6 +175,8 @@ pub struct Weights {
     /// Whether clients are mounts, and whether the mounts run concurrently.
     pub mounts: bool,
     pub concurrent: bool,
+    /// Probability in ppm that several users work through the mounts.
+    pub users_ppm: u32,
     pub clients_min: u64,
     pub clients_max: u64,
     /// Steps of all clients together.
@@ -219,6 +221,7 @@ impl Weights {
             chunk_servers_max: 0,
             mounts: false,
             concurrent: false,
+            users_ppm: 0,
             clients_min: 2,
             clients_max: 4,
             steps_min: 100,
@@ -273,6 +276,7 @@ impl Weights {
             chunk_servers_min: 3,
             chunk_servers_max: 4,
             mounts: true,
+            users_ppm: 200_000,
             steps_min: 60,
             steps_max: 240,
             operations: kinds::weights(kinds::MOUNT),
@@ -288,6 +292,8 @@ impl Weights {
         Self {
             story: "races".to_owned(),
             concurrent: true,
+            // Only the sequential model predicts refusals.
+            users_ppm: 0,
             bursts: vec![500_000, 950_000, 950_000],
             faults_max: 4,
             calm_machine: 700_000,

@@ -4,7 +4,7 @@ use super::super::record::RunRecord;
 use super::super::workload::StepError;
 use super::names::READ_AND_WRITE;
 use super::pages::PageCache;
-use super::{Generation, InFlight, MountClient, ROOT, is_uncertain};
+use super::{Generation, InFlight, MountClient, is_uncertain};
 use crate::lock;
 use crate::model::Expected;
 use crate::model::contents::{ChangeId, DataChange, Origin, SeenRead, Tick, bytes_of};
@@ -64,7 +64,11 @@ impl MountClient {
         // The kernel passes only regular files to this open.
         let is_file = match self.mounts.model(|model| model.is_file(inode)) {
             Some(is_file) => is_file,
-            None => self.mount.getattr(&ROOT, inode).await.is_ok_and(|attr| attr.kind == FileKind::Regular),
+            None => self
+                .mount
+                .getattr(&self.caller(), inode)
+                .await
+                .is_ok_and(|attr| attr.kind == FileKind::Regular),
         };
         if !is_file {
             return Err(StepError::Absent);
@@ -72,7 +76,7 @@ impl MountClient {
         let start = self.model_time();
         // Cached pages may be read from now on.
         self.record_read(inode);
-        let opened = self.mount.open_file(&ROOT, inode, READ_AND_WRITE).await;
+        let opened = self.mount.open_file(&self.caller(), inode, READ_AND_WRITE).await;
         self.check_open(inode, Access::READ.and(Access::WRITE), &opened)?;
         let opened = opened.map_err(|_| StepError::Absent)?;
         let open = self.keep_open(inode, opened.handle);
@@ -202,7 +206,7 @@ impl MountClient {
         let in_flight = self.begin_io(inode);
         let before = self.env.clock().wall();
         let shared = self.mounts.is_shared(inode, self.number);
-        let mode = WriteMode { append, ..WriteMode::default() };
+        let mode = WriteMode { append, drops_privileges: self.caller().uid != 0, ..WriteMode::default() };
         let written = self.mount.write(open.handle, offset, &bytes, mode).await;
         let after = self.env.clock().wall();
         if let Err(error) = &written {
@@ -250,7 +254,9 @@ impl MountClient {
         let (id, begun) =
             record.begin_change(inode, self.number, open.number, DataChange::Punch { offset, length });
         let in_flight = self.begin_io(inode);
-        if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Punch).await {
+        if let Err(error) =
+            self.mount.reserve(&self.caller(), open.handle, offset, length, Reserve::Punch).await
+        {
             return Err(self.close_failed(inode, "punch", &error).await);
         }
         in_flight.finish();
@@ -284,7 +290,7 @@ impl MountClient {
         let in_flight = self.begin_io(inode);
         let (source_at, target_at) = ((read.handle, from), (open.handle, offset));
         self.record_read(source);
-        let copied = match self.mount.copy_range(&ROOT, source_at, target_at, length).await {
+        let copied = match self.mount.copy_range(&self.caller(), source_at, target_at, length).await {
             Ok(copied) => copied,
             // A program would fall back to read and write, which other steps cover.
             Err(FsError::Refused(Refusal::Unsupported)) => {
@@ -313,7 +319,9 @@ impl MountClient {
         let grows = before < end || self.mounts.model.is_none();
         let id = grows.then(|| self.begin_resize(inode, DataChange::Lengthen { size: end }));
         let in_flight = self.begin_io(inode);
-        if let Err(error) = self.mount.reserve(&ROOT, open.handle, offset, length, Reserve::Grow).await {
+        if let Err(error) =
+            self.mount.reserve(&self.caller(), open.handle, offset, length, Reserve::Grow).await
+        {
             return Err(self.close_failed(inode, "reserve", &error).await);
         }
         in_flight.finish();
@@ -326,6 +334,7 @@ impl MountClient {
             self.finish_resize(inode, id);
             self.mounts.model(|model| model.truncate(self.number, inode, end));
         }
+        self.mounts.model(|model| model.modified(inode));
         Ok(())
     }
 
@@ -453,7 +462,7 @@ impl MountClient {
         let record = self.record();
         let files: Vec<InodeId> = record.contents(|contents| contents.files().collect());
         for inode in files {
-            match self.mount.getattr(&ROOT, inode).await {
+            match self.mount.getattr(&self.caller(), inode).await {
                 Ok(_) => {}
                 Err(error) if is_uncertain(&error) => return false,
                 Err(_) => continue,

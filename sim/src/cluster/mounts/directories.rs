@@ -1,18 +1,19 @@
 //! Directory listings through a mount, in full or a few entries per step.
 
 use super::super::workload::StepError;
-use super::{MountClient, ROOT, is_uncertain};
+use super::{MountClient, is_uncertain};
 use crate::lock;
 use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Access, Answer, Attr, Name, Query, Refusal};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
 
 /// Max pages read from one directory before the listing counts as endless.
 const PAGES_MAX: usize = 10_000;
 
 /// A listing in progress.
-#[derive(Clone, Copy)]
 pub(super) struct OpenListing {
+    /// The user who opened the directory, and who continues the listing.
+    caller: Caller,
     handle: HandleId,
     offset: u64,
 }
@@ -48,7 +49,7 @@ impl MountClient {
     }
 
     async fn begin_listing(&self, directory: InodeId) -> Result<HandleId, StepError> {
-        let opened = self.mount.opendir(&ROOT, directory, false).await;
+        let opened = self.mount.opendir(&self.caller(), directory, false).await;
         // Anything can be opened for reading; only a directory is listed.
         self.check_open(directory, Access::READ, &opened)?;
         let handle = opened.map_err(|_| StepError::Absent)?;
@@ -102,7 +103,8 @@ impl MountClient {
         if entry.inode == directory && directory != InodeId::ROOT {
             return Ok(());
         }
-        self.check_reply(&Query::Parent { directory }, &Ok(Answer::Parent(entry.inode)))
+        let verdict = self.mounts.model(|model| model.listed_parent(self.number, directory, entry.inode));
+        self.check(&("list", directory, entry), verdict)
     }
 
     /// Lists the whole directory and returns its entries.
@@ -135,10 +137,13 @@ impl MountClient {
     /// Continues a listing by one page, with attributes.
     pub(super) async fn list_next(&self, directory: InodeId, entries_max: usize) -> Result<(), StepError> {
         let existing = lock(&self.listed).remove(&directory);
-        let OpenListing { handle, offset } = match existing {
+        let OpenListing { caller, handle, offset } = match existing {
             Some(listed) => listed,
-            None => OpenListing { handle: self.begin_listing(directory).await?, offset: 0 },
+            None => {
+                OpenListing { caller: self.caller(), handle: self.begin_listing(directory).await?, offset: 0 }
+            }
         };
+        self.set_caller(&caller);
         self.record_read(directory);
         let page = self.mount.readdir_with_attributes(handle, offset, entries_max).await;
         let checked = self.check_page(
@@ -157,7 +162,7 @@ impl MountClient {
         match page.last() {
             None => self.end_listing(handle),
             Some((last, _)) => {
-                let listed = OpenListing { handle, offset: last.offset };
+                let listed = OpenListing { caller, handle, offset: last.offset };
                 lock(&self.listed).insert(directory, listed);
             }
         }
@@ -178,8 +183,9 @@ impl MountClient {
         listed.into_values().for_each(|listed| self.end_listing(listed.handle));
     }
 
-    /// Lists, looks up and stats every entry in the tree.
+    /// Lists, looks up and stats every entry in the tree, as root.
     pub(super) async fn check_tree(&self) {
+        self.set_caller(&Caller::ROOT);
         let mut open = vec![InodeId::ROOT];
         while let Some(directory) = open.pop() {
             if self.mounts.model(|model| model.has_given_up()) == Some(true) {

@@ -14,7 +14,7 @@ use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_client::mount::{AccessMode, FsError, HandleId};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Caller, FileKind};
+use mooseng_core::namespace::{Access, FileKind};
 use mooseng_core::probe;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -148,12 +148,12 @@ impl MountClient {
         if let Some(handle) = self.followed.with(inode, |file| file.handle) {
             return Ok(handle);
         }
-        if !self.mount.getattr(&Caller::ROOT, inode).await.is_ok_and(|attr| attr.kind == FileKind::Regular) {
+        if !self.mount.getattr(&self.caller(), inode).await.is_ok_and(|attr| attr.kind == FileKind::Regular) {
             return Err(StepError::Absent);
         }
         self.record_read(inode);
         let mode = AccessMode { read: true, ..AccessMode::default() };
-        let opened = self.mount.open_file(&Caller::ROOT, inode, mode).await;
+        let opened = self.mount.open_file(&self.caller(), inode, mode).await;
         if opened.as_ref().is_ok_and(|opened| !opened.keep_cache) {
             self.pages().invalidate(inode);
         }

@@ -35,9 +35,6 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// All steps of mounts run as root.
-static ROOT: Caller = Caller::ROOT;
-
 /// Delay between attempts to mount.
 const MOUNT_PAUSE: Duration = Duration::from_millis(100);
 /// The client number of the mount that runs the final check.
@@ -110,6 +107,8 @@ pub(super) struct MountClient {
     /// A longer append may be torn by another one.
     append_bytes_max: u32,
     mount: Mount<SimEnv>,
+    /// The user who runs the current step. All users share the open files, as if they had inherited them.
+    caller: Mutex<Caller>,
     open: Mutex<BTreeMap<InodeId, OpenHandle>>,
     listed: Mutex<BTreeMap<InodeId, OpenListing>>,
     /// Models the kernel's page cache.
@@ -199,11 +198,21 @@ impl MountClient {
             write_bytes_max,
             append_bytes_max,
             mount,
+            caller: Mutex::new(Caller::ROOT),
             open,
             listed,
             pages,
             followed,
         }
+    }
+
+    fn caller(&self) -> Caller {
+        lock(&self.caller).clone()
+    }
+
+    fn set_caller(&self, caller: &Caller) {
+        *lock(&self.caller) = caller.clone();
+        self.mounts.model(|model| model.set_caller(caller));
     }
 
     fn trace(&self, what: impl FnOnce() -> String) {
@@ -320,6 +329,7 @@ impl MountClient {
             return Ok(());
         }
         let _traced = self.mounts.monitor.trace_file(self.number, step);
+        self.set_caller(&step.caller);
         let act = self.act(&step.action, step.label);
         match step.within.filter(|_| !self.mounts.monitor.is_healed()) {
             None => act.await,

@@ -1,7 +1,7 @@
 //! Namespace and attribute operations through a mount.
 
 use super::super::workload::StepError;
-use super::{MountClient, ROOT};
+use super::MountClient;
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
 use mooseng_client::mount::{AccessMode, FsError};
 use mooseng_core::env::sleep;
@@ -30,11 +30,12 @@ impl MountClient {
 
     pub(super) async fn lookup(&self, parent: InodeId, name: Name) -> Result<InodeId, StepError> {
         let query = Query::Lookup { parent, name: name.clone() };
-        Ok(self.query_attr(query, self.mount.lookup(&ROOT, parent, name)).await?.inode)
+        Ok(self.query_attr(query, self.mount.lookup(&self.caller(), parent, name)).await?.inode)
     }
 
     pub(super) async fn getattr(&self, inode: InodeId) -> Result<u64, StepError> {
-        let attr = self.query_attr(Query::GetAttr { inode }, self.mount.getattr(&ROOT, inode)).await?;
+        let attr =
+            self.query_attr(Query::GetAttr { inode }, self.mount.getattr(&self.caller(), inode)).await?;
         Ok(attr.size)
     }
 
@@ -66,7 +67,13 @@ impl MountClient {
         }
     }
 
-    async fn act_on_change(&self, op: Op, label: Option<u32>) -> Result<(), StepError> {
+    async fn act_on_change(&self, mut op: Op, label: Option<u32>) -> Result<(), StepError> {
+        let caller = self.caller();
+        if let Op::Mkdir { uid, gid, .. } | Op::Symlink { uid, gid, .. } | Op::Mknod { uid, gid, .. } =
+            &mut op
+        {
+            (*uid, *gid) = (caller.uid, caller.gid);
+        }
         match op {
             Op::Create { parent, name, mode, .. } => self.create(parent, name, mode).await,
             Op::SetAttr { inode, change } => self.setattr(inode, change).await,
@@ -75,7 +82,7 @@ impl MountClient {
                 self.copy((source, source_offset), (inode, offset), length).await
             }
             _ => {
-                let answer = self.change(op.clone(), self.mount.change(&ROOT, &op), Answer::clone).await?;
+                let answer = self.change(op.clone(), self.mount.change(&caller, &op), Answer::clone).await?;
                 if let (Some(label), Answer::Attr(attr)) = (label, answer) {
                     self.mounts.monitor.record.created(label, attr.inode);
                 }
@@ -85,24 +92,24 @@ impl MountClient {
     }
 
     async fn act_on_query(&self, query: Query) -> Result<(), StepError> {
-        let mount = &self.mount;
+        let (mount, caller) = (&self.mount, &self.caller());
         if let Query::Access { inode, access } = query {
-            return self.check_open(inode, access, &mount.access(&ROOT, inode, access).await);
+            return self.check_open(inode, access, &mount.access(caller, inode, access).await);
         }
         let call = async {
             Ok(match query.clone() {
-                Query::Lookup { parent, name } => Answer::Attr(mount.lookup(&ROOT, parent, name).await?),
-                Query::GetAttr { inode } => Answer::Attr(mount.getattr(&ROOT, inode).await?),
+                Query::Lookup { parent, name } => Answer::Attr(mount.lookup(caller, parent, name).await?),
+                Query::GetAttr { inode } => Answer::Attr(mount.getattr(caller, inode).await?),
                 Query::Parent { directory } => {
-                    Answer::Parent(mount.lookup_parent(&ROOT, directory).await?.inode)
+                    Answer::Parent(mount.lookup_parent(caller, directory).await?.inode)
                 }
                 Query::ReadLink { inode } => {
                     self.record_read(inode);
-                    Answer::Target(mount.readlink(&ROOT, inode).await?)
+                    Answer::Target(mount.readlink(caller, inode).await?)
                 }
-                Query::GetXattr { inode, name } => Answer::Value(mount.getxattr(&ROOT, inode, name).await?),
+                Query::GetXattr { inode, name } => Answer::Value(mount.getxattr(caller, inode, name).await?),
                 Query::ListXattr { inode } => {
-                    let listed = mount.listxattr(&ROOT, inode).await?;
+                    let listed = mount.listxattr(caller, inode).await?;
                     let names = listed.split(|byte| *byte == 0).filter(|name| !name.is_empty());
                     Answer::XattrNames(
                         names.map(|name| XattrName::new(name.to_vec())).collect::<Result<_, _>>()?,
@@ -116,9 +123,9 @@ impl MountClient {
 
     /// Creates a file and leaves it open.
     async fn create(&self, parent: InodeId, name: Name, mode: u16) -> Result<(), StepError> {
-        let (uid, gid) = (ROOT.uid, ROOT.gid);
-        let op = Op::Create { parent, name: name.clone(), mode, uid, gid };
-        let call = self.mount.create(&ROOT, (parent, name), mode, READ_AND_WRITE, true);
+        let caller = self.caller();
+        let op = Op::Create { parent, name: name.clone(), mode, uid: caller.uid, gid: caller.gid };
+        let call = self.mount.create(&caller, (parent, name), mode, READ_AND_WRITE, true);
         let (attr, handle) = self.change(op, call, |(attr, _)| Answer::Attr(*attr)).await?;
         self.keep_open(attr.inode, handle);
         Ok(())
@@ -130,7 +137,8 @@ impl MountClient {
         let change = AttrChange { by_handle: open.is_some(), ..change };
         let op = Op::SetAttr { inode, change };
         let truncation = change.size.map(|size| self.begin_truncate(inode, size));
-        let call = self.mount.setattr(&ROOT, inode, open.map(|open| open.handle), change);
+        let caller = self.caller();
+        let call = self.mount.setattr(&caller, inode, open.map(|open| open.handle), change);
         self.change(op, call, |attr| Answer::Attr(*attr)).await?;
         if let Some(id) = truncation {
             self.finish_resize(inode, id);

@@ -16,7 +16,7 @@ pub(super) type Names = Vec<(Name, Option<InodeId>)>;
 struct PossibleState {
     model: Model,
     /// Changes that may still take effect.
-    in_flight: Vec<(NodeKey, Op)>,
+    in_flight: Vec<(NodeKey, Caller, Op)>,
 }
 
 impl PossibleState {
@@ -28,9 +28,9 @@ impl PossibleState {
         while next < all.len() && all.len() <= CANDIDATES_MAX {
             for number in 0..all[next].in_flight.len() {
                 let mut later = all[next].clone();
-                let (key, op) = later.in_flight.remove(number);
+                let (key, caller, op) = later.in_flight.remove(number);
                 // Cannot fail, because there is no reply to check.
-                let _ = later.model.apply_as(None, &Caller::ROOT, key, &op, None);
+                let _ = later.model.apply_as(None, &caller, key, &op, None);
                 if known.insert(later.fingerprint()) {
                     all.push(later);
                 }
@@ -41,7 +41,7 @@ impl PossibleState {
     }
 
     fn fingerprint(&self) -> (u128, Vec<NodeKey>) {
-        (self.model.fingerprint(), self.in_flight.iter().map(|(key, _)| *key).collect())
+        (self.model.fingerprint(), self.in_flight.iter().map(|(key, ..)| *key).collect())
     }
 }
 
@@ -65,10 +65,22 @@ impl Candidates {
     }
 
     /// Applies a completed change, ordered before or after each in-flight change.
-    pub(super) fn change(&mut self, op: &Op, observed: &Outcome) -> Result<(), Expected> {
+    pub(super) fn change(&mut self, caller: &Caller, op: &Op, observed: &Outcome) -> Result<(), Expected> {
         let key = self.next_key();
         let expanded = Self::expand(&self.all);
-        self.retain_matching(expanded, |model| model.apply_as(None, &Caller::ROOT, key, op, Some(observed)))
+        self.retain_matching(expanded, |model| model.apply_as(None, caller, key, op, Some(observed)))
+    }
+
+    /// Clears a file's set-id bits, before or after each in-flight change.
+    pub(super) fn clear_set_id(&mut self, file: InodeId) {
+        if self.all.iter().all(|candidate| candidate.in_flight.is_empty()) {
+            return self.all.iter_mut().for_each(|candidate| candidate.model.clear_set_id(file));
+        }
+        let cleared = self.retain_matching(Self::expand(&self.all), |model| {
+            model.clear_set_id(file);
+            Ok(())
+        });
+        assert_eq!(cleared, Ok(()), "there is no reply to check");
     }
 
     /// Checks the reply to a query. A candidate that predicts the whole reply leaves its changes in flight.
@@ -101,9 +113,9 @@ impl Candidates {
     }
 
     /// Records a change that may take effect at any time, or never.
-    pub(super) fn mark_uncertain(&mut self, op: &Op) {
+    pub(super) fn mark_uncertain(&mut self, caller: &Caller, op: &Op) {
         let key = self.next_key();
-        self.all.iter_mut().for_each(|candidate| candidate.in_flight.push((key, op.clone())));
+        self.all.iter_mut().for_each(|candidate| candidate.in_flight.push((key, caller.clone(), op.clone())));
     }
 
     fn retain_matching(
@@ -135,6 +147,10 @@ impl Candidates {
 
     pub(super) fn data_may_change(&mut self, file: InodeId) {
         self.all.iter_mut().for_each(|candidate| candidate.model.data_may_change(file));
+    }
+
+    pub(super) fn mark_set_id_uncertain(&mut self, file: InodeId) {
+        self.all.iter_mut().for_each(|candidate| candidate.model.mark_set_id_uncertain(file));
     }
 
     /// Could this unknown id belong to an inode whose creation got no reply?

@@ -18,6 +18,8 @@ struct BufferedWrite {
     at: Option<Span>,
     /// Another mount has set the mtime since. That mtime wins if this write was committed first.
     overtaken: bool,
+    /// Another mount may have set the mode since, without this mount's knowledge.
+    precedes_chmod: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -101,7 +103,8 @@ impl Lengths {
     }
 
     pub(super) fn write(&mut self, mount: usize, file: InodeId, end: u64, at: Span) {
-        self.file(file).buffered.push(BufferedWrite { mount, end, at: Some(at), overtaken: false });
+        let write = BufferedWrite { mount, end, at: Some(at), overtaken: false, precedes_chmod: false };
+        self.file(file).buffered.push(write);
     }
 
     /// Truncates the file, including the mount's own buffered writes.
@@ -140,6 +143,20 @@ impl Lengths {
             .iter_mut()
             .filter(|buffered| buffered.mount == mount)
             .for_each(|buffered| buffered.at = to);
+    }
+
+    /// Records a chmod through `mount`, or through any mount if that is `None`.
+    pub(super) fn set_mode(&mut self, mount: Option<usize>, file: InodeId) {
+        for buffered in &mut self.file(file).buffered {
+            buffered.precedes_chmod |= Some(buffered.mount) != mount;
+        }
+    }
+
+    /// Must this mount show the effect of every write on the set-id bits? A buffered write clears them on its own
+    /// mount at once, and on the others with its commit.
+    pub(super) fn is_set_id_known(&self, mount: usize, file: InodeId) -> bool {
+        let is_known = |buffered: &BufferedWrite| buffered.mount == mount && !buffered.precedes_chmod;
+        self.0.get(&file).is_none_or(|file| !file.uncertain && file.buffered.iter().all(is_known))
     }
 
     pub(super) fn flush(&mut self, mount: usize, file: InodeId) -> bool {

@@ -3,8 +3,8 @@
 //! access times ([`reads`]), and listings that span calls ([`listings`]).
 //!
 //! If a namespace change gets no reply, the model tracks both outcomes ([`candidates`]). If a data change
-//! gets no reply, it stops checking that file's size, mtime and contents. [`super::contents`] still checks
-//! reads of the file.
+//! gets no reply, it stops checking that file's size, mtime, set-id bits and contents. [`super::contents`]
+//! still checks reads of the file.
 
 mod candidates;
 mod images;
@@ -18,6 +18,7 @@ mod tests;
 pub use images::Generation;
 pub use lengths::Span;
 
+use super::permission::with_set_id_cleared;
 use super::{Expected, Model, ModelLimits};
 use candidates::{Candidates, Names};
 use images::ExactContents;
@@ -32,6 +33,8 @@ use reads::AtimeModel;
 
 /// The expected view of each mount. Mounts are identified by number.
 pub struct MountModel {
+    /// The user who makes the current call.
+    caller: Caller,
     candidates: Candidates,
     lengths: Lengths,
     images: ExactContents,
@@ -48,7 +51,19 @@ fn strip_attr(attr: &Attr) -> Attr {
 impl MountModel {
     pub fn new(limits: impl Into<ModelLimits>) -> Self {
         let (lengths, images, reads, listings) = Default::default();
-        Self { candidates: Candidates::new(limits.into()), lengths, images, reads, listings }
+        Self {
+            caller: Caller::ROOT,
+            candidates: Candidates::new(limits.into()),
+            lengths,
+            images,
+            reads,
+            listings,
+        }
+    }
+
+    /// Sets the user who makes the following calls. At first that is root.
+    pub fn set_caller(&mut self, caller: &Caller) {
+        self.caller = caller.clone();
     }
 
     /// True if the model stopped checking because too many outcomes are uncertain.
@@ -73,7 +88,7 @@ impl MountModel {
             self.set_atime(mount, op);
         }
         let observed = self.check_attr(mount, observed)?;
-        self.candidates.change(&stripped, &observed)?;
+        self.candidates.change(&self.caller, &stripped, &observed)?;
         self.listings.refresh(&self.candidates);
         Ok(())
     }
@@ -88,19 +103,42 @@ impl MountModel {
         if let Op::SetAttr { inode, change: AttrChange { atime: Some(_), .. } } = op {
             self.reads.mark_uncertain(*inode);
         }
+        if let Op::SetAttr { inode, change: AttrChange { mode: Some(_), .. } } = op {
+            self.lengths.set_mode(None, *inode);
+        }
         let stripped = self.strip_op(op);
-        self.candidates.mark_uncertain(&stripped);
+        self.candidates.mark_uncertain(&self.caller, &stripped);
         self.listings.refresh(&self.candidates);
     }
 
     /// Checks the reply to a query.
     pub fn answered(&mut self, mount: usize, query: &Query, observed: &Outcome) -> Result<(), Expected> {
+        self.answered_as(&self.caller.clone(), mount, query, observed)
+    }
+
+    /// Checks the entry `..` of a listing, which needs no search permission.
+    pub fn listed_parent(
+        &mut self,
+        mount: usize,
+        directory: InodeId,
+        parent: InodeId,
+    ) -> Result<(), Expected> {
+        self.answered_as(&Caller::ROOT, mount, &Query::Parent { directory }, &Ok(Answer::Parent(parent)))
+    }
+
+    fn answered_as(
+        &mut self,
+        caller: &Caller,
+        mount: usize,
+        query: &Query,
+        observed: &Outcome,
+    ) -> Result<(), Expected> {
         // A listing may be the first to reveal an inode whose creation got no reply.
         if self.candidates.may_be_unobserved_inode(query.inode()) {
             return Ok(());
         }
         let observed = self.check_attr(mount, observed)?;
-        self.candidates.check_query(|model| model.check_query(query, &observed))
+        self.candidates.check_query(|model| model.check_query_as(caller, query, &observed))
     }
 
     /// Checks the result of opening a file or directory.
@@ -112,8 +150,8 @@ impl MountModel {
     ) -> Result<(), Expected> {
         let query = Query::Access { inode, access };
         self.candidates.check_query(|model| match observed {
-            Err(reason) => model.check_query(&query, &Err(reason)),
-            Ok(()) => match model.refusals_of_query(&Caller::ROOT, &query) {
+            Err(reason) => model.check_query_as(&self.caller, &query, &Err(reason)),
+            Ok(()) => match model.refusals_of_query(&self.caller, &query) {
                 reasons if reasons.is_empty() => Ok(()),
                 reasons => Err(Expected::Refused(reasons)),
             },
@@ -124,6 +162,14 @@ impl MountModel {
     pub fn wrote(&mut self, mount: usize, file: InodeId, offset: u64, bytes: &[u8], at: Span) {
         self.images.write(mount, file, self.lengths.is_sole_writer(mount, file), offset, bytes);
         self.lengths.write(mount, file, offset + bytes.len() as u64, at);
+        self.modified(file);
+    }
+
+    /// Records a call that may modify the contents. It clears the set-id bits unless the caller is root.
+    pub fn modified(&mut self, file: InodeId) {
+        if self.caller.uid != 0 {
+            self.candidates.clear_set_id(file);
+        }
     }
 
     /// Records a read at `at`, by the mount's clock. This may become the access time.
@@ -143,6 +189,7 @@ impl MountModel {
         self.flushed(mount, file);
         self.images.punch(mount, file, self.lengths.is_sole_writer(mount, file), offset, length);
         self.lengths.punch(mount, file);
+        self.modified(file);
     }
 
     /// Records a copy, which commits the mount's earlier writes to the target.
@@ -161,6 +208,7 @@ impl MountModel {
         if copied > 0 {
             self.flushed(mount, file);
             self.lengths.cover(mount, file, offset + copied);
+            self.modified(file);
         }
         let copied = self.images.copy(mount, source, (file, offset), known, copied);
         copied.map_err(Expected::Reply)
@@ -246,6 +294,9 @@ impl MountModel {
         if let Some(size) = change.size {
             self.truncate(mount, *inode, size);
         }
+        if change.mode.is_some() {
+            self.lengths.set_mode(Some(mount), *inode);
+        }
         match change.mtime {
             Some(NewTime::At(time)) => self.lengths.set_time(mount, *inode, Some(time)),
             Some(NewTime::Now) => self.lengths.set_time(mount, *inode, None),
@@ -266,12 +317,16 @@ impl MountModel {
         }
     }
 
-    /// Removes the file size and access time from a `SetAttr`.
+    /// Clears the file size and access time in a `SetAttr`, as in replies. [`Model`] still checks the permission to
+    /// set them.
     fn strip_op(&self, op: &Op) -> Op {
         match op {
             Op::SetAttr { inode, change } => {
-                let size = change.size.filter(|_| !self.is_file(*inode));
-                Op::SetAttr { inode: *inode, change: AttrChange { size, atime: None, ..*change } }
+                let size = change.size.map(|size| if self.is_file(*inode) { 0 } else { size });
+                let atime = change
+                    .atime
+                    .map(|time| if time == NewTime::Now { time } else { NewTime::At(WallTime(0)) });
+                Op::SetAttr { inode: *inode, change: AttrChange { size, atime, ..*change } }
             }
             op => op.clone(),
         }
@@ -285,6 +340,9 @@ impl MountModel {
             if self.lengths.may_change(attr.inode) {
                 self.candidates.data_may_change(attr.inode);
             }
+            if !self.lengths.is_set_id_known(mount, attr.inode) {
+                self.candidates.mark_set_id_uncertain(attr.inode);
+            }
             self.lengths.observe(mount, attr).map_err(Expected::Reply)?;
         }
         Ok(Ok(Answer::Attr(strip_attr(attr))))
@@ -296,6 +354,21 @@ impl Model {
     fn data_may_change(&mut self, file: InodeId) {
         if let Some(node) = self.find(file) {
             self.node(node).observed.forget();
+        }
+    }
+
+    fn clear_set_id(&mut self, file: InodeId) {
+        let Some(node) = self.find(file) else { return };
+        let node = self.node(node);
+        if node.mode != with_set_id_cleared(node.mode) {
+            node.mode = with_set_id_cleared(node.mode);
+            node.observed.forget();
+        }
+    }
+
+    fn mark_set_id_uncertain(&mut self, file: InodeId) {
+        if let Some(node) = self.find(file) {
+            self.node(node).observed.is_set_id_uncertain = true;
         }
     }
 

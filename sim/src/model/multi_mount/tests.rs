@@ -68,6 +68,42 @@ fn uncertain_change_may_apply_late_but_never_reverts() {
     assert!(model.answered(1, &lookup("b"), &gone).is_err());
 }
 
+const USER: Caller = Caller { uid: 7, gid: 7, groups: Vec::new() };
+
+#[test]
+fn refusals_depend_on_the_caller() {
+    let mut model = with_a_file();
+    model.set_caller(&USER);
+    assert_eq!(model.opened(file(2), Access::READ, Ok(())), Ok(()));
+    assert!(model.opened(file(2), Access::WRITE, Ok(())).is_err());
+    let truncate =
+        Op::SetAttr { inode: file(2), change: AttrChange { size: Some(5), ..AttrChange::default() } };
+    assert_eq!(model.changed(0, &truncate, &Err(Refusal::AccessDenied)), Ok(()));
+    model.mark_op_uncertain(&unlink(InodeId::ROOT, "a"));
+    model.set_caller(&Caller::ROOT);
+    assert!(model.answered(0, &lookup("a"), &Err(Refusal::NotFound)).is_err(), "the unlink is refused");
+}
+
+#[test]
+fn a_write_by_a_user_clears_set_id_bits_locally_at_once_and_remotely_after_commit() {
+    let accepts = |mount, is_flushed, mode| {
+        let mut model = with_a_file();
+        let change = AttrChange { mode: Some(0o6777), ..AttrChange::default() };
+        let changed = shows(Attr { mode: 0o6777, ..regular(2, 1, 2) });
+        assert_eq!(model.changed(0, &Op::SetAttr { inode: file(2), change }, &changed), Ok(()));
+        model.set_caller(&USER);
+        model.wrote(0, file(2), 0, &[7], span(0, 0));
+        if is_flushed {
+            model.flushed(0, file(2));
+        }
+        let attr = Attr { mode, size: 1, mtime: WallTime(0), ..regular(2, 1, 3) };
+        model.answered(mount, &lookup("a"), &shows(attr)).is_ok()
+    };
+    assert!(accepts(0, false, 0o777) && !accepts(0, false, 0o6777));
+    assert!(accepts(1, false, 0o777) && accepts(1, false, 0o6777) && !accepts(1, false, 0o6755));
+    assert!(accepts(1, true, 0o777) && !accepts(1, true, 0o6777));
+}
+
 #[test]
 fn observed_version_may_include_an_uncertain_change() {
     let root = Query::GetAttr { inode: InodeId::ROOT };

@@ -1,14 +1,17 @@
 //! Draws the workload of mounts. All mounts reuse the same few names and files, so each sees the others'
 //! changes.
 
+mod users;
+
 use super::super::{Action, Plan, Step, StepPath, Weights};
 use super::kinds::{self, MOUNT, MOUNT_EXTRAS, MountStep};
 use super::{Pace, fsync_or_close, random_subset};
-use mooseng_core::namespace::{AttrChange, InodeFlags, NewTime, Op, RenameMode};
+use mooseng_core::namespace::{AttrChange, Caller, InodeFlags, NewTime, Op, RenameMode};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
+use users::Users;
 
 /// Directories created at the start; `""` is the root.
 const DIRECTORIES: [&str; 3] = ["", "d1", "d2"];
@@ -29,16 +32,21 @@ pub(super) fn adjust_knobs(plan: &mut Plan, rng: &mut impl Rng) {
 pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
     let mut rng = random::stream(seed, "plan: mounts", 0, 0);
     let mounts = rng.between(weights.clients_min, weights.clients_max) as usize;
+    let users = Users::draw(seed, weights);
     let actions = rng.between(weights.steps_min, weights.steps_max);
+    // The scenes of users take the place of a third of the other steps.
+    let actions = if users.is_some() { actions * 2 / 3 } else { actions };
     let (kinds, kind_weights) = random_subset(&weights.operations, &mut rng);
     let pace = Pace::draw(weights, actions, 1, &mut rng);
     let interrupted = *rng.pick(&[0, 0, 0, 20_000]);
     let files = rng.between(1, NAMES);
     let extras: Vec<_> = MOUNT_EXTRAS.iter().map(|extra| (extra, extra.rate(seed))).collect();
     let (last_due, is_concurrent) = (vec![0; mounts], weights.concurrent);
+    let (steps, caller) = (vec![Vec::new(); mounts], Caller::ROOT);
     let mut draw =
-        MountDraw { mounts: vec![Vec::new(); mounts], due: 0, last_due, files, labels: 0, is_concurrent };
+        MountDraw { mounts: steps, due: 0, last_due, files, labels: 0, is_concurrent, users, caller };
     draw.begin(&mut rng);
+    draw.open_directories();
     for number in 0..actions {
         let mut rng = random::stream(seed, "plan: mount step", 0, number);
         draw.due += pace.wait_micros(&mut rng);
@@ -46,6 +54,7 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         let within = rng.chance(interrupted).then_some(timeout);
         let mount = rng.below(mounts as u64) as usize;
         let before = draw.mounts[mount].len();
+        draw.caller = draw.users.as_mut().map_or(Caller::ROOT, Users::caller);
         match kinds::find(MOUNT, kinds[rng.weighted(&kind_weights)]) {
             MountStep::One(action) => draw.push(mount, action(&draw, &mut rng)),
             MountStep::Scene(scene) => scene(&mut draw, mount, &mut rng),
@@ -53,6 +62,8 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
         if let [only] = &mut draw.mounts[mount][before..] {
             only.within = within;
         }
+        draw.caller = Caller::ROOT;
+        draw.add_user_scene(mount, random::stream(seed, "plan: user scene", 0, number));
         for (extra, rate) in &extras {
             if let Some(mut rng) = extra.follows(seed, *rate, number) {
                 (extra.draw)(&mut draw, mount, &mut rng);
@@ -78,14 +89,21 @@ pub(in crate::plan) struct MountDraw {
     /// The number of labeled directories. A label still refers to its directory after a rename or removal.
     labels: u32,
     is_concurrent: bool,
+    /// `None` if root runs all steps.
+    users: Option<Users>,
+    /// The user who runs the next steps.
+    caller: Caller,
 }
 
 impl MountDraw {
-    fn push(&mut self, mount: usize, action: Action) {
+    fn push(&mut self, mount: usize, mut action: Action) {
+        if let Some(users) = &mut self.users {
+            users.vary_mode(&mut action);
+        }
         let wait = Duration::from_micros(self.due - std::mem::replace(&mut self.last_due[mount], self.due));
         let label = matches!(action, Action::Change(Op::Mkdir { .. })).then_some(self.labels);
         self.labels += u32::from(label.is_some());
-        self.mounts[mount].push(Step { label, ..Step::after(wait, action) });
+        self.mounts[mount].push(Step { label, caller: self.caller.clone(), ..Step::after(wait, action) });
     }
 
     /// Like `push`, but delayed so that the earlier steps have probably finished.
