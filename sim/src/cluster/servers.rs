@@ -125,7 +125,10 @@ impl MetaServers {
 
     /// The session configuration of client `number` (from 0).
     pub(super) fn session_config(&self, plan: &Plan, number: usize) -> SessionConfig {
-        let servers = self.addresses();
+        let mut servers = self.addresses();
+        if plan.clients.get(number).into_iter().flatten().any(|step| step.action.join_ms().is_some()) {
+            servers.truncate(self.voters);
+        }
         let queue_frames_max = plan.knobs.rpc_queue_frames_max as usize;
         SessionConfig {
             channel: ChannelConfig {

@@ -21,6 +21,7 @@ use mooseng_core::namespace::{Caller, Op};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// State shared by all incarnations of a client. After a crash, it continues with its next step.
 pub(super) struct Client {
@@ -38,6 +39,8 @@ pub(super) struct Client {
     progress: Mutex<ClientProgress>,
     /// Held while opening the session, which all workers share.
     opening: futures::lock::Mutex<()>,
+    /// Held during a `wait-until`, which delays all workers.
+    waiting: futures::lock::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -80,8 +83,8 @@ impl Client {
     ) -> Self {
         let steps = plan.clients[number].clone();
         let workers = plan.knobs.concurrent_steps;
-        let (progress, opening) = (Mutex::default(), futures::lock::Mutex::default());
-        Self { number, steps, config, monitor, operator, data, mounts, workers, progress, opening }
+        let (progress, opening, waiting) = Default::default();
+        Self { number, steps, config, monitor, operator, data, mounts, workers, progress, opening, waiting }
     }
 
     pub(super) fn session(&self) -> Option<SessionId> {
@@ -112,8 +115,38 @@ impl Client {
         self.progress().idle
     }
 
+    /// Returns the next step that uses the file system, once it is due. Runs the other steps before it.
+    pub(super) async fn next_step(&self, env: &SimEnv) -> Option<&Step> {
+        loop {
+            drop(self.waiting.lock().await);
+            let step = self.take_step()?;
+            if !step.wait.is_zero() {
+                sleep(env, step.wait).await;
+            }
+            match step.action {
+                Action::Join { .. } => {}
+                Action::WaitUntil { ms } => {
+                    let _waiting = self.waiting.lock().await;
+                    self.sleep_until(env, ms).await;
+                }
+                Action::AddServer { .. } if self.monitor.is_healed() => {}
+                Action::AddServer { server } => self.operator.add(server),
+                Action::RemoveServer { server } => {
+                    self.operator.remove(env, server, || self.monitor.is_healed()).await;
+                }
+                _ => return Some(step),
+            }
+        }
+    }
+
+    /// Sleeps until `ms` after the start of the run.
+    async fn sleep_until(&self, env: &SimEnv, ms: u32) {
+        let until = Instant::ZERO + Duration::from_millis(ms.into());
+        sleep(env, until.since(self.monitor.record.now())).await;
+    }
+
     /// Takes the next step and records its start time.
-    pub(super) fn next_step(&self) -> Option<&Step> {
+    fn take_step(&self) -> Option<&Step> {
         let mut progress = self.progress();
         let step = self.steps.get(progress.begun.len())?;
         progress.begun.push(self.monitor.record.now());
@@ -137,6 +170,9 @@ impl Client {
             (progress.session.take(), std::mem::take(&mut progress.open), progress.mount.take())
         };
         drop((session, open, mount));
+        if let Some(ms) = self.steps.iter().find_map(|step| step.action.join_ms()) {
+            self.sleep_until(&env, ms).await;
+        }
         let data = self.data(&env);
         if let (Some(_), Some(data)) = (&self.mounts, &data) {
             self.run_as_mount(&env, data).await;
@@ -151,17 +187,9 @@ impl Client {
 
     /// Takes and runs steps until none are left.
     async fn worker(&self, env: &SimEnv, files: Option<&ClientFiles>) {
-        while let Some(step) = self.next_step() {
-            if !step.wait.is_zero() {
-                sleep(env, step.wait).await;
-            }
+        while let Some(step) = self.next_step(env).await {
             match step.action {
                 Action::Leave => self.leave().await,
-                Action::AddServer { .. } if self.monitor.is_healed() => {}
-                Action::AddServer { server } => self.operator.add(server),
-                Action::RemoveServer { server } => {
-                    self.operator.remove(env, server, || self.monitor.is_healed()).await;
-                }
                 _ => self.execute(env, files, step).await,
             }
         }

@@ -4,6 +4,7 @@
 mod faults;
 mod files;
 pub(super) mod kinds;
+mod late_client;
 mod mounts;
 mod probes;
 mod races;
@@ -12,9 +13,10 @@ mod spares;
 mod steps;
 mod stripes;
 
-use super::{Action, DataKnobs, FaultBudget, Knobs, Plan, StepPath, Topology, Weights};
+use super::{Action, DataKnobs, FaultBudget, Knobs, Plan, Step, StepPath, Topology, Weights};
 use crate::machine::MachineConfig;
 use mooseng_core::random::{self, Rng};
+use std::time::Duration;
 
 /// Shorter journal segments occur only in simulation: the largest change does not fit in them.
 const LONG_SEGMENT_BYTES: u64 = 256 << 10;
@@ -66,9 +68,14 @@ impl Plan {
         }
         let clients = plan.clients.len() as u64;
         plan.knobs.draw_caching(clients, ordinary, &mut rng("plan: caching"));
+        let has_late_client = rng("plan: late client share").chance(weights.late_client_ppm);
         if !ordinary {
             plan.knobs.draw_extents(&mut rng("plan: extents"));
-            spares::draw(&mut plan, weights);
+            let spares_ppm = if has_late_client { late_client::SPARES_PPM } else { weights.spares_ppm };
+            spares::draw(&mut plan, weights, spares_ppm);
+        }
+        if has_late_client {
+            late_client::add(&mut plan, &mut rng("plan: late client"));
         }
         if weights.mounts {
             mounts::adjust_knobs(&mut plan, &mut rng("plan: mounts"));
@@ -123,6 +130,16 @@ fn sessions_max(plan: &Plan, rng: &mut impl Rng) -> u64 {
         return plan.knobs.sessions_max;
     }
     clients + rng.below(3)
+}
+
+/// The index of the first step that is due after `time`, assuming instant replies.
+fn first_due_after(steps: &[Step], time: Duration) -> usize {
+    let mut due = Duration::ZERO;
+    let later = steps.iter().position(|step| {
+        due += step.wait + Duration::from_millis(step.action.join_ms().unwrap_or(0).into());
+        due > time
+    });
+    later.unwrap_or(steps.len())
 }
 
 /// Draws fsync with a probability of `fsync_ppm`, and otherwise close. Both make a file's data durable.

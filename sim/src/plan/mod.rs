@@ -133,6 +133,13 @@ impl Plan {
         self.clients.iter().flatten().map(|step| 1 + slices(&step.action)).sum()
     }
 
+    /// May the operator remove every initial voter? A late client would then know no server.
+    fn may_remove_initial_voters(&self) -> bool {
+        let is_removed =
+            |server| self.clients.iter().flatten().any(|step| step.action == Action::RemoveServer { server });
+        (1..=self.topology.servers).all(is_removed)
+    }
+
     /// The plan's size: its number of steps and faults.
     pub fn events(&self) -> usize {
         self.faults.len() + self.clients.iter().map(Vec::len).sum::<usize>()

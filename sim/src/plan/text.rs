@@ -189,6 +189,10 @@ impl Plan {
                 return Err(format!("client: `{action}`: already an initial voter: name a spare"));
             }
         }
+        let has_late_client = self.clients.iter().flatten().any(|step| step.action.join_ms().is_some());
+        if has_late_client && self.may_remove_initial_voters() {
+            return Err("client: `join` needs an initial voter that is never removed: keep one".to_owned());
+        }
         let mounts = self.topology.mounts;
         if mounts && self.topology.chunk_servers == 0 {
             return Err("topology.mounts: a mount needs chunk servers: add some".to_owned());

@@ -179,6 +179,8 @@ pub struct Weights {
     pub users_ppm: u32,
     pub clients_min: u64,
     pub clients_max: u64,
+    /// Probability in ppm that one more client joins late.
+    pub late_client_ppm: u32,
     /// Steps of all clients together.
     pub steps_min: u64,
     pub steps_max: u64,
@@ -224,6 +226,7 @@ impl Weights {
             users_ppm: 0,
             clients_min: 2,
             clients_max: 4,
+            late_client_ppm: 40_000,
             steps_min: 100,
             steps_max: 500,
             operations: kinds::weights(kinds::SESSION),
@@ -294,6 +297,7 @@ impl Weights {
             concurrent: true,
             // Only the sequential model predicts refusals.
             users_ppm: 0,
+            late_client_ppm: 0,
             bursts: vec![500_000, 950_000, 950_000],
             faults_max: 4,
             calm_machine: 700_000,
@@ -305,7 +309,14 @@ impl Weights {
     #[must_use]
     pub fn with_dead_minority(self) -> Self {
         let servers = vec![(3, 1), (5, 1)];
-        Self { story: "minority".to_owned(), servers, spares_ppm: 0, deaths: true, ..self }
+        Self {
+            story: "minority".to_owned(),
+            servers,
+            spares_ppm: 0,
+            late_client_ppm: 0,
+            deaths: true,
+            ..self
+        }
     }
 
     /// Faults beyond the budget: undetectable loss, clocks that break their bound, and too many losses.
@@ -315,6 +326,7 @@ impl Weights {
             story: "beyond".to_owned(),
             budget: FaultBudget::Beyond,
             spares_ppm: 0,
+            late_client_ppm: 0,
             faults_min: 1,
             faults,
             ..Self::swarm()
@@ -330,6 +342,7 @@ impl Weights {
             spares_ppm: 0,
             clients_min: 6,
             clients_max: 8,
+            late_client_ppm: 0,
             steps_min: 900,
             steps_max: 1_200,
             operations: CHANGES.to_vec(),
@@ -377,6 +390,7 @@ impl Weights {
             story: "stalls".to_owned(),
             servers: vec![(3, 3), (5, 1)],
             spares_ppm: 0,
+            late_client_ppm: 0,
             steps_min: 10_000,
             steps_max: 15_000,
             faults_min: 1_200,

@@ -51,8 +51,10 @@ pub enum Action {
     /// Through a mount: continues or starts a directory listing, reading `lines` entries with their
     /// attributes.
     ListOn { directory: StepPath, lines: u32 },
-    /// Waits until `ms` after the start of the run, so that steps of several mounts begin together.
+    /// Waits until `ms` after the start of the run, so that steps of several clients begin together.
     WaitUntil { ms: u32 },
+    /// The client first starts `ms` after the start of the run, and knows only the initial voters' addresses.
+    Join { ms: u32 },
     /// Ends the client's session and continues in a new one.
     Leave,
     /// As an operator: starts a spare metadata server, which asks to join the group.
@@ -163,7 +165,6 @@ impl Action {
             self,
             Action::Append { .. }
                 | Action::Follow { .. }
-                | Action::WaitUntil { .. }
                 | Action::Flush { .. }
                 | Action::Reserve { .. }
                 | Action::Seek { .. }
@@ -192,6 +193,14 @@ impl Action {
     pub fn server(&self) -> Option<u32> {
         match self {
             Action::AddServer { server } | Action::RemoveServer { server } => Some(*server),
+            _ => None,
+        }
+    }
+
+    /// The time at which a late client first starts.
+    pub fn join_ms(&self) -> Option<u32> {
+        match self {
+            Action::Join { ms } => Some(*ms),
             _ => None,
         }
     }

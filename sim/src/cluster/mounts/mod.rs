@@ -347,10 +347,7 @@ impl Client {
         let client = Arc::new(client);
         self.set_mount_client(&client);
         lock(&mounts.clients).insert(self.number, Arc::downgrade(&client));
-        while let Some(step) = self.next_step() {
-            if !step.wait.is_zero() {
-                sleep(env, step.wait).await;
-            }
+        while let Some(step) = self.next_step(env).await {
             let _turn = client.turn.lock().await;
             // The judge already has the result.
             let _ = client.step(step).await;

@@ -4,11 +4,8 @@ use super::super::workload::StepError;
 use super::MountClient;
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
 use mooseng_client::mount::{AccessMode, FsError};
-use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Name, Op, Query, XattrName};
-use mooseng_core::time::Instant;
-use std::time::Duration;
 
 pub(super) const READ_AND_WRITE: AccessMode =
     AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
@@ -57,11 +54,6 @@ impl MountClient {
             }
             Action::ListOn { directory, lines } => {
                 self.list_next(self.find(directory).await?, *lines as usize).await
-            }
-            Action::WaitUntil { ms } => {
-                let until = Instant::ZERO + Duration::from_millis(u64::from(*ms));
-                sleep(&self.env, until.since(self.mounts.monitor.record.now())).await;
-                Ok(())
             }
             other => self.act_on_file(other).await,
         }

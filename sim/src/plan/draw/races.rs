@@ -5,6 +5,7 @@
 //! mounts of a scene wait for a common time.
 
 use super::super::{Action, Step, StepPath};
+use super::first_due_after;
 use super::mounts::path;
 use mooseng_core::namespace::{Op, RenameMode};
 use mooseng_core::random::Rng;
@@ -28,12 +29,7 @@ pub(super) fn add_scenes(mounts: &mut [Vec<Step>], rng: &mut ChaCha8Rng) {
         }
     }
     for (steps, actions) in mounts.iter_mut().zip(scenes.mounts) {
-        let mut waited = Duration::ZERO;
-        let later = steps.iter().position(|step| {
-            waited += step.wait;
-            waited > Duration::from_millis(due_ms)
-        });
-        let index = later.unwrap_or(steps.len());
+        let index = first_due_after(steps, Duration::from_millis(due_ms));
         let step = |action| Step::after(Duration::ZERO, action);
         steps.splice(index..index, actions.into_iter().map(step));
     }

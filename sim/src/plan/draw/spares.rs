@@ -5,10 +5,11 @@ use super::super::{Action, Plan, Step, Weights};
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
 
-/// Adds spares to the topology and inserts the operator's actions among one client's steps.
-pub(super) fn draw(plan: &mut Plan, weights: &Weights) {
+/// Adds spares to the topology and inserts the operator's actions among one client's steps, with
+/// a probability of `spares_ppm`.
+pub(super) fn draw(plan: &mut Plan, weights: &Weights, spares_ppm: u32) {
     let mut rng = random::stream(plan.seed, "plan: spares", 0, 0);
-    if !rng.chance(weights.spares_ppm) {
+    if !rng.chance(spares_ppm) {
         return;
     }
     let servers = plan.topology.servers;

@@ -126,6 +126,7 @@ forms! { Action {
     "seek-hole" => Seek { file: FullPath, offset: OFFSET, hole: Is(true) }
     "list-on" => ListOn { directory: FullPath, lines: Count("lines", 64) }
     "wait-until" => WaitUntil { ms: Number("ms", 0) }
+    "join" => Join { ms: Number("ms", 0) }
     "leave" => Leave {}
     "add-server" => AddServer { server: ServerName }
     "remove-server" => RemoveServer { server: ServerName }

@@ -123,6 +123,7 @@ mod tests {
             "copy @4 /f from=7 offset=67108854 length=100",
             "compact @4",
             "5ms: leave",
+            "join ms=4000",
             "add-server meta-4",
             "2ms: remove-server meta-1",
             "open-file @4",
