@@ -8,6 +8,8 @@ use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_meta::group::Members;
+use mooseng_meta::group::ambiguity::ReplicaHealth;
+use mooseng_meta::group::handle::GroupView;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::BTreeSet;
@@ -20,12 +22,16 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Max total time to try a removal.
 const REMOVING_MAX: Duration = Duration::from_secs(5);
+/// The leader may remove a member that has been silent for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Operator {
     control: Control,
     handles: Handles,
     /// Min voters that must remain.
     voters_min: usize,
+    /// Faults may last long enough for the leader to remove a member by itself.
+    may_lose_members: bool,
     /// Servers whose removal was requested. Each must be gone at the end of the run.
     leaving: Mutex<BTreeSet<u32>>,
 }
@@ -61,7 +67,8 @@ impl LeaderView {
 impl Operator {
     pub(super) fn new(plan: &Plan, control: Control, handles: Handles) -> Self {
         let voters_min = plan.topology.servers as usize;
-        Self { control, handles, voters_min, leaving: Mutex::default() }
+        let may_lose_members = plan.faults_end >= SILENCE_MAX;
+        Self { control, handles, voters_min, may_lose_members, leaving: Mutex::default() }
     }
 
     pub(super) fn add(&self, server: u32) {
@@ -84,8 +91,11 @@ impl Operator {
         }
     }
 
-    /// After healing: completes all requested removals.
+    /// After healing: completes all requested removals, and those that the leader has begun.
     pub(super) async fn finish(&self, env: SimEnv) {
+        while self.may_lose_members && !self.switch_off_removed(&env).await {
+            sleep(&env, PAUSE).await;
+        }
         loop {
             let leaving = lock(&self.leaving).clone();
             let mut done = true;
@@ -97,6 +107,22 @@ impl Operator {
             }
             sleep(&env, PAUSE).await;
         }
+    }
+
+    /// Powers off the servers that the leader removed while they were silent, because they never learn of it. False
+    /// if the members are not known yet.
+    async fn switch_off_removed(&self, env: &SimEnv) -> bool {
+        let views = self.views(env).await;
+        let Some(group) = self.group(env).await.filter(|group| !group.members.is_joint()) else {
+            return false;
+        };
+        for (server, view) in views {
+            let has_replica = view.answer.replica.is_some() && view.answer.health == ReplicaHealth::Serving;
+            if has_replica && group.replicas_on(server).is_empty() {
+                self.switch_off(server);
+            }
+        }
+        true
     }
 
     /// True if there is nothing left to do.
@@ -141,19 +167,28 @@ impl Operator {
         self.control.apply(&Fault::Crash { node, restart_ms: None }).expect("the node was added");
     }
 
-    /// The group as seen by the leader with the highest term.
-    async fn group(&self, env: &SimEnv) -> Option<LeaderView> {
+    /// The view of each running server, with its number.
+    async fn views(&self, env: &SimEnv) -> Vec<(u32, GroupView)> {
         let handles: Vec<_> =
             lock(&self.handles).iter().map(|(node, (handle, _))| (*node, handle.clone())).collect();
-        let mut found: Option<LeaderView> = None;
+        let mut views = Vec::new();
         for (node, handle) in handles {
             if !self.control.is_up(node) {
                 continue;
             }
             let Ok(Ok(view)) = timeout(env, STATUS_TIMEOUT, handle.view()).await else { continue };
+            views.push((node.0 + 1, view));
+        }
+        views
+    }
+
+    /// The group as seen by the leader with the highest term.
+    async fn group(&self, env: &SimEnv) -> Option<LeaderView> {
+        let mut found: Option<LeaderView> = None;
+        for (server, view) in self.views(env).await {
             let leads = view.leader.as_ref().map(|(leader, _)| *leader) == view.answer.replica;
             if leads && found.as_ref().is_none_or(|group| group.term < view.answer.term) {
-                let (leader, term, members) = (node.0 + 1, view.answer.term, view.answer.members);
+                let (leader, term, members) = (server, view.answer.term, view.answer.members);
                 found = Some(LeaderView { leader, term, members });
             }
         }

@@ -5,6 +5,7 @@ mod faults;
 mod files;
 pub(super) mod kinds;
 mod late_client;
+mod long_cut;
 mod mounts;
 mod probes;
 mod races;
@@ -83,6 +84,9 @@ impl Plan {
         }
         plan.knobs.sessions_max = sessions_max(&plan, &mut rng("plan: sessions"));
         plan.faults = faults::draw(seed, weights, &plan);
+        if rng("plan: long cut share").chance(weights.long_cut_ppm) {
+            long_cut::add(&mut plan, &mut rng("plan: long cut"));
+        }
         if weights.concurrent && rng("plan: calm").chance(500_000) {
             plan.make_calm();
         }

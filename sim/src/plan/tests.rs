@@ -96,6 +96,20 @@ fn drawn_plans_are_valid_and_round_trip_through_text() {
 }
 
 #[test]
+fn some_seeds_draw_each_rare_workload() {
+    for weights in [Weights::swarm(), Weights::cluster(), Weights::mounts()] {
+        let plans: Vec<Plan> = (0..400).map(|seed| Plan::draw(seed, &weights)).collect();
+        let steps = || plans.iter().flat_map(|plan| plan.clients.iter().flatten());
+        let mut faults = plans.iter().flat_map(|plan| &plan.faults);
+        assert!(faults.any(|planned| planned.fault.lasts_ms() > Some(30_000)), "a long cut");
+        assert!(steps().any(|step| step.action.join_ms().is_some()), "a late client");
+        assert!(!weights.mounts || steps().any(|step| step.caller.uid != 0), "several users");
+        assert!(plans.iter().any(|plan| plan.knobs.rpc_calls_max == 1), "a small limit on calls");
+        plans.iter().for_each(|plan| assert_eq!(plan.check(), Ok(())));
+    }
+}
+
+#[test]
 fn the_seed_determines_the_plan() {
     let swarm = |seed| Plan::draw(seed, &Weights::swarm());
     assert_eq!(swarm(7), swarm(7));

@@ -199,6 +199,8 @@ pub struct Weights {
     pub end: Duration,
     /// The kinds of faults to draw from.
     pub faults: Vec<(&'static str, u32)>,
+    /// Probability in ppm of one network cut that outlasts a session.
+    pub long_cut_ppm: u32,
     /// Whether a minority of the metadata servers dies for good.
     pub deaths: bool,
     /// Probability in ppm that a milestone triggers a fault instead of a time.
@@ -239,6 +241,7 @@ impl Weights {
             faults_end: Duration::from_secs(10),
             end: Duration::from_secs(20),
             faults: FAULTS.to_vec(),
+            long_cut_ppm: 15_000,
             deaths: false,
             milestone_ppm: 250_000,
             ordinary: 250_000,
@@ -298,6 +301,7 @@ impl Weights {
             // Only the sequential model predicts refusals.
             users_ppm: 0,
             late_client_ppm: 0,
+            long_cut_ppm: 0,
             bursts: vec![500_000, 950_000, 950_000],
             faults_max: 4,
             calm_machine: 700_000,
@@ -314,6 +318,7 @@ impl Weights {
             servers,
             spares_ppm: 0,
             late_client_ppm: 0,
+            long_cut_ppm: 0,
             deaths: true,
             ..self
         }
@@ -327,6 +332,7 @@ impl Weights {
             budget: FaultBudget::Beyond,
             spares_ppm: 0,
             late_client_ppm: 0,
+            long_cut_ppm: 0,
             faults_min: 1,
             faults,
             ..Self::swarm()
@@ -343,6 +349,7 @@ impl Weights {
             clients_min: 6,
             clients_max: 8,
             late_client_ppm: 0,
+            long_cut_ppm: 0,
             steps_min: 900,
             steps_max: 1_200,
             operations: CHANGES.to_vec(),
@@ -391,6 +398,7 @@ impl Weights {
             servers: vec![(3, 3), (5, 1)],
             spares_ppm: 0,
             late_client_ppm: 0,
+            long_cut_ppm: 0,
             steps_min: 10_000,
             steps_max: 15_000,
             faults_min: 1_200,
