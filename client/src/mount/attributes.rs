@@ -3,7 +3,9 @@
 use super::{FsError, HandleId, Mount, unexpected_reply};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, InodeFlags, Op, Query, Target};
+use mooseng_core::namespace::{
+    Access, Answer, Attr, AttrChange, Caller, InodeFlags, Op, Query, Target, without_set_id,
+};
 use mooseng_core::plant;
 
 impl<E: Env> Mount<E> {
@@ -33,8 +35,10 @@ impl<E: Env> Mount<E> {
             // Flush earlier writes. A later commit could overwrite the time, clear new mode bits, or hit a
             // version conflict after an outage.
             let flushed = plant!("mtime-set-before-flush", self.open_files.try_flush(inode).await, Ok(()));
-            // Data that wait for space would replace the time later. A truncation removes them, or fails itself.
-            if change.mtime.is_some() && change.size.is_none() {
+            // Data that wait for space would later replace the time and clear set-id bits. A truncation removes
+            // them, or fails itself.
+            let gives_set_id = change.mode.is_some_and(|mode| without_set_id(mode) != mode);
+            if (change.mtime.is_some() || gives_set_id) && change.size.is_none() {
                 flushed?;
             }
         }

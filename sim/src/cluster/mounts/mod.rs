@@ -14,7 +14,7 @@ use super::files::DataConfig;
 use super::monitor::Monitor;
 use super::workload::{Client, StepError};
 use crate::lock;
-use crate::machine::SimEnv;
+use crate::machine::{Fault, SimEnv};
 use crate::model::multi_mount::{Generation, MountModel};
 use crate::model::{Expected, ModelLimits};
 use crate::oracle::Fact;
@@ -48,8 +48,8 @@ pub(super) struct SharedMounts {
     model: Option<Mutex<MountModel>>,
     /// The mounts run concurrently without faults, so each write must be visible to the others at once.
     calm: bool,
-    /// The memory for maps is so small that write-back may wait for it.
-    maps_may_fill: bool,
+    /// Write-back may wait for space: a disk fills up, or the memory for maps is small.
+    may_lack_space: bool,
     /// Reads change access times.
     tracks_atime: bool,
     /// Keyed by client number.
@@ -63,8 +63,11 @@ impl SharedMounts {
         let model = (!plan.topology.concurrent).then(|| Mutex::new(MountModel::new(limits)));
         let calm = plan.topology.concurrent && plan.is_calm();
         let tracks_atime = plan.knobs.data.atime_ms > 0;
-        let maps_may_fill = plan.knobs.extent_bytes_max < Knobs::default().extent_bytes_max;
-        Self { turn, model, calm, maps_may_fill, tracks_atime, clients, monitor }
+        let disks_may_fill =
+            plan.faults.iter().any(|planned| matches!(planned.fault, Fault::DiskFull { .. }));
+        let may_lack_space =
+            disks_may_fill || plan.knobs.extent_bytes_max < Knobs::default().extent_bytes_max;
+        Self { turn, model, calm, may_lack_space, tracks_atime, clients, monitor }
     }
 
     /// Does the leader know for certain that another mount has this file open for writing? Then no write is buffered.
@@ -145,10 +148,12 @@ fn is_uncertain(error: &FsError) -> bool {
     matches!(error, FsError::TimedOut { .. } | FsError::SessionLost)
 }
 
-/// Must all buffered writes be committed first? That holds for flags, and for an mtime without a size.
+/// Must all buffered writes be committed first? That holds for flags, and for an mtime or set-id bits without a
+/// size.
 fn needs_flush(op: &Op) -> bool {
-    matches!(op, Op::SetFlags { .. })
-        || matches!(op, Op::SetAttr { change, .. } if change.mtime.is_some() && change.size.is_none())
+    let Op::SetAttr { change, .. } = op else { return matches!(op, Op::SetFlags { .. }) };
+    let gives_set_id = change.mode.is_some_and(|mode| mode & 0o4000 != 0 || mode & 0o2010 == 0o2010);
+    (change.mtime.is_some() || gives_set_id) && change.size.is_none()
 }
 
 /// Is it a truncation to a size above 0?
@@ -262,11 +267,11 @@ impl MountClient {
                 return Err(StepError::Absent);
             }
             // A truncation fails if it would keep data that wait for space.
-            Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && keeps_data(&op) => {
+            Err(FsError::NoSpace { .. }) if self.mounts.may_lack_space && keeps_data(&op) => {
                 return Err(StepError::Absent);
             }
-            // So does setting the mtime or flags, which then changes nothing.
-            Err(FsError::NoSpace { .. }) if self.mounts.maps_may_fill && needs_flush(&op) => {
+            // So does setting the mtime, set-id bits or flags, which then changes nothing.
+            Err(FsError::NoSpace { .. }) if self.mounts.may_lack_space && needs_flush(&op) => {
                 in_flight.finish();
                 return Err(StepError::Absent);
             }
