@@ -736,15 +736,20 @@ impl<E: Env> SessionShared<E> {
 /// Keeps the session alive until its last handle is dropped or it is lost. Renews three times per lifetime,
 /// to tolerate two lost replies in a row.
 async fn keep_alive<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: Duration) {
+    /// Max delay after a failed renewal. With the usual delay, an outage of a third of the lifetime could end it.
+    const RETRY_MAX: Duration = Duration::from_secs(1);
+    let mut has_failed = false;
     loop {
         let Some(shared) = session.upgrade() else { return };
         let env = shared.env.clone();
         drop(shared);
-        sleep(&env, plant!("keep-alive-sent-too-late", lifetime / 3, lifetime * 3 / 2)).await;
+        let delay = plant!("keep-alive-sent-too-late", lifetime / 3, lifetime * 3 / 2);
+        sleep(&env, if has_failed { delay.min(RETRY_MAX) } else { delay }).await;
         let Some(shared) = session.upgrade() else { return };
         let request = &wire::KeepAliveRequest { session: shared.id.0, client: shared.config.client.clone() };
         let reply =
             shared.call(|client, deadline| async move { client.keep_alive(request, deadline).await }).await;
+        has_failed = reply.is_err();
         match reply {
             Ok(TimedReply { reply, at, .. }) => {
                 lifetime = Duration::from_millis(reply.lifetime_ms);
