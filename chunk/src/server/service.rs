@@ -223,6 +223,9 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
     }
 
     async fn inventory(&self, _: Call, request: InventoryRequest) -> Result<InventoryReply, Status> {
+        if request.server != 0 {
+            self.check_target(request.server)?;
+        }
         let after = request.after.map(|after| part(after.slice, after.index)).transpose()?;
         let limit = match request.limit as usize {
             0 => PARTS_MAX,

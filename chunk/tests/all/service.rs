@@ -79,6 +79,19 @@ fn runs_may_come_in_any_order_and_are_sealed_when_all_are_there() {
     });
 }
 
+/// If two servers swap their addresses, the leader must not take the parts of one for those of the other.
+#[test]
+fn only_the_named_server_lists_its_parts() {
+    Fixture::new(3, 1).run(|caller| async move {
+        let list = async |server| {
+            let request = InventoryRequest { server, ..InventoryRequest::default() };
+            caller.client(1).inventory(&request, caller.deadline()).await
+        };
+        assert!(list(1).await.is_ok());
+        assert!(matches!(list(2).await, Err(CallError::Status(status)) if status.code == Code::NotHere));
+    });
+}
+
 #[test]
 fn invalid_puts_store_nothing() {
     let mut fixture = Fixture::new(3, 1);

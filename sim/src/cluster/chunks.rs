@@ -12,7 +12,6 @@ use mooseng_core::checksum::{decode_checksums, first_bad_leaf};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{PartId, ServerId, SliceId};
-use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartEntry, PartOutcome, ReadPartRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::{Identity, Role, StoreConfig};
@@ -115,8 +114,7 @@ async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let client = ChunkClient::new(Channel::new(&env, address, config));
     let deadline = env.clock().now() + INSPECT_MAX;
-    let reply =
-        client.inventory(&InventoryRequest { after: None, limit: PARTS_MAX as u32 }, deadline).await.ok()?;
+    let reply = client.inventory(&InventoryRequest::default(), deadline).await.ok()?;
     let mut checks = Vec::with_capacity(reply.parts.len());
     for entry in &reply.parts {
         let part = PartId { slice: SliceId::from_raw(entry.slice)?, index: u8::try_from(entry.index).ok()? };

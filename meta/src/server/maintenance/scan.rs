@@ -49,7 +49,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let Some(client) = self.client(server) else { return };
         let config = &self.server.config.maintenance;
         let after = scan.after.map(|after| name(after, 0));
-        let request = InventoryRequest { after, limit: config.inventory_max };
+        let request = InventoryRequest { after, limit: config.inventory_max, server: server.0 };
         let Ok(reply) = client.inventory(&request, self.now() + config.call_timeout).await else {
             scan.go_to(next(Some(server)), self.now());
             return;
