@@ -259,11 +259,13 @@ fn a_server_that_returns_with_an_empty_disk_is_never_healthy() {
     if !can_mount("a_server_that_returns_with_an_empty_disk_is_never_healthy") {
         return;
     }
-    let mut cluster = Watched::start(&[1, 101], "1d");
+    let mut cluster = Watched::start(&[1, 101, 102], "1d");
     cluster.write(&cluster.mount(&[]), "/file", "copies=1");
-    cluster.stop(1);
-    cluster.hosts[1].directory = TempDir::fresh();
-    cluster.start_host(1);
+    for host in [1, 2] {
+        cluster.stop(host);
+        cluster.hosts[host].directory = TempDir::fresh();
+        cluster.start_host(host);
+    }
     wait_until("the leader finds the loss", || {
         let (code, text) = cluster.status();
         assert_ne!(code, 0, "{text}");

@@ -214,6 +214,7 @@ fn a_chunk_server_that_cannot_help_is_a_warning() {
         survey.chunks.values_mut().flatten().for_each(|reply| reply.damaged = 1)
     });
     check(Level::Warning, "has only 9 B free", |survey| report(survey).chunk_servers[0].free = 9);
+    check(Level::Warning, "writes wait or fail", |survey| report(survey).chunk_servers.truncate(1));
     check(Level::Warning, "cannot be stored", |survey| report(survey).chunk_servers.clear());
 }
 

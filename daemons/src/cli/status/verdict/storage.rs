@@ -38,6 +38,10 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
             topic.warn(format!("server {} at {} {problem}", chunk.server, chunk.address));
         }
     }
+    let is_counted = all.iter().all(|chunk| chunk.liveness() != ChunkServerLiveness::Unspecified);
+    if is_counted && alive().filter(|chunk| chunk.free > 0).count() < 2 {
+        topic.warn("writes wait or fail, because two copies need two servers with space; start another one");
+    }
 }
 
 fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) -> Option<String> {
