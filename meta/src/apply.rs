@@ -23,6 +23,7 @@ use crate::sessions;
 use crate::state::{AllocatedReplica, Inode, State};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Refusal};
+use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 /// Time, region, session and credentials of the operation being applied.
@@ -39,7 +40,8 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
     assert!(index > state.scalars.applied, "index {index} after {}", state.scalars.applied);
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
-    state.deletable = if command.deleted_max == 0 { u32::MAX } else { command.deleted_max };
+    let is_limited = plant!("deletion-without-limit", command.deleted_max > 0, false);
+    state.deletable = if is_limited { command.deleted_max } else { u32::MAX };
     let mut effects = Vec::new();
     let reply = match &command.kind {
         CommandKind::Noop => Reply::Done,

@@ -20,6 +20,12 @@ pub fn find(name: &str) -> Option<&'static Bug> {
     BUGS.iter().chain(CONTROLS).chain(others).find(|bug| bug.name == name)
 }
 
+/// Finds the name of any planted bug or control, including those that dedicated tests catch.
+pub fn find_name(name: &str) -> Option<&'static str> {
+    let elsewhere = || BUGS_ELSEWHERE.iter().map(|(bug, _)| *bug).find(|bug| *bug == name);
+    find(name).map(|bug| bug.name).or_else(elsewhere)
+}
+
 /// The planted bugs that the `swarm` scenario must catch.
 pub const BUGS: &[Bug] = &[
     bug("damaged-batch-taken-for-torn", PERSISTENCE_ORACLES),
@@ -245,6 +251,7 @@ const CACHE: &str = "client/src/cache/tests.rs";
 
 /// Planted bugs that dedicated tests catch, each with the file of those tests.
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
+    ("deletion-without-limit", "scenarios/tests/all/stories.rs"),
     ("snapshot-ignores-state-size", "meta/src/group/driver/snapshots.rs"),
     ("replaced-voter-awaited", "scenarios/tests/all/group.rs"),
     ("torn-write-is-uncertain", "scenarios/tests/all/group.rs"),

@@ -161,10 +161,10 @@ impl Report {
 
 /// Runs a plan under each of its schedules until one fails. A panic is a failure of the oracle `panic`.
 pub fn run(plan: &Plan, options: &RunOptions) -> Report {
-    let planted = plan.planted.as_deref().and_then(crate::bugs::find);
+    let planted = plan.planted.as_deref().and_then(crate::bugs::find_name);
     let mut last = Report::default();
     for schedule in &plan.schedules {
-        plant::activate(planted.map(|bug| bug.name));
+        plant::activate(planted);
         drop(plant::take_probes());
         last = cluster::run(plan, *schedule, options);
         last.bug_reached = plant::reached();

@@ -158,10 +158,10 @@ impl<E: Env> FileStateMachine<E> {
         if let CommandKind::ExpireSessions { sessions } = &command.kind {
             sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));
         }
-        let before = self.group.state.usage();
+        let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
         let applied = apply(&mut self.group.state, index, &command);
         if let Some(hook) = &self.on_apply {
-            hook(index, &command, &applied, &self.group.state);
+            hook(index, &command, &applied, &self.group.state, extents_before);
         }
         let (request, pause) = match (&command.kind, &applied.reply) {
             // A retry's reply has the index of the first attempt.

@@ -53,8 +53,8 @@ use std::time::Duration;
 /// The name of the [`Load`] that counts sessions.
 pub const SESSIONS: &str = "sessions";
 
-/// Receives each applied command with its log index, its result and the new state.
-pub type ApplyHook = Arc<dyn Fn(u64, &Command, &Applied, &State) + Send + Sync>;
+/// Receives each applied command with its log index, its result, the new state, and the earlier number of extents.
+pub type ApplyHook = Arc<dyn Fn(u64, &Command, &Applied, &State, usize) + Send + Sync>;
 
 pub struct FileStateMachine<E: Env> {
     group: RaftGroup<Self>,

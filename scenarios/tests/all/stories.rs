@@ -138,3 +138,21 @@ fn a_failed_sync_stops_the_server_and_nothing_else() {
         .at(3_000, Fault::SyncFails { node: "leader".to_owned(), prefix: "journal/".to_owned() })
         .check();
 }
+
+/// Scaled down: the file has 2,048 extents, each takes a millisecond to delete, and an entry may delete 64.
+#[test]
+fn deleting_a_large_file_causes_no_election() {
+    for deletion in ["unlink /f", "setattr /f size=0"] {
+        let mut steps = vec!["create /f".to_owned(), "write /f length=1".to_owned()];
+        let offsets = [1, 2, 4, 8, 16, 32].into_iter().chain((64..2_048).step_by(64));
+        steps.extend(offsets.map(|offset| format!("copy /f /f offset={offset} length={}", offset.min(64))));
+        steps.push(deletion.to_owned());
+        let story = Story::new("a large file is deleted")
+            .with(|plan| (plan.machine.step_ns, plan.knobs.deleted_extents_max) = (1_000_000, 64))
+            .client(&steps.iter().map(String::as_str).collect::<Vec<_>>())
+            .busy_client(80, &["100ms: create /g#"]);
+        assert!(story.clone().check().iter().all(|report| report.elections == 1), "{deletion}");
+        let unlimited = story.with_bug("deletion-without-limit").check();
+        assert!(unlimited.iter().all(|report| report.elections > 1), "{deletion}");
+    }
+}

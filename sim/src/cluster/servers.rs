@@ -3,7 +3,7 @@
 
 use super::record::RunRecord;
 use crate::lock;
-use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
+use crate::machine::{Control, NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{TreeDump, TreeEntry};
 use crate::oracle::snapshots::StoredSnapshots;
 use crate::oracle::{Fact, FinalReplica};
@@ -105,7 +105,7 @@ impl MetaServers {
     }
 
     pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<RunRecord>) {
-        let on_apply = report_commands(record.clone());
+        let on_apply = on_apply(sim.control().clone(), record.clone());
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             let (node, mut config) = (*node, config.clone());
             config.tap.on_apply = Some(on_apply.clone());
@@ -248,10 +248,11 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
     })
 }
 
-/// Reports each command when the first replica applies it.
-fn report_commands(record: Arc<RunRecord>) -> ApplyHook {
+/// Charges each replica for the work of a command. Reports the command when the first replica applies it.
+fn on_apply(control: Control, record: Arc<RunRecord>) -> ApplyHook {
     let reported = AtomicU64::new(0);
-    Arc::new(move |index, command, applied, state| {
+    Arc::new(move |index, command, applied, state, extents_before| {
+        control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
         if reported.fetch_max(index, Ordering::Relaxed) < index {
             let inodes: Vec<_> = state.attrs().collect();
             record.report(Fact::Command { command, applied, inodes: &inodes });

@@ -95,6 +95,8 @@ pub struct MachineConfig {
     /// Cost of a `compute` job: a fixed part, plus a part per KiB.
     pub compute_ns: u64,
     pub compute_kib_ns: u64,
+    /// Cost of one step of work that a task does without yielding, such as deleting an extent.
+    pub step_ns: u64,
     /// Fraction of buggify points that a seed enables, and the rate at which they fire.
     pub buggify_point_ppm: u32,
     pub buggify_fire_ppm: u32,
@@ -144,6 +146,7 @@ impl MachineConfig {
             },
             compute_ns: 2 * MICRO,
             compute_kib_ns: 200,
+            step_ns: 0,
             buggify_point_ppm: 0,
             buggify_fire_ppm: 0,
             polls_per_instant_max: 200_000,
@@ -171,6 +174,11 @@ impl MachineConfig {
         config.buggify_point_ppm = *rng.pick(&[0, 250_000, 500_000]);
         config.buggify_fire_ppm = *rng.pick(&[10_000, 50_000, 250_000]);
         config
+    }
+
+    /// Makes steps of work take time in half of all runs. Files have few extents, so a step may be very slow.
+    pub fn draw_step_cost(&mut self, rng: &mut impl Rng) {
+        self.step_ns = *rng.pick(&[0, 0, 2 * MICRO, 200 * MICRO]);
     }
 }
 

@@ -10,6 +10,7 @@ use super::trigger::{OperationCounts, Trigger};
 use super::world::SharedWorld;
 use mooseng_core::time::Instant;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Resources that the simulator holds for its processes. None may grow without bound.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -28,6 +29,11 @@ impl Control {
     /// True time.
     pub fn now(&self) -> Instant {
         Instant::from_nanos(self.shared.lock().now)
+    }
+
+    /// Charges the running task for steps of work. After its current poll, it does not run until they are done.
+    pub fn charge(&self, steps: u64) {
+        self.shared.steps.fetch_add(steps, Ordering::Relaxed);
     }
 
     /// Injects a fault now.

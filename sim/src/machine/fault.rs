@@ -21,7 +21,7 @@ pub enum Fault {
     Pause { node: String, for_ms: Option<u64> },
     /// Suspends the whole host: tasks, disk and network stop, but its clock keeps running.
     Suspend { node: String, for_ms: Option<u64> },
-    /// `compute` jobs take `factor` times longer.
+    /// `compute` jobs and steps of work take `factor` times longer.
     SlowCpu { node: String, factor: u32, for_ms: Option<u64> },
 
     /// Drops all traffic from `source` to `target`. The other direction is unaffected.

@@ -305,7 +305,7 @@ impl SimWorld {
         self.unpark();
     }
 
-    fn unpark(&mut self) {
+    pub(super) fn unpark(&mut self) {
         self.actions.unpark = true;
         self.actions.pending = true;
     }

@@ -12,7 +12,7 @@ use super::slab::{Slab, SlabKey};
 use super::stats::Stats;
 use super::task::{Ready, SimTask};
 use super::trace::{Tag, TraceLine};
-use super::world::{SharedWorld, SimWorld, Spawned};
+use super::world::{Deferred, SharedWorld, SimWorld, Spawned};
 use crate::lock;
 use futures::FutureExt;
 use mooseng_core::plant;
@@ -20,6 +20,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::future::Future;
 use std::ops::Deref;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub struct Sim {
     control: Control,
     tasks: Slab<SimTask>,
     ready: Arc<Ready>,
-    /// Ready tasks of paused or suspended nodes.
+    /// Ready tasks that are busy, or whose nodes are paused or suspended.
     parked: Vec<SlabKey>,
     /// Empty between turns; retained to reuse its allocation.
     wakes: Vec<Waker>,
@@ -273,8 +274,16 @@ impl Sim {
             let pick = if ready.len() == 1 { 0 } else { self.rng.at(world.now).below(ready.len() as u64) };
             let key = ready.swap_remove(pick as usize);
             drop(ready);
-            let Some(task) = self.tasks.get(key) else { return true };
+            let Some(task) = self.tasks.get_mut(key) else { return true };
             if !world.node(task.node).runs() {
+                self.parked.push(key);
+                return true;
+            }
+            if task.busy_until > world.now {
+                // That event unparks all tasks, so a second one for each would multiply them.
+                if std::mem::replace(&mut task.unpark_at, task.busy_until) != task.busy_until {
+                    world.defer(task.busy_until - world.now, Deferred::WorkDone);
+                }
                 self.parked.push(key);
                 return true;
             }
@@ -314,6 +323,12 @@ impl Sim {
         task.state.clear_queued();
         let done = task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready();
         self.polling = None;
+        let shared = &self.control.shared;
+        if shared.steps.load(Ordering::Relaxed) > 0 {
+            let (steps, world) = (shared.steps.swap(0, Ordering::Relaxed), shared.lock());
+            let step_ns = world.config.step_ns.saturating_mul(u64::from(world.node(task.node).cpu_factor));
+            task.busy_until = world.now.saturating_add(steps.saturating_mul(step_ns));
+        }
         if self.reports_probes {
             for name in plant::take_new_probes() {
                 self.control.shared.lock().emit(Some(task.node), MachineEvent::Probe(name));

@@ -51,6 +51,10 @@ pub(crate) struct SimTask {
     pub(crate) future: BoxFuture<'static, ()>,
     pub(crate) state: Arc<TaskWaker>,
     pub(crate) waker: Waker,
+    /// The true time until which it works without yielding.
+    pub(crate) busy_until: u64,
+    /// The time of the latest event that was scheduled to unpark it.
+    pub(crate) unpark_at: u64,
 }
 
 impl SimTask {
@@ -60,6 +64,6 @@ impl SimTask {
         let state = Arc::new(TaskWaker { key, queued: AtomicBool::new(true), ready: ready.clone() });
         ready.lock().push(key);
         let waker = Waker::from(state.clone());
-        Self { node, epoch, name, future, state, waker }
+        Self { node, epoch, name, future, state, waker, busy_until: 0, unpark_at: 0 }
     }
 }

@@ -22,6 +22,7 @@ use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 
@@ -81,6 +82,8 @@ pub(crate) enum Deferred {
     Fire(Trigger),
     /// A disk takes its periodic checkpoint.
     Checkpoint(NodeId),
+    /// A task has finished the work that it was charged for.
+    WorkDone,
 }
 
 pub(crate) struct SimWorld {
@@ -113,11 +116,13 @@ pub(crate) struct SimWorld {
 /// The world and its lock.
 pub(crate) struct SharedWorld {
     world: Mutex<SimWorld>,
+    /// The steps of work in the current poll. It is read after every poll, so it needs no lock.
+    pub(crate) steps: AtomicU64,
 }
 
 impl SharedWorld {
     pub(crate) fn new(world: SimWorld) -> Self {
-        Self { world: Mutex::new(world) }
+        Self { world: Mutex::new(world), steps: AtomicU64::new(0) }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, SimWorld> {
@@ -276,6 +281,7 @@ impl SimWorld {
                 }
             }
             Deferred::Fire(trigger) => self.fire(trigger),
+            Deferred::WorkDone => self.unpark(),
             Deferred::Checkpoint(node) => {
                 self.node_mut(node).disk.checkpoint();
                 self.defer(self.config.disk.checkpoint_every_ns, Deferred::Checkpoint(node));

@@ -44,6 +44,7 @@ impl Plan {
         }
         if !ordinary && !machine_rng.chance(weights.calm_machine) {
             plan.machine = MachineConfig::draw(&mut machine_rng);
+            plan.machine.draw_step_cost(&mut rng("plan: step cost"));
         }
         if weights.budget == FaultBudget::Beyond {
             // Checkpoints are the states that a disk can be rolled back to.
