@@ -22,6 +22,7 @@ use mooseng_core::placement::Candidate;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use targets::Targets;
 
 /// Min free space that a target must report: one segment of the default length. With less, its store may
@@ -82,6 +83,20 @@ pub struct RepairPlan {
     pub next: Option<SliceId>,
     pub counts: SliceCounts,
 }
+
+/// What the leader knew in one round of repair, and what it ordered.
+pub struct RepairRound<'a> {
+    pub state: &'a State,
+    pub registry: &'a Registry,
+    pub now: Instant,
+    /// The first slice of this batch, and of the next. `None` is the start, or the end, of all slices.
+    pub batch: (Option<SliceId>, Option<SliceId>),
+    /// Each target starts its orders in this sequence.
+    pub orders: &'a [Order],
+}
+
+/// Receives each round before its rebuilds start.
+pub type RepairHook = Arc<dyn Fn(&RepairRound<'_>) + Send + Sync>;
 
 /// Counts of the scanned slices by health.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -127,6 +127,8 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("races", bug("keep-alive-sent-too-late", &["renewed"])),
     ("races", bug("two-parts-share-a-rack", &["needless-repair"])),
     ("cluster", bug("rack-name-truncated", &["racks"])),
+    ("cluster", bug("repair-ranks-only-within-a-batch", &["repair-order"])),
+    ("cluster", bug("repair-batch-sorted-without-risk", &["repair-order"])),
     ("cluster", bug("close-does-not-wait", DATA_ORACLES)),
     ("cluster", bug("commit-before-parts-durable", DATA_ORACLES)),
     ("cluster", bug("compaction-covers-newer-write", &["linearizable", "contents"])),

@@ -5,6 +5,7 @@
 
 use super::{Order, Reason, Urgency};
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,7 +70,7 @@ impl Failures {
             reason: order.reason,
             target_keeps_failing: self.keeps_failing(order.target),
             slice_has_failed: of_slice.next().is_some(),
-            spare: order.spare,
+            spare: plant!("repair-batch-sorted-without-risk", order.spare, 0),
         }
     }
 

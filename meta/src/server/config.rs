@@ -6,6 +6,7 @@ use crate::files::{ApplyHook, FileServiceConfig, FileServiceHandle};
 use crate::group::driver::DriverConfig;
 use crate::group::members::ADDRESS_BYTES_MAX;
 use crate::registry::RegistryConfig;
+use crate::repair::RepairHook;
 use crate::state::StateConfig;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
@@ -41,18 +42,20 @@ pub struct MetaServerConfig {
 }
 
 /// An optional hook through which oracles inspect replicas. When a group starts serving, it receives the
-/// group's handle and the server's admission control. `on_apply` receives every applied command.
+/// group's handle and the server's admission control. `on_apply` receives every applied command, and
+/// `on_repair` every round of repair.
 #[derive(Clone, Default)]
 pub struct Tap {
     on_start: Option<Arc<TapFn>>,
     pub on_apply: Option<ApplyHook>,
+    pub on_repair: Option<RepairHook>,
 }
 
 type TapFn = dyn Fn(FileServiceHandle, rpc::Admission) + Send + Sync;
 
 impl Tap {
     pub fn new(hook: impl Fn(FileServiceHandle, rpc::Admission) + Send + Sync + 'static) -> Self {
-        Self { on_start: Some(Arc::new(hook)), on_apply: None }
+        Self { on_start: Some(Arc::new(hook)), ..Self::default() }
     }
 
     pub(super) fn notify(&self, handle: &FileServiceHandle, admission: &rpc::Admission) {

@@ -41,8 +41,10 @@ pub struct MaintenanceConfig {
     pub grace: Duration,
     /// Max parts listed per round.
     pub inventory_max: u32,
-    /// Max slices checked per round.
+    /// Max slices counted or compared with an inventory per round.
     pub slices_max: usize,
+    /// Max slices whose repair is planned per round.
+    pub repair_slices_max: usize,
     /// How long a round starts new rebuilds, and how many run at once on each chunk server.
     pub repair_time: Duration,
     pub rebuilds_max: usize,
@@ -59,6 +61,7 @@ impl Default for MaintenanceConfig {
             grace: Duration::from_secs(10),
             inventory_max: PARTS_MAX as u32,
             slices_max: 20_000,
+            repair_slices_max: 20_000,
             repair_time: Duration::from_secs(2),
             rebuilds_max: 16,
             call_timeout: Duration::from_secs(5),

@@ -5,6 +5,7 @@ use super::record::RunRecord;
 use crate::lock;
 use crate::machine::{Control, NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{TreeDump, TreeEntry};
+use crate::oracle::repair_order::PlannedRound;
 use crate::oracle::snapshots::StoredSnapshots;
 use crate::oracle::{Fact, FinalReplica};
 use crate::plan::{Knobs, NodeName, Plan, WIRE_VERSION};
@@ -19,6 +20,7 @@ use mooseng_meta::files::{ApplyHook, FileServiceHandle};
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
 use mooseng_meta::group::stream;
+use mooseng_meta::repair::RepairHook;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig, check};
 use mooseng_net::rpc::hello::Versions;
@@ -109,6 +111,7 @@ impl MetaServers {
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             let (node, mut config) = (*node, config.clone());
             config.tap.on_apply = Some(on_apply.clone());
+            config.tap.on_repair = Some(on_repair(NodeName::Server(node.0 + 1), record.clone()));
             let (handles, record) = (self.handles.clone(), record.clone());
             sim.install(node, move |env| {
                 // Drop the handle of the previous incarnation.
@@ -260,6 +263,11 @@ fn on_apply(control: Control, record: Arc<RunRecord>) -> ApplyHook {
     })
 }
 
+/// Reports each round of repair.
+fn on_repair(node: NodeName, record: Arc<RunRecord>) -> RepairHook {
+    Arc::new(move |round| record.report(Fact::RepairPlanned { node, round: &PlannedRound::of(round) }))
+}
+
 /// Periodically samples a server's use of bounded resources.
 async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
     let member = NodeName::Server(node.0 + 1);
@@ -344,6 +352,7 @@ fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.registry.silent_after = Duration::from_millis(data.silent_after_ms);
     config.registry.lost_after = Duration::from_millis(data.lost_after_ms);
     config.maintenance.pause = Duration::from_millis(data.maintenance_pause_ms);
+    config.maintenance.repair_slices_max = data.repair_slices_max as usize;
     config.maintenance.grace = Duration::from_millis(data.grace_ms);
     config.compaction.pause = Duration::from_millis(data.compaction_idle_ms * 10);
     config.compaction.live_permille = data.compaction_live_permille;

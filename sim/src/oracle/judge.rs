@@ -4,7 +4,8 @@ use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, exactly_once, failover, fsynced, gone, invented, kept, leaders, linearizable,
     live_bytes, locks, mounts, needless_repair, open_files, parts, progress, promises, quota, racks, renewed,
-    replicas, reported, sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
+    repair_order, replicas, reported, sessions, snapshots, space, spin, state, steady, times, timestamps,
+    tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -293,6 +294,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         oracles.push(Box::new(times::InodeTimes::default()));
     }
     oracles.push(Box::new(quota::QuotaReturned));
+    oracles.push(Box::new(repair_order::RepairOrder::default()));
     if settings.fault_level != FaultLevel::Undetectable && settings.clocks_within_bound {
         oracles.push(Box::new(gone::Gone::default()));
     }

@@ -28,6 +28,7 @@ pub mod promises;
 pub mod quota;
 pub mod racks;
 pub mod renewed;
+pub mod repair_order;
 pub mod replicas;
 pub mod reported;
 pub mod sessions;
@@ -182,6 +183,8 @@ pub enum Fact<'a> {
     Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
     /// The live slices after repair has had its time, and the rack of each chunk server.
     Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
+    /// A leader planned a round of repair.
+    RepairPlanned { node: NodeName, round: &'a repair_order::PlannedRound },
     /// The current value of a quantity that must stay bounded.
     Measured { node: NodeName, what: &'static str, value: u64, limit: u64 },
 }

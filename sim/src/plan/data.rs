@@ -43,6 +43,8 @@ pub struct DataKnobs {
     pub lost_after_ms: u64,
     /// Pause between two rounds of the leader's maintenance loop.
     pub maintenance_pause_ms: u64,
+    /// Max slices whose repair is planned in one round.
+    pub repair_slices_max: u32,
     /// Grace period before the parts of an unreferenced slice are deleted.
     pub grace_ms: u64,
 
@@ -102,6 +104,7 @@ impl Default for DataKnobs {
             silent_after_ms: 3_000,
             lost_after_ms: 60_000,
             maintenance_pause_ms: 500,
+            repair_slices_max: 20_000,
             grace_ms: 10_000,
             compaction_busy_permille: 1_000,
             compaction_idle_ms: 1_000,
@@ -208,6 +211,7 @@ impl DataKnobs {
             ("compact_pause_ms", self.compact_pause_ms),
             ("upload_idle_ms", self.upload_idle_ms),
             ("maintenance_pause_ms", self.maintenance_pause_ms),
+            ("repair_slices_max", u64::from(self.repair_slices_max)),
             ("compaction_idle_ms", self.compaction_idle_ms),
             ("compaction_extents_max", u64::from(self.compaction_extents_max)),
             ("compaction_bytes_max", u64::from(self.compaction_bytes_max)),

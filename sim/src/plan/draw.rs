@@ -9,6 +9,7 @@ mod long_cut;
 mod mounts;
 mod probes;
 mod races;
+mod repairs;
 mod scenes;
 mod spares;
 mod steps;
@@ -97,7 +98,16 @@ impl Plan {
         if may_limit_maps(&plan, &mut rng("plan: map memory share")) {
             plan.knobs.draw_map_memory(&mut rng("plan: map memory"));
         }
+        plan.add_storage_scenes(weights);
         plan
+    }
+
+    /// Adds what only some seeds enable. The other seeds keep their plans.
+    fn add_storage_scenes(&mut self, weights: &Weights) {
+        if self.topology.chunk_servers > 0 && !weights.mounts {
+            repairs::draw(self);
+        }
+        faults::sort(&mut self.faults);
     }
 }
 

@@ -3,7 +3,8 @@
 use super::MaintenanceRound;
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::Denied;
-use crate::repair::{self, Failures, Order, RepairPass, RepairPlan};
+use crate::registry::Registry;
+use crate::repair::{self, Failures, Order, RepairPass, RepairPlan, RepairRound};
 use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::{Env, sleep};
@@ -12,6 +13,7 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{PartOutcome, PartSource, RebuildPartRequest};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -26,11 +28,16 @@ const SLICE_BYTES: usize = 40;
 impl<E: Env> MaintenanceRound<'_, E> {
     /// Repairs one batch of slices. No rebuild outlasts the round: [`crate::inventory`] relies on that.
     pub(super) async fn repair(&self, pass: &mut RepairPass, failures: &mut Failures) {
-        failures.expire(self.now());
-        let lost =
-            self.server.with_registry(|registry| repair::lost_servers(&self.state, registry, self.now()));
-        let mut plan = self.plan(pass.begin_batch(lost), failures.clone()).await;
+        let (now, registry) = (self.now(), Arc::new(self.server.with_registry(|registry| registry.clone())));
+        failures.expire(now);
+        let from = pass.begin_batch(repair::lost_servers(&self.state, &registry, now));
+        let mut plan = self.plan(registry.clone(), failures.clone(), now, from).await;
         let orders = pass.select(&mut plan, failures);
+        if let Some(hook) = &self.server.config.tap.on_repair {
+            let (state, batch) = (&self.state, (from, plan.next));
+            hook(&RepairRound { state, registry: &registry, now, batch, orders: &orders });
+        }
+        drop(registry);
         let (selected, end) = (orders.len(), self.now() + self.server.config.maintenance.repair_time);
         let mut queues: BTreeMap<ServerId, Vec<Order>> = BTreeMap::new();
         orders.into_iter().for_each(|order| queues.entry(order.target).or_default().push(order));
@@ -40,9 +47,14 @@ impl<E: Env> MaintenanceRound<'_, E> {
         pass.end_batch(plan.next, selected, &succeeded);
     }
 
-    async fn plan(&self, from: Option<SliceId>, failures: Failures) -> RepairPlan {
-        let (state, registry) = (self.state.clone(), self.server.with_registry(|registry| registry.clone()));
-        let (now, slices_max) = (self.now(), self.server.config.maintenance.slices_max);
+    async fn plan(
+        &self,
+        registry: Arc<Registry>,
+        failures: Failures,
+        now: Instant,
+        from: Option<SliceId>,
+    ) -> RepairPlan {
+        let (state, slices_max) = (self.state.clone(), self.server.config.maintenance.repair_slices_max);
         let plan = move || repair::plan(&state, &registry, &failures, now, from, slices_max);
         if self.state.slices_from(from).nth(INLINE_SLICES_MAX).is_none() {
             return plan();

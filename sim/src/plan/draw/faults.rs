@@ -37,8 +37,13 @@ pub(super) fn draw(seed: u64, weights: &Weights, plan: &Plan) -> Vec<PlannedFaul
             }
         }
     }
-    faults.sort_by_key(|planned| (planned.when.after.is_some(), planned.when.wait));
+    sort(&mut faults);
     faults
+}
+
+/// Sorts faults by time. Those that wait for a milestone come last.
+pub(super) fn sort(faults: &mut [PlannedFault]) {
+    faults.sort_by_key(|planned| (planned.when.after.is_some(), planned.when.wait));
 }
 
 /// Up to a minority of the metadata servers dies, each at any time of the safety phase.

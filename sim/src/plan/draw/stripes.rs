@@ -54,6 +54,12 @@ impl Plan {
             slice_bytes_max: default.slice_bytes_max,
             file_unwritten_max: default.file_unwritten_max,
             unwritten_max: default.unwritten_max,
+            // There are three slices.
+            repair_slices_max: *random::stream(seed, "plan: repair batches", 0, 0).pick(&[
+                1,
+                2,
+                default.repair_slices_max,
+            ]),
             ..drawn
         };
         plan.clients = clients(classes, &mut rng);

@@ -1,0 +1,242 @@
+//! G9: repair takes the slices most at risk first, in the whole cluster.
+//!
+//! The oracle gets the leader's knowledge of servers and damage, and computes the risk itself. The leader must not
+//! order a rebuild while it passes over a slice that can bear fewer losses. A slice counts once it was in a batch, or
+//! once a server is lost. It stops counting at its first order, because a failing repair must not block the others.
+
+use super::{Fact, Observation, Oracle, Promise, Violation};
+use crate::plan::NodeName;
+use mooseng_core::extent::SliceInfo;
+use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::probe;
+use mooseng_meta::registry::ServerLiveness;
+use mooseng_meta::repair::RepairRound;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A server with this much free space can certainly take a part.
+const AMPLE_BYTES: u64 = 1 << 30;
+
+/// A leader's knowledge in one round of repair, and its orders.
+#[derive(Clone, Debug, Default)]
+pub struct PlannedRound {
+    /// The liveness and the free bytes of each registered server.
+    servers: BTreeMap<ServerId, (ServerLiveness, u64)>,
+    slices: Vec<SliceInfo>,
+    damaged: BTreeSet<PartId>,
+    /// The first slice of this batch, and of the next.
+    batch: (Option<SliceId>, Option<SliceId>),
+    /// The slice and the target of each order, in sequence.
+    orders: Vec<(SliceId, ServerId)>,
+}
+
+/// A slice's need of repair. The smallest is the most urgent.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Risk {
+    /// Parts are missing, and the slice can bear this many further losses.
+    Bears(usize),
+    /// No part is missing, or too many are for an ordinary repair.
+    Other,
+}
+
+impl PlannedRound {
+    pub fn of(round: &RepairRound<'_>) -> Self {
+        let RepairRound { state, registry, now, batch, orders } = *round;
+        let status = |server| (registry.liveness(server, now), registry.space(server).free);
+        let slices: Vec<SliceInfo> = state.slices_from(None).collect();
+        let damaged =
+            slices.iter().flat_map(parts).filter(|(part, server)| registry.is_damaged(*part, *server));
+        Self {
+            servers: state.chunk_servers().map(|(server, _)| (server, status(server))).collect(),
+            damaged: damaged.map(|(part, _)| part).collect(),
+            orders: orders.iter().map(|order| (order.slice.slice, order.target)).collect(),
+            slices,
+            batch,
+        }
+    }
+
+    fn liveness(&self, server: ServerId) -> ServerLiveness {
+        self.servers.get(&server).map_or(ServerLiveness::Lost, |(liveness, _)| *liveness)
+    }
+
+    /// The servers that hold an intact part, and are not lost.
+    fn holders<'a>(&'a self, info: &'a SliceInfo) -> impl Iterator<Item = ServerId> + 'a {
+        let intact = parts(info).filter(|(part, _)| !self.damaged.contains(part));
+        intact.map(|(_, server)| server).filter(|server| self.liveness(*server) != ServerLiveness::Lost)
+    }
+
+    fn risk(&self, info: &SliceInfo) -> Risk {
+        match self.holders(info).count().checked_sub(usize::from(info.class.data())) {
+            Some(losses) if losses < usize::from(info.class.parity()) => Risk::Bears(losses),
+            _ => Risk::Other,
+        }
+    }
+
+    /// Can enough parts be read now, and can a server take another?
+    fn can_repair(&self, info: &SliceInfo) -> bool {
+        let sources = self.holders(info).filter(|server| self.liveness(*server) == ServerLiveness::Alive);
+        let mut usable = self
+            .servers
+            .iter()
+            .filter(|(_, (liveness, free))| *liveness == ServerLiveness::Alive && *free >= AMPLE_BYTES);
+        sources.count() >= usize::from(info.class.data())
+            && usable.any(|(server, _)| self.holders(info).all(|holder| holder != *server))
+    }
+
+    fn is_in_batch(&self, slice: SliceId) -> bool {
+        Some(slice) >= self.batch.0 && self.batch.1.is_none_or(|next| slice < next)
+    }
+}
+
+fn parts(info: &SliceInfo) -> impl Iterator<Item = (PartId, ServerId)> + '_ {
+    let each = (0..).zip(&info.parts);
+    each.filter_map(|(index, server)| Some((PartId { slice: info.slice, index }, (*server)?)))
+}
+
+/// What a leader has done about a slice that it could repair.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Attention {
+    Unnoticed,
+    Waiting,
+    Ordered,
+}
+
+/// The earlier rounds of one server.
+#[derive(Default)]
+struct EarlierRounds {
+    lost: BTreeSet<ServerId>,
+    /// The slices that the last round could repair. A slice starts afresh if its risk changes.
+    repairable: BTreeMap<(Risk, SliceId), Attention>,
+    /// The slices and targets of all orders. These may have failed, and then rank last in their round.
+    slices: BTreeSet<SliceId>,
+    targets: BTreeSet<ServerId>,
+}
+
+impl EarlierRounds {
+    fn check(&mut self, round: &PlannedRound) -> Result<(), String> {
+        self.update(round);
+        let risk_of = |slice: SliceId| {
+            let at = round.slices.binary_search_by_key(&slice, |info| info.slice);
+            at.map_or(Risk::Other, |at| round.risk(&round.slices[at]))
+        };
+        let waiting = self.repairable.iter().find(|(_, attention)| **attention == Attention::Waiting);
+        let waiting = waiting.map(|(key, _)| *key);
+        let mut queued: BTreeMap<ServerId, (Risk, SliceId)> = BTreeMap::new();
+        for &(slice, target) in &round.orders {
+            let this = (risk_of(slice), slice);
+            if let Some(waiting) = waiting {
+                probe!("a repair is ordered while another slice waits");
+                in_order(this, waiting)?;
+            }
+            if !self.slices.contains(&slice)
+                && !self.targets.contains(&target)
+                && let Some(before) = queued.insert(target, this)
+            {
+                in_order(before, this)?;
+            }
+        }
+        self.slices.extend(round.orders.iter().map(|(slice, _)| *slice));
+        self.targets.extend(round.orders.iter().map(|(_, target)| *target));
+        Ok(())
+    }
+
+    fn update(&mut self, round: &PlannedRound) {
+        let servers = round.servers.keys().copied();
+        let lost: BTreeSet<_> =
+            servers.filter(|server| round.liveness(*server) == ServerLiveness::Lost).collect();
+        let is_new_loss = !lost.is_subset(&self.lost);
+        self.lost = lost;
+        let before = std::mem::take(&mut self.repairable);
+        let ordered: BTreeSet<SliceId> = round.orders.iter().map(|(slice, _)| *slice).collect();
+        for info in &round.slices {
+            let (risk, slice) = (round.risk(info), info.slice);
+            if risk == Risk::Other || !round.can_repair(info) {
+                continue;
+            }
+            let attention = match before.get(&(risk, slice)).copied().unwrap_or(Attention::Unnoticed) {
+                _ if ordered.contains(&slice) => Attention::Ordered,
+                Attention::Unnoticed if is_new_loss || round.is_in_batch(slice) => Attention::Waiting,
+                attention => attention,
+            };
+            self.repairable.insert((risk, slice), attention);
+        }
+    }
+}
+
+/// Checks that the first slice is at least as much at risk as the second.
+fn in_order((risk, first): (Risk, SliceId), (other, second): (Risk, SliceId)) -> Result<(), String> {
+    match other {
+        Risk::Bears(losses) if other < risk => Err(format!(
+            "repairs {first} before {second}, which is more at risk: it can bear {losses} more losses"
+        )),
+        _ => Ok(()),
+    }
+}
+
+#[derive(Default)]
+pub struct RepairOrder {
+    leaders: BTreeMap<NodeName, EarlierRounds>,
+}
+
+impl Oracle for RepairOrder {
+    fn identity(&self) -> (&'static str, Promise) {
+        ("repair-order", Promise(9))
+    }
+
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        let Fact::RepairPlanned { node, round } = seen.fact else { return Ok(()) };
+        let checked = self.leaders.entry(node).or_default().check(round);
+        checked.map_err(|what| self.violation(seen.at, format!("{node} {what}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Script, feed};
+    use super::*;
+
+    fn slice(number: u64) -> SliceId {
+        SliceId::from_raw(number).unwrap()
+    }
+
+    /// Slice 1 has three copies and slice 2 has two. Their parts on server 1 are damaged. Server 4 is the target.
+    fn round(batch: std::ops::Range<u64>, orders: &[u64]) -> PlannedRound {
+        let info = |number, copies: u64| {
+            let parts = (1..=copies).map(|server| Some(ServerId(server))).collect();
+            SliceInfo::stored(slice(number), format!("copies={copies}").parse().unwrap(), 9, parts)
+        };
+        PlannedRound {
+            servers: (1..=4).map(|server| (ServerId(server), (ServerLiveness::Alive, AMPLE_BYTES))).collect(),
+            slices: vec![info(1, 3), info(2, 2)],
+            damaged: [1, 2].map(|number| PartId { slice: slice(number), index: 0 }).into(),
+            batch: (Some(slice(batch.start)), Some(slice(batch.end))),
+            orders: orders.iter().map(|number| (slice(*number), ServerId(4))).collect(),
+        }
+    }
+
+    fn with(mut round: PlannedRound, server: u64, liveness: ServerLiveness) -> PlannedRound {
+        round.servers.insert(ServerId(server), (liveness, AMPLE_BYTES));
+        round
+    }
+
+    fn passes(rounds: &[PlannedRound]) -> bool {
+        let (mut oracle, node) = (RepairOrder::default(), NodeName::Server(1));
+        rounds
+            .iter()
+            .all(|round| feed(&mut oracle, &Script::new(), Fact::RepairPlanned { node, round }).is_ok())
+    }
+
+    #[test]
+    fn a_safer_slice_must_not_overtake() {
+        assert!(passes(&[round(1..3, &[2, 1])]));
+        assert!(!passes(&[round(1..3, &[1, 2])]));
+        assert!(!passes(&[round(2..3, &[]), round(1..2, &[1])]));
+        assert!(!passes(&[with(round(1..2, &[1]), 1, ServerLiveness::Lost)]));
+    }
+
+    #[test]
+    fn unnoticed_failing_and_unreadable_slices_hold_up_nothing() {
+        assert!(passes(&[round(1..2, &[1])]));
+        assert!(passes(&[round(2..3, &[2]), round(1..2, &[1])]));
+        assert!(passes(&[with(round(1..3, &[1]), 2, ServerLiveness::Silent)]));
+    }
+}
