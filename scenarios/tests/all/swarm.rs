@@ -44,6 +44,10 @@ fn random_faults_lose_no_acknowledged_file_data() {
     let tally = sweep(1_000, "cluster");
     assert!(tally.faults_missing().is_empty(), "never injected: {:?}", tally.faults_missing());
     assert_reached(&tally, CLUSTER_PROBES);
+    assert_reached(
+        &tally,
+        &["a part is stored again under an old name", "a late upload stores a deleted part again"],
+    );
 }
 
 #[test]

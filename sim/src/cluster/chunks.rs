@@ -147,10 +147,16 @@ fn name(number: u32) -> String {
     NodeName::Chunk(number).to_string()
 }
 
+pub(super) fn server_id(number: u32) -> ServerId {
+    ServerId(FIRST_ID - 1 + u64::from(number))
+}
+
+pub(super) fn address(number: u32) -> Address {
+    Address::new(format!("{}:{PORT}", name(number)))
+}
+
 fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig {
     let data = &plan.knobs.data;
-    let server = ServerId(FIRST_ID - 1 + u64::from(number));
-    let address = Address::new(format!("{}:{PORT}", name(number)));
     let millis = Duration::from_millis;
     ChunkServerConfig {
         cluster: Some(CLUSTER),
@@ -170,6 +176,6 @@ fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig
         scrub_pause: millis(data.scrub_pause_ms),
         compact_pause: millis(data.compact_pause_ms),
         upload_idle_max: millis(data.upload_idle_ms),
-        ..ChunkServerConfig::new(server, address)
+        ..ChunkServerConfig::new(server_id(number), address(number))
     }
 }

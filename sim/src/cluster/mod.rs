@@ -7,6 +7,7 @@ mod compactors;
 mod files;
 mod monitor;
 mod mounts;
+mod old_names;
 mod operator;
 mod record;
 mod schedule;
@@ -25,10 +26,12 @@ use chunks::{ChunkServers, Depth};
 use compactors::Compactors;
 use files::DataConfig;
 use monitor::Monitor;
+use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
 use mooseng_core::{probe, random};
 use mounts::SharedMounts;
+use old_names::OldNames;
 use operator::Operator;
 use record::RunRecord;
 use schedule::FaultSchedule;
@@ -165,10 +168,8 @@ impl<'a> ClusterRun<'a> {
     fn execute(&mut self) -> Option<Violation> {
         self.servers.boot(&mut self.sim, &self.record);
         self.chunk_servers.boot(&mut self.sim, self.compactors.as_ref());
-        for (node, client) in &self.clients {
-            let client = client.clone();
-            self.sim.boot(*node, move |env| client.clone().run(env));
-        }
+        let old_names = OldNames::new(self.plan, &self.monitor);
+        self.boot_clients(old_names.clone());
         let faults_end = Instant::ZERO + self.plan.faults_end;
         let end = Instant::ZERO + self.plan.end.max(self.plan.faults_end);
         self.run_until(faults_end);
@@ -176,6 +177,7 @@ impl<'a> ClusterRun<'a> {
         self.run_until(end);
         self.wait_for_replicas();
         self.wait_for_clients();
+        self.finish_old_names(old_names);
         let (replicas, stored) = self.converge();
         let mut failure = self.judge(&replicas, &stored);
         if failure.is_none() {
@@ -187,6 +189,29 @@ impl<'a> ClusterRun<'a> {
             failure = self.record.violation();
         }
         failure
+    }
+
+    /// Boots all clients. The first one's machine also runs the workload of old names.
+    fn boot_clients(&mut self, mut old_names: Option<Arc<OldNames>>) {
+        for (node, client) in &self.clients {
+            let (client, old_names) = (client.clone(), old_names.take());
+            self.sim.boot(*node, move |env| {
+                if let Some(old_names) = old_names.clone() {
+                    env.spawn("old names", old_names.run(env.clone()));
+                }
+                client.clone().run(env)
+            });
+        }
+    }
+
+    /// If this does not delete the workload's parts, the oracle `parts` reports them.
+    fn finish_old_names(&mut self, old_names: Option<Arc<OldNames>>) {
+        if let (Some(old_names), Some((node, _)), false) =
+            (old_names, self.clients.first(), self.has_failed())
+        {
+            let env = self.sim.env(*node);
+            self.sim.run(*node, old_names::FINISH_MAX, old_names.finish(env));
+        }
     }
 
     /// Adds the time, the node and the task to the message of a panic.

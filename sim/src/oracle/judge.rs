@@ -2,10 +2,10 @@
 
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
-    contents, data, durable, exactly_once, failover, fsynced, gone, invented, kept, leaders, linearizable,
-    live_bytes, locks, mounts, needless_repair, open_files, parts, progress, promises, quota, racks, renewed,
-    repair_order, replicas, reported, sessions, snapshots, space, spin, state, steady, times, timestamps,
-    tree,
+    contents, data, durable, exactly_once, failover, fsynced, gone, incarnations, invented, kept, leaders,
+    linearizable, live_bytes, locks, mounts, needless_repair, open_files, parts, progress, promises, quota,
+    racks, renewed, repair_order, replicas, reported, sessions, snapshots, space, spin, state, steady, times,
+    timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -66,6 +66,8 @@ pub struct RunSettings {
     pub clocks_within_bound: bool,
     /// Whether only faults can delay a call: the machine is calm, and no limit is tight.
     pub calm: bool,
+    /// Whether servers swap disks for a while, so that a fault on one server may damage another's disk.
+    pub swaps_disks: bool,
 }
 
 impl RunSettings {
@@ -89,6 +91,7 @@ impl RunSettings {
             mounts: plan.topology.mounts,
             clocks_within_bound: plan.clocks_within_bound(),
             calm: Plan { faults: Vec::new(), ..plan.clone() }.is_calm(),
+            swaps_disks: plan.has_temporary_disk_swaps(),
             steady: plan.is_ordinary() && fixed_members,
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
@@ -115,6 +118,7 @@ impl Default for RunSettings {
             mounts: false,
             clocks_within_bound: true,
             calm: false,
+            swaps_disks: false,
         }
     }
 }
@@ -266,6 +270,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     if settings.fault_level == FaultLevel::Tolerated {
         oracles.push(Box::new(parts::Parts));
         oracles.push(Box::new(racks::RackSpread));
+        oracles.push(Box::new(incarnations::Incarnations::new(settings.swaps_disks)));
         oracles.push(Box::new(kept::WritesKept { timeout: settings.call_max }));
     }
     oracles.push(Box::new(tree::WellFormed));

@@ -13,6 +13,7 @@ pub mod exactly_once;
 pub mod failover;
 pub mod fsynced;
 pub mod gone;
+pub mod incarnations;
 pub mod invented;
 pub mod kept;
 pub mod leaders;
@@ -183,6 +184,8 @@ pub enum Fact<'a> {
     Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
     /// The live slices after repair has had its time, and the rack of each chunk server.
     Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
+    /// A request about a part was sent to a chunk server, or got its reply.
+    Part { node: NodeName, part: PartId, step: incarnations::PartStep },
     /// A leader planned a round of repair.
     RepairPlanned { node: NodeName, round: &'a repair_order::PlannedRound },
     /// The current value of a quantity that must stay bounded.

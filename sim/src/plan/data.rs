@@ -37,6 +37,8 @@ pub struct DataKnobs {
     pub scrub_pause_ms: u64,
     pub compact_pause_ms: u64,
     pub upload_idle_ms: u64,
+    /// Mean pause between requests that store parts again under an old name (0: no such requests).
+    pub store_again_pause_ms: u64,
 
     /// Time without a heartbeat until a chunk server gets no new parts, and until its parts are rebuilt.
     pub silent_after_ms: u64,
@@ -101,6 +103,7 @@ impl Default for DataKnobs {
             scrub_pause_ms: 3_600_000,
             compact_pause_ms: 5_000,
             upload_idle_ms: 60_000,
+            store_again_pause_ms: 0,
             silent_after_ms: 3_000,
             lost_after_ms: 60_000,
             maintenance_pause_ms: 500,

@@ -7,6 +7,7 @@ pub(super) mod kinds;
 mod late_client;
 mod long_cut;
 mod mounts;
+mod old_names;
 mod probes;
 mod races;
 mod repairs;
@@ -106,6 +107,7 @@ impl Plan {
     fn add_storage_scenes(&mut self, weights: &Weights) {
         if self.topology.chunk_servers > 0 && !weights.mounts {
             repairs::draw(self);
+            old_names::draw(self);
         }
         faults::sort(&mut self.faults);
     }

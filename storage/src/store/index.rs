@@ -5,6 +5,7 @@ use super::layout::{Put, RECORD_BYTES, SegmentRecord, Tombstone, area_bytes};
 use super::quarantine::Quarantine;
 use super::table::LargeFile;
 use mooseng_core::id::PartId;
+use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -109,6 +110,16 @@ fn stored_bytes(put_length: u32) -> u64 {
     (RECORD_BYTES + area_bytes(put_length)) as u64
 }
 
+/// Does one of these tombstones name the part and its incarnation?
+fn is_deleted(put: &Put, tombstones: &BTreeSet<(PartId, u64)>) -> bool {
+    let is_deleted = tombstones.contains(&(put.part, put.incarnation));
+    if !is_deleted && tombstones.range((put.part, 0)..=(put.part, u64::MAX)).next().is_some() {
+        probe!("store recovers a part that was deleted and stored again");
+        return plant!("tombstone-hides-newer-part", false, true);
+    }
+    is_deleted
+}
+
 impl Index {
     /// Builds the index from the records of all segments and the files of large parts.
     pub(super) fn build(segments: &[(u32, Vec<SegmentRecord>)], large: &[LargeFile]) -> Self {
@@ -128,7 +139,7 @@ impl Index {
                     SegmentRecord::Tombstone(tombstone) if index.is_needed(tombstone) => {
                         index.count_tombstone(*sequence, tombstone)
                     }
-                    SegmentRecord::Put(put) if !deleted.contains(&(put.part, put.incarnation)) => {
+                    SegmentRecord::Put(put) if !is_deleted(put, &deleted) => {
                         index.replay_put(*sequence, put);
                     }
                     SegmentRecord::Tombstone(_) | SegmentRecord::Put(_) => {}
@@ -258,7 +269,8 @@ impl Index {
     pub(super) fn plan_delete(&self, part: PartId, incarnation: u64) -> DeletePlan {
         let Some(entry) = self.parts.get(&part) else { return DeletePlan::Absent };
         if incarnation != 0 && entry.incarnation != incarnation {
-            return DeletePlan::Conflict;
+            probe!("a deletion names an earlier incarnation");
+            plant!("late-deletion-hits-newer-part", return DeletePlan::Conflict, ());
         }
         match entry.location() {
             Location::Large => DeletePlan::Large(*entry),
@@ -276,7 +288,14 @@ impl Index {
 
     /// Applies a tombstone that is durable in segment `sequence`.
     pub(super) fn apply_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) {
-        if self.parts.get(&tombstone.part).is_some_and(|entry| entry.incarnation == tombstone.incarnation) {
+        let deletes = match self.parts.get(&tombstone.part) {
+            Some(entry) if entry.incarnation != tombstone.incarnation => {
+                probe!("a tombstone moves after its part was stored again");
+                plant!("moved-tombstone-deletes-newer-part", false, true)
+            }
+            entry => entry.is_some(),
+        };
+        if deletes {
             self.remove(tombstone.part);
             self.old_copies.remove(&tombstone.part);
         }
