@@ -15,6 +15,7 @@
 
 use crate::class::LEAF_BYTES;
 use crate::id::PartId;
+use crate::plant;
 
 /// CRC-32C (Castagnoli) of the bytes.
 pub fn crc32c(bytes: &[u8]) -> u32 {
@@ -37,7 +38,7 @@ pub fn leaf(part: PartId, number: u64, data: &[u8]) -> u32 {
     location[..8].copy_from_slice(&part.slice.raw().to_le_bytes());
     location[8] = part.index;
     location[9..].copy_from_slice(&number.to_le_bytes());
-    crc32c_of(&[&location, data])
+    plant!("leaf-checksum-ignores-location", crc32c_of(&[&location, data]), crc32c(data))
 }
 
 /// Leaf checksums of `data`, which starts at leaf `first` of its part.

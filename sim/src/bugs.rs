@@ -59,6 +59,7 @@ pub const BUGS: &[Bug] = &[
     bug("unlink-refused-on-a-full-disk", &["space"]),
     bug("follower-answers-retries", &["leaders", "linearizable"]),
     bug("journal-ack-before-sync", PERSISTENCE_ORACLES),
+    bug("journal-batch-position-ignored", PERSISTENCE_ORACLES),
     bug("journal-cuts-damage-silently", PERSISTENCE_ORACLES),
     bug("journal-missing-sync-dir", PERSISTENCE_ORACLES),
     bug("journal-stale-epoch-accepted", PERSISTENCE_ORACLES),
@@ -148,6 +149,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", bug("read-ahead-outlives-its-map", DATA_ORACLES)),
     ("cluster", bug("read-keeps-old-length", DATA_ORACLES)),
     ("cluster", bug("read-skips-checksum", DATA_ORACLES)),
+    ("cluster", bug("leaf-checksum-ignores-location", DATA_ORACLES)),
     ("cluster", bug("sets-committed-out-of-order", DATA_ORACLES)),
     ("cluster", bug("set-larger-than-a-commit", &["kept", "linearizable"])),
     ("cluster", bug("chunk-ack-before-sync", DATA_ORACLES)),
@@ -258,6 +260,7 @@ const CACHE: &str = "client/src/cache/tests.rs";
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("deletion-without-limit", "scenarios/tests/all/stories.rs"),
     ("snapshot-ignores-state-size", "meta/src/group/driver/snapshots.rs"),
+    ("snapshot-block-number-ignored", "sim/src/machine/tests/neighbours.rs"),
     ("replaced-voter-awaited", "scenarios/tests/all/group.rs"),
     ("torn-write-is-uncertain", "scenarios/tests/all/group.rs"),
     ("idle-group-never-rests", "scenarios/tests/all/group.rs"),

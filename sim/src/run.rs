@@ -31,6 +31,7 @@ pub const FAULT_KINDS: &[&str] = &[
     "latent-error",
     "misdirected-read",
     "misdirected-write",
+    "neighbour-reads",
     "partition",
     "pause",
     "reset",

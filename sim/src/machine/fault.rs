@@ -78,6 +78,9 @@ pub enum Fault {
     MisdirectedWrite { node: String, prefix: String },
     /// The next read of a file matching `prefix` comes from the wrong offset.
     MisdirectedRead { node: String, prefix: String },
+    /// Up to `blocks` stored blocks in files matching `prefix` read as a neighbour of the same kind and length, with
+    /// that neighbour's checksums. A block is a part, a journal batch or a block of a snapshot.
+    NeighbourReads { node: String, prefix: String, blocks: u32, for_ms: Option<u64> },
     /// Saves the disk's durable state for a later `Rollback`.
     Checkpoint { node: String },
     /// Power cut, after which the disk reverts to its last checkpoint.
@@ -138,6 +141,7 @@ impl Fault {
             Fault::BitRot { .. } => "bit-rot",
             Fault::MisdirectedWrite { .. } => "misdirected-write",
             Fault::MisdirectedRead { .. } => "misdirected-read",
+            Fault::NeighbourReads { .. } => "neighbour-reads",
             Fault::Checkpoint { .. } => "checkpoint",
             Fault::Rollback { .. } => "rollback",
             Fault::SwapDisks { .. } => "swap-disks",
@@ -162,6 +166,7 @@ impl Fault {
             | Fault::DiskFull { for_ms, .. }
             | Fault::DiskSlow { for_ms, .. }
             | Fault::SwapDisks { for_ms, .. }
+            | Fault::NeighbourReads { for_ms, .. }
             | Fault::SyncLies { for_ms, .. } => *for_ms,
             _ => None,
         }
@@ -200,6 +205,7 @@ impl Fault {
             | Fault::BitRot { node, .. }
             | Fault::MisdirectedWrite { node, .. }
             | Fault::MisdirectedRead { node, .. }
+            | Fault::NeighbourReads { node, .. }
             | Fault::Checkpoint { node }
             | Fault::Rollback { node, .. }
             | Fault::Empty { node, .. } => vec![node],

@@ -199,6 +199,10 @@ impl SimWorld {
             Fault::SyncLies { .. } => disk.damage.lies += 1,
             Fault::MisdirectedWrite { prefix, .. } => disk.damage.misdirected_writes.push(prefix.clone()),
             Fault::MisdirectedRead { prefix, .. } => disk.damage.misdirected_reads.push(prefix.clone()),
+            Fault::NeighbourReads { prefix, blocks, .. } => {
+                let locations = disk.misplace_blocks(prefix, *blocks, now);
+                return self.report_damage(node, locations);
+            }
             Fault::LatentError { spot, sectors, .. } => {
                 let locations = disk.make_unreadable(spot, *sectors, now);
                 return self.report_damage(node, locations);
@@ -299,6 +303,7 @@ impl SimWorld {
                 self.restore_disk(other, *restart_ms);
             }
             Fault::DiskSlow { .. } => host.disk.damage.slow_factor = 1,
+            Fault::NeighbourReads { .. } => host.disk.damage.misplaced.clear(),
             Fault::SyncLies { .. } => host.disk.damage.lies = host.disk.damage.lies.saturating_sub(1),
             _ => {}
         }

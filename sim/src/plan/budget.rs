@@ -91,6 +91,7 @@ pub(crate) fn harm(fault: &Fault) -> Harm {
         | Fault::BitRot { .. }
         | Fault::MisdirectedWrite { .. }
         | Fault::MisdirectedRead { .. }
+        | Fault::NeighbourReads { .. }
         | Fault::Die { .. }
         | Fault::Empty { .. } => Harm::Damaged,
         // A temporary swap loses no state, so only a permanent one counts.

@@ -7,6 +7,7 @@ pub(super) mod kinds;
 mod late_client;
 mod long_cut;
 mod mounts;
+mod neighbours;
 mod old_names;
 mod probes;
 mod races;
@@ -54,12 +55,7 @@ impl Plan {
             plan.machine.disk.checkpoint_every_ns = *rng("plan: checkpoints").pick(&every);
         }
         if plan.topology.chunk_servers > 0 {
-            plan.knobs.data = DataKnobs::draw(&mut rng("plan: data knobs"));
-            plan.knobs.data.draw_pressure(&mut rng("plan: back pressure"));
-            plan.knobs.data.draw_inline(&mut rng("plan: inline slices"));
-            if plan.knobs.segment_bytes < LONG_SEGMENT_BYTES {
-                plan.knobs.data.inline_bytes_max = plan.knobs.data.inline_bytes_max.min(1_000);
-            }
+            plan.draw_data_knobs();
             plan.clients =
                 if weights.mounts { mounts::draw(seed, weights) } else { files::draw(seed, weights) };
         } else {
@@ -103,12 +99,24 @@ impl Plan {
         plan
     }
 
+    fn draw_data_knobs(&mut self) {
+        let rng = |purpose: &str| random::stream(self.seed, purpose, 0, 0);
+        let mut data = DataKnobs::draw(&mut rng("plan: data knobs"));
+        data.draw_pressure(&mut rng("plan: back pressure"));
+        data.draw_inline(&mut rng("plan: inline slices"));
+        if self.knobs.segment_bytes < LONG_SEGMENT_BYTES {
+            data.inline_bytes_max = data.inline_bytes_max.min(1_000);
+        }
+        self.knobs.data = data;
+    }
+
     /// Adds what only some seeds enable. The other seeds keep their plans.
     fn add_storage_scenes(&mut self, weights: &Weights) {
         if self.topology.chunk_servers > 0 && !weights.mounts {
             repairs::draw(self);
             old_names::draw(self);
         }
+        neighbours::draw(self, weights);
         faults::sort(&mut self.faults);
     }
 }

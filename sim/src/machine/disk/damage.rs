@@ -2,6 +2,7 @@
 
 use super::super::fault::Spot;
 use super::image::{PAGE_BYTES, SECTOR_BYTES, Sectors};
+use super::neighbours::MisplacedBlock;
 use super::{FileNode, NodeDisk};
 use crate::machine::slab::SlabKey;
 use mooseng_core::random::Rng;
@@ -18,6 +19,7 @@ pub(crate) struct DiskDamage {
     pub(crate) failing_syncs: Vec<String>,
     pub(crate) misdirected_writes: Vec<String>,
     pub(crate) misdirected_reads: Vec<String>,
+    pub(crate) misplaced: Vec<MisplacedBlock>,
 }
 
 impl Default for DiskDamage {
@@ -30,6 +32,7 @@ impl Default for DiskDamage {
             failing_syncs: Vec::new(),
             misdirected_writes: Vec::new(),
             misdirected_reads: Vec::new(),
+            misplaced: Vec::new(),
         }
     }
 }

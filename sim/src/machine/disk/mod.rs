@@ -7,6 +7,7 @@ mod damage;
 mod file;
 mod image;
 mod names;
+mod neighbours;
 mod operation;
 mod pages;
 
@@ -196,6 +197,7 @@ impl NodeDisk {
         let before = file.live.length();
         file.live.write(offset, bytes, &mut file.dirty);
         file.length_dirty |= file.live.length() != before;
+        self.damage.misplaced.retain(|block| block.overlap(key, offset, bytes.len()).is_none());
         self.used_pages += if file.charged { missing } else { 0 };
         if !file.unreadable.is_empty() {
             let sectors =
@@ -213,7 +215,9 @@ impl NodeDisk {
                 return Err(names::io(path, "input/output error: a sector cannot be read"));
             }
         }
-        Ok(file.live.read(offset, len))
+        let mut bytes = file.live.read(offset, len);
+        self.damage.misplaced.iter().for_each(|block| block.replace_in(key, offset, &mut bytes));
+        Ok(bytes)
     }
 
     fn set_length(&mut self, key: SlabKey, path: &str, length: u64) -> Result<(), DiskError> {
@@ -340,6 +344,7 @@ impl NodeDisk {
     pub(crate) fn roll_back(&mut self) -> bool {
         let Some(checkpoint) = self.checkpoint.take() else { return false };
         self.files = Slab::default();
+        self.damage.misplaced.clear();
         let mut keys = std::collections::BTreeMap::new();
         for (key, path, image) in checkpoint.files {
             let file = FileNode { live: image.clone(), durable: image, ..FileNode::new(&path) };
@@ -355,6 +360,7 @@ impl NodeDisk {
         self.files = Slab::default();
         self.tree = NameTree::default();
         self.checkpoint = None;
+        self.damage.misplaced.clear();
         self.remount();
     }
 }

@@ -24,21 +24,30 @@ pub(super) fn draw(seed: u64, weights: &Weights, plan: &Plan) -> Vec<PlannedFaul
         let (servers, spares) = (plan.topology.servers, plan.topology.spares);
         let (chunk_servers, clients) = (plan.topology.chunk_servers, plan.clients.len() as u32);
         let (kind, node_kind) = split_kind(kind);
-        let damaged =
-            (random::once(seed, "plan: weakest", 0, 0) % u64::from(chunk_servers.max(1))) as u32 + 1;
+        let damaged = weakest(plan);
         let mut draw =
             FaultDraw { rng: &mut rng, weights, servers, spares, chunk_servers, damaged, clients, node_kind };
         for planned in draw.fault(kind, &plan.knobs) {
             faults.push(planned);
-            let too_many = damaged_voters(&faults) > plan.topology.minority() as usize
-                || damaged_chunk_servers(&faults) > CHUNK_SERVERS_DAMAGED_MAX;
-            if too_many && weights.budget == FaultBudget::Within {
+            if exceeds_budget(plan, &faults) {
                 faults.pop();
             }
         }
     }
     sort(&mut faults);
     faults
+}
+
+/// The chunk server that gets all disk damage.
+pub(super) fn weakest(plan: &Plan) -> u32 {
+    (random::once(plan.seed, "plan: weakest", 0, 0) % u64::from(plan.topology.chunk_servers.max(1))) as u32
+        + 1
+}
+
+pub(super) fn exceeds_budget(plan: &Plan, faults: &[PlannedFault]) -> bool {
+    let too_many = damaged_voters(faults) > plan.topology.minority() as usize
+        || damaged_chunk_servers(faults) > CHUNK_SERVERS_DAMAGED_MAX;
+    too_many && plan.budget == FaultBudget::Within
 }
 
 /// Sorts faults by time. Those that wait for a milestone come last.
