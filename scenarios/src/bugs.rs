@@ -33,7 +33,8 @@ pub struct SearchConfig {
     pub recorded_first: bool,
     pub threads: usize,
     pub shrink: bool,
-    pub only: Option<String>,
+    /// The bugs to search for; all if empty.
+    pub only: Vec<String>,
 }
 
 /// The result for one planted bug.
@@ -64,7 +65,7 @@ pub struct Shrunk {
 
 /// Scores every bug, in list order.
 pub fn scoreboard(config: &SearchConfig) -> Vec<Score> {
-    let wanted = |bug: &Bug| config.only.as_ref().is_none_or(|only| *only == bug.name);
+    let wanted = |bug: &Bug| config.only.is_empty() || config.only.iter().any(|only| only == bug.name);
     let others = BUGS_OF_SCENARIOS.iter().map(|(scenario, bug)| (bug, false, *scenario));
     let all: Vec<(&Bug, bool, &'static str)> = BUGS
         .iter()
@@ -142,12 +143,27 @@ fn recorded(scenario: &str, bug: &str) -> Option<u64> {
     catches.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok())
 }
 
-/// Records the seed that caught each bug.
+/// Records the seed that caught each bug. If the scores are `partial`, the lines of other bugs stay.
 #[allow(clippy::disallowed_methods, reason = "the file belongs to the runner, not to a simulation")]
-pub fn record(scores: &[Score]) -> Result<(), String> {
-    let line = |score: &Score| Some(format!("{} {} {}\n", score.scenario, score.bug, score.seed?));
-    let catches: String = scores.iter().filter(|score| score.passed).filter_map(line).collect();
-    std::fs::write(CATCHES, catches).map_err(|error| format!("{CATCHES}: {error}"))
+pub fn record(scores: &[Score], partial: bool) -> Result<(), String> {
+    let explain = |error| format!("{CATCHES}: {error}");
+    let earlier = if partial { std::fs::read_to_string(CATCHES).map_err(explain)? } else { String::new() };
+    std::fs::write(CATCHES, updated(&earlier, scores)).map_err(explain)
+}
+
+/// Replaces or appends the line of each bug that was caught, and removes the line of each that was not.
+fn updated(catches: &str, scores: &[Score]) -> String {
+    let mut lines: Vec<String> = catches.lines().map(|line| format!("{line}\n")).collect();
+    for score in scores {
+        let start = format!("{} {} ", score.scenario, score.bug);
+        let line =
+            score.seed.filter(|_| score.passed).map_or_else(String::new, |seed| format!("{start}{seed}\n"));
+        match lines.iter_mut().find(|earlier| earlier.starts_with(&start)) {
+            Some(earlier) => *earlier = line,
+            None => lines.push(line),
+        }
+    }
+    lines.concat()
 }
 
 fn shrunk(plan: &Plan, failure: &Violation) -> Shrunk {
@@ -171,4 +187,23 @@ pub fn line(score: &Score) -> String {
     });
     let suffix = if score.scenario == SWARM { String::new() } else { format!(" ({})", score.scenario) };
     format!("{mark} {:<36} {outcome}{skipped}{reached}{shrunk}", format!("{}{suffix}", score.bug))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partial_record_changes_only_its_own_lines() {
+        let score = |bug: &str, seed: Option<u64>| Score {
+            bug: bug.into(),
+            scenario: SWARM,
+            seed,
+            passed: seed.is_some(),
+            ..Score::default()
+        };
+        let scores = [score("new", Some(7)), score("a", Some(9)), score("missed", None)];
+        let earlier = "swarm a 1\nswarm a-b 2\nswarm missed 3\ncluster a 4\n";
+        assert_eq!(updated(earlier, &scores), "swarm a 9\nswarm a-b 2\ncluster a 4\nswarm new 7\n");
+    }
 }

@@ -38,10 +38,11 @@ enum SimCommand {
         #[arg(long)]
         quick: bool,
         /// Record the seed that catches each bug in scenarios/catches.txt.
-        #[arg(long, conflicts_with = "only")]
-        record: bool,
         #[arg(long)]
-        only: Option<String>,
+        record: bool,
+        /// Search only for these bugs, separated by commas.
+        #[arg(long, value_delimiter = ',')]
+        only: Vec<String>,
         /// Shrink each finding and count the events left.
         #[arg(long)]
         shrink: bool,
@@ -182,13 +183,16 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
         SimCommand::Replay(args) => replay(args),
         SimCommand::Shrink { source, out } => shrink_one(&source, out),
         SimCommand::Bugs { quick, record, only, shrink, seeds, json, threads } => {
+            if let Some(unknown) = only.iter().find(|name| mooseng_sim::bugs::find(name).is_none()) {
+                return Err(format!("only: no planted bug is named `{unknown}`; see sim/src/bugs.rs"));
+            }
             let seeds = seeds.unwrap_or(2_000);
             let control_seeds = if quick { 100 } else { seeds.min(1_000) };
             let config =
                 bugs::SearchConfig { seeds, control_seeds, recorded_first: quick, threads, shrink, only };
             let scores = bugs::scoreboard(&config);
             if record {
-                bugs::record(&scores)?;
+                bugs::record(&scores, !config.only.is_empty())?;
             }
             Ok(print_scores(&scores, json))
         }

@@ -15,7 +15,7 @@ fn exactly_the_seeds_that_do_not_reach_a_bug_are_skipped() {
         recorded_first: false,
         threads: 1,
         shrink: false,
-        only: None,
+        only: Vec::new(),
     };
     let places = Places::default();
     let search = |name| score(find(name).unwrap(), false, "swarm", &config, &places);
