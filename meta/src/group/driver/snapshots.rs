@@ -359,6 +359,9 @@ impl<M: StateMachine> FetchJob<M> {
         let meta = self.manifest.meta.clone();
         let (hash, members) = stream::decode_meta(&meta).map_err(|error| error.to_string())?;
         let writer = SnapshotWriter::create(&self.env, &self.directory, group, index, term, meta).await;
+        if writer.is_err() {
+            snapshot::discard(&self.env, &self.directory, index).await;
+        }
         let mut writer = writer.map_err(|error| error.to_string())?;
         let state = match self.pieces(&mut writer, hash).await {
             Ok(state) => state,
