@@ -11,7 +11,7 @@ use mooseng_core::time::Instant;
 use mooseng_storage::store::{PartUpload, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A run of bytes and its verified checksums.
@@ -171,8 +171,19 @@ impl<E: Env> Uploads<E> {
         Ok(Some(sealed))
     }
 
+    fn check_buffered_bytes(&self) {
+        // No upload starts while this lock is held.
+        let _parts = self.lock();
+        // Every upload holds a clone of the counter, and returns its bytes before it drops that clone.
+        if Arc::strong_count(&self.bytes) == 1 {
+            fence(Ordering::Acquire);
+            assert_eq!(self.bytes.load(Ordering::Relaxed), 0, "only uploads count as buffered");
+        }
+    }
+
     /// Discards uploads last used before `before`.
     pub(super) async fn expire(&self, before: Instant) -> Result<(), StoreError> {
+        self.check_buffered_bytes();
         let idle: Vec<_> = self.lock().extract_if(.., |_, slot| slot.last_used < before).collect();
         for (_, slot) in idle {
             let mut state = slot.upload.lock().await;

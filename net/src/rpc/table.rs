@@ -214,6 +214,7 @@ impl<X: Extent> CallTable<X> {
     }
 
     fn enqueue(&mut self, outgoing: Outgoing<X>) -> Result<(), CallError> {
+        assert!(!self.queue.is_empty() || self.queue_bytes == 0, "an empty queue counts no bytes");
         let bytes = outgoing.bytes();
         let bytes_after = self.queue_bytes.saturating_add(bytes);
         if self.queue.len() >= self.queue_frames_max || bytes_after > self.queue_bytes_max {
