@@ -5,6 +5,7 @@ use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_net::rpc;
 use mooseng_net::rpc::route::MemberList;
 use mooseng_storage::StoreConfig;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -40,6 +41,8 @@ pub struct ChunkServerConfig {
     pub compact_pause: Duration,
     /// Max bytes that rebuilds on this server read per second.
     pub repair_bytes_per_second: u64,
+    /// Leaves of each part that a rebuild holds in memory at once.
+    pub rebuild_window_leaves: NonZeroU16,
     /// Timeout for one read from another server during a rebuild.
     pub source_timeout: Duration,
 }
@@ -65,6 +68,7 @@ impl ChunkServerConfig {
             scrub_pause: Duration::from_secs(3_600),
             compact_pause: Duration::from_secs(5),
             repair_bytes_per_second: 100 << 20,
+            rebuild_window_leaves: NonZeroU16::new(256).expect("256 is not 0"),
             source_timeout: Duration::from_secs(10),
         }
     }

@@ -20,8 +20,6 @@ use mooseng_storage::store::{Health, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
 
-/// Bytes of each part held in memory at once. A multiple of the leaf size.
-const WINDOW_BYTES: u32 = 1 << 20;
 /// Sources with longer addresses are ignored, because the server keeps a channel per address.
 const ADDRESS_BYTES_MAX: usize = 1_024;
 
@@ -89,7 +87,8 @@ impl RebuildJob {
         let mut whole = Vec::new();
         let mut offset = 0;
         while offset < length {
-            let window = WINDOW_BYTES.min(length - offset);
+            let window =
+                (u32::from(server.config.rebuild_window_leaves.get()) * LEAF_BYTES).min(length - offset);
             let Some(bytes) = self.window(server, offset, window).await else {
                 if let Some(upload) = upload {
                     upload.discard().await?;
