@@ -22,9 +22,11 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `failover`, `flaps`: one long or short failure at a time, with default settings.
 /// - `stalls`: ten minutes of load on stalling disks.
 /// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
+/// - `recovery`: a second fault hits the recovery from the first.
+/// - `repairs`: `stripes` or `cluster`, with tiny limits for repair.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 12] = [
+pub const SCENARIOS: [&str; 14] = [
     "swarm",
     "cluster",
     "mounts",
@@ -34,6 +36,8 @@ pub const SCENARIOS: [&str; 12] = [
     "flaps",
     "stalls",
     "minority",
+    "recovery",
+    "repairs",
     "probes",
     "beyond",
     "cluster-beyond",
@@ -52,6 +56,8 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "stalls" => Plan::draw(seed, &Weights::stalls()),
         "minority" if seed % 4 == 3 => Plan::draw(seed, &Weights::cluster().with_dead_minority()),
         "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),
+        "recovery" => Plan::recovery(seed),
+        "repairs" => Plan::repairs(seed),
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }

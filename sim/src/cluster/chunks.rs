@@ -3,7 +3,7 @@
 
 use super::compactors::Compactors;
 use super::servers::{CLUSTER, node_config, versions};
-use crate::machine::{NodeId, Sim, SimEnv};
+use crate::machine::{Fault, NodeId, Sim, SimEnv};
 use crate::oracle::FinalChunkServer;
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use futures::stream::{self, StreamExt};
@@ -17,6 +17,7 @@ use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::{Identity, Role, StoreConfig};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const PORT: u16 = 9422;
@@ -30,6 +31,8 @@ const READS_MAX: usize = 32;
 pub(super) struct ChunkServers {
     nodes: Vec<NodeId>,
     configs: Vec<ChunkServerConfig>,
+    /// The first server is not in its proper rack yet.
+    is_misplaced: Arc<AtomicBool>,
 }
 
 /// How thoroughly to inspect a chunk server.
@@ -46,7 +49,7 @@ impl ChunkServers {
         let numbers = 1..=plan.topology.chunk_servers;
         let nodes = numbers.clone().map(|number| sim.add_node(&name(number), node_config())).collect();
         let configs = numbers.map(|number| config(plan, number, metadata.to_vec())).collect();
-        Self { nodes, configs }
+        Self { nodes, configs, is_misplaced: Arc::new(plan.knobs.data.changes_rack.into()) }
     }
 
     /// Writes each server's identity to its disk before faults begin. A server would claim any unformatted
@@ -75,14 +78,24 @@ impl ChunkServers {
     /// Boots all servers, each with a compaction worker if compaction is enabled.
     pub(super) fn boot(&self, sim: &mut Sim, compactors: Option<&Arc<Compactors>>) {
         for ((node, config), number) in self.nodes.iter().zip(&self.configs).zip(1..) {
-            let (config, compactors) = (config.clone(), compactors.cloned());
+            let (config, compactors, is_misplaced) =
+                (config.clone(), compactors.cloned(), self.is_misplaced.clone());
             sim.boot(*node, move |env| {
                 if let Some(compactors) = compactors.clone() {
                     let versions = versions(env.wire_version());
                     env.spawn("compactor", compactors.run(env.clone(), number, versions));
                 }
-                serve(env, config.clone())
+                let is_misplaced = number == 1 && is_misplaced.load(Ordering::Relaxed);
+                let rack = if is_misplaced { "rack-0".to_owned() } else { config.rack.clone() };
+                serve(env, ChunkServerConfig { rack, ..config.clone() })
             });
+        }
+    }
+
+    /// Restarts the first server in its proper rack, if it is in another one.
+    pub(super) fn finish_rack_change(&self, sim: &mut Sim) {
+        if self.is_misplaced.swap(false, Ordering::Relaxed) && !self.is_empty() {
+            sim.apply(&Fault::Kill { node: name(1), restart_ms: Some(0) }).expect("the node was added");
         }
     }
 
@@ -176,6 +189,8 @@ fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig
         scrub_pause: millis(data.scrub_pause_ms),
         compact_pause: millis(data.compact_pause_ms),
         upload_idle_max: millis(data.upload_idle_ms),
+        upload_bytes_max: data.upload_bytes_max as usize,
+        rebuild_window_leaves: data.rebuild_window_leaves.try_into().expect("the knobs are checked"),
         ..ChunkServerConfig::new(server_id(number), address(number))
     }
 }

@@ -15,6 +15,7 @@ mod servers;
 mod workload;
 
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
+use crate::oracle::members::unfinished_change;
 use crate::oracle::parts::find_mismatch;
 use crate::oracle::racks::{find_crowded, pairs_in_one_rack};
 use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation};
@@ -284,6 +285,7 @@ impl<'a> ClusterRun<'a> {
         for node in self.monitor.swapped() {
             self.sim.apply(&Fault::Empty { node, restart_ms: Some(0) }).expect("the node was added");
         }
+        self.chunk_servers.finish_rack_change(&mut self.sim);
         // Reinstall the wire version that all nodes support.
         for node in self.monitor.version_changed() {
             let common = Fault::Version { node, wire_version: WIRE_VERSION, restart_ms: Some(0) };
@@ -372,7 +374,8 @@ impl<'a> ClusterRun<'a> {
             replies_before = (!self.are_clients_idle()).then_some(replies);
             let collecting =
                 orphans > 0 && replicas.iter().all(|replica| self.clients_own_all_sessions(replica));
-            let converged = all && replicas.iter().all(caught_up);
+            let is_stable = |replica: &FinalReplica| unfinished_change(&replica.members).is_none();
+            let converged = all && replicas.iter().all(|replica| caught_up(replica) && is_stable(replica));
             // Orphans left by then count as leaked. Lagging replicas still get their full time.
             let given_up = now >= progress_at + COLLECTING_MAX;
             let converge_max = CONVERGE_MAX + Duration::from_millis(self.plan.knobs.data.grace_ms);

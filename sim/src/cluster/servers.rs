@@ -12,13 +12,14 @@ use crate::plan::{Knobs, NodeName, Plan, WIRE_VERSION};
 use bytes::Bytes;
 use mooseng_client::SessionConfig;
 use mooseng_client::cache::CacheConfig;
-use mooseng_core::env::{Address, Env, sleep};
+use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::namespace::Name;
 use mooseng_meta::files::{ApplyHook, FileServiceHandle};
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
+use mooseng_meta::group::records::ENTRY_BYTES;
 use mooseng_meta::group::stream;
 use mooseng_meta::repair::RepairHook;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
@@ -129,7 +130,9 @@ impl MetaServers {
     /// The session configuration of client `number` (from 0).
     pub(super) fn session_config(&self, plan: &Plan, number: usize) -> SessionConfig {
         let mut servers = self.addresses();
-        if plan.clients.get(number).into_iter().flatten().any(|step| step.action.join_ms().is_some()) {
+        let is_late =
+            plan.clients.get(number).into_iter().flatten().any(|step| step.action.join_ms().is_some());
+        if is_late || !plan.knobs.clients_know_spares {
             servers.truncate(self.voters);
         }
         let queue_frames_max = plan.knobs.rpc_queue_frames_max as usize;
@@ -185,10 +188,17 @@ impl MetaServers {
                 continue;
             }
             let (env, directory) = (sim.env(node), format!("group-{}", GROUP.0));
+            let entries = view.applied - newest;
+            let entries_max = self.configs[number as usize - 1].driver.snapshot_every_entries;
             let stored = sim.run(node, SNAPSHOT_READ_MAX, async move {
                 let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
                 let restored = restore(&env, &directory, newest).await.map_err(|error| error.to_string());
-                StoredSnapshots { newest, restored, indexes }
+                let is_due =
+                    |bytes: &u64| entries >= entries_max && entries * ENTRY_BYTES as u64 >= bytes / 2;
+                let overdue = restored.as_ref().is_ok_and(is_due).then_some(entries);
+                let names = env.disk().list(&directory).await.unwrap_or_default();
+                let partial = names.into_iter().find(|name| name.ends_with(".partial"));
+                StoredSnapshots { newest, restored: restored.map(drop), indexes, partial, overdue }
             });
             found.extend(stored.map(|stored| (NodeName::Server(number), stored)));
         }
@@ -210,15 +220,16 @@ impl MetaServers {
     }
 }
 
-/// Restores a state from a snapshot, as a restart would.
-async fn restore(env: &SimEnv, directory: &str, index: u64) -> Result<(), Box<dyn Error + Send + Sync>> {
+/// Restores a state from a snapshot, as a restart would. Returns the size of its image.
+async fn restore(env: &SimEnv, directory: &str, index: u64) -> Result<u64, Box<dyn Error + Send + Sync>> {
     let (mut reader, manifest) = SnapshotReader::open(env, directory, index).await?;
     let (hash, _) = stream::decode_meta(&manifest.meta)?;
     let mut assembler = stream::Assembler::<State>::default();
     while let Some(piece) = reader.next().await? {
         assembler.piece(&piece)?;
     }
-    Ok(check(&assembler.finish(hash)?)?)
+    check(&assembler.finish(hash)?)?;
+    Ok(manifest.bytes)
 }
 
 fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalReplica> {
@@ -236,6 +247,7 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
         applied: view.applied,
         hash: state.hash(),
         serving: view.answer.health == ReplicaHealth::Serving && voter,
+        members: view.answer.members.clone(),
         tree: TreeDump {
             inodes: state.attrs().collect(),
             entries: entries.collect(),
@@ -344,6 +356,7 @@ fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     files.leases.lease = Duration::from_millis(knobs.cache_lease_ms);
     files.leases.hold = Duration::from_millis(knobs.recall_poll_ms);
     files.leases.contended = Duration::from_millis(knobs.uncacheable_ms);
+    driver.voter_dead_after = Duration::from_millis(knobs.voter_dead_ms);
     driver.snapshot_every_entries = knobs.snapshot_entries;
     driver.log_trailing_entries = driver.log_trailing_entries.min(knobs.snapshot_entries / 2);
     driver.journal_pinned_bytes_max = knobs.journal_pinned_bytes_max;
@@ -353,6 +366,8 @@ fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.registry.lost_after = Duration::from_millis(data.lost_after_ms);
     config.maintenance.pause = Duration::from_millis(data.maintenance_pause_ms);
     config.maintenance.repair_slices_max = data.repair_slices_max as usize;
+    config.maintenance.slices_max = data.checked_slices_max as usize;
+    config.maintenance.inventory_max = data.inventory_parts_max;
     config.maintenance.grace = Duration::from_millis(data.grace_ms);
     config.compaction.pause = Duration::from_millis(data.compaction_idle_ms * 10);
     config.compaction.live_permille = data.compaction_live_permille;

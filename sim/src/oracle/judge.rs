@@ -2,10 +2,10 @@
 
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
-    contents, data, durable, exactly_once, failover, fsynced, gone, incarnations, invented, kept, leaders,
-    linearizable, live_bytes, locks, mounts, needless_repair, open_files, parts, progress, promises, quota,
-    racks, renewed, repair_order, replicas, reported, sessions, snapshots, space, spin, state, steady, times,
-    timestamps, tree,
+    contents, data, durable, early_repair, exactly_once, failover, fsynced, gone, incarnations, invented,
+    kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts, needless_repair, open_files,
+    parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, sessions, snapshots,
+    space, spin, state, steady, times, timestamps, tree,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -68,6 +68,8 @@ pub struct RunSettings {
     pub calm: bool,
     /// Whether servers swap disks for a while, so that a fault on one server may damage another's disk.
     pub swaps_disks: bool,
+    /// How long a chunk server must be silent until its parts are rebuilt.
+    pub lost_after: Duration,
 }
 
 impl RunSettings {
@@ -92,6 +94,7 @@ impl RunSettings {
             clocks_within_bound: plan.clocks_within_bound(),
             calm: Plan { faults: Vec::new(), ..plan.clone() }.is_calm(),
             swaps_disks: plan.has_temporary_disk_swaps(),
+            lost_after: Duration::from_millis(plan.knobs.data.lost_after_ms),
             steady: plan.is_ordinary() && fixed_members,
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
@@ -119,6 +122,7 @@ impl Default for RunSettings {
             clocks_within_bound: true,
             calm: false,
             swaps_disks: false,
+            lost_after: Duration::ZERO,
         }
     }
 }
@@ -293,6 +297,10 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         FaultLevel::Detectable => Box::new(reported(Some(progress))),
         FaultLevel::Undetectable => Box::new(reported(None)),
     });
+    if settings.fault_level == FaultLevel::Tolerated {
+        oracles.push(Box::new(members::Membership { voters_min: settings.servers as usize }));
+        oracles.push(Box::new(log_tail::LogTail::default()));
+    }
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(snapshots::SnapshotFiles::default()));
@@ -305,6 +313,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     }
     if settings.fault_level == FaultLevel::Tolerated && settings.calm {
         oracles.push(Box::new(renewed::Renewed::default()));
+        oracles.push(Box::new(early_repair::EarlyRepair::new(settings.lost_after)));
         oracles.push(Box::new(needless_repair::NeedlessRepair::default()));
     }
     oracles

@@ -9,6 +9,7 @@ pub mod close_to_open;
 pub mod contents;
 pub mod data;
 pub mod durable;
+pub mod early_repair;
 pub mod exactly_once;
 pub mod failover;
 pub mod fsynced;
@@ -20,6 +21,8 @@ pub mod leaders;
 pub mod linearizable;
 pub mod live_bytes;
 pub mod locks;
+pub mod log_tail;
+pub mod members;
 pub mod mounts;
 pub mod needless_repair;
 pub mod open_files;
@@ -59,6 +62,7 @@ use mooseng_core::id::{GroupId, InodeId, PartId, ReplicaId, ServerId, SessionId,
 use mooseng_core::namespace::{Attr, FileLock};
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{Applied, Command};
+use mooseng_meta::group::Members;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -210,6 +214,7 @@ pub struct FinalReplica {
     pub hash: u128,
     /// Whether the replica is an active member. False for a learner that is still catching up.
     pub serving: bool,
+    pub members: Members,
     pub tree: TreeDump,
     /// The locations of the parts of live slices, according to this replica.
     pub slices: Vec<SliceInfo>,

@@ -1,5 +1,5 @@
 //! G10: an idle replica keeps at most two snapshots: its newest one, and an older one that a peer was fetching. The
-//! newest one is readable, or the next restart would lose the replica.
+//! newest one is readable, or the next restart would lose the replica. No snapshot is unfinished or overdue.
 //!
 //! A snapshot beyond the replica's checkpoint does not count, because it may be about to become the newest.
 
@@ -15,12 +15,22 @@ pub struct StoredSnapshots {
     /// The result of restoring a state from that snapshot.
     pub restored: Result<(), String>,
     pub indexes: Vec<u64>,
+    /// The file of an unfinished snapshot.
+    pub partial: Option<String>,
+    /// The entries since the newest snapshot, if they are enough for another one.
+    pub overdue: Option<u64>,
 }
 
 impl StoredSnapshots {
     /// Describes the first defect. `may_be_damaged` excuses an unreadable snapshot.
     pub fn defect(&self, may_be_damaged: bool) -> Option<String> {
-        let Self { newest, restored, indexes } = self;
+        let Self { newest, restored, indexes, partial, overdue } = self;
+        if let Some(name) = partial {
+            return Some(format!("keeps the unfinished snapshot {name}"));
+        }
+        if let Some(entries) = overdue {
+            return Some(format!("has taken no snapshot for {entries} entries"));
+        }
         if let (Err(why), false) = (restored, may_be_damaged) {
             return Some(format!("cannot restore its newest snapshot: {why}"));
         }
@@ -57,7 +67,8 @@ mod tests {
     const NODE: NodeName = NodeName::Server(1);
 
     fn passes(oracle: &mut SnapshotFiles, indexes: &[u64], restored: Result<(), String>) -> bool {
-        let stored = StoredSnapshots { newest: 7, restored, indexes: indexes.to_vec() };
+        let stored =
+            StoredSnapshots { newest: 7, restored, indexes: indexes.to_vec(), partial: None, overdue: None };
         feed(oracle, &Script::new(), Fact::Snapshots { node: NODE, stored: &stored }).is_ok()
     }
 
@@ -65,6 +76,16 @@ mod tests {
     fn a_third_snapshot_is_found() {
         assert!(passes(&mut SnapshotFiles::default(), &[5, 7, 9], Ok(())));
         assert!(!passes(&mut SnapshotFiles::default(), &[3, 5, 7], Ok(())));
+    }
+
+    #[test]
+    fn an_unfinished_or_overdue_snapshot_is_found() {
+        let sound =
+            StoredSnapshots { newest: 7, restored: Ok(()), indexes: vec![7], partial: None, overdue: None };
+        assert!(
+            StoredSnapshots { partial: Some("9.partial".into()), ..sound.clone() }.defect(true).is_some()
+        );
+        assert!(StoredSnapshots { overdue: Some(64), ..sound }.defect(true).is_some());
     }
 
     #[test]

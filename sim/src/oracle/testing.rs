@@ -223,6 +223,7 @@ impl Script {
             applied: self.log.last(),
             hash: 0,
             serving: true,
+            members: Default::default(),
             tree,
             slices: Vec::new(),
             referred: Vec::new(),

@@ -1,6 +1,7 @@
 //! Knobs of the data path: open files, chunk servers, and the leader's background maintenance of parts.
 
 use mooseng_core::random::Rng;
+use mooseng_net::convert::PARTS_MAX;
 use serde::{Deserialize, Serialize};
 
 const LEAF: u64 = 4_096;
@@ -39,6 +40,14 @@ pub struct DataKnobs {
     pub upload_idle_ms: u64,
     /// Mean pause between requests that store parts again under an old name (0: no such requests).
     pub store_again_pause_ms: u64,
+    /// Max bytes that the uploads of a chunk server buffer, and the leaves that a rebuild reads at once.
+    pub upload_bytes_max: u64,
+    pub rebuild_window_leaves: u16,
+    /// The first chunk server starts in a rack of its own, and moves to its proper rack when faults heal.
+    pub changes_rack: bool,
+    /// Max slices that a round of the leader's maintenance loop checks, and max parts that it lists.
+    pub checked_slices_max: u32,
+    pub inventory_parts_max: u32,
 
     /// Time without a heartbeat until a chunk server gets no new parts, and until its parts are rebuilt.
     pub silent_after_ms: u64,
@@ -104,6 +113,11 @@ impl Default for DataKnobs {
             compact_pause_ms: 5_000,
             upload_idle_ms: 60_000,
             store_again_pause_ms: 0,
+            upload_bytes_max: 256 << 20,
+            rebuild_window_leaves: 256,
+            changes_rack: false,
+            checked_slices_max: 20_000,
+            inventory_parts_max: PARTS_MAX as u32,
             silent_after_ms: 3_000,
             lost_after_ms: 60_000,
             maintenance_pause_ms: 500,
@@ -213,6 +227,9 @@ impl DataKnobs {
             ("scrub_pause_ms", self.scrub_pause_ms),
             ("compact_pause_ms", self.compact_pause_ms),
             ("upload_idle_ms", self.upload_idle_ms),
+            ("rebuild_window_leaves", u64::from(self.rebuild_window_leaves)),
+            ("checked_slices_max", u64::from(self.checked_slices_max)),
+            ("inventory_parts_max", u64::from(self.inventory_parts_max)),
             ("maintenance_pause_ms", self.maintenance_pause_ms),
             ("repair_slices_max", u64::from(self.repair_slices_max)),
             ("compaction_idle_ms", self.compaction_idle_ms),

@@ -11,6 +11,8 @@ mod neighbours;
 mod old_names;
 mod probes;
 mod races;
+mod recovery;
+mod repair_batches;
 mod repairs;
 mod scenes;
 mod spares;
@@ -73,6 +75,10 @@ impl Plan {
             plan.knobs.draw_extents(&mut rng("plan: extents"));
             let spares_ppm = if has_late_client { late_client::SPARES_PPM } else { weights.spares_ppm };
             spares::draw(&mut plan, weights, spares_ppm);
+            if weights.deaths {
+                // Long enough for every server that is still alive to be heard again.
+                plan.knobs.voter_dead_ms = plan.faults_end.as_millis() as u64 + 3_000;
+            }
         }
         if has_late_client {
             late_client::add(&mut plan, &mut rng("plan: late client"));
@@ -113,7 +119,7 @@ impl Plan {
     /// Adds what only some seeds enable. The other seeds keep their plans.
     fn add_storage_scenes(&mut self, weights: &Weights) {
         if self.topology.chunk_servers > 0 && !weights.mounts {
-            repairs::draw(self);
+            repair_batches::draw(self);
             old_names::draw(self);
         }
         neighbours::draw(self, weights);

@@ -63,6 +63,10 @@ pub struct Knobs {
     pub snapshot_chunk_bytes: u64,
     pub journal_pinned_bytes_max: u64,
 
+    /// A voter that is silent for this long may be replaced or removed.
+    pub voter_dead_ms: u64,
+    /// Clients start with the addresses of the spares, too. Otherwise they must learn them.
+    pub clients_know_spares: bool,
     pub session_lifetime_ms: u64,
     pub deadline_ms: u64,
     pub cached_replies_max: u32,
@@ -122,6 +126,8 @@ impl Default for Knobs {
             snapshot_entries: 10_000,
             snapshot_chunk_bytes: 1 << 18,
             journal_pinned_bytes_max: 64 << 20,
+            voter_dead_ms: 60_000,
+            clients_know_spares: true,
             session_lifetime_ms: 60_000,
             deadline_ms: 10_000,
             cached_replies_max: 1_024,

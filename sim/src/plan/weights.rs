@@ -324,6 +324,25 @@ impl Weights {
         }
     }
 
+    /// Short runs with few faults, none of which destroys synced data. [`super::Plan::recovery`] adds a scene.
+    pub(super) fn recovery() -> Self {
+        Self {
+            story: "recovery".to_owned(),
+            servers: vec![(3, 3), (5, 1)],
+            spares_ppm: 300_000,
+            late_client_ppm: 0,
+            long_cut_ppm: 0,
+            steps_min: 80,
+            steps_max: 240,
+            faults_min: 0,
+            faults_max: 2,
+            faults: vec![("crash-leader", 2), ("isolate", 1), ("pause", 1)],
+            ordinary: 0,
+            default_knobs: 0,
+            ..Self::swarm()
+        }
+    }
+
     /// Faults beyond the budget: undetectable loss, clocks that break their bound, and too many losses.
     pub fn beyond() -> Self {
         let faults = FAULTS.iter().chain(&UNDETECTABLE_FAULTS).copied().collect();

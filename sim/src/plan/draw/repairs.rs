@@ -1,46 +1,42 @@
-//! Makes the leader plan repairs in small batches, so that it must rank slices across them.
+//! Draws plans whose repairs cross the limits that only a large cluster reaches otherwise.
 
 use crate::machine::Fault;
-use crate::plan::{Action, DataKnobs, NodeName, Plan, PlannedFault, When};
+use crate::plan::{FaultBudget, NodeName, Plan, PlannedFault, Weights, When};
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
 
-/// Draws a small batch for half of the runs with frequent rounds. In the others, a pass would take too long.
-pub(super) fn draw(plan: &mut Plan) {
-    let mut rng = random::stream(plan.seed, "plan: repair batches", 0, 0);
-    if plan.knobs.data.maintenance_pause_ms >= DataKnobs::default().maintenance_pause_ms
-        || rng.chance(500_000)
-    {
-        return;
-    }
-    let batches = *rng.pick(&[8, 16, 32]);
-    plan.knobs.data.repair_slices_max = slices_written(plan).div_ceil(batches).max(1) as u32;
-    if rng.chance(500_000) {
-        lose_servers(plan, &mut rng);
+/// `stripes` has finished writing by then, and every server would be lost if its silence counted from the start.
+const ELECTION_AT: Duration = Duration::from_secs(6);
+
+impl Plan {
+    /// Draws a plan of the scenario `repairs`.
+    pub fn repairs(seed: u64) -> Self {
+        let rng = &mut random::stream(seed, "plan: repairs", 0, 0);
+        let mut plan = if rng.chance(250_000) {
+            Plan::draw(seed, &Weights::cluster())
+        } else {
+            with_small_batches(seed, rng)
+        };
+        plan.story = "repairs".to_owned();
+        plan.knobs.data.rebuild_window_leaves = *rng.pick(&[1, 4, plan.knobs.data.rebuild_window_leaves]);
+        plan.knobs.data.changes_rack = rng.chance(250_000);
+        plan
     }
 }
 
-/// Estimates how many slices the clients write.
-fn slices_written(plan: &Plan) -> u64 {
-    let slice_bytes = plan.knobs.data.slice_bytes_max.min(plan.knobs.data.flush_bytes);
-    let slices = |action: &Action| match action {
-        Action::Put { length, .. } => u64::from(*length).div_ceil(slice_bytes),
-        _ => 0,
-    };
-    plan.clients.iter().flatten().map(|step| slices(&step.action)).sum()
-}
-
-/// Isolates one or two chunk servers until they count as lost. The second loss falls into the repair of the first.
-fn lose_servers(plan: &mut Plan, rng: &mut impl Rng) {
-    const LOST_AFTER_MS: u64 = 1_000;
-    (plan.knobs.data.silent_after_ms, plan.knobs.data.lost_after_ms) = (LOST_AFTER_MS, LOST_AFTER_MS);
-    let mut servers: Vec<u32> = (1..=plan.topology.chunk_servers).collect();
-    rng.shuffle(&mut servers);
-    let first_ms = rng.between(1_500, 3_000);
-    for server in servers.into_iter().take(rng.between(1, 2) as usize) {
-        let when = When::at(Duration::from_millis(first_ms + rng.below(300)));
-        let (node, for_ms) =
-            (NodeName::Chunk(server).to_string(), Some(LOST_AFTER_MS + rng.between(500, 1_500)));
-        plan.faults.push(PlannedFault { when, fault: Fault::Isolate { node, for_ms } });
+/// `stripes` has so few parts that repair finishes in time even with tiny batches.
+fn with_small_batches(seed: u64, rng: &mut impl Rng) -> Plan {
+    let mut plan = Plan::stripes(seed, FaultBudget::Within);
+    let data = &mut plan.knobs.data;
+    data.maintenance_pause_ms = 100;
+    data.repair_slices_max = *rng.pick(&[1, 1, 2]);
+    data.checked_slices_max = data.repair_slices_max;
+    data.inventory_parts_max = *rng.pick(&[1, 2, data.inventory_parts_max]);
+    if rng.chance(200_000) {
+        // A chunk server is late to report to a new leader, but is not lost.
+        let crash = Fault::Crash { node: "leader".to_owned(), restart_ms: Some(1_000) };
+        let late = Fault::Pause { node: NodeName::Chunk(1).to_string(), for_ms: Some(1_400) };
+        plan.faults = [crash, late].map(|fault| PlannedFault { when: When::at(ELECTION_AT), fault }).to_vec();
     }
+    plan
 }
