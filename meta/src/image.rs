@@ -165,6 +165,7 @@ fn put_after<R: StateRecord>(
         assert!(out.len() - before <= RECORD_BYTES_MAX, "record too long");
         if out.len() > max && before > HEADER_BYTES {
             out.truncate(before);
+            plant!("image-skips-record-at-chunk-end", (), *last = Some(key.clone()));
             return false;
         }
         *last = Some(key.clone());

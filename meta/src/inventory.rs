@@ -72,8 +72,10 @@ pub fn compare(state: &State, page: &InventoryPage, slices_max: usize) -> Findin
         last_slice.map(|info| PartId { slice: info.slice, index: u8::MAX }),
         page.parts.last().map(|listed| listed.part).filter(|_| !page.complete),
     ];
-    let next = ends.into_iter().flatten().min();
-    let is_covered = |part: PartId| Some(part) > page.after && next.is_none_or(|next| part <= next);
+    let ends = ends.into_iter().flatten();
+    let next = plant!("inventory-compared-past-its-page", ends.min(), ends.max());
+    let follows = |part| plant!("inventory-cursor-taken-for-missing", part > page.after, part >= page.after);
+    let is_covered = |part: PartId| follows(Some(part)) && next.is_none_or(|next| part <= next);
     let mut findings = Findings { next, ..Findings::default() };
     let covered = page.parts.iter().filter(|listed| is_covered(listed.part));
     for listed in covered.clone() {
@@ -184,7 +186,8 @@ impl StrayTracker {
 
     /// Ends a full scan of a server: forgets the parts that were not observed since `started`.
     pub fn finish_scan(&mut self, server: ServerId, started: Instant) {
-        self.parts.retain(|(other, _), observation| *other != server || observation.last >= started);
+        let last = |seen: &PartObservation| plant!("stray-forgotten-after-each-scan", seen.last, seen.first);
+        self.parts.retain(|(other, _), observation| *other != server || last(observation) >= started);
     }
 }
 

@@ -5,6 +5,7 @@
 //! Pure: the time is an argument.
 
 use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,7 +99,8 @@ impl Registry {
     /// Sets the leader's term. A new term resets the registry.
     pub fn lead(&mut self, term: u64, now: Instant) {
         if term != self.term {
-            *self = Self { term, started: now, ..Self::new(self.config) };
+            let started = plant!("new-leader-declares-servers-lost", now, self.started);
+            *self = Self { term, started, ..Self::new(self.config) };
         }
     }
 

@@ -153,7 +153,8 @@ fn scan(view: View<'_>, targets: &Targets<'_>, from: Option<SliceId>, slices_max
     for info in slices.by_ref().take(slices_max) {
         plan_slice(&mut plan, &info, view, targets);
     }
-    plan.next = slices.next().map(|info| info.slice);
+    let next = slices.next().and_then(|next| plant!("repair-batch-skips-a-slice", Some(next), slices.next()));
+    plan.next = next.map(|info| info.slice);
     plan
 }
 
@@ -266,7 +267,8 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
     let mut taken: Vec<ServerId> = healthy.iter().map(|(_, server)| *server).collect();
     let former: Vec<ServerId> = missing.iter().filter_map(|(_, server)| *server).collect();
     for (index, source) in missing {
-        if let Some(target) = targets.pick(info, source, &taken, &former) {
+        let former: &[ServerId] = plant!("target-holds-another-damaged-part", &former, source.as_slice());
+        if let Some(target) = targets.pick(info, source, &taken, former) {
             taken.push(target);
             let (reason, slice, from) = (Reason::Missing, info.clone(), from.clone());
             plan.orders.push(Order { reason, spare, slice, index, source, target, from });

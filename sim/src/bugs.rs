@@ -16,7 +16,7 @@ const fn bug(name: &'static str, oracles: &'static [&'static str]) -> Bug {
 
 /// Finds a bug or control by name.
 pub fn find(name: &str) -> Option<&'static Bug> {
-    let others = BUGS_OF_SCENARIOS.iter().chain(BUGS_OF_PLANS).map(|(_, bug)| bug);
+    let others = BUGS_OF_SCENARIOS.iter().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug);
     BUGS.iter().chain(CONTROLS).chain(others).find(|bug| bug.name == name)
 }
 
@@ -76,6 +76,30 @@ pub const BUGS: &[Bug] = &[
     bug("caching-disabled-with-leases", &["linearizable"]),
     bug("renewal-not-counted", &["linearizable"]),
     bug("replaced-inode-not-recalled", &["linearizable"]),
+    bug("acknowledgement-covers-next-recall", CACHE_ORACLES),
+    bug("confirmation-drops-new-leases", CACHE_ORACLES),
+    bug("new-epoch-keeps-acknowledgements", CACHE_ORACLES),
+    bug("cancelled-change-blocks-its-name", &["progress"]),
+    bug("epochs-repeat-across-terms", CACHE_ORACLES),
+    bug("later-change-cancels-promotion", MEMBERSHIP_ORACLES),
+    bug("newcomer-offered-older-snapshot", MEMBERSHIP_ORACLES),
+    bug("repeated-join-admitted-again", MEMBERSHIP_ORACLES),
+    bug("checkpoint-hard-state-not-replayed", PERSISTENCE_ORACLES),
+    bug("segment-freed-at-release-mark", PERSISTENCE_ORACLES),
+    bug("rotation-proves-unsynced-marker", PERSISTENCE_ORACLES),
+    bug("damaged-snapshot-halts-server", &["progress"]),
+    bug("checkpoint-releases-later-entries", PERSISTENCE_ORACLES),
+    bug("snapshot-rename-not-synced", PERSISTENCE_ORACLES),
+    bug("restore-omits-slices-of-sessions", &["panic", "replicas", "state", "snapshots"]),
+    bug("snapshot-labelled-with-current-term", PERSISTENCE_ORACLES),
+    bug("image-skips-record-at-chunk-end", &["progress", "snapshots"]),
+    bug("lost-connection-keeps-queued-bytes", &["panic"]),
+    bug("closed-connection-keeps-its-slot", &["progress"]),
+    bug("expired-call-reported-unsent", CALLS_ORACLES),
+    bug("each-send-restarts-silence-timer", &["progress"]),
+    bug("refused-keep-alives-stay-counted", &["panic"]),
+    bug("one-call-beyond-the-quota", &["bounded"]),
+    bug("refused-input-stays-counted", &["progress", "bounded"]),
     bug("link-count-lost-on-rename", NAMESPACE_ORACLES),
     bug("link-to-directory-allowed", NAMESPACE_ORACLES),
     bug("lost-call-reported-unsent", CALLS_ORACLES),
@@ -138,6 +162,39 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("cluster", bug("deficit-never-repaired", DATA_ORACLES)),
     ("cluster", bug("fsync-forgets-failed-flush", DATA_ORACLES)),
     ("cluster", bug("upload-gives-up-on-hard-mount", &["kept"])),
+    ("repairs", bug("rebuild-numbers-leaves-per-window", REPAIR_ORACLES)),
+    ("stripes", bug("short-source-taken-for-unreadable", REPAIR_ORACLES)),
+    ("repairs", bug("repair-batch-skips-a-slice", REPAIR_ORACLES)),
+    ("repairs", bug("deferred-repairs-of-earlier-batches-lost", REPAIR_ORACLES)),
+    ("repairs", bug("inventory-cursor-taken-for-missing", REPAIR_ORACLES)),
+    ("repairs", bug("inventory-compared-past-its-page", REPAIR_ORACLES)),
+    ("repairs", bug("new-leader-declares-servers-lost", &["early-repair"])),
+    ("cluster", bug("stray-forgotten-after-each-scan", REPAIR_ORACLES)),
+    ("cluster", bug("spread-overlooks-empty-racks", REPAIR_ORACLES)),
+    ("cluster", bug("parts-move-between-even-racks", REPAIR_ORACLES)),
+    ("cluster", bug("spread-moves-part-of-any-rack", REPAIR_ORACLES)),
+    ("repairs", bug("failed-target-is-no-last-resort", REPAIR_ORACLES)),
+    ("stripes", bug("part-never-rebuilt-in-place", REPAIR_ORACLES)),
+    ("stripes", bug("target-holds-another-damaged-part", REPAIR_ORACLES)),
+    ("cluster", bug("missing-part-shifts-locations", DATA_ORACLES)),
+    ("repairs", bug("new-rack-not-registered", REPAIR_ORACLES)),
+    ("recovery", bug("client-counts-lease-from-reply", CACHE_ORACLES)),
+    ("recovery", bug("old-leases-awaited-for-one-poll", CACHE_ORACLES)),
+    ("recovery", bug("untracked-change-leased", CACHE_ORACLES)),
+    ("recovery", bug("joint-configuration-never-left", MEMBERSHIP_ORACLES)),
+    ("recovery", bug("promotion-keeps-older-replica", MEMBERSHIP_ORACLES)),
+    ("recovery", bug("hint-to-new-server-ignored", MEMBERSHIP_ORACLES)),
+    ("minority", bug("third-voter-removed-when-dead", MEMBERSHIP_ORACLES)),
+    ("recovery", bug("concurrent-member-change-dropped", MEMBERSHIP_ORACLES)),
+    ("recovery", bug("unproven-batches-only-synced", PERSISTENCE_ORACLES)),
+    ("recovery", bug("second-restart-forgets-tail-issue", &["log-tail"])),
+    ("recovery", bug("lost-replica-refuses-inquiries", PERSISTENCE_ORACLES)),
+    ("recovery", bug("damage-stays-recorded-after-rejoin", &["log-tail"])),
+    ("recovery", bug("restart-releases-later-entries", PERSISTENCE_ORACLES)),
+    ("recovery", bug("failed-fetch-blocks-next-offer", &["progress"])),
+    ("recovery", bug("failed-snapshot-blocks-later-ones", &["snapshots"])),
+    ("recovery", bug("failed-snapshot-stays-on-disk", &["snapshots"])),
+    ("cluster", bug("spill-misplaces-buffered-runs", DATA_ORACLES)),
     ("cluster", bug("length-never-shrinks", DATA_ORACLES)),
     ("cluster", bug("open-keeps-old-map", DATA_ORACLES)),
     ("cluster", bug("pack-split-loses-extent", &["data", "linearizable", "contents", "live-bytes"])),
@@ -201,11 +258,28 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("commits-fill-the-quota.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
+    ("uploads-fill-their-buffer.toml", bug("refused-upload-keeps-its-bytes", &["panic"])),
     ("snapshots-fail-on-a-full-disk.toml", bug("snapshot-tried-again-at-once", &["spin"])),
     ("creation-crosses-an-attachment.toml", bug("uncertain-create-released-late", &["open-files"])),
     ("attributes-asked-for-before-a-commit.toml", bug("attributes-older-than-commit", MOUNT_ORACLES)),
     ("creation-in-a-directory-that-is-gone.toml", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
+];
+
+/// Real bugs that nothing catches yet, each with what the simulator lacks.
+pub const BUGS_MISSED: &[(&str, Bug)] = &[
+    (
+        "a group that stays idle after the loss: any later entry repairs the log",
+        bug("lost-entries-stay-matched", &["progress"]),
+    ),
+    (
+        "a time limit for file operations: the write stalls for 30 s, then succeeds",
+        bug("upload-round-keeps-failed-servers", DATA_ORACLES),
+    ),
+    (
+        "probably a scene: a reader follows a file through a change of leader",
+        bug("read-lease-outlives-its-epoch", MOUNT_ORACLES),
+    ),
 ];
 
 // The oracles that may fire, by what a bug breaks.
@@ -233,6 +307,12 @@ const SNAPSHOT_CONTENTS_ORACLES: &[&str] =
 /// A snapshot is used before it is durable.
 const SNAPSHOT_DURABILITY_ORACLES: &[&str] =
     &["promises", "replicas", "durable", "exactly-once", "linearizable", "progress"];
+/// A client serves a stale reply from its cache.
+const CACHE_ORACLES: &[&str] = &["linearizable", "gone"];
+/// A membership change goes wrong or never finishes.
+const MEMBERSHIP_ORACLES: &[&str] = &["members", "progress"];
+/// Parts are not rebuilt, or end up on the wrong servers.
+const REPAIR_ORACLES: &[&str] = &["parts", "racks", "needless-repair"];
 /// File data or their stored parts are wrong.
 const DATA_ORACLES: &[&str] = &["contents", "close-to-open", "fsynced", "parts"];
 /// Like `DATA_ORACLES`, or a mount's reply is wrong.

@@ -96,7 +96,8 @@ impl RebuildJob {
                 return Ok(None);
             };
             let bytes = Bytes::from(bytes);
-            sums.extend(leaves(self.part, u64::from(offset / LEAF_BYTES), &bytes));
+            let leaf = plant!("rebuild-numbers-leaves-per-window", offset / LEAF_BYTES, 0);
+            sums.extend(leaves(self.part, u64::from(leaf), &bytes));
             match &upload {
                 Some(upload) => upload.write(offset, bytes).await?,
                 None => whole.extend_from_slice(&bytes),
@@ -185,7 +186,8 @@ impl RebuildJob {
         if reply.outcome() == PartOutcome::Damaged {
             return Err(SourceFault::Damaged);
         }
-        let wanted = length.min(source_length - offset) as usize;
+        let left = source_length - offset;
+        let wanted = plant!("short-source-taken-for-unreadable", length.min(left), length) as usize;
         if reply.outcome() != PartOutcome::Done || reply.part_length != source_length || bytes.len() < wanted
         {
             return Err(SourceFault::Unreadable);

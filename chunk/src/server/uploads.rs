@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::lock::Mutex as AsyncMutex;
 use mooseng_core::env::Env;
 use mooseng_core::id::PartId;
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_storage::store::{PartUpload, Sealed};
 use mooseng_storage::{Store, StoreError};
@@ -122,8 +123,8 @@ impl<E: Env> Uploads<E> {
         }
         if state.file.is_none() && state.buffered_bytes + data.len() > self.small_bytes_max {
             let file = self.store.upload().await?;
-            for (offset, data) in &state.buffered {
-                file.write(*offset, data.clone()).await?;
+            for (start, data) in &state.buffered {
+                file.write(plant!("spill-misplaces-buffered-runs", *start, offset), data.clone()).await?;
             }
             state.release_buffer();
             state.file = Some(file);
@@ -135,7 +136,8 @@ impl<E: Env> Uploads<E> {
                 state.buffered_bytes += data.len();
                 if buffered > self.bytes_max {
                     state.buffered_bytes -= data.len();
-                    self.bytes.fetch_sub(data.len(), Ordering::Relaxed);
+                    let refused = plant!("refused-upload-keeps-its-bytes", data.len(), 0);
+                    self.bytes.fetch_sub(refused, Ordering::Relaxed);
                     return Err(StoreError::Busy("the upload buffer is full"));
                 }
                 state.buffered.insert(offset, data);

@@ -184,7 +184,8 @@ impl HeldLeases {
         let until = sent_at + reply.lease.saturating_sub(reply.lease * (2 * DRIFT_PPM) / 1_000_000);
         if reply.epoch != epoch {
             self.reset();
-            (self.epoch, self.acknowledged, self.until) = (reply.epoch, reply.number, until);
+            self.acknowledged = plant!("new-epoch-keeps-acknowledgements", reply.number, self.acknowledged);
+            (self.epoch, self.until) = (reply.epoch, until);
             return PollEffect::NewEpoch;
         }
         self.until = self.until.max(until);

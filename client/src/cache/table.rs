@@ -512,7 +512,7 @@ impl CacheTable {
     pub fn on_poll(&mut self, sent_at: Instant, now: Instant, epoch: u64, reply: &PollReply) -> Invalidation {
         self.now = now;
         let until = self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until);
-        match self.leases.on_poll(sent_at, epoch, reply) {
+        match self.leases.on_poll(plant!("client-counts-lease-from-reply", sent_at, now), epoch, reply) {
             PollEffect::Nothing => Invalidation::Inodes(Vec::new()),
             PollEffect::NewEpoch => self.claim(until, now),
             PollEffect::Recalled => {
@@ -632,7 +632,7 @@ impl CacheTable {
     fn clear(&mut self) {
         self.slots.clear();
         self.delegated.clear();
-        self.read_leases.clear();
+        plant!("read-lease-outlives-its-epoch", self.read_leases.clear(), ());
         self.due_closes.extend(std::mem::take(&mut self.deferred_closes).into_keys());
         self.recalled.clear();
         self.returned.clear();

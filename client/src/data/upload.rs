@@ -107,10 +107,19 @@ impl SliceUpload {
         if stored >= needed {
             if stored < self.placements.len() {
                 probe!("slice committed under-replicated");
+                plant!("missing-part-shifts-locations", (), return self.planted_without_gaps());
             }
             return UploadStatus::Durable(self.placements.iter().map(|place| place.server()).collect());
         }
         self.retry_or_fail(stored, needed, timed_out)
+    }
+
+    /// Planted bug: lists the servers of the durable parts first, whatever their indexes.
+    #[allow(dead_code, reason = "only a planted bug does it")]
+    fn planted_without_gaps(&self) -> UploadStatus {
+        let mut servers: Vec<_> = self.placements.iter().map(|place| place.server()).collect();
+        servers.sort_by_key(Option::is_none);
+        UploadStatus::Durable(servers)
     }
 
     /// Handles too few durable parts. Full disks fail immediately. A shortage of servers may be brief, so it
@@ -136,7 +145,7 @@ impl SliceUpload {
 
     /// Starts a new round with fresh candidates, including those that failed. Keeps the durable parts.
     pub(super) fn retry(&mut self, (candidates, full): (Vec<Candidate>, usize)) {
-        self.failed.clear();
+        plant!("upload-round-keeps-failed-servers", self.failed.clear(), ());
         (self.candidates, self.full) = (candidates, full);
     }
 }

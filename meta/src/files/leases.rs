@@ -172,10 +172,11 @@ impl LeaseTable {
     /// Resets the table for a new term. `sessions` are those with caching enabled.
     pub fn lead(&mut self, term: u64, sessions: impl Iterator<Item = SessionId>, now: Instant) {
         self.clear();
-        self.epoch = term << 32;
+        self.epoch = plant!("epochs-repeat-across-terms", term << 32, 0);
         self.sessions = sessions.map(|session| (session, SessionLeases::default())).collect();
         self.inherited = self.sessions.keys().copied().collect();
-        self.inherited_until = now + self.config.lease + self.grace;
+        let lease = plant!("old-leases-awaited-for-one-poll", self.config.lease, self.config.hold());
+        self.inherited_until = now + lease + self.grace;
     }
 
     /// Clears the table when leadership ends.
@@ -324,7 +325,8 @@ impl LeaseTable {
     ) -> Grant {
         self.expire_cooldowns(now);
         let Some(entry) = self.sessions.get_mut(&session) else { return Grant::default() };
-        if entry.epoch == 0 || now >= entry.until || applied < self.untracked_until {
+        let is_early = applied < self.untracked_until && plant!("untracked-change-leased", true, false);
+        if entry.epoch == 0 || now >= entry.until || is_early {
             return Grant::default();
         }
         let epoch = entry.epoch;
@@ -455,7 +457,8 @@ impl LeaseTable {
     fn acknowledge(&mut self, session: SessionId, number: u64) {
         let Some(entry) = self.sessions.get_mut(&session) else { return };
         entry.acknowledged = entry.acknowledged.max(number.min(entry.number));
-        let left = entry.recalls.split_off(&(entry.acknowledged + 1));
+        let next = entry.acknowledged + plant!("acknowledgement-covers-next-recall", 1, 2);
+        let left = entry.recalls.split_off(&next);
         let returned = std::mem::replace(&mut entry.recalls, left);
         returned.values().for_each(|inode| _ = entry.recalled.remove(inode));
         returned.into_values().for_each(|inode| self.release(session, inode));
@@ -519,8 +522,10 @@ impl LeaseTable {
         let Some(entry) = self.sessions.get_mut(&session) else { return };
         entry.confirmed = true;
         let epoch = entry.epoch;
+        let is_old =
+            |lease: &Lease| lease.epoch != epoch || plant!("confirmation-drops-new-leases", false, true);
         let old: Vec<InodeId> =
-            entry.leases.iter().filter(|(_, lease)| lease.epoch != epoch).map(|(inode, _)| *inode).collect();
+            entry.leases.iter().filter(|(_, lease)| is_old(lease)).map(|(inode, _)| *inode).collect();
         for inode in &old {
             entry.leases.remove(inode);
             if let Some(number) = entry.recalled.remove(inode) {

@@ -15,8 +15,8 @@ use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Answer, DirEntry, Op, Outcome};
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A command that is not in the log yet.
@@ -210,7 +210,8 @@ impl<E: Env> FileStateMachine<E> {
         for proposal in std::mem::take(&mut self.leasing.parked) {
             // The client has stopped waiting and will retry.
             if proposal.reply.is_canceled() {
-                self.leasing.table.finish(proposal.change.number);
+                let number = plant!("cancelled-change-blocks-its-name", proposal.change.number, 0);
+                self.leasing.table.finish(number);
             } else {
                 self.propose_or_park(proposal);
             }

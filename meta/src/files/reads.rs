@@ -56,7 +56,7 @@ impl PendingReads {
     }
 
     pub(super) fn refuse(&mut self, denied: &Denied) {
-        self.keep_alives = 0;
+        self.keep_alives = plant!("refused-keep-alives-stay-counted", 0, self.keep_alives);
         self.queue.waiting.append(&mut self.parked);
         for read in self.queue.take_all() {
             let _ = read.reply.send(Err(denied.clone()));

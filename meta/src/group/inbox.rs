@@ -2,6 +2,7 @@
 //! in one cannot starve the others.
 
 use futures::task::AtomicWaker;
+use mooseng_core::plant;
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -54,6 +55,7 @@ impl<T> Inbox<T> {
     pub fn put(&self, lane: Lane, item: T) -> Result<(), Full> {
         let mut queue = self.lock();
         if queue.counts[lane as usize] >= self.limits[lane as usize] {
+            plant!("refused-input-stays-counted", (), queue.counts[lane as usize] += 1);
             return Err(Full);
         }
         queue.counts[lane as usize] += 1;

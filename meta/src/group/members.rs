@@ -18,6 +18,7 @@ use super::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::plant;
 use raft::eraftpb::ConfState;
 use std::collections::BTreeMap;
 
@@ -155,6 +156,9 @@ impl Members {
                     continue;
                 }
                 let mut member = self.lookup(replica, newcomers)?;
+                if member.roles & LEARNER != 0 && role == LEARNER {
+                    plant!("later-change-cancels-promotion", (), member.roles = 0);
+                }
                 member.roles = (member.roles & AUTO_PROMOTE) | role;
                 next.members.insert(replica, member);
             }

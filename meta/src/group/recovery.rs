@@ -6,6 +6,7 @@ use super::members::Members;
 use super::records::{self, GroupCheckpoint, GroupRecord};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::plant;
 use raft::eraftpb::{Entry, HardState};
 use std::collections::VecDeque;
 
@@ -92,7 +93,8 @@ impl Replay {
                     return Err(format!("record at {position} is for replica {}", checkpoint.replica));
                 }
                 self.apply_checkpoint(&checkpoint)?;
-                self.hard_state = checkpoint.hard_state.clone();
+                let hard_state = checkpoint.hard_state.clone();
+                plant!("checkpoint-hard-state-not-replayed", self.hard_state = hard_state, ());
                 self.checkpoint = Some((position, checkpoint));
             }
             GroupRecord::Append { hard_state, entries } => {
@@ -170,7 +172,9 @@ impl Replay {
             return inconsistent(format!("log end {} conflicts with {hard_state:?}", log.last()));
         }
         log.set_hard_state(hard_state);
-        self.spans.retain(|span| span.last > checkpoint.index);
+        self.spans.retain(|span| {
+            plant!("restart-releases-later-entries", span.last > checkpoint.index, span.position > position)
+        });
         Recovery::Replica(Box::new(RecoveredReplica {
             replica: checkpoint.replica,
             log,

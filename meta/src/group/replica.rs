@@ -337,7 +337,9 @@ impl Replica {
         let keeps_leader = !matches!(change, MemberChange::Remove(replica) if *replica == self.own);
         // raft-rs would silently replace the change with an empty entry.
         let blocked_by_joint = self.members.is_joint() && *change != MemberChange::LeaveJoint;
-        if self.node.raft.has_pending_conf() || blocked_by_joint || !keeps_leader {
+        let is_pending =
+            self.node.raft.has_pending_conf() && plant!("concurrent-member-change-dropped", true, false);
+        if is_pending || blocked_by_joint || !keeps_leader {
             return Err(LeaderRefusal::Busy);
         }
         let entry = change.conf_change(leave);

@@ -10,6 +10,7 @@ use crate::state::{
     SliceCounter, State, StateConfig, StateRecord, StateTable, SymlinkTarget, Xattr,
 };
 use bytes::Bytes;
+use mooseng_core::plant;
 
 /// Why an image is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -126,7 +127,8 @@ impl Restorer {
             ChunkServerRecord::TABLE => put(&mut state.chunk_servers, reader),
             Pending::TABLE => {
                 let (slice, pending) = Pending::take(reader)?;
-                state.pending_of.insert((pending.session, slice), ());
+                let key = (pending.session, slice);
+                plant!("restore-omits-slices-of-sessions", state.pending_of.insert(key, ()), None);
                 unique(state.pending.insert(slice, pending).is_none())
             }
             SymlinkTarget::TABLE => put(&mut state.targets, reader),

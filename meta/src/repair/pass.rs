@@ -46,7 +46,9 @@ impl RepairPass {
         let level = |order: &Order| (order.reason, order.spare);
         let (urgent, deferred): (Vec<_>, Vec<_>) =
             orders.into_iter().partition(|order| level(order) <= self.threshold);
-        self.deferred = deferred.iter().map(level).chain(self.deferred).min();
+        let earlier =
+            self.deferred.filter(|_| plant!("deferred-repairs-of-earlier-batches-lost", true, false));
+        self.deferred = deferred.iter().map(level).chain(earlier).min();
         self.has_untried |= deferred.iter().any(|order| !failures.urgency(order).has_failed());
         urgent
     }

@@ -4,6 +4,7 @@ use super::Failures;
 use mooseng_core::id::ServerId;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::placement::{Candidate, place};
+use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ impl<'a> Targets<'a> {
         // A server that failed recently is better than none.
         [true, false].into_iter().find_map(|avoid| {
             let usable = |candidate: &Candidate| {
+                let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
                 candidate.usable && !(avoid && self.failures.avoid(info.slice, candidate.server))
             };
             let placed =
@@ -43,7 +45,9 @@ impl<'a> Targets<'a> {
             let same = || {
                 self.servers.iter().find(|candidate| Some(candidate.server) == source && usable(candidate))
             };
-            placed.or_else(|| same().map(|candidate| candidate.server))
+            placed.or_else(|| {
+                plant!("part-never-rebuilt-in-place", same(), None).map(|candidate| candidate.server)
+            })
         })
     }
 
@@ -59,12 +63,16 @@ impl<'a> Targets<'a> {
             *per_rack.entry(self.rack(*server)?).or_default() += 1;
         }
         let most = per_rack.values().copied().max()?;
-        let has_fewer = |rack: &str| per_rack.get(rack).copied().unwrap_or(0) + 2 <= most;
+        let held = |rack: &str| {
+            per_rack.get(rack).copied().unwrap_or_else(|| plant!("spread-overlooks-empty-racks", 0, most))
+        };
+        let has_fewer = |rack: &str| held(rack) + plant!("parts-move-between-even-racks", 2, 1) <= most;
         if !self.racks.iter().any(|rack| has_fewer(rack)) {
             return None;
         }
         let is_crowded = |server| self.rack(server).and_then(|rack| per_rack.get(rack)) == Some(&most);
-        let (index, source) = parts.iter().copied().rfind(|(_, server)| is_crowded(*server))?;
+        let may_move = |server| is_crowded(server) || plant!("spread-moves-part-of-any-rack", false, true);
+        let (index, source) = parts.iter().copied().rfind(|(_, server)| may_move(*server))?;
         Some((index, source, self.pick_other(info, source, has_fewer)?))
     }
 

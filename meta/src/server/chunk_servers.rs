@@ -56,7 +56,9 @@ impl<E: Env> MetaServer<E> {
             );
             plant!("chunk-server-number-taken-over", return Err(Status::new(Code::Invalid, why)), ());
         }
-        if known.is_none_or(|known| *known.address != *address || *known.rack != *rack) {
+        let has_moved =
+            known.is_some_and(|known| *known.rack != *rack && plant!("new-rack-not-registered", true, false));
+        if has_moved || known.is_none_or(|known| *known.address != *address) {
             let (address, rack) = (address.into(), rack.into());
             let proposed = handle.propose(CommandKind::RegisterServer { server, address, rack }).await;
             if let (Reply::Refused(refusal), _) = proposed? {

@@ -124,6 +124,7 @@ async fn supervise<E: Env>(
                 server.replicas.set(group, HostedReplica::Lost(lost.old));
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
                 if uncertain.take().is_some_and(|uncertain| uncertain.resolve(group))
+                    && plant!("damage-stays-recorded-after-rejoin", true, false)
                     && let Err(error) = journal.resolve_tail().await
                 {
                     return env.halt(error.to_string());
@@ -204,7 +205,9 @@ impl From<StorageError> for LoadError {
                 "{file}: the snapshot that the journal refers to is missing; if the group has other voters, \
                  a new replica gets the state from them; otherwise restore the data directory from a backup"
             )),
-            StorageError::Damaged { .. } => Self::Gone(error.to_string()),
+            StorageError::Damaged { .. } if plant!("damaged-snapshot-halts-server", true, false) => {
+                Self::Gone(error.to_string())
+            }
             other => Self::Failed(other.to_string()),
         }
     }

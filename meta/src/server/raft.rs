@@ -9,6 +9,7 @@ use crate::group::inbox::Lane;
 use bytes::Bytes;
 use mooseng_core::env::{Body, Env, sleep};
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::plant;
 use mooseng_net::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftMessage, StateHash,
 };
@@ -51,7 +52,10 @@ impl<E: Env> Raft<E> for RaftService<E> {
         let group = GroupId(request.group);
         let answer = match self.server.replicas.get(group) {
             None => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
-            Some(HostedReplica::Lost(replica)) => InquiryAnswer::without_log(replica, ReplicaHealth::Damaged),
+            Some(HostedReplica::Lost(replica)) => {
+                plant!("lost-replica-refuses-inquiries", (), drop(self.server.replicas.serving(group)?));
+                InquiryAnswer::without_log(replica, ReplicaHealth::Damaged)
+            }
             Some(HostedReplica::Starting) => {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }

@@ -141,7 +141,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.pool.lock().slots.remove(&self.number);
+        plant!("closed-connection-keeps-its-slot", self.pool.lock().slots.remove(&self.number), None);
     }
 }
 

@@ -66,7 +66,8 @@ impl Limits {
         let before = count.fetch_add(1, Ordering::Relaxed);
         let bytes_after = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         // Always admit the first call; otherwise a body as large as the limit would never fit.
-        let fits = before < count_max && (before == 0 || bytes_after <= self.quota.bytes_max);
+        let has_slot = before < count_max || plant!("one-call-beyond-the-quota", false, before == count_max);
+        let fits = has_slot && (before == 0 || bytes_after <= self.quota.bytes_max);
         permit.bytes = plant!("refused-call-keeps-its-bytes", bytes, if fits { bytes } else { 0 });
         fits.then_some(permit)
     }

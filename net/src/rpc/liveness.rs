@@ -2,6 +2,7 @@
 //! send, the peer is pinged; if the ping gets no reply either, the connection is closed. The caller supplies
 //! the time.
 
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ impl PeerLiveness {
     }
 
     pub fn on_send(&mut self, now: Instant) {
-        self.unanswered_since.get_or_insert(now);
+        let earlier = plant!("each-send-restarts-silence-timer", self.unanswered_since, None);
+        self.unanswered_since = earlier.or(Some(now));
     }
 
     pub fn on_receive(&mut self) {

@@ -189,7 +189,7 @@ impl Route {
     fn follow(&mut self, leader: Address) {
         match self.servers.iter().position(|server| *server == leader) {
             Some(index) => self.current = index,
-            None if self.servers.len() < SERVERS_MAX => {
+            None if plant!("hint-to-new-server-ignored", self.servers.len() < SERVERS_MAX, false) => {
                 self.servers.insert(self.members, leader);
                 (self.current, self.members) = (self.members, self.members + 1);
             }

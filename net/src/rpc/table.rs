@@ -168,7 +168,7 @@ impl<X: Extent> CallTable<X> {
             let waiting = self.waiting.remove(&number).expect("a deadline belongs to a call");
             let result = if waiting.sent {
                 expired.unanswered += 1;
-                CallError::Deadline
+                plant!("expired-call-reported-unsent", CallError::Deadline, CallError::too_late())
             } else {
                 self.unqueue(number);
                 CallError::too_late()
@@ -183,7 +183,7 @@ impl<X: Extent> CallTable<X> {
     pub(super) fn fail_all(&mut self, why: &str) -> bool {
         let any = !self.waiting.is_empty();
         self.queue.clear();
-        self.queue_bytes = 0;
+        self.queue_bytes = plant!("lost-connection-keeps-queued-bytes", 0, self.queue_bytes);
         self.deadlines.clear();
         for (_, waiting) in std::mem::take(&mut self.waiting) {
             let unsent = CallError::Unreachable(why.to_owned());

@@ -16,7 +16,7 @@ use crate::segment::{
 };
 use bytes::Bytes;
 use mooseng_core::env::{Disk, Env, File, OpenMode};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -99,7 +99,9 @@ pub(super) fn tail(end: &WalkEnd, issue: Option<&TailIssue>) -> Tail {
 
 /// Picks the more severe of two issues, or the earlier one if they are of the same kind.
 fn merge(end: &WalkEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
-    let WalkEnd::Uncertain(fresh) = end else { return known.cloned() };
+    let WalkEnd::Uncertain(fresh) = end else {
+        return known.filter(|_| plant!("second-restart-forgets-tail-issue", true, false)).cloned();
+    };
     match known {
         Some(known) if known.kind >= fresh.kind => Some(known.clone()),
         _ => Some(fresh.clone()),
@@ -318,7 +320,7 @@ impl<'a, E: Env> JournalOpening<'a, E> {
         let (start, end) = (from.0 - header.base.0, analysis.position.0 - header.base.0);
         // Use the analyzed image: a second read might return different bytes.
         let bytes = self.images[&active].slice(start as usize..end as usize);
-        file.write_at(start, bytes).await?;
+        plant!("unproven-batches-only-synced", file.write_at(start, bytes).await?, ());
         file.sync().await?;
         probe!("journal confirmed an unproven batch");
         Ok(())

@@ -165,7 +165,7 @@ impl<E: Env, F: File> Writer<E, F> {
     /// before that, because a sync of the next file does not cover it.
     async fn rotate(&mut self) -> Result<bool, DiskError> {
         if self.end > self.proven {
-            check_sync(self.segment.file.sync().await)?;
+            plant!("rotation-proves-unsynced-marker", check_sync(self.segment.file.sync().await)?, ());
             self.proven = self.end;
         }
         let Some(segment) = self.shared.next_segment().await else { return Ok(false) };

@@ -93,7 +93,7 @@ impl<E: Env> SnapshotWriter<E> {
         plant!("snapshot-without-sync-before-rename", self.file.sync().await?, ());
         let (index, disk) = (self.header.index, self.env.disk());
         disk.rename(&partial_path(&self.directory, index), &path(&self.directory, index)).await?;
-        disk.sync_dir(&self.directory).await?;
+        plant!("snapshot-rename-not-synced", disk.sync_dir(&self.directory).await?, ());
         Ok(self.header.into_manifest(&footer))
     }
 

@@ -171,7 +171,7 @@ impl<M: StateMachine> RaftGroup<M> {
             let meta = stream::encode_meta(hash, &members);
             let written = write_image(&env, &directory, (group, index, term), meta, state, chunk_bytes).await;
             if written.is_err() {
-                snapshot::discard(&env, &directory, index).await;
+                plant!("failed-snapshot-stays-on-disk", snapshot::discard(&env, &directory, index).await, ());
             }
             let taken = written.map(|manifest| LocalSnapshot { manifest, hash, members });
             let _ = inbox.put(Lane::Report, Input::SnapshotTaken(taken));
@@ -183,7 +183,7 @@ impl<M: StateMachine> RaftGroup<M> {
             Ok(taken) => taken,
             // A full disk is not fatal: a later attempt may succeed.
             Err(why) => {
-                self.snapshots.taking = false;
+                self.snapshots.taking = plant!("failed-snapshot-blocks-later-ones", false, true);
                 let delay = plant!("snapshot-tried-again-at-once", RETRY_DELAY, Duration::ZERO);
                 self.snapshots.retry_at = self.env.clock().now() + delay;
                 return self.env.note(Event::Note(format!("a snapshot could not be taken: {why}")));
@@ -283,7 +283,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let fetched = match result {
             Ok(fetched) => fetched,
             Err(why) => {
-                self.replica.snapshot_failed(index);
+                plant!("failed-fetch-blocks-next-offer", self.replica.snapshot_failed(index), ());
                 return self.env.note(Event::Note(format!("snapshot {index} could not be fetched: {why}")));
             }
         };

@@ -121,7 +121,7 @@ impl Members {
         liveness: impl Fn(ReplicaId) -> ReplicaLiveness,
     ) -> Option<MemberChange> {
         if self.is_joint() {
-            return Some(MemberChange::LeaveJoint);
+            return plant!("joint-configuration-never-left", Some(MemberChange::LeaveJoint), None);
         }
         let on = |server| self.iter().filter(move |(_, other)| other.server == server).map(|(id, _)| id);
         let of_replica = |id| if id == leader { ReplicaLiveness::Alive } else { liveness(id) };
@@ -143,13 +143,13 @@ impl Members {
             let replaced = match worst {
                 ReplicaLiveness::Silent if older.is_empty() => return None,
                 ReplicaLiveness::Dead if older.is_empty() => on(server).collect(),
-                _ => older,
+                _ => plant!("promotion-keeps-older-replica", older, Vec::new()),
             };
             Some(MemberChange::Promote { learner, replaced })
         });
         // Four voters tolerate no more failures than three.
         let is_surplus = worst == ReplicaLiveness::Dead
-            && self.voters().len().is_multiple_of(2)
+            && plant!("third-voter-removed-when-dead", self.voters().len().is_multiple_of(2), true)
             && self.voters().len() > 2;
         let has_candidate = self.learners().into_iter().any(|id| liveness(id) != ReplicaLiveness::Dead);
         promotion.or((is_surplus && !has_candidate).then_some(MemberChange::Remove(voter)))
@@ -158,7 +158,7 @@ impl Members {
     /// The change that admits a newcomer, or `None` if it is a member already.
     pub fn admit(&self, newcomer: Newcomer) -> Option<MemberChange> {
         if self.get(newcomer.replica).is_some() {
-            return None;
+            plant!("repeated-join-admitted-again", return None, ());
         }
         let stale_learners = self
             .iter()

@@ -120,6 +120,7 @@ impl Replica {
             return None;
         }
         let term = self.node.raft.raft_log.term(self.applied).ok().filter(|term| *term != 0)?;
+        let term = plant!("snapshot-labelled-with-current-term", term, self.term());
         Some((self.applied, term, self.members.clone()))
     }
 
@@ -189,6 +190,7 @@ impl Replica {
     /// The journal need not keep this group's records before this position.
     pub fn releasable(&self) -> u64 {
         let first = self.spans.iter().find(|span| span.last > self.checkpoint.0);
+        let first = first.filter(|_| plant!("checkpoint-releases-later-entries", true, false));
         first.map_or(self.checkpoint.1, |span| span.position.min(self.checkpoint.1))
     }
 

@@ -47,7 +47,7 @@ impl Replica {
         }
         if let Some(progress) = self.node.raft.mut_prs().get_mut(replica.0) {
             progress.become_probe();
-            progress.matched = 0;
+            progress.matched = plant!("lost-entries-stay-matched", 0, progress.matched);
             progress.next_idx = last + 1;
         }
         self.after_step(now);
