@@ -3,6 +3,7 @@
 
 use mooseng_core::class::StorageClass;
 use mooseng_core::erasure::{Codec, Layout, PartsMissing, codec};
+use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The source parts of one rebuild, and which of them have failed.
@@ -51,7 +52,9 @@ impl Rebuild {
 
     /// Starts a new window, in which damaged sources may be tried again.
     pub(crate) fn begin_window(&mut self) {
-        self.excluded.retain(|_, fault| *fault == SourceFault::Unreadable);
+        self.excluded.retain(|_, fault| {
+            plant!("damaged-source-never-read-again", *fault == SourceFault::Unreadable, true)
+        });
     }
 
     /// Returns a minimal set of sources to read next, or `None` if too few remain.
@@ -97,7 +100,7 @@ impl Rebuild {
         let longest = parts.iter().flatten().map(Vec::len).max().unwrap_or(0).max(length);
         codec(class.data(), class.parity()).reconstruct(&mut parts, &[wanted], longest)?;
         let mut rebuilt = parts.swap_remove(usize::from(wanted)).unwrap_or_default();
-        rebuilt.truncate(length);
+        rebuilt.truncate(plant!("rebuilt-part-keeps-its-padding", length, longest));
         Ok(rebuilt)
     }
 }

@@ -567,7 +567,8 @@ impl<'a, E: Env> RetryState<'a, E> {
             }
             Attempt::Missed { miss, why, maybe_executed } => {
                 self.last = format!("{server}: {why}");
-                self.maybe_executed |= maybe_executed;
+                let earlier = plant!("refusal-clears-uncertain-attempt", self.maybe_executed, false);
+                self.maybe_executed = earlier || maybe_executed;
                 self.pause(&server, miss)
             }
         };

@@ -77,7 +77,7 @@ impl<'a> Racks<'a> {
 
     fn hold(&mut self, rack: &'a str) {
         let held = self.held.entry(rack).or_default();
-        *held += 1;
+        *held = plant!("rack-counted-only-once", *held + 1, 1);
         self.distinct &= *held == 1;
     }
 

@@ -133,7 +133,9 @@ pub(crate) fn execute_once(
 /// Drops the cached replies below a sequence number, or all of them: at most one window.
 fn drop_replies(state: &mut State, session: SessionId, below: Option<u64>) {
     while let Some(key) = state.oldest_answer(session)
-        && below.is_none_or(|below| key.sequence < below)
+        && below.is_none_or(|below| {
+            plant!("reply-at-low-water-dropped", key.sequence < below, key.sequence <= below)
+        })
     {
         state.answers.remove(&key);
     }

@@ -140,6 +140,14 @@ pub const BUGS: &[Bug] = &[
     bug("symlink-target-truncated", NAMESPACE_ORACLES),
     bug("vote-answered-before-persist", PROMISES_ORACLES),
     bug("vote-not-persisted", PROMISES_ORACLES),
+    bug("listing-cached-across-a-gap", CACHE_ORACLES),
+    bug("removed-directory-not-recalled", CACHE_ORACLES),
+    bug("replay-keeps-one-overwritten-entry", &["panic", "replicas"]),
+    bug("breaker-cooldown-without-limit", &["progress", "failover"]),
+    bug("refusal-clears-uncertain-attempt", RETRIES_ORACLES),
+    bug("reply-at-low-water-dropped", RETRIES_ORACLES),
+    bug("exchange-with-ancestor-allowed", NAMESPACE_ORACLES),
+    bug("subdirectory-forgets-class", NAMESPACE_ORACLES),
 ];
 
 /// Bugs that a scenario other than `swarm` must catch, because they need its faults, oracles or data path.
@@ -245,6 +253,9 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("mounts", bug("write-ignores-flags", &["kept"])),
     ("mounts", bug("unwritten-time-not-shown", MOUNT_ORACLES)),
     ("mounts", bug("cache-outlives-its-leases", MOUNT_ORACLES)),
+    ("cluster", bug("added-part-never-recorded", REPAIR_ORACLES)),
+    ("cluster", bug("resumed-segment-forgets-its-parts", &["incarnations", "parts", "fsynced"])),
+    ("mounts", bug("late-poll-returns-newer-lease", MOUNT_ORACLES)),
     ("mounts", bug("absent-name-shown-to-all", &["mounts"])),
     ("mounts", bug("xattr-names-of-a-user-cached-for-root", &["mounts"])),
     ("mounts", bug("last-writer-decides-set-id", &["mounts"])),
@@ -268,6 +279,16 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
 
 /// Real bugs that nothing catches yet, each with what the simulator lacks.
 pub const BUGS_MISSED: &[(&str, Bug)] = &[
+    ("not diagnosed", bug("own-xattr-removal-stays-cached", &[])),
+    ("not diagnosed", bug("unheard-voter-dead-at-once", &[])),
+    ("not diagnosed", bug("dead-learner-promoted", &[])),
+    ("not diagnosed", bug("replacement-becomes-extra-voter", &[])),
+    ("not diagnosed", bug("installed-snapshot-keeps-old-log", &[])),
+    ("not diagnosed", bug("offer-during-fetch-dropped", &[])),
+    ("not diagnosed", bug("damaged-snapshot-rewritten-for-ever", &[])),
+    ("not diagnosed", bug("any-reply-frees-the-reserve", &[])),
+    ("not diagnosed", bug("reopened-session-not-renewed", &[])),
+    ("not diagnosed", bug("ended-session-keeps-files-open", &[])),
     (
         "a group that stays idle after the loss: any later entry repairs the log",
         bug("lost-entries-stay-matched", &["progress"]),
@@ -280,6 +301,15 @@ pub const BUGS_MISSED: &[(&str, Bug)] = &[
         "probably a scene: a reader follows a file through a change of leader",
         bug("read-lease-outlives-its-epoch", MOUNT_ORACLES),
     ),
+    ("not diagnosed", bug("damaged-source-never-read-again", &[])),
+    ("not diagnosed", bug("rebuilt-part-keeps-its-padding", &[])),
+    ("not diagnosed", bug("failing-repair-holds-up-the-rest", &[])),
+    ("not diagnosed", bug("failed-move-never-forgotten", &[])),
+    ("not diagnosed", bug("rack-counted-only-once", &[])),
+    ("not diagnosed", bug("store-trusts-unsynced-last-batch", &[])),
+    ("not diagnosed", bug("map-racing-commit-cached", &[])),
+    ("not diagnosed", bug("unreachable-part-taken-for-lost", &[])),
+    ("not diagnosed", bug("outage-reported-as-no-space", &[])),
 ];
 
 // The oracles that may fire, by what a bug breaks.

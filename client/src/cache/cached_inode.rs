@@ -90,7 +90,8 @@ impl CachedInode {
         self.attr = None;
         match op {
             Op::SetAttr { .. } => self.permissions = None,
-            Op::SetXattr { .. } | Op::RemoveXattr { .. } => self.xattrs = None,
+            Op::SetXattr { .. } => self.xattrs = None,
+            Op::RemoveXattr { .. } => plant!("own-xattr-removal-stays-cached", self.xattrs = None, ()),
             Op::Commit { .. } | Op::Punch { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => {}
             Op::SetClass { .. } => {}
             _ if op.names()[0].is_some() || op.changes_nothing_cached() => {}

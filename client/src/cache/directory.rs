@@ -3,6 +3,7 @@
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{DirEntry, FileKind, Name};
+use mooseng_core::plant;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -73,7 +74,7 @@ impl CachedDir {
             self.insert(&entry.name, Some(entry.inode));
         }
         // A page after a gap is fetched again once the gap is filled.
-        if cookie > self.listed_to || self.listing_complete {
+        if plant!("listing-cached-across-a-gap", cookie > self.listed_to, false) || self.listing_complete {
             return;
         }
         for entry in entries {

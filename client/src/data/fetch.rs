@@ -177,7 +177,10 @@ impl Fetch {
         }
         let unavailable = |state: &PartState| matches!(state, PartState::Failed(ReadFailure::Unavailable));
         let damaged = |state: &PartState| matches!(state, PartState::Received { bad, .. } if !bad.is_empty());
-        let retry = if self.states.iter().any(unavailable) {
+        let mut states = self.states.iter();
+        let may_return =
+            plant!("unreachable-part-taken-for-lost", states.any(unavailable), states.all(unavailable));
+        let retry = if may_return {
             RetryReason::Unavailable
         } else if self.rounds < CORRUPT_RETRIES_MAX && self.states.iter().any(damaged) {
             RetryReason::Corrupt

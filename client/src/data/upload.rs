@@ -136,7 +136,9 @@ impl SliceUpload {
             self.candidates.len(),
         );
         let slice = self.slice;
-        UploadStatus::Failed(if unavailable > 0 && stored + unavailable >= needed {
+        let possible = stored + unavailable;
+        let could_commit = plant!("outage-reported-as-no-space", possible >= needed, possible > needed);
+        UploadStatus::Failed(if unavailable > 0 && could_commit {
             DataError::TimedOut { slice, what }
         } else {
             DataError::NoSpace { slice, what }

@@ -85,7 +85,9 @@ fn create(
     };
     permission::may_add(ctx.caller, directory)?;
     permission::may_own(ctx.caller, inode.uid, inode.gid)?;
-    inode.set_class(directory.class());
+    if plant!("subdirectory-forgets-class", true, !is_directory) {
+        inode.set_class(directory.class());
+    }
     (inode.gid, inode.mode) = permission::inherited(ctx.caller, directory, &inode);
     if is_directory && directory.links >= state.config.links_max {
         probe!("link limit of a directory");

@@ -90,7 +90,11 @@ fn check_ancestry(
     if state.is_ancestor(target.id, source.parent) {
         probe!("rename onto an ancestor");
         let exchange = mode == RenameMode::Exchange;
-        return Err(if exchange { Refusal::Invalid } else { Refusal::NotEmpty });
+        return if exchange {
+            plant!("exchange-with-ancestor-allowed", Err(Refusal::Invalid), Ok(()))
+        } else {
+            Err(Refusal::NotEmpty)
+        };
     }
     Ok(())
 }

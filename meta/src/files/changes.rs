@@ -236,7 +236,7 @@ impl<E: Env> FileStateMachine<E> {
                 return Err(Denied::Unavailable("the session is about to expire".into()));
             }
             let now = self.group.now();
-            self.contacts.heard(session, now);
+            plant!("reopened-session-not-renewed", self.contacts.heard(session, now), ());
         }
         Ok(done)
     }

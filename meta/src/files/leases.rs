@@ -469,8 +469,8 @@ impl LeaseTable {
         for inode in &poll.returned {
             let Some(entry) = self.sessions.get_mut(&session) else { return };
             // The lease may have been granted and recalled again since the client sent this poll.
-            let Some(number) = entry.recalled.get(inode).copied().filter(|number| *number <= poll.received)
-            else {
+            let received = plant!("late-poll-returns-newer-lease", poll.received, u64::MAX);
+            let Some(number) = entry.recalled.get(inode).copied().filter(|number| *number <= received) else {
                 continue;
             };
             probe!("a lease is returned before others that were recalled earlier");

@@ -100,7 +100,7 @@ impl Opens {
     pub fn ended(&mut self, session: SessionId) {
         let Some(entry) = self.sessions.remove(&session) else { return };
         for inode in entry.open.into_keys() {
-            self.holders.remove(&inode, session);
+            plant!("ended-session-keeps-files-open", self.holders.remove(&inode, session), ());
         }
     }
 

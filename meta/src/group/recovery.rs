@@ -115,7 +115,7 @@ impl Replay {
     /// later checkpoint released the entries in between.
     fn apply_checkpoint(&mut self, checkpoint: &GroupCheckpoint) -> Result<(), String> {
         if checkpoint.installed {
-            self.entries.clear();
+            plant!("installed-snapshot-keeps-old-log", self.entries.clear(), ());
         }
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= checkpoint.index) {
             if entry.index == checkpoint.index && entry.term != checkpoint.term {
@@ -133,7 +133,9 @@ impl Replay {
         if first.index < start || first.index > next {
             self.entries.clear();
         } else {
-            self.entries.truncate((first.index - start) as usize);
+            self.entries.truncate(
+                (first.index - start) as usize + plant!("replay-keeps-one-overwritten-entry", 0, 1),
+            );
         }
         self.entries.extend(entries);
     }

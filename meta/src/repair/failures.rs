@@ -53,7 +53,7 @@ impl Failures {
 
     /// Forgets failures that are too old.
     pub fn expire(&mut self, now: Instant) {
-        self.slices.retain(|_, at| now.since(*at) < AGE_MAX);
+        plant!("failed-move-never-forgotten", self.slices.retain(|_, at| now.since(*at) < AGE_MAX), ());
         self.targets.retain(|_, (_, last)| now.since(*last) < AGE_MAX);
     }
 

@@ -64,7 +64,8 @@ impl RepairPass {
         }
         self.from = next;
         if next.is_none() {
-            let is_repeat = self.has_failures && !self.is_repeat;
+            let is_repeat =
+                self.has_failures && plant!("failing-repair-holds-up-the-rest", !self.is_repeat, true);
             let threshold = if is_repeat { self.threshold } else { self.deferred.unwrap_or_default() };
             let lost = std::mem::take(&mut self.lost);
             *self = Self { threshold, is_repeat, is_busy: self.has_untried, lost, ..Self::default() };

@@ -9,6 +9,7 @@
 //!    +---------------------------------------- it succeeds ------------------------+
 //! ```
 
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
@@ -104,7 +105,8 @@ impl Breaker {
             // The call started before the cooldown, so its failure adds no information.
             BreakerState::Open { .. } => return FailureEffect::Counted,
             BreakerState::HalfOpen { cooldown, .. } => {
-                cooldown.saturating_mul(2).min(self.config.cooldown_max)
+                let max = plant!("breaker-cooldown-without-limit", self.config.cooldown_max, Duration::MAX);
+                cooldown.saturating_mul(2).min(max)
             }
         };
         self.state = BreakerState::Open { until: now + cooldown, cooldown };

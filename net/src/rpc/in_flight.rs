@@ -186,7 +186,7 @@ impl InFlightTable {
         let InFlightCall { deadline, abort, permit } = self.calls.remove(&number)?;
         self.one_way -= usize::from(permit.class == CallClass::OneWay);
         self.high_priority -= usize::from(permit.class == CallClass::HighPriority);
-        self.reserved.take_if(|reserved| *reserved == number);
+        self.reserved.take_if(|reserved| plant!("any-reply-frees-the-reserve", *reserved == number, true));
         self.deadlines.remove(&(deadline, number));
         Some(abort)
     }

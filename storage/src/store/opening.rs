@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::channel::mpsc;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::event::Event;
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -248,7 +248,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         let mut prepared = self.unused_segments(&mut next_sequence).await?;
         let written = self.scanned.keys().next_back().copied();
         if let Some(written) = written {
-            self.rewrite_last_batch(written).await?;
+            plant!("store-trusts-unsynced-last-batch", self.rewrite_last_batch(written).await?, ());
         }
         // Keep appending to the last written segment if its tail is clean and it has the configured size.
         let fits = |scanned: &Scanned<_>| {
@@ -260,7 +260,8 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         let (segment, end, records) = match resumed.and_then(|sequence| self.scanned.remove(&sequence)) {
             Some(Scanned { file, header, scan, .. }) => {
                 let end = header.align_up(scan.used);
-                (StoreSegment { file, header }, end, scan.records)
+                let records = plant!("resumed-segment-forgets-its-parts", scan.records, Vec::new());
+                (StoreSegment { file, header }, end, records)
             }
             None => {
                 let segment = match prepared.pop_front() {

@@ -9,8 +9,8 @@ use crate::group::replica::{OutgoingMessage, Stepped};
 use bytes::Bytes;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use mooseng_net::proto::raft::{RaftClient, RaftMessage};
 use mooseng_net::rpc::{CallError, Channels};
 use protobuf::Message as _;
@@ -68,7 +68,7 @@ impl<E: Env> Peers<E> {
             if !known && replica != self.own {
                 let client = RaftClient::new(self.channels.to(&member.address));
                 self.addresses.insert(replica, (member.address.clone(), client));
-                self.newest_member_at = self.env.clock().now();
+                plant!("replacement-becomes-extra-voter", self.newest_member_at = self.env.clock().now(), ());
             }
         }
     }
@@ -105,9 +105,11 @@ impl<E: Env> Peers<E> {
     /// starts right after the old server stops would become an additional voter.
     pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> ReplicaLiveness {
         let is_heard_since_join = self.heard.get(&replica).is_some_and(|at| *at >= self.newest_member_at);
+        let is_too_early =
+            plant!("unheard-voter-dead-at-once", now < self.listening_since + dead_after, false);
         if is_heard_since_join && self.heard_within(replica, SILENT_AFTER, now) {
             ReplicaLiveness::Alive
-        } else if self.heard_within(replica, dead_after, now) || now < self.listening_since + dead_after {
+        } else if self.heard_within(replica, dead_after, now) || is_too_early {
             ReplicaLiveness::Silent
         } else {
             ReplicaLiveness::Dead

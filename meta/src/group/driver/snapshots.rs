@@ -189,7 +189,7 @@ impl<M: StateMachine> RaftGroup<M> {
                 return self.env.note(Event::Note(format!("a snapshot could not be taken: {why}")));
             }
         };
-        self.snapshots.damaged = false;
+        plant!("damaged-snapshot-rewritten-for-ever", self.snapshots.damaged = false, ());
         let (group, replica, index) = (self.replica.group(), self.replica.id(), manifest.index);
         self.env.note(Event::SnapshotTaken { group, replica, index, hash });
         let Some(record) = self.replica.snapshot_taken(offer(&manifest, &members), &members) else {
@@ -248,7 +248,7 @@ impl<M: StateMachine> RaftGroup<M> {
     pub(super) fn fetch(&mut self, fetch: SnapshotFetch) {
         if self.snapshots.fetching.is_some() {
             probe!("snapshot offered while another is fetched");
-            self.snapshots.next = Some(fetch);
+            plant!("offer-during-fetch-dropped", self.snapshots.next = Some(fetch), ());
             return;
         }
         let manifest = Manifest::decode(&fetch.manifest)

@@ -136,7 +136,7 @@ impl Members {
             .iter()
             .filter(|(id, member)| member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*id))
             // An idle log does not move, so a learner that has died still looks caught up.
-            .filter(|(id, _)| liveness(*id) == ReplicaLiveness::Alive);
+            .filter(|(id, _)| plant!("dead-learner-promoted", liveness(*id) == ReplicaLiveness::Alive, true));
         let promotion = ready.find_map(|(learner, member)| {
             let older: Vec<ReplicaId> =
                 on(member.server).filter(|id| *id != learner && *id != leader).collect();

@@ -102,7 +102,8 @@ impl<E: Env> MaintenanceRound<'_, E> {
         }
         let (slice, index, source) = (order.slice.slice, order.index, order.source);
         let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
-        let stays = source == Some(order.target);
+        let stays =
+            source.map_or(plant!("added-part-never-recorded", false, true), |source| source == order.target);
         if stays || self.commit(moved).await {
             self.server.with_progress(|progress| progress.repaired += 1);
             let part = PartId { slice, index };
