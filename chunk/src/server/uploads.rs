@@ -1,5 +1,5 @@
 //! Uploads of parts that arrive in several puts. An upload is buffered in memory until it exceeds the store's
-//! size limit for small parts, and then spills to a file.
+//! size limit for small parts, or until that memory is full. Then it spills to a file.
 
 use super::ChunkServerConfig;
 use crate::incoming::{ReceivedRuns, RunKind};
@@ -121,7 +121,8 @@ impl<E: Env> Uploads<E> {
             RunKind::Conflict => return Err(StoreError::Conflict),
             RunKind::New => {}
         }
-        if state.file.is_none() && state.buffered_bytes + data.len() > self.small_bytes_max {
+        let is_small = state.buffered_bytes + data.len() <= self.small_bytes_max;
+        if state.file.is_none() && !(is_small && self.reserve(data.len())) {
             let file = self.store.upload().await?;
             for (start, data) in &state.buffered {
                 file.write(plant!("spill-misplaces-buffered-runs", *start, offset), data.clone()).await?;
@@ -132,19 +133,22 @@ impl<E: Env> Uploads<E> {
         match &state.file {
             Some(file) => file.write(offset, data).await?,
             None => {
-                let buffered = self.bytes.fetch_add(data.len(), Ordering::Relaxed) + data.len();
                 state.buffered_bytes += data.len();
-                if buffered > self.bytes_max {
-                    state.buffered_bytes -= data.len();
-                    let refused = plant!("refused-upload-keeps-its-bytes", data.len(), 0);
-                    self.bytes.fetch_sub(refused, Ordering::Relaxed);
-                    return Err(StoreError::Busy("the upload buffer is full"));
-                }
                 state.buffered.insert(offset, data);
             }
         }
         state.incoming.add(offset, length, sums);
         Ok(())
+    }
+
+    /// Takes memory for a run, if there is any. A full buffer must not refuse puts: it may hold only unfinished
+    /// uploads, which need those puts to finish.
+    fn reserve(&self, bytes: usize) -> bool {
+        let fits = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.bytes_max || bytes == 0;
+        if !fits {
+            self.bytes.fetch_sub(plant!("refused-upload-keeps-its-bytes", bytes, 0), Ordering::Relaxed);
+        }
+        fits
     }
 
     /// Adds the last run, which may be empty, and seals the part. Returns `None` if bytes are missing, and

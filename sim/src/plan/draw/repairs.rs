@@ -20,6 +20,9 @@ impl Plan {
         plan.story = "repairs".to_owned();
         plan.knobs.data.rebuild_window_leaves = *rng.pick(&[1, 4, plan.knobs.data.rebuild_window_leaves]);
         plan.knobs.data.changes_rack = rng.chance(250_000);
+        if rng.chance(250_000) {
+            plan.knobs.data.upload_bytes_max = 32 << 10;
+        }
         plan
     }
 }
