@@ -100,7 +100,7 @@ impl Rebuild {
         let longest = parts.iter().flatten().map(Vec::len).max().unwrap_or(0).max(length);
         codec(class.data(), class.parity()).reconstruct(&mut parts, &[wanted], longest)?;
         let mut rebuilt = parts.swap_remove(usize::from(wanted)).unwrap_or_default();
-        rebuilt.truncate(plant!("rebuilt-part-keeps-its-padding", length, longest));
+        rebuilt.truncate(length);
         Ok(rebuilt)
     }
 }

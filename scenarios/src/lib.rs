@@ -24,9 +24,10 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
 /// - `recovery`: a second fault hits the recovery from the first.
 /// - `repairs`: `stripes` or `cluster`, with tiny limits for repair.
+/// - `outages`: one scene on the data path, with no chunk server to spare.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 14] = [
+pub const SCENARIOS: [&str; 15] = [
     "swarm",
     "cluster",
     "mounts",
@@ -38,6 +39,7 @@ pub const SCENARIOS: [&str; 14] = [
     "minority",
     "recovery",
     "repairs",
+    "outages",
     "probes",
     "beyond",
     "cluster-beyond",
@@ -58,6 +60,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),
         "recovery" => Plan::recovery(seed),
         "repairs" => Plan::repairs(seed),
+        "outages" => Plan::outages(seed),
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }

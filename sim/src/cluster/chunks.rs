@@ -123,7 +123,7 @@ async fn serve(env: SimEnv, mut config: ChunkServerConfig) {
     }
 }
 
-async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(PartId, bool)>> {
+async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(PartId, Option<u32>)>> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let client = ChunkClient::new(Channel::new(&env, address, config));
     let deadline = env.clock().now() + INSPECT_MAX;
@@ -134,7 +134,8 @@ async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(
         let (env, client) = (&env, &client);
         checks.push(async move {
             let trusted = depth == Depth::Inventory;
-            (part, !entry.damaged && (trusted || is_intact(env, client, part, entry).await))
+            let is_sound = !entry.damaged && (trusted || is_intact(env, client, part, entry).await);
+            (part, is_sound.then_some(entry.length))
         });
     }
     Some(stream::iter(checks).buffered(READS_MAX).collect().await)

@@ -275,7 +275,9 @@ impl ClientFiles {
 
     async fn sync(&self, open: &OpenedFile, verb: &str) {
         let (file, begun, record) = (open.file.inode(), self.tick(), &self.client.monitor.record);
+        let began = record.now();
         let result = if verb == "close" { open.file.flush().await } else { open.file.fsync().await };
+        record.report(Fact::Synced { client: self.client.number, file, began, result: &result });
         match result {
             Ok(()) => {
                 let now = self.tick();

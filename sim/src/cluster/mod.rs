@@ -499,12 +499,14 @@ impl<'a> ClusterRun<'a> {
     }
 
     /// Reports where the parts lie once repair stops spreading them. A leader avoids the target of a failed rebuild
-    /// for minutes. Restarting the leader ends that, and is much cheaper than simulating the wait.
+    /// for minutes. Restarting the leader ends that, and is much cheaper than simulating the wait. A plan that
+    /// has waited gets no restart.
     fn check_racks(&mut self) {
         if self.plan.budget == FaultBudget::Beyond || self.plan.topology.racks == 1 {
             return;
         }
         let racks = self.chunk_servers.racks();
+        let has_waited = self.plan.end >= self.plan.faults_end + Plan::FAILURES_FORGOTTEN;
         let (mut restarts, mut fewest) = (0, usize::MAX);
         while !self.has_failed() {
             let replicas = self.servers.inspect(&mut self.sim);
@@ -516,7 +518,8 @@ impl<'a> ClusterRun<'a> {
             if pairs < fewest {
                 (restarts, fewest) = (0, pairs);
             }
-            if restarts == LEADER_RESTARTS_MAX
+            if has_waited
+                || restarts == LEADER_RESTARTS_MAX
                 || slices.iter().all(|info| find_crowded(info, &racks).is_none())
             {
                 return self.record.report(Fact::Placed { slices, racks: &racks });

@@ -5,7 +5,7 @@ use super::{
     contents, data, durable, early_repair, exactly_once, failover, fsynced, gone, incarnations, invented,
     kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts, needless_repair, open_files,
     parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, sessions, snapshots,
-    space, spin, state, steady, times, timestamps, tree,
+    space, spin, state, steady, times, timestamps, tree, writes_resume,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -70,6 +70,9 @@ pub struct RunSettings {
     pub swaps_disks: bool,
     /// How long a chunk server must be silent until its parts are rebuilt.
     pub lost_after: Duration,
+    pub chunk_servers: usize,
+    /// Whether all faults hit only chunk servers, without filling a disk.
+    pub only_chunk_outages: bool,
 }
 
 impl RunSettings {
@@ -95,6 +98,8 @@ impl RunSettings {
             calm: Plan { faults: Vec::new(), ..plan.clone() }.is_calm(),
             swaps_disks: plan.has_temporary_disk_swaps(),
             lost_after: Duration::from_millis(plan.knobs.data.lost_after_ms),
+            chunk_servers: plan.topology.chunk_servers as usize,
+            only_chunk_outages: plan.has_only_chunk_outages(),
             steady: plan.is_ordinary() && fixed_members,
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
@@ -123,6 +128,8 @@ impl Default for RunSettings {
             calm: false,
             swaps_disks: false,
             lost_after: Duration::ZERO,
+            chunk_servers: 0,
+            only_chunk_outages: false,
         }
     }
 }
@@ -315,6 +322,12 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         oracles.push(Box::new(renewed::Renewed::default()));
         oracles.push(Box::new(early_repair::EarlyRepair::new(settings.lost_after)));
         oracles.push(Box::new(needless_repair::NeedlessRepair::default()));
+        if settings.only_chunk_outages {
+            oracles.push(Box::new(writes_resume::WritesResume::new(
+                settings.chunk_servers,
+                settings.progress_max,
+            )));
+        }
     }
     oracles
 }

@@ -44,6 +44,7 @@ pub mod steady;
 pub mod times;
 pub mod timestamps;
 pub mod tree;
+pub mod writes_resume;
 
 mod full_maps;
 mod judge;
@@ -56,6 +57,7 @@ use crate::history::{CommitLog, History};
 use crate::model::TreeDump;
 use crate::model::contents::ReadVerdict;
 use crate::plan::NodeName;
+use mooseng_client::file::FileError;
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, InodeId, PartId, ReplicaId, ServerId, SessionId, SliceId};
@@ -176,6 +178,8 @@ pub enum Fact<'a> {
     /// A client could not read a file. `promised`: the file has acknowledged data that must survive. `lost`:
     /// the read failed for another reason than a missing reply.
     Unreadable { client: usize, file: InodeId, what: &'a str, promised: bool, lost: bool, last: bool },
+    /// A client's fsync or close of a file returned. Mounts do not report it.
+    Synced { client: usize, file: InodeId, began: Instant, result: &'a Result<(), FileError> },
     /// A mount returned `what`. `expected` is set if the model requires a different result.
     MountReply { client: usize, what: &'a str, expected: Option<&'a str> },
     /// The result of `state::check` on a replica's final state.
@@ -227,8 +231,8 @@ pub struct FinalReplica {
 pub struct FinalChunkServer {
     pub node: NodeName,
     pub server: ServerId,
-    /// Each part, and whether its data matches its checksums.
-    pub parts: Vec<(PartId, bool)>,
+    /// Each part, with its length if its data match its checksums.
+    pub parts: Vec<(PartId, Option<u32>)>,
 }
 
 /// The input of the checks at the end of a run.

@@ -3,9 +3,11 @@
 //! The oracle gets the leader's knowledge of servers and damage, and computes the risk itself. The leader must not
 //! order a rebuild while it passes over a slice that can bear fewer losses. A slice counts once it was in a batch, or
 //! once a server is lost. It stops counting at its first order, because a failing repair must not block the others.
+//! For the same reason, it must get that order within a few passes over all slices.
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
 use crate::plan::NodeName;
+use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::probe;
@@ -109,11 +111,15 @@ struct EarlierRounds {
     /// The slices and targets of all orders. These may have failed, and then rank last in their round.
     slices: BTreeSet<SliceId>,
     targets: BTreeSet<ServerId>,
+    /// The first slice of the last batch, and how many passes have begun while each slice was waiting.
+    batch_from: Option<SliceId>,
+    passes_waited: BTreeMap<(Risk, SliceId), usize>,
 }
 
 impl EarlierRounds {
     fn check(&mut self, round: &PlannedRound) -> Result<(), String> {
         self.update(round);
+        self.count_passes(round)?;
         let risk_of = |slice: SliceId| {
             let at = round.slices.binary_search_by_key(&slice, |info| info.slice);
             at.map_or(Risk::Other, |at| round.risk(&round.slices[at]))
@@ -139,12 +145,31 @@ impl EarlierRounds {
         Ok(())
     }
 
+    /// The leader spends at most two passes on each level of risk, and two more before it starts with the highest.
+    fn count_passes(&mut self, round: &PlannedRound) -> Result<(), String> {
+        let is_new_pass =
+            std::mem::replace(&mut self.batch_from, round.batch.0).is_some() && round.batch.0.is_none();
+        let before = std::mem::take(&mut self.passes_waited);
+        for (&(risk, slice), attention) in &self.repairable {
+            let (Risk::Bears(losses), Attention::Waiting) = (risk, attention) else { continue };
+            let passes = before.get(&(risk, slice)).unwrap_or(&0) + usize::from(is_new_pass);
+            if passes > 2 * (losses + 1) + 2 {
+                return Err(format!("has not tried to repair {slice} in {passes} passes"));
+            }
+            self.passes_waited.insert((risk, slice), passes);
+        }
+        Ok(())
+    }
+
     fn update(&mut self, round: &PlannedRound) {
         let servers = round.servers.keys().copied();
         let lost: BTreeSet<_> =
             servers.filter(|server| round.liveness(*server) == ServerLiveness::Lost).collect();
         let is_new_loss = !lost.is_subset(&self.lost);
         self.lost = lost;
+        if is_new_loss {
+            self.passes_waited.clear();
+        }
         let before = std::mem::take(&mut self.repairable);
         let ordered: BTreeSet<SliceId> = round.orders.iter().map(|(slice, _)| *slice).collect();
         for info in &round.slices {
@@ -183,6 +208,9 @@ impl Oracle for RepairOrder {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        if let Fact::Event { node, event: Event::Elected { .. } } = seen.fact {
+            self.leaders.entry(node).or_default().passes_waited.clear();
+        }
         let Fact::RepairPlanned { node, round } = seen.fact else { return Ok(()) };
         let checked = self.leaders.entry(node).or_default().check(round);
         checked.map_err(|what| self.violation(seen.at, format!("{node} {what}")))
@@ -231,6 +259,14 @@ mod tests {
         assert!(!passes(&[round(1..3, &[1, 2])]));
         assert!(!passes(&[round(2..3, &[]), round(1..2, &[1])]));
         assert!(!passes(&[with(round(1..2, &[1]), 1, ServerLiveness::Lost)]));
+    }
+
+    #[test]
+    fn a_failing_repair_must_not_starve_a_safer_slice() {
+        let pass = [PlannedRound { batch: (None, Some(slice(2))), ..round(1..2, &[]) }, round(2..3, &[2])];
+        let repeated = |times: usize| pass.iter().cycle().take(2 * times).cloned().collect::<Vec<_>>();
+        assert!(passes(&repeated(7)));
+        assert!(!passes(&repeated(8)));
     }
 
     #[test]

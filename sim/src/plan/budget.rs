@@ -5,12 +5,13 @@
 //! budget, where the cluster must report loss and never return wrong results.
 
 use super::{Action, NodeName, Plan, PlannedFault, StepPath};
-use crate::machine::Fault;
+use crate::machine::{Fault, Spot};
 use crate::oracle::FaultLevel;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{LEAF_BYTES, StorageClass};
 use mooseng_core::namespace::Op;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -36,7 +37,7 @@ pub const EXCLUDED: &[Exclusion] = &[
         why: "no quorum has the state any more; a voter counts as damaged until it is replaced",
     },
     Exclusion {
-        what: "parts lost or damaged on more chunk servers than the weakest class in use tolerates",
+        what: "parts lost or damaged on more chunk servers than the weakest class in use tolerates, except for rot in different leaves",
         why: "a plan cannot know when repair has caught up; beyond the budget only",
     },
     Exclusion {
@@ -60,6 +61,9 @@ pub const EXCLUDED: &[Exclusion] = &[
 /// Every class in use survives the loss of one server. No more is guaranteed while files are being written,
 /// because a slice may be committed with fewer parts than its class specifies.
 pub(super) const CHUNK_SERVERS_DAMAGED_MAX: usize = 1;
+
+/// The directory in which a chunk server stores each large part as a file that begins with its data.
+pub(super) const LARGE_PARTS: &str = "store/parts/";
 
 /// The documented bound on clock drift, in parts per million.
 const DRIFT_PPM_MAX: u32 = 10_000;
@@ -151,6 +155,22 @@ pub(super) fn damaged_chunk_servers(faults: &[PlannedFault]) -> usize {
     damaged_members(faults).iter().filter(|member| matches!(member, NodeName::Chunk(_))).count()
 }
 
+/// Is all damage bit rot in large parts, each time in other leaves? Then no leaf is damaged on two servers.
+fn is_scattered_rot(faults: &[PlannedFault]) -> bool {
+    let leaf = u64::from(LEAF_BYTES);
+    let mut damaged: Vec<Range<u64>> = Vec::new();
+    faults.iter().filter(|planned| harm(&planned.fault) == Harm::Damaged).all(|planned| {
+        let Fault::BitRot { spot: Spot { prefix, from: Some(from), to: Some(to), .. }, .. } = &planned.fault
+        else {
+            return false;
+        };
+        let leaves = from / leaf..to.div_ceil(leaf);
+        let is_apart = damaged.iter().all(|other| other.end <= leaves.start || leaves.end <= other.start);
+        damaged.push(leaves);
+        prefix == LARGE_PARTS && is_apart
+    })
+}
+
 impl Plan {
     /// The number of chunk servers that may lose synced parts.
     pub fn chunk_servers_damaged(&self) -> usize {
@@ -201,6 +221,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), String> {
         }
     }
     let damaged = damaged_chunk_servers(&plan.faults);
+    let damaged = if is_scattered_rot(&plan.faults) { damaged.min(1) } else { damaged };
     if damaged > plan.chunk_server_losses_tolerated() {
         return Err(format!(
             "faults: they may damage {damaged} chunk servers; remove some, or set `budget = \"beyond\"`"

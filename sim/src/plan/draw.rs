@@ -9,6 +9,7 @@ mod long_cut;
 mod mounts;
 mod neighbours;
 mod old_names;
+mod outages;
 mod probes;
 mod races;
 mod recovery;

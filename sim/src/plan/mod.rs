@@ -29,7 +29,7 @@ pub use weights::Weights;
 pub use workload::{Action, Step};
 pub(crate) use workload::{paths_of, with_inodes};
 
-use crate::machine::MachineConfig;
+use crate::machine::{Fault, MachineConfig};
 use std::time::Duration;
 
 /// The version of the file format that this code writes.
@@ -65,6 +65,9 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// A leader avoids the target of a failed rebuild for 300 s. After this time it has also repeated the rebuild.
+    pub(crate) const FAILURES_FORGOTTEN: Duration = Duration::from_secs(310);
+
     /// A plan without steps or faults, as a starting point for stories.
     pub fn quiet(story: &str, seed: u64) -> Self {
         Self {
@@ -120,6 +123,14 @@ impl Plan {
         let mut calm = self.clone();
         calm.make_calm();
         calm == *self
+    }
+
+    /// Do all faults hit only chunk servers, without filling a disk?
+    pub(crate) fn has_only_chunk_outages(&self) -> bool {
+        let is_chunk_server = |node: &&str| matches!(node.parse(), Ok(NodeName::Chunk(_)));
+        self.faults.iter().all(|planned| {
+            !matches!(planned.fault, Fault::DiskFull { .. }) && planned.nodes().iter().all(is_chunk_server)
+        })
     }
 
     /// The number of client operations. A write counts once per slice: each is granted, stored and committed.

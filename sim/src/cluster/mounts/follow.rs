@@ -89,6 +89,8 @@ impl MountClient {
     /// makes the writer flush.
     pub(super) async fn follow(&self, inode: InodeId) -> Result<(), StepError> {
         let handle = self.followed_handle(inode).await?;
+        // A read would replace a lease that has wrongly survived.
+        self.check_no_writer_buffers(inode, false)?;
         let start = self.model_time();
         // A frozen mount cannot drop pages in time.
         let lease_generation = self.mount.lease_generation();
@@ -126,14 +128,14 @@ impl MountClient {
         }
         let bytes = bytes.map_err(|error| self.failed(inode, "read", &error))?;
         self.trace(|| format!("reads {} bytes of {inode:?}", bytes.len()));
-        self.check_no_writer_buffers(inode)?;
+        self.check_no_writer_buffers(inode, true)?;
         Ok(bytes.to_vec())
     }
 
     /// Checks that no other mount may buffer writes to the file. This holds under a read lease, whatever the faults.
     /// If mounts take turns, it also holds right after any read.
-    fn check_no_writer_buffers(&self, inode: InodeId) -> Result<(), StepError> {
-        let is_in_turn = self.mounts.model.is_some() && self.mount.lease_generation().is_some();
+    fn check_no_writer_buffers(&self, inode: InodeId, has_read: bool) -> Result<(), StepError> {
+        let is_in_turn = has_read && self.mounts.model.is_some() && self.mount.lease_generation().is_some();
         let buffers = |client: &MountClient| {
             client.open_of(inode).is_some_and(|open| client.mount.is_delegated(open.handle))
         };

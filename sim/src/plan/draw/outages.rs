@@ -1,0 +1,272 @@
+//! Draws short plans on a calm machine, each with a few files and one scene on the data path. Classes need all chunk
+//! servers or nearly all, so no spare server hides how a client or a repair treats the one that failed.
+
+use super::super::budget::LARGE_PARTS;
+use crate::machine::{Fault, Spot};
+use crate::plan::{Action, NodeName, Plan, PlannedFault, Step, StepPath, When};
+use mooseng_core::class::{LEAF_BYTES, StorageClass};
+use mooseng_core::namespace::Op;
+use mooseng_core::random::{self, Rng};
+use rand_chacha::ChaCha8Rng;
+use std::time::Duration;
+
+/// All chunk servers have registered by then, and all clients know them.
+const START_MS: u64 = 4_000;
+/// The files that a scene writes at the start are durable by then.
+const WRITTEN_MS: u64 = START_MS + 500;
+/// Min bytes per data part of an erasure-coded slice.
+const PART_BYTES_MIN: u64 = 64 << 10;
+const CLASSES: [&str; 5] = ["copies=2", "copies=3,strict", "ec=2+1", "ec=3+1", "ec=2+2"];
+
+impl Plan {
+    /// Draws a plan of the scenario `outages`.
+    pub fn outages(seed: u64) -> Self {
+        let mut plan = Self::quiet("outages", seed);
+        plan.schedules = vec![random::once(seed, "plan: schedule", 0, 0)];
+        (plan.clients, plan.end) = (vec![Vec::new()], Duration::ZERO);
+        plan.knobs.segment_bytes = 256 << 10;
+        let data = &mut plan.knobs.data;
+        (data.segment_bytes, data.grace_ms, data.compaction_busy_permille) = (512 << 10, 100, 0);
+        // Longer than any outage. The leader also keeps a moved part for this long.
+        data.lost_after_ms = 15_000;
+        let mut scene = Scene { plan, rng: random::stream(seed, "plan: outages", 0, 0) };
+        scene.wait_until(0, START_MS);
+        let faults_end_ms = match scene.rng.weighted(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 1]) {
+            0 => scene.crowded_racks(),
+            1 => scene.write_in_an_outage(),
+            2 => scene.read_in_an_outage(),
+            3 => scene.lost_disk(),
+            4 => scene.failed_syncs(),
+            5 => scene.scattered_rot(),
+            6 => scene.repair_without_sources(),
+            7 => scene.replies_in_a_burst(),
+            8 => scene.follow_through_an_election(),
+            _ => scene.failed_move(),
+        };
+        let mut plan = scene.plan;
+        plan.faults_end = Duration::from_millis(faults_end_ms);
+        plan.end = plan.end.max(plan.faults_end);
+        plan
+    }
+}
+
+/// Each scene returns the end of its safety phase, in milliseconds.
+struct Scene {
+    plan: Plan,
+    rng: ChaCha8Rng,
+}
+
+impl Scene {
+    /// No fault, but each rack must take several parts of a slice.
+    fn crowded_racks(&mut self) -> u64 {
+        let (class, racks) =
+            *self.rng.pick(&[("copies=4", 2), ("ec=2+2", 2), ("ec=4+2", 3), ("copies=5", 3)]);
+        (self.plan.topology.chunk_servers, self.plan.topology.racks) = (3 * racks, racks);
+        // `needless-repair` exempts slices that are granted soon after a registration.
+        self.wait_until(0, 2 * START_MS);
+        for name in ["f1", "f2", "f3"] {
+            self.write(name, class);
+        }
+        START_MS + WRITTEN_MS
+    }
+
+    /// A server that a write needs is away, briefly or for longer than the write's timeout.
+    fn write_in_an_outage(&mut self) -> u64 {
+        let class = self.class_on_all_servers();
+        let (node, for_ms) = (self.shuffled_servers().remove(0), *self.rng.pick(&[300, 1_000, 12_000]));
+        self.outage(START_MS - 10, node, for_ms);
+        self.write("f1", class);
+        START_MS + for_ms
+    }
+
+    /// Any number of servers is away while a client reads.
+    fn read_in_an_outage(&mut self) -> u64 {
+        let class = self.class_on_all_servers();
+        let file = self.write("f1", class);
+        let servers = self.shuffled_servers();
+        let count = self.rng.between(1, servers.len() as u64) as usize;
+        for node in servers.into_iter().take(count) {
+            let for_ms = self.rng.between(200, 2_000);
+            self.outage(WRITTEN_MS, node, for_ms);
+        }
+        self.wait_until(0, WRITTEN_MS + 10);
+        self.push(0, read_all(&file));
+        WRITTEN_MS + 2_000
+    }
+
+    /// A server loses its disk, with parts of all indexes and lengths.
+    fn lost_disk(&mut self) -> u64 {
+        let class = self.class_on_all_servers();
+        for name in ["f1", "f2", "f3"] {
+            self.write(name, class);
+        }
+        let node = self.shuffled_servers().remove(0);
+        self.fault(WRITTEN_MS, Fault::Empty { node, restart_ms: Some(20) });
+        WRITTEN_MS + 100
+    }
+
+    /// The sync of a write fails on every server. They restart with their page caches, and later lose power.
+    fn failed_syncs(&mut self) -> u64 {
+        let class = self.class_on_all_servers();
+        self.write("f1", class);
+        for node in self.shuffled_servers() {
+            self.fault(START_MS - 10, Fault::SyncFails { node: node.clone(), prefix: "store/".to_owned() });
+            self.fault(START_MS + 200, Fault::Kill { node: node.clone(), restart_ms: Some(5) });
+            self.fault(START_MS + 2_000, Fault::Crash { node, restart_ms: Some(20) });
+        }
+        START_MS + 2_100
+    }
+
+    /// All copies of a slice rot, each in another leaf. The servers are cut off until their scrubbers have found it.
+    fn scattered_rot(&mut self) -> u64 {
+        let data = &mut self.plan.knobs.data;
+        (data.small_bytes_max, data.scrub_pause_ms, data.silent_after_ms) = (4 << 10, 500, 1_000);
+        data.rebuild_window_leaves = *self.rng.pick(&[1, 4, data.rebuild_window_leaves]);
+        self.plan.topology.chunk_servers = self.rng.between(3, 4) as u32;
+        self.write("f1", "copies=2");
+        for (node, leaf) in self.shuffled_servers().into_iter().zip(0..) {
+            let (from, to) = (Some(leaf * u64::from(LEAF_BYTES)), Some((leaf + 1) * u64::from(LEAF_BYTES)));
+            let spot = Spot { prefix: LARGE_PARTS.to_owned(), from, to, newest: false };
+            self.fault(WRITTEN_MS, Fault::Isolate { node: node.clone(), for_ms: Some(2_000) });
+            self.fault(WRITTEN_MS, Fault::BitRot { node, spot, sectors: 1 });
+        }
+        WRITTEN_MS + 2_000
+    }
+
+    /// A server loses its disk while the others are down but not yet silent, so all repairs fail for a while.
+    fn repair_without_sources(&mut self) -> u64 {
+        let data = &mut self.plan.knobs.data;
+        (data.maintenance_pause_ms, data.repair_slices_max, data.silent_after_ms) = (100, 1, 10_000);
+        self.plan.topology.chunk_servers = 3;
+        let mut classes = ["ec=2+1", "copies=3", "copies=2"];
+        self.rng.shuffle(&mut classes);
+        for (name, class) in ["f1", "f2", "f3"].into_iter().zip(classes) {
+            self.write(name, class);
+        }
+        let mut servers = self.shuffled_servers();
+        self.fault(WRITTEN_MS, Fault::Empty { node: servers.remove(0), restart_ms: Some(20) });
+        for node in servers {
+            self.fault(WRITTEN_MS, Fault::Kill { node, restart_ms: Some(6_000) });
+        }
+        WRITTEN_MS + 6_000
+    }
+
+    /// The replies to a read's query and to a later commit arrive together, so either may be handled first.
+    fn replies_in_a_burst(&mut self) -> u64 {
+        const ROUNDS: u64 = 8;
+        const ROUND_MS: u64 = 200;
+        (self.plan.topology.chunk_servers, self.plan.knobs.data.dirty_age_ms) = (2, 5);
+        let file = self.write("f1", "copies=2");
+        let client = NodeName::Client(1).to_string();
+        for at_ms in (0..ROUNDS).map(|round| WRITTEN_MS + round * ROUND_MS) {
+            let (offset, length) = (self.rng.below(30_000), self.rng.between(1, 5_000) as u32);
+            let (put, fsync) =
+                (Action::Put { file: file.clone(), offset, length }, Action::Fsync { file: file.clone() });
+            // The first commit drops the cached maps.
+            self.plan.clients[0].extend([put.clone(), fsync.clone()].map(at_once));
+            self.wait_until(0, at_ms + 1);
+            self.plan.clients[0].extend([put, read_all(&file), fsync, read_all(&file)].map(at_once));
+            let (source, target) = ("leader".to_owned(), client.clone());
+            self.fault(at_ms, Fault::Clog { source, target, for_ms: Some(50) });
+            if self.rng.chance(500_000) {
+                self.fault(at_ms + 45, Fault::Pause { node: client.clone(), for_ms: Some(20) });
+            }
+        }
+        WRITTEN_MS + ROUNDS * ROUND_MS
+    }
+
+    /// One mount follows a log that another appends to, while the leader changes.
+    fn follow_through_an_election(&mut self) -> u64 {
+        const ROUNDS: u64 = 4;
+        const ROUND_MS: u64 = 1_500;
+        (self.plan.topology.chunk_servers, self.plan.topology.mounts) = (2, true);
+        (self.plan.knobs.clients_caching, self.plan.knobs.uncacheable_ms) = (2, *self.rng.pick(&[0, 50]));
+        self.plan.clients.push(Vec::new());
+        let file = StepPath::in_root("log");
+        self.push(0, Action::create(file.clone()));
+        for at_ms in (0..ROUNDS).map(|round| START_MS + round * ROUND_MS) {
+            let length = self.rng.between(1, 500) as u32;
+            self.wait_until(0, at_ms);
+            self.push(0, Action::Append { file: file.clone(), length });
+            for after_ms in [100, 200] {
+                self.wait_until(1, at_ms + after_ms);
+                self.push(1, Action::Follow { file: file.clone() });
+            }
+        }
+        let at_ms = START_MS + self.rng.below((ROUNDS - 1) * ROUND_MS);
+        self.outage(at_ms, "leader".to_owned(), 1_000);
+        START_MS + ROUNDS * ROUND_MS
+    }
+
+    /// The only server of a rack is down but not yet silent, so a write and then a move to it fail. The run lasts
+    /// until the leader has forgotten that.
+    fn failed_move(&mut self) -> u64 {
+        (self.plan.topology.chunk_servers, self.plan.topology.racks) = (3, 2);
+        self.fault(
+            START_MS - 10,
+            Fault::Kill { node: NodeName::Chunk(2).to_string(), restart_ms: Some(2_000) },
+        );
+        self.write("f1", "copies=2");
+        let faults_end_ms = START_MS + 2_000;
+        self.plan.end = Duration::from_millis(faults_end_ms) + Plan::FAILURES_FORGOTTEN;
+        faults_end_ms
+    }
+
+    /// Draws a class, and starts one chunk server per part.
+    fn class_on_all_servers(&mut self) -> &'static str {
+        let class = *self.rng.pick(&CLASSES);
+        self.plan.topology.chunk_servers = parsed(class).parts().into();
+        class
+    }
+
+    fn shuffled_servers(&mut self) -> Vec<String> {
+        let numbers = 1..=self.plan.topology.chunk_servers;
+        let mut servers: Vec<String> = numbers.map(|number| NodeName::Chunk(number).to_string()).collect();
+        self.rng.shuffle(&mut servers);
+        servers
+    }
+
+    /// The first client writes and closes a file of one slice that is long enough to be striped.
+    fn write(&mut self, name: &str, class: &str) -> StepPath {
+        let (file, class) = (StepPath::in_root(name), parsed(class));
+        let length = (PART_BYTES_MIN * u64::from(class.data()) + self.rng.below(20_000)) as u32;
+        self.push(0, Action::create(file.clone()));
+        self.push(0, Action::Change(Op::SetClass { inode: file.clone(), class }));
+        self.push(0, Action::Put { file: file.clone(), offset: 0, length });
+        self.push(0, Action::CloseFile { file: file.clone() });
+        file
+    }
+
+    fn outage(&mut self, at_ms: u64, node: String, for_ms: u64) {
+        let fault = match self.rng.below(3) {
+            0 => Fault::Kill { node, restart_ms: Some(for_ms) },
+            1 => Fault::Crash { node, restart_ms: Some(for_ms) },
+            _ => Fault::Isolate { node, for_ms: Some(for_ms) },
+        };
+        self.fault(at_ms, fault);
+    }
+
+    fn fault(&mut self, at_ms: u64, fault: Fault) {
+        self.plan.faults.push(PlannedFault { when: When::at(Duration::from_millis(at_ms)), fault });
+    }
+
+    fn wait_until(&mut self, client: usize, ms: u64) {
+        self.push(client, Action::WaitUntil { ms: ms as u32 });
+    }
+
+    fn push(&mut self, client: usize, action: Action) {
+        self.plan.clients[client].push(at_once(action));
+    }
+}
+
+fn at_once(action: Action) -> Step {
+    Step::after(Duration::ZERO, action)
+}
+
+fn read_all(file: &StepPath) -> Action {
+    Action::Get { file: file.clone(), offset: 0, length: 600_000 }
+}
+
+fn parsed(class: &str) -> StorageClass {
+    class.parse().expect("the class is valid")
+}
