@@ -92,9 +92,10 @@ impl Drop for Permit {
 pub(super) struct InFlightTable {
     limits: Arc<Limits>,
     calls: BTreeMap<u64, InFlightCall>,
-    /// Numbers of one-way and of high-priority entries in `calls`.
+    /// Numbers of one-way, of high-priority and of reserved entries in `calls`.
     one_way: usize,
     high_priority: usize,
+    beyond_quota: usize,
     /// The call that runs beyond the shared quota.
     reserved: Option<u64>,
     deadlines: BTreeSet<(Instant, u64)>,
@@ -126,6 +127,7 @@ impl InFlightTable {
             calls: BTreeMap::new(),
             one_way: 0,
             high_priority: 0,
+            beyond_quota: 0,
             reserved: None,
             deadlines: BTreeSet::new(),
         }
@@ -172,6 +174,8 @@ impl InFlightTable {
         let permit = permit.ok_or(AdmitError::Overloaded)?;
         self.one_way += usize::from(class == CallClass::OneWay);
         self.high_priority += usize::from(class == CallClass::HighPriority);
+        self.beyond_quota += usize::from(permit.class == CallClass::Reserved);
+        assert!(self.beyond_quota <= 1, "a connection runs at most one call beyond the shared quota");
         self.calls.insert(number, InFlightCall { deadline, abort, permit });
         self.deadlines.insert((deadline, number));
         Ok(())
@@ -186,6 +190,7 @@ impl InFlightTable {
         let InFlightCall { deadline, abort, permit } = self.calls.remove(&number)?;
         self.one_way -= usize::from(permit.class == CallClass::OneWay);
         self.high_priority -= usize::from(permit.class == CallClass::HighPriority);
+        self.beyond_quota -= usize::from(permit.class == CallClass::Reserved);
         self.reserved.take_if(|reserved| plant!("any-reply-frees-the-reserve", *reserved == number, true));
         self.deadlines.remove(&(deadline, number));
         Some(abort)
