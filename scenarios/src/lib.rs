@@ -23,11 +23,12 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `stalls`: ten minutes of load on stalling disks.
 /// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
 /// - `recovery`: a second fault hits the recovery from the first.
+/// - `idle`: one scene on a cluster that is otherwise idle.
 /// - `repairs`: `stripes` or `cluster`, with tiny limits for repair.
 /// - `outages`: one scene on the data path, with no chunk server to spare.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 15] = [
+pub const SCENARIOS: [&str; 16] = [
     "swarm",
     "cluster",
     "mounts",
@@ -38,6 +39,7 @@ pub const SCENARIOS: [&str; 15] = [
     "stalls",
     "minority",
     "recovery",
+    "idle",
     "repairs",
     "outages",
     "probes",
@@ -59,6 +61,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "minority" if seed % 4 == 3 => Plan::draw(seed, &Weights::cluster().with_dead_minority()),
         "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),
         "recovery" => Plan::recovery(seed),
+        "idle" => Plan::idle(seed),
         "repairs" => Plan::repairs(seed),
         "outages" => Plan::outages(seed),
         "probes" => {

@@ -148,6 +148,7 @@ pub const BUGS: &[Bug] = &[
     bug("reply-at-low-water-dropped", RETRIES_ORACLES),
     bug("exchange-with-ancestor-allowed", NAMESPACE_ORACLES),
     bug("subdirectory-forgets-class", NAMESPACE_ORACLES),
+    bug("any-reply-frees-the-reserve", &["panic"]),
 ];
 
 /// Bugs that a scenario other than `swarm` must catch, because they need its faults, oracles or data path.
@@ -210,6 +211,15 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("recovery", bug("failed-fetch-blocks-next-offer", &["progress"])),
     ("recovery", bug("failed-snapshot-blocks-later-ones", &["snapshots"])),
     ("recovery", bug("failed-snapshot-stays-on-disk", &["snapshots"])),
+    ("idle", bug("own-xattr-removal-stays-cached", CACHE_ORACLES)),
+    ("idle", bug("unheard-voter-dead-at-once", &["voters"])),
+    ("idle", bug("dead-learner-promoted", &["voters"])),
+    ("idle", bug("replacement-becomes-extra-voter", &["voters"])),
+    ("idle", bug("installed-snapshot-keeps-old-log", &["promises", "restarts"])),
+    ("idle", bug("offer-during-fetch-dropped", &["progress"])),
+    ("idle", bug("damaged-snapshot-rewritten-for-ever", &["spin", "snapshots"])),
+    ("idle", bug("reopened-session-not-renewed", &["sessions"])),
+    ("idle", bug("ended-session-keeps-files-open", &["open-files"])),
     ("cluster", bug("spill-misplaces-buffered-runs", DATA_ORACLES)),
     ("cluster", bug("length-never-shrinks", DATA_ORACLES)),
     ("cluster", bug("open-keeps-old-map", DATA_ORACLES)),
@@ -287,19 +297,9 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
 
 /// Real bugs that nothing catches yet, each with what the simulator lacks.
 pub const BUGS_MISSED: &[(&str, Bug)] = &[
-    ("not diagnosed", bug("own-xattr-removal-stays-cached", &[])),
-    ("not diagnosed", bug("unheard-voter-dead-at-once", &[])),
-    ("not diagnosed", bug("dead-learner-promoted", &[])),
-    ("not diagnosed", bug("replacement-becomes-extra-voter", &[])),
-    ("not diagnosed", bug("installed-snapshot-keeps-old-log", &[])),
-    ("not diagnosed", bug("offer-during-fetch-dropped", &[])),
-    ("not diagnosed", bug("damaged-snapshot-rewritten-for-ever", &[])),
-    ("not diagnosed", bug("any-reply-frees-the-reserve", &[])),
-    ("not diagnosed", bug("reopened-session-not-renewed", &[])),
-    ("not diagnosed", bug("ended-session-keeps-files-open", &[])),
     (
-        "a group that stays idle after the loss: any later entry repairs the log",
-        bug("lost-entries-stay-matched", &["progress"]),
+        "a lost tail that only a later entry repairs: in `idle`, the follower recovers in time despite the bug",
+        bug("lost-entries-stay-matched", &["restarts", "progress"]),
     ),
     (
         "probably a delay between a reply and its caller: even in a burst, the map is handled before the commit",

@@ -4,13 +4,13 @@ use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
     contents, data, durable, early_repair, exactly_once, failover, fsynced, gone, incarnations, invented,
     kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts, needless_repair, open_files,
-    parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, sessions, snapshots,
-    space, spin, state, steady, times, timestamps, tree, writes_resume,
+    parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, restarts, sessions,
+    snapshots, space, spin, state, steady, times, timestamps, tree, voters, writes_resume,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
 use crate::model::contents::{ContentModel, SeenRead};
-use crate::plan::{NodeName, Plan};
+use crate::plan::{Action, NodeName, Plan};
 use mooseng_core::event::Event;
 use mooseng_core::namespace::{Caller, LINKS_MAX};
 use mooseng_core::time::Instant;
@@ -73,6 +73,10 @@ pub struct RunSettings {
     pub chunk_servers: usize,
     /// Whether all faults hit only chunk servers, without filling a disk.
     pub only_chunk_outages: bool,
+    /// How long a voter must be silent until the leader may remove it.
+    pub voter_dead_after: Duration,
+    /// The metadata servers that the operator may remove.
+    pub retiring: BTreeSet<NodeName>,
 }
 
 impl RunSettings {
@@ -82,6 +86,10 @@ impl RunSettings {
         // A membership change may remove the leader.
         let fixed_members = plan.topology.spares == 0;
         let promised = plan.is_ordinary() && plan.topology.servers >= 3 && fixed_members;
+        let retiring = plan.clients.iter().flatten().filter_map(|step| match step.action {
+            Action::RemoveServer { server } => Some(NodeName::Server(server)),
+            _ => None,
+        });
         Self {
             limits: ModelLimits {
                 links_max: plan.knobs.links_max,
@@ -100,6 +108,8 @@ impl RunSettings {
             lost_after: Duration::from_millis(plan.knobs.data.lost_after_ms),
             chunk_servers: plan.topology.chunk_servers as usize,
             only_chunk_outages: plan.has_only_chunk_outages(),
+            voter_dead_after: Duration::from_millis(plan.knobs.voter_dead_ms),
+            retiring: retiring.collect(),
             steady: plan.is_ordinary() && fixed_members,
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
@@ -130,6 +140,8 @@ impl Default for RunSettings {
             lost_after: Duration::ZERO,
             chunk_servers: 0,
             only_chunk_outages: false,
+            voter_dead_after: Duration::from_secs(60),
+            retiring: BTreeSet::new(),
         }
     }
 }
@@ -304,9 +316,18 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         FaultLevel::Detectable => Box::new(reported(Some(progress))),
         FaultLevel::Undetectable => Box::new(reported(None)),
     });
+    oracles.extend(internal_oracles(settings));
+    oracles
+}
+
+/// Creates the oracles for defects that clients may not notice. They run last.
+fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
+    let mut oracles: Vec<Box<dyn Oracle>> = Vec::new();
     if settings.fault_level == FaultLevel::Tolerated {
         oracles.push(Box::new(members::Membership { voters_min: settings.servers as usize }));
         oracles.push(Box::new(log_tail::LogTail::default()));
+        oracles.push(Box::new(voters::VoterChanges::new(settings)));
+        oracles.push(Box::new(restarts::Restarts::new(settings.swaps_disks, settings.progress_max)));
     }
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {

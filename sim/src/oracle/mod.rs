@@ -35,6 +35,7 @@ pub mod renewed;
 pub mod repair_order;
 pub mod replicas;
 pub mod reported;
+pub mod restarts;
 pub mod sessions;
 pub mod snapshots;
 pub mod space;
@@ -44,6 +45,7 @@ pub mod steady;
 pub mod times;
 pub mod timestamps;
 pub mod tree;
+pub mod voters;
 pub mod writes_resume;
 
 mod full_maps;

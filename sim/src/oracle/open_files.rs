@@ -1,6 +1,7 @@
 //! G8: an open file exists even after it is unlinked, and an orphan that no client has open is deleted.
 //!
-//! Clients report a file as open from before they request the open until after they have sent the close.
+//! Clients report a file as open from before they request the open until after they have sent the close,
+//! or until their session has ended.
 //! Leaked orphans are checked only if the run ended with a long enough idle period, every session on the
 //! servers belongs to a client that has reached the last leader, and a quorum remains to commit the deletion.
 
@@ -23,6 +24,8 @@ pub struct OpenFiles {
     /// When each client last received a reply to a query.
     answered: BTreeMap<usize, Instant>,
     open: BTreeMap<(SessionId, InodeId), u32>,
+    /// When each session ended.
+    ended: BTreeMap<SessionId, Instant>,
     elected: Instant,
     /// The time of the last change, open, close or new session.
     last_activity: Instant,
@@ -73,6 +76,9 @@ impl Oracle for OpenFiles {
                 return Err(self.violation(seen.at, what));
             }
             Fact::Event { event: Event::Elected { .. }, .. } => self.elected = seen.at,
+            Fact::Event { event: Event::SessionEnded { session, .. }, .. } => {
+                self.ended.insert(*session, seen.at);
+            }
             Fact::Called { number } if seen.history.operations()[number].change().is_some() => {
                 self.last_activity = seen.at;
             }
@@ -92,7 +98,9 @@ impl Oracle for OpenFiles {
         if !self.is_quiet(end, &replica.tree.sessions) {
             return Ok(());
         }
-        let held = |inode: InodeId| self.open.keys().any(|(_, open)| *open == inode);
+        let is_over = |session| self.ended.get(session).is_some_and(|at| *at + DELETE_WITHIN <= end.at);
+        let held =
+            |inode: InodeId| self.open.keys().any(|(session, open)| *open == inode && !is_over(session));
         match replica.tree.orphans().find(|inode| !held(*inode)) {
             None => Ok(()),
             Some(inode) => {
@@ -106,9 +114,11 @@ impl Oracle for OpenFiles {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Script, attr, feed, file, root_tree};
+    use super::super::testing::{GROUP, Script, attr, feed, file, root_tree};
     use super::*;
     use crate::history::{CallInput, Ending};
+    use crate::plan::NodeName;
+    use mooseng_core::id::ReplicaId;
     use mooseng_core::namespace::{Answer, Query};
 
     #[test]
@@ -125,6 +135,23 @@ mod tests {
         let outcome = Ok(Answer::Attr(attr(inode, 0, 1)));
         script.history.end(number, Ending::Answered { at: script.now, outcome, index: 1, cached: false });
         feed(oracle, script, Fact::Ended { number }).unwrap();
+    }
+
+    #[test]
+    fn a_session_that_has_ended_keeps_no_orphan() {
+        let passes = [1, 9].map(|wait| {
+            let (mut script, mut oracle, session) = (Script::new(), OpenFiles::new(true), SessionId(4));
+            feed(&mut oracle, &script, Fact::OpenChanged { session, inode: file(7), open: true }).unwrap();
+            script.wait(DELETE_WITHIN);
+            let event = &Event::SessionEnded { group: GROUP, replica: ReplicaId(1), index: 9, session };
+            feed(&mut oracle, &script, Fact::Event { node: NodeName::Server(1), event }).unwrap();
+            script.wait(Duration::from_secs(wait));
+            let mut tree = root_tree();
+            tree.inodes.push(attr(file(7), 0, 1));
+            let replicas = [script.replica(1, tree)];
+            oracle.finish(&FinalState { quorum: 1, ..script.end(&replicas, &[]) }).is_ok()
+        });
+        assert_eq!(passes, [true, false]);
     }
 
     #[test]

@@ -1,11 +1,17 @@
 //! G10: an idle replica keeps at most two snapshots: its newest one, and an older one that a peer was fetching. The
 //! newest one is readable, or the next restart would lose the replica. No snapshot is unfinished or overdue.
+//! After healing, no replica writes the same snapshot again and again.
 //!
 //! A snapshot beyond the replica's checkpoint does not count, because it may be about to become the newest.
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
+use crate::plan::NodeName;
+use mooseng_core::event::Event;
+use std::collections::BTreeMap;
 
 const SNAPSHOTS_MAX: usize = 2;
+/// Max snapshots of one index. A replica writes another each time that a peer's fetch finds it damaged.
+const REWRITES_MAX: u32 = 16;
 
 /// The snapshots on a replica's disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +49,9 @@ impl StoredSnapshots {
 pub struct SnapshotFiles {
     /// A fault may have damaged a disk. Swaps can carry the damage to any server.
     may_be_damaged: bool,
+    is_healed: bool,
+    /// How often each server has written the snapshot of an index since healing.
+    written: BTreeMap<(NodeName, u64), u32>,
 }
 
 impl Oracle for SnapshotFiles {
@@ -52,6 +61,14 @@ impl Oracle for SnapshotFiles {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.may_be_damaged |= matches!(seen.fact, Fact::DiskFault { .. });
+        self.is_healed |= matches!(seen.fact, Fact::Healed);
+        if let Fact::Event { node, event: Event::SnapshotTaken { index, .. } } = seen.fact {
+            let times = self.written.entry((node, *index)).or_default();
+            *times += u32::from(self.is_healed);
+            if *times > REWRITES_MAX {
+                return Err(self.violation(seen.at, format!("{node} keeps rewriting its snapshot {index}")));
+            }
+        }
         let Fact::Snapshots { node, stored } = seen.fact else { return Ok(()) };
         let Some(defect) = stored.defect(self.may_be_damaged) else { return Ok(()) };
         Err(self.violation(seen.at, format!("{node} {defect}")))
@@ -60,9 +77,9 @@ impl Oracle for SnapshotFiles {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Script, feed};
+    use super::super::testing::{GROUP, Script, feed};
     use super::*;
-    use crate::plan::NodeName;
+    use mooseng_core::id::ReplicaId;
 
     const NODE: NodeName = NodeName::Server(1);
 
@@ -86,6 +103,18 @@ mod tests {
             StoredSnapshots { partial: Some("9.partial".into()), ..sound.clone() }.defect(true).is_some()
         );
         assert!(StoredSnapshots { overdue: Some(64), ..sound }.defect(true).is_some());
+    }
+
+    #[test]
+    fn endless_rewrites_after_healing_are_found() {
+        let (script, mut oracle) = (Script::new(), SnapshotFiles::default());
+        let event = &Event::SnapshotTaken { group: GROUP, replica: ReplicaId(1), index: 7, hash: 0 };
+        let rewrite = |oracle: &mut SnapshotFiles| {
+            (0..=REWRITES_MAX).position(|_| feed(oracle, &script, Fact::Event { node: NODE, event }).is_err())
+        };
+        assert_eq!(rewrite(&mut oracle), None);
+        feed(&mut oracle, &script, Fact::Healed).unwrap();
+        assert_eq!(rewrite(&mut oracle), Some(REWRITES_MAX as usize));
     }
 
     #[test]

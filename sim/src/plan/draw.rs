@@ -3,6 +3,7 @@
 
 mod faults;
 mod files;
+mod idle;
 pub(super) mod kinds;
 mod late_client;
 mod long_cut;

@@ -87,6 +87,7 @@ fn drawn_plans_are_valid_and_round_trip_through_text() {
         round_trip(&Plan::draw(seed, &Weights::swarm().with_dead_minority()));
         round_trip(&Plan::swarm(seed).with_faults_at_probes());
         round_trip(&Plan::recovery(seed));
+        round_trip(&Plan::idle(seed));
         round_trip(&Plan::repairs(seed));
         round_trip(&Plan::stripes(seed, FaultBudget::Within));
         round_trip(&Plan::stripes(seed, FaultBudget::Beyond));
