@@ -374,7 +374,7 @@ impl<'a> ClusterRun<'a> {
             replies_before = (!self.are_clients_idle()).then_some(replies);
             let collecting =
                 orphans > 0 && replicas.iter().all(|replica| self.clients_own_all_sessions(replica));
-            let is_stable = |replica: &FinalReplica| unfinished_change(&replica.members).is_none();
+            let is_stable = |replica: &FinalReplica| unfinished_change(&replica.members, &replicas).is_none();
             let converged = all && replicas.iter().all(|replica| caught_up(replica) && is_stable(replica));
             // Orphans left by then count as leaked. Lagging replicas still get their full time.
             let given_up = now >= progress_at + COLLECTING_MAX;

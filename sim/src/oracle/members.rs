@@ -1,7 +1,9 @@
 //! G9: a healed group finishes its membership changes. It keeps its number of voters, one on each server. Otherwise it
 //! would serve, but tolerate fewer failures than its size suggests.
 
-use super::{FinalState, Oracle, Promise, Violation};
+use super::{FinalReplica, FinalState, Oracle, Promise, Violation};
+use crate::plan::NodeName;
+use mooseng_core::id::ServerId;
 use mooseng_meta::group::Members;
 use std::collections::BTreeSet;
 
@@ -19,30 +21,32 @@ impl Oracle for Membership {
         let voters = replica.members.voters().len();
         let too_few =
             (voters < self.voters_min).then(|| format!("has only {voters} of {} voters", self.voters_min));
-        match unfinished_change(&replica.members).or(too_few) {
+        match unfinished_change(&replica.members, end.replicas).or(too_few) {
             None => Ok(()),
             Some(what) => Err(self.violation(end.at, format!("the group {what}"))),
         }
     }
 }
 
-/// Describes a membership change that has not finished.
-pub fn unfinished_change(members: &Members) -> Option<String> {
+/// Describes a membership change that has not finished. A learner whose server has died can never replace its voter.
+pub fn unfinished_change(members: &Members, running: &[FinalReplica]) -> Option<String> {
     if members.is_joint() {
         return Some("is still in a joint configuration".to_owned());
     }
     let mut servers = BTreeSet::new();
-    let (_, second) = members.iter().find(|(_, member)| !servers.insert(member.server))?;
+    let runs =
+        |server: ServerId| running.iter().any(|replica| replica.node == NodeName::Server(server.0 as u32));
+    let mut counted = members.iter().filter(|(_, member)| member.votes() || runs(member.server));
+    let (_, second) = counted.find(|(_, member)| !servers.insert(member.server))?;
     Some(format!("has two replicas on {}", second.server))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::FinalReplica;
     use super::super::testing::{Script, root_tree, verdict};
     use super::*;
     use mooseng_core::env::Address;
-    use mooseng_core::id::{ReplicaId, ServerId};
+    use mooseng_core::id::ReplicaId;
 
     fn passes(servers: &[u64]) -> bool {
         let voter =
