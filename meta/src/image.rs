@@ -6,7 +6,7 @@
 //!              7 bytes          1 byte     from 0        of records  of all else
 //!
 //!   records  0 | configuration | scalars         once, first
-//!            1..21 | record                      tables in the order of `table_writers`, keys ascending
+//!            table | record                      tables in the order of `state.rs`, keys ascending
 //!            255 | hash u128                     once, last
 //! ```
 //!
@@ -21,7 +21,7 @@ pub use crate::group::stream::{CHUNK_BYTES, CHUNK_BYTES_MIN};
 pub use restore::{ImageError, Restorer, restore};
 
 use crate::group::machine::ReplicatedState;
-use crate::state::{ExtentKey, ExtentRecord, Sink, State, StateRecord, StateTable};
+use crate::state::{Sink, State, StateRecord, Table, TableVisitor};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
@@ -76,29 +76,13 @@ pub struct ImageChunks {
 /// Continues writing one table into a chunk of a max length. Returns whether the table is complete.
 type TableWriter = Box<dyn FnMut(&State, &mut Vec<u8>, usize) -> bool + Send + Sync>;
 
-/// The tables of an image, in order.
-fn table_writers() -> VecDeque<TableWriter> {
-    VecDeque::from([
-        table_writer(|state| &state.inodes),
-        table_writer(|state| &state.entries),
-        table_writer(|state| &state.counters),
-        table_writer(|state| &state.sessions),
-        table_writer(|state| &state.answers),
-        table_writer(|state| &state.replicas),
-        table_writer(|state| &state.targets),
-        table_writer(|state| &state.orphans),
-        table_writer(|state| &state.xattrs),
-        extent_writer(),
-        table_writer(|state| &state.cuts),
-        table_writer(|state| &state.live),
-        table_writer(|state| &state.pending),
-        table_writer(|state| &state.garbage),
-        table_writer(|state| &state.slice_counters),
-        table_writer(|state| &state.chunk_servers),
-        table_writer(|state| &state.caching),
-        table_writer(|state| state.locks.table()),
-        table_writer(|state| &state.inline),
-    ])
+impl TableVisitor for VecDeque<TableWriter> {
+    fn visit<T: Table>(&mut self, table: fn(&State) -> &T) {
+        let mut last = None;
+        self.push_back(Box::new(move |state, out, max| {
+            put_after::<T::Record>(table(state).records(Option::clone(&last)), &mut last, out, max)
+        }));
+    }
 }
 
 impl ImageChunks {
@@ -107,7 +91,9 @@ impl ImageChunks {
         assert!(chunk_bytes >= CHUNK_BYTES_MIN, "chunk size below the minimum");
         let chunk_bytes = plant!("control-small-chunks", chunk_bytes, CHUNK_BYTES_MIN);
         let state = crate::planted::in_image(state);
-        Self { state, chunk_bytes, ordinal: 0, tables: table_writers(), finished: false }
+        let mut tables = VecDeque::new();
+        State::visit_tables(&mut tables);
+        Self { state, chunk_bytes, ordinal: 0, tables, finished: false }
     }
 
     /// Writes as many of the remaining records as fit into the chunk.
@@ -129,23 +115,6 @@ impl ImageChunks {
             self.finished = true;
         }
     }
-}
-
-fn table_writer<R: StateRecord<Key: Send + Sync> + 'static>(
-    table: fn(&State) -> &StateTable<R>,
-) -> TableWriter {
-    let mut last = None;
-    Box::new(move |state, out, max| {
-        put_after::<R>(table(state).iter_starting(last.as_ref()), &mut last, out, max)
-    })
-}
-
-fn extent_writer() -> TableWriter {
-    let mut last: Option<ExtentKey> = None;
-    Box::new(move |state, out, max| {
-        let extents = last.map_or_else(|| state.extents.iter(), |key| state.extents.iter_from(&key));
-        put_after::<ExtentRecord>(extents, &mut last, out, max)
-    })
 }
 
 /// Writes the records after the key `last`, at least one if the chunk is empty, and advances `last`. Returns

@@ -21,6 +21,7 @@ mod record;
 mod session;
 mod slice;
 mod table;
+mod tables;
 mod target;
 mod xattr;
 
@@ -46,6 +47,7 @@ pub(crate) use session::{
 };
 pub(crate) use slice::{Garbage, Live, PartServers, Pending, SliceCounter};
 pub(crate) use table::StateTable;
+pub(crate) use tables::{Table, TableVisitor};
 pub(crate) use target::SymlinkTarget;
 pub(crate) use xattr::{Xattr, XattrKey};
 
@@ -57,51 +59,44 @@ use mooseng_core::namespace::{Attr, FileKind, Name, Refusal};
 use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
 
-/// How many tables a state has.
-const TABLES: usize = 19;
-
-/// A shard's replicated state, without Raft's own state.
-#[derive(Clone)]
-pub struct State {
-    pub(crate) config: StateConfig,
-    pub(crate) inodes: StateTable<Inode>,
-    pub(crate) entries: StateTable<EntryRecord>,
-    /// The next inode counter of every slot that has allocated an id.
-    pub(crate) counters: StateTable<Counter>,
-    pub(crate) sessions: StateTable<SessionRecord>,
-    /// The sessions whose clients cache replies under leases.
-    pub(crate) caching: StateTable<CachingSession>,
-    pub(crate) answers: StateTable<CachedReply>,
-    pub(crate) replicas: StateTable<AllocatedReplica>,
-    pub(crate) extents: ExtentTable,
-    /// Ranges of files whose extents are hidden and still to be deleted.
-    pub(crate) cuts: StateTable<Cut>,
-    pub(crate) live: StateTable<Live>,
-    pub(crate) pending: StateTable<Pending>,
-    pub(crate) garbage: StateTable<Garbage>,
-    /// The bytes of live slices that are not on chunk servers yet.
-    pub(crate) inline: StateTable<Inline>,
-    /// Index of the extents that refer to inline slices. Derived, like `nonces`.
-    pub(crate) inline_extents: Tree<(SliceId, ExtentKey), ()>,
-    /// The next counter of every slot that has granted slices.
-    pub(crate) slice_counters: StateTable<SliceCounter>,
-    pub(crate) chunk_servers: StateTable<ChunkServerRecord>,
-    /// Pending slices by session. Derived, like `nonces`.
-    pub(crate) pending_of: Tree<(SessionId, SliceId), ()>,
-    /// Symlink targets.
-    pub(crate) targets: StateTable<SymlinkTarget>,
-    pub(crate) orphans: StateTable<Orphan>,
-    pub(crate) xattrs: StateTable<Xattr>,
-    pub(crate) locks: LockTable,
-    /// Space used by live slices. Derived, like `nonces`.
-    pub(crate) usage: Usage,
-    /// Sessions by their nonce: derived, so neither hashed nor in an image.
-    pub(crate) nonces: Tree<Nonce, SessionId>,
-    pub(crate) scalars: Scalars,
-    /// How many extents the command that is being applied may still delete: neither hashed nor in an image.
-    pub(crate) deletable: u32,
-    /// An inode has or had flags. It is not hashed; the format of an image preserves it.
-    pub(crate) uses_flags: bool,
+tables::state! {
+    // In the order of an image.
+    tables {
+        inodes: StateTable<Inode>,
+        entries: StateTable<EntryRecord>,
+        /// The next inode counter of every slot that has allocated an id.
+        counters: StateTable<Counter>,
+        sessions: StateTable<SessionRecord>,
+        answers: StateTable<CachedReply>,
+        replicas: StateTable<AllocatedReplica>,
+        /// Symlink targets.
+        targets: StateTable<SymlinkTarget>,
+        orphans: StateTable<Orphan>,
+        xattrs: StateTable<Xattr>,
+        extents: ExtentTable,
+        /// Ranges of files whose extents are hidden and still to be deleted.
+        cuts: StateTable<Cut>,
+        live: StateTable<Live>,
+        pending: StateTable<Pending>,
+        garbage: StateTable<Garbage>,
+        /// The next counter of every slot that has granted slices.
+        slice_counters: StateTable<SliceCounter>,
+        chunk_servers: StateTable<ChunkServerRecord>,
+        /// The sessions whose clients cache replies under leases.
+        caching: StateTable<CachingSession>,
+        locks: LockTable,
+        /// The bytes of live slices that are not on chunk servers yet.
+        inline: StateTable<Inline>,
+    }
+    // Derived from the tables, so neither hashed nor in an image.
+    indexes {
+        /// The extents that refer to inline slices.
+        inline_extents: Tree<(SliceId, ExtentKey), ()>,
+        /// Pending slices by session.
+        pending_of: Tree<(SessionId, SliceId), ()>,
+        /// Sessions by their nonce.
+        nonces: Tree<Nonce, SessionId>,
+    }
 }
 
 /// The values of a state that are in no table.
@@ -130,39 +125,6 @@ impl State {
         state
     }
 
-    /// A state without even a root directory, to restore an image into.
-    pub(crate) fn empty(config: StateConfig, scalars: Scalars) -> Self {
-        Self {
-            config,
-            inodes: StateTable::default(),
-            entries: StateTable::default(),
-            counters: StateTable::default(),
-            sessions: StateTable::default(),
-            caching: StateTable::default(),
-            answers: StateTable::default(),
-            replicas: StateTable::default(),
-            extents: ExtentTable::default(),
-            cuts: StateTable::default(),
-            live: StateTable::default(),
-            pending: StateTable::default(),
-            garbage: StateTable::default(),
-            inline: StateTable::default(),
-            inline_extents: Tree::default(),
-            slice_counters: StateTable::default(),
-            chunk_servers: StateTable::default(),
-            pending_of: Tree::default(),
-            targets: StateTable::default(),
-            orphans: StateTable::default(),
-            xattrs: StateTable::default(),
-            locks: LockTable::default(),
-            usage: Usage::default(),
-            nonces: Tree::default(),
-            scalars,
-            deletable: u32::MAX,
-            uses_flags: false,
-        }
-    }
-
     pub fn config(&self) -> &StateConfig {
         &self.config
     }
@@ -179,61 +141,19 @@ impl State {
 
     /// The incrementally maintained hash. Equal states have equal hashes, regardless of their history.
     pub fn hash(&self) -> u128 {
-        let tables = [
-            self.inodes.sum(),
-            self.entries.sum(),
-            self.counters.sum(),
-            self.sessions.sum(),
-            self.answers.sum(),
-            self.replicas.sum(),
-            self.extents.sum(),
-            self.cuts.sum(),
-            self.live.sum(),
-            self.pending.sum(),
-            self.garbage.sum(),
-            self.inline.sum(),
-            self.slice_counters.sum(),
-            self.chunk_servers.sum(),
-            self.targets.sum(),
-            self.orphans.sum(),
-            self.xattrs.sum(),
-            self.caching.sum(),
-            self.locks.table().sum(),
-        ];
-        self.hash_with(tables)
+        self.hash_with(self.tables_sum())
     }
 
     /// Recomputes the hash from all records, to verify the incremental one.
     pub fn hash_from_scratch(&self) -> u128 {
-        let tables = [
-            self.inodes.sum_from_scratch(),
-            self.entries.sum_from_scratch(),
-            self.counters.sum_from_scratch(),
-            self.sessions.sum_from_scratch(),
-            self.answers.sum_from_scratch(),
-            self.replicas.sum_from_scratch(),
-            self.extents.sum_from_scratch(),
-            self.cuts.sum_from_scratch(),
-            self.live.sum_from_scratch(),
-            self.pending.sum_from_scratch(),
-            self.garbage.sum_from_scratch(),
-            self.inline.sum_from_scratch(),
-            self.slice_counters.sum_from_scratch(),
-            self.chunk_servers.sum_from_scratch(),
-            self.targets.sum_from_scratch(),
-            self.orphans.sum_from_scratch(),
-            self.xattrs.sum_from_scratch(),
-            self.caching.sum_from_scratch(),
-            self.locks.table().sum_from_scratch(),
-        ];
-        self.hash_with(tables)
+        self.hash_with(self.tables_sum_from_scratch())
     }
 
-    fn hash_with(&self, tables: [u128; TABLES]) -> u128 {
+    fn hash_with(&self, tables: u128) -> u128 {
         let mut digest = Digest::new(0);
         self.config.put(&mut digest);
         self.scalars.put(&mut digest);
-        tables.iter().fold(digest.finish(), |sum, table| sum.wrapping_add(*table))
+        digest.finish().wrapping_add(tables)
     }
 
     pub fn inodes_count(&self) -> usize {
@@ -293,32 +213,6 @@ impl State {
     /// Max cached replies for the current number of sessions.
     pub fn answers_max(&self) -> u64 {
         self.config.session_window.saturating_mul(self.sessions.len() as u64)
-    }
-
-    /// Memory used by the tables in bytes, without long names, which are allocated separately.
-    pub fn footprint(&self) -> usize {
-        self.inodes.footprint()
-            + self.entries.footprint()
-            + self.counters.footprint()
-            + self.sessions.footprint()
-            + self.caching.footprint()
-            + self.answers.footprint()
-            + self.replicas.footprint()
-            + self.extents.footprint()
-            + self.cuts.footprint()
-            + self.live.footprint()
-            + self.pending.footprint()
-            + self.garbage.footprint()
-            + self.inline.footprint()
-            + self.inline_extents.footprint()
-            + self.slice_counters.footprint()
-            + self.chunk_servers.footprint()
-            + self.pending_of.footprint()
-            + self.targets.footprint()
-            + self.orphans.footprint()
-            + self.xattrs.footprint()
-            + self.locks.footprint()
-            + self.nonces.footprint()
     }
 
     /// The inode that a directory entry refers to. It must exist, but this does not panic: crashing every

@@ -5,9 +5,7 @@ use super::{
     FORMAT, FORMAT_FLAGS, FORMAT_OLDEST, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, is_supported,
 };
 use crate::state::{
-    AllocatedReplica, CachedReply, CachingSession, ChunkServerRecord, Counter, Cut, EntryRecord,
-    ExtentRecord, Garbage, Inline, Inode, Live, LockRecord, Orphan, Pending, Reader, Scalars, SessionRecord,
-    SliceCounter, State, StateConfig, StateRecord, StateTable, SymlinkTarget, Xattr,
+    CachingSession, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord,
 };
 use bytes::Bytes;
 use mooseng_core::plant;
@@ -110,40 +108,18 @@ impl Restorer {
             return Ok(());
         };
         match table {
-            Inode::TABLE => put(&mut state.inodes, reader),
-            EntryRecord::TABLE => put(&mut state.entries, reader),
-            Counter::TABLE => put(&mut state.counters, reader),
-            CachedReply::TABLE => put(&mut state.answers, reader),
-            AllocatedReplica::TABLE => put(&mut state.replicas, reader),
-            ExtentRecord::TABLE => {
-                let (key, extent) = ExtentRecord::take(reader)?;
-                unique(state.extents.insert(key, extent).is_none())
-            }
-            Cut::TABLE => put(&mut state.cuts, reader),
-            Live::TABLE => put(&mut state.live, reader),
-            Garbage::TABLE => put(&mut state.garbage, reader),
-            Inline::TABLE => put(&mut state.inline, reader),
-            SliceCounter::TABLE => put(&mut state.slice_counters, reader),
-            ChunkServerRecord::TABLE => put(&mut state.chunk_servers, reader),
             Pending::TABLE => {
                 let (slice, pending) = Pending::take(reader)?;
                 let key = (pending.session, slice);
                 plant!("restore-omits-slices-of-sessions", state.pending_of.insert(key, ()), None);
                 unique(state.pending.insert(slice, pending).is_none())
             }
-            SymlinkTarget::TABLE => put(&mut state.targets, reader),
             CachingSession::TABLE => {
                 let (id, caches) = CachingSession::take(reader)?;
                 if state.sessions.get(&id).is_none() {
                     return Err("caching session (unknown id)");
                 }
                 unique(state.caching.insert(id, caches).is_none())
-            }
-            Orphan::TABLE => put(&mut state.orphans, reader),
-            Xattr::TABLE => put(&mut state.xattrs, reader),
-            LockRecord::TABLE => {
-                let (key, lock) = LockRecord::take(reader)?;
-                unique(state.locks.insert(key, lock))
             }
             SessionRecord::TABLE => {
                 let (id, session) = SessionRecord::take(reader)?;
@@ -156,14 +132,9 @@ impl Restorer {
                 self.hash = Some(reader.u128("hash")?);
                 Ok(())
             }
-            _ => Err("table"),
+            _ => unique(state.restore_record(table, reader)?),
         }
     }
-}
-
-fn put<R: StateRecord>(table: &mut StateTable<R>, reader: &mut Reader<'_>) -> Result<(), &'static str> {
-    let (key, record) = R::take(reader)?;
-    unique(table.insert(key, record).is_none())
 }
 
 fn unique(is_new_key: bool) -> Result<(), &'static str> {

@@ -23,19 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
 /// - the incremental hash equals the recomputed hash.
 pub fn check(state: &State) -> Result<(), String> {
-    state.inodes.check()?;
-    state.entries.check()?;
-    state.counters.check()?;
-    state.sessions.check()?;
-    state.caching.check()?;
-    state.answers.check()?;
-    state.replicas.check()?;
-    state.targets.check()?;
-    state.orphans.check()?;
-    state.xattrs.check()?;
-    state.locks.check()?;
-    state.nonces.check()?;
-    data::check_tables(state)?;
+    state.check_tables()?;
     if state.hash() != state.hash_from_scratch() {
         return Err("the incremental hash differs from the recomputed hash".into());
     }

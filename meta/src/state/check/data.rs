@@ -5,19 +5,6 @@ use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileKind;
 use std::collections::BTreeMap;
 
-pub(super) fn check_tables(state: &State) -> Result<(), String> {
-    state.extents.check()?;
-    state.cuts.check()?;
-    state.live.check()?;
-    state.pending.check()?;
-    state.garbage.check()?;
-    state.inline.check()?;
-    state.inline_extents.check()?;
-    state.slice_counters.check()?;
-    state.chunk_servers.check()?;
-    state.pending_of.check()
-}
-
 /// Checks that the cuts of a file do not overlap, even if the file was removed.
 fn check_cuts(state: &State) -> Result<(), String> {
     let mut before = None;

@@ -1,0 +1,186 @@
+//! Generates [`State`] from one list of its tables, with all code that must cover every table.
+
+use super::extent_table::ExtentTable;
+use super::{ExtentKey, ExtentRecord, LockRecord, LockTable, State, StateRecord, StateTable};
+use std::borrow::Borrow;
+
+type KeyOf<T> = <<T as Table>::Record as StateRecord>::Key;
+
+/// The records of one type, as hashes and images see them.
+pub(crate) trait Table: 'static {
+    type Record: StateRecord<Key: Send + Sync> + 'static;
+
+    /// The sum of the records' hashes.
+    fn hash(&self) -> u128;
+
+    fn hash_from_scratch(&self) -> u128;
+
+    /// The records from `key` on, in order. `None` starts at the first one.
+    fn records(
+        &self,
+        key: Option<KeyOf<Self>>,
+    ) -> impl Iterator<Item = (impl Borrow<KeyOf<Self>>, impl Borrow<Self::Record>)>;
+
+    /// Adds a record of an image. Returns whether its key is new.
+    fn restore(&mut self, key: KeyOf<Self>, record: Self::Record) -> bool;
+}
+
+/// Receives an accessor for each table, in the order of an image.
+pub(crate) trait TableVisitor {
+    fn visit<T: Table>(&mut self, table: fn(&State) -> &T);
+}
+
+impl<R: StateRecord<Key: Send + Sync> + 'static> Table for StateTable<R> {
+    type Record = R;
+
+    fn hash(&self) -> u128 {
+        self.sum()
+    }
+
+    fn hash_from_scratch(&self) -> u128 {
+        self.sum_from_scratch()
+    }
+
+    fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
+        self.iter_starting(key.as_ref())
+    }
+
+    fn restore(&mut self, key: R::Key, record: R) -> bool {
+        self.insert(key, record).is_none()
+    }
+}
+
+impl Table for ExtentTable {
+    type Record = ExtentRecord;
+
+    fn hash(&self) -> u128 {
+        self.sum()
+    }
+
+    fn hash_from_scratch(&self) -> u128 {
+        self.sum_from_scratch()
+    }
+
+    fn records(
+        &self,
+        key: Option<ExtentKey>,
+    ) -> impl Iterator<Item = (impl Borrow<ExtentKey>, impl Borrow<ExtentRecord>)> {
+        key.map_or_else(|| self.iter(), |key| self.iter_from(&key))
+    }
+
+    fn restore(&mut self, key: ExtentKey, record: ExtentRecord) -> bool {
+        self.insert(key, record).is_none()
+    }
+}
+
+impl Table for LockTable {
+    type Record = LockRecord;
+
+    fn hash(&self) -> u128 {
+        self.table().sum()
+    }
+
+    fn hash_from_scratch(&self) -> u128 {
+        self.table().sum_from_scratch()
+    }
+
+    fn records(
+        &self,
+        key: Option<KeyOf<Self>>,
+    ) -> impl Iterator<Item = (impl Borrow<KeyOf<Self>>, impl Borrow<LockRecord>)> {
+        self.table().iter_starting(key.as_ref())
+    }
+
+    fn restore(&mut self, key: KeyOf<Self>, record: LockRecord) -> bool {
+        self.insert(key, record)
+    }
+}
+
+macro_rules! state {
+    (
+        tables { $($(#[$table_doc:meta])* $table:ident: $table_type:ty,)* }
+        indexes { $($(#[$index_doc:meta])* $index:ident: $index_type:ty,)* }
+    ) => {
+        /// A shard's replicated state, without Raft's own state.
+        #[derive(Clone)]
+        pub struct State {
+            pub(crate) config: StateConfig,
+            pub(crate) scalars: Scalars,
+            $($(#[$table_doc])* pub(crate) $table: $table_type,)*
+            $($(#[$index_doc])* pub(crate) $index: $index_type,)*
+            /// Space used by live slices. Derived, like the indexes.
+            pub(crate) usage: Usage,
+            /// How many extents the command that is being applied may still delete: neither hashed nor in an
+            /// image.
+            pub(crate) deletable: u32,
+            /// An inode may have flags. It is not hashed; the format of an image preserves it.
+            pub(crate) uses_flags: bool,
+        }
+
+        const _: () = tables::assert_distinct(&[$(<$table_type as Table>::Record::TABLE),*]);
+
+        impl State {
+            /// A state without even a root directory, to restore an image into.
+            pub(crate) fn empty(config: StateConfig, scalars: Scalars) -> Self {
+                Self {
+                    config,
+                    scalars,
+                    $($table: Default::default(),)*
+                    $($index: Default::default(),)*
+                    usage: Usage::default(),
+                    deletable: u32::MAX,
+                    uses_flags: false,
+                }
+            }
+
+            /// Memory used by the tables in bytes, without long names, which are allocated separately.
+            pub fn footprint(&self) -> usize {
+                0 $(+ self.$table.footprint())* $(+ self.$index.footprint())*
+            }
+
+            fn tables_sum(&self) -> u128 {
+                0_u128 $(.wrapping_add(Table::hash(&self.$table)))*
+            }
+
+            fn tables_sum_from_scratch(&self) -> u128 {
+                0_u128 $(.wrapping_add(Table::hash_from_scratch(&self.$table)))*
+            }
+
+            /// Checks the structure of each table and index.
+            fn check_tables(&self) -> Result<(), String> {
+                $(self.$table.check()?;)*
+                $(self.$index.check()?;)*
+                Ok(())
+            }
+
+            pub(crate) fn visit_tables(visitor: &mut impl TableVisitor) {
+                $(visitor.visit(|state| &state.$table);)*
+            }
+
+            /// Decodes a record of the table `number` and adds it. Returns whether its key is new.
+            pub(crate) fn restore_record(
+                &mut self,
+                number: u8,
+                reader: &mut Reader<'_>,
+            ) -> Result<bool, &'static str> {
+                $(if number == <$table_type as Table>::Record::TABLE {
+                    let (key, record) = <$table_type as Table>::Record::take(reader)?;
+                    return Ok(self.$table.restore(key, record));
+                })*
+                Err("table")
+            }
+        }
+    };
+}
+
+pub(super) use state;
+
+/// Fails the build if two tables have the same number.
+pub(super) const fn assert_distinct(numbers: &[u8]) {
+    let (mut is_used, mut at) = ([false; 256], 0);
+    while at < numbers.len() {
+        assert!(!is_used[numbers[at] as usize], "two tables have the same number");
+        is_used[numbers[at] as usize] = true;
+        at += 1;
+    }
+}
