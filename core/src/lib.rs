@@ -12,6 +12,7 @@ pub mod event;
 pub mod extent;
 pub mod id;
 pub mod lease;
+pub mod level;
 pub mod namespace;
 pub mod placement;
 pub mod plant;

@@ -44,7 +44,9 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
     state.deletable = if is_limited { command.deleted_max } else { u32::MAX };
     let mut effects = Vec::new();
     let reply = match &command.kind {
+        kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
+        CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
         CommandKind::OpenSession { nonce, caches } => sessions::open(state, *nonce, *caches, &mut effects),
         CommandKind::CloseSession { session } => {
             effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));

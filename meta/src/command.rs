@@ -2,6 +2,7 @@
 //! so applying it needs no outside input.
 
 mod codec;
+mod level;
 
 #[cfg(test)]
 mod tests;
@@ -10,6 +11,7 @@ pub use codec::{DecodeError, FORMAT};
 
 use crate::state::Nonce;
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, Op, Outcome, Refusal};
 use mooseng_core::time::{Stamp, WallTime};
 
@@ -30,6 +32,10 @@ pub struct Command {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandKind {
     Noop,
+    /// Raises the format level, unless it is that high already.
+    RaiseLevel {
+        level: Level,
+    },
     OpenSession {
         nonce: Nonce,
         /// The client caches replies and may be granted leases.

@@ -24,14 +24,14 @@ use crate::group::machine::ReplicatedState;
 use crate::state::{Sink, State, StateRecord, Table, TableVisitor};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
 use std::borrow::Borrow;
 use std::collections::VecDeque;
 
-/// The newest image format this build supports. An image has the oldest format that can express it, so that older
-/// builds can read it if possible.
-pub const FORMAT: u8 = FORMAT_FLAGS;
+/// The newest image format this build supports.
+pub const FORMAT: u8 = newest_format(Level::NEWEST);
 const FORMAT_FLAGS: u8 = 4;
 const FORMAT_INLINE: u8 = 3;
 const FORMAT_OLDEST: u8 = 2;
@@ -42,6 +42,17 @@ pub const PREFIX_BYTES: usize = 8;
 pub fn unsupported_format(start: &[u8]) -> Option<u8> {
     let format = start.strip_prefix(MAGIC)?.first()?;
     (!is_supported(*format)).then_some(*format)
+}
+
+/// Each level above the first has one format. At the first, an image has the oldest of three formats that can
+/// express it.
+const fn newest_format(level: Level) -> u8 {
+    FORMAT_FLAGS + level.get() - 1
+}
+
+/// The level of an image in this format.
+fn level_of(format: u8) -> Level {
+    Level::new(u32::from(format.saturating_sub(FORMAT_FLAGS)) + 1).unwrap_or(Level::BASE)
 }
 
 fn is_supported(format: u8) -> bool {
@@ -175,6 +186,7 @@ impl Iterator for ImageChunks {
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
         let format = match &self.state {
+            state if state.level() > Level::BASE => newest_format(state.level()),
             state if state.uses_flags => FORMAT_FLAGS,
             state if state.inline.len() > 0 => FORMAT_INLINE,
             _ => FORMAT_OLDEST,

@@ -55,38 +55,39 @@ use crate::tree::Tree;
 use digest::Digest;
 use extent_table::ExtentTable;
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Attr, FileKind, Name, Refusal};
 use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
 
 tables::state! {
-    // In the order of an image.
+    // In the order of an image, each with the level from which it may have records.
     tables {
-        inodes: StateTable<Inode>,
-        entries: StateTable<EntryRecord>,
+        inodes: StateTable<Inode> = BASE,
+        entries: StateTable<EntryRecord> = BASE,
         /// The next inode counter of every slot that has allocated an id.
-        counters: StateTable<Counter>,
-        sessions: StateTable<SessionRecord>,
-        answers: StateTable<CachedReply>,
-        replicas: StateTable<AllocatedReplica>,
+        counters: StateTable<Counter> = BASE,
+        sessions: StateTable<SessionRecord> = BASE,
+        answers: StateTable<CachedReply> = BASE,
+        replicas: StateTable<AllocatedReplica> = BASE,
         /// Symlink targets.
-        targets: StateTable<SymlinkTarget>,
-        orphans: StateTable<Orphan>,
-        xattrs: StateTable<Xattr>,
-        extents: ExtentTable,
+        targets: StateTable<SymlinkTarget> = BASE,
+        orphans: StateTable<Orphan> = BASE,
+        xattrs: StateTable<Xattr> = BASE,
+        extents: ExtentTable = BASE,
         /// Ranges of files whose extents are hidden and still to be deleted.
-        cuts: StateTable<Cut>,
-        live: StateTable<Live>,
-        pending: StateTable<Pending>,
-        garbage: StateTable<Garbage>,
+        cuts: StateTable<Cut> = BASE,
+        live: StateTable<Live> = BASE,
+        pending: StateTable<Pending> = BASE,
+        garbage: StateTable<Garbage> = BASE,
         /// The next counter of every slot that has granted slices.
-        slice_counters: StateTable<SliceCounter>,
-        chunk_servers: StateTable<ChunkServerRecord>,
+        slice_counters: StateTable<SliceCounter> = BASE,
+        chunk_servers: StateTable<ChunkServerRecord> = BASE,
         /// The sessions whose clients cache replies under leases.
-        caching: StateTable<CachingSession>,
-        locks: LockTable,
+        caching: StateTable<CachingSession> = BASE,
+        locks: LockTable = BASE,
         /// The bytes of live slices that are not on chunk servers yet.
-        inline: StateTable<Inline>,
+        inline: StateTable<Inline> = BASE,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -129,6 +130,11 @@ impl State {
         &self.config
     }
 
+    /// The committed format level.
+    pub fn level(&self) -> Level {
+        self.config.level
+    }
+
     /// The index of the last command that was applied.
     pub fn applied(&self) -> u64 {
         self.scalars.applied
@@ -153,6 +159,10 @@ impl State {
         let mut digest = Digest::new(0);
         self.config.put(&mut digest);
         self.scalars.put(&mut digest);
+        // Builds that predate levels must compute the same hash.
+        if self.level() > Level::BASE {
+            digest.u8(self.level().get());
+        }
         digest.finish().wrapping_add(tables)
     }
 

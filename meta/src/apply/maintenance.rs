@@ -3,11 +3,18 @@
 use crate::command::Reply;
 use crate::state::{ChunkServerRecord, LOCATION_BYTES_MAX, State};
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::{plant, probe};
 
 /// Max chunk servers per cluster.
 const SERVERS_MAX: usize = 10_000;
+
+/// Raises the format level. It never falls.
+pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
+    state.config.level = state.level().max(level);
+    Reply::Done
+}
 
 /// Registers a chunk server, or updates its address and rack.
 pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack: &str) -> Reply {

@@ -4,6 +4,7 @@
 use super::{Command, CommandKind};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{NewSlice, Op};
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_net::convert::{
@@ -14,8 +15,12 @@ use prost::Message;
 
 /// The newest command format this build supports. Format 2 added the deletion limit, 3 [`Op::Lengthen`], 4
 /// the `first` field of `DeleteCut`, 5 [`Op::CopyRange`], 6 [`Op::SetAccessTimes`], and 7 inline slices.
-/// A new operation needs no new format, because a build stops at an operation that it does not know.
-pub const FORMAT: u32 = 7;
+/// Each further level has one format.
+pub const FORMAT: u32 = newest_format(Level::NEWEST);
+
+const fn newest_format(level: Level) -> u32 {
+    6 + level.get() as u32
+}
 
 /// Why a command cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -45,6 +50,9 @@ impl Command {
     /// The oldest format that can express this command, so that older builds keep working where possible.
     fn format(&self) -> u32 {
         match &self.kind {
+            // A build that does not support the new level must stop here.
+            CommandKind::RaiseLevel { level } => newest_format(*level),
+            kind if kind.level() > Level::BASE => newest_format(kind.level()),
             CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => 7,
             CommandKind::Mutate { op: Op::Commit { slices, .. }, .. }
                 if slices.iter().any(NewSlice::is_inline) =>
@@ -85,6 +93,11 @@ impl Command {
     }
 }
 
+fn known_level(number: u32) -> Result<Level, Malformed> {
+    let level = Level::new(number).filter(|level| *level <= Level::NEWEST);
+    level.ok_or_else(|| Malformed::new("raise_level", format!("{number} is not a level of this build")))
+}
+
 fn raw_ids(sessions: &[SessionId]) -> Vec<u64> {
     sessions.iter().map(|session| session.0).collect()
 }
@@ -93,6 +106,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
     use proto::command_record::Kind;
     match kind {
         CommandKind::Noop => Kind::Noop(proto::NoopCommand {}),
+        CommandKind::RaiseLevel { level } => Kind::RaiseLevel(level.get().into()),
         CommandKind::OpenSession { nonce, caches } => {
             let open = proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) };
             if *caches { Kind::OpenCachingSession(open) } else { Kind::OpenSession(open) }
@@ -151,6 +165,7 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
     use proto::command_record::Kind;
     Ok(match kind {
         Kind::Noop(proto::NoopCommand {}) => CommandKind::Noop,
+        Kind::RaiseLevel(number) => CommandKind::RaiseLevel { level: known_level(number)? },
         Kind::OpenSession(open) => {
             CommandKind::OpenSession { nonce: nonce("open_session.nonce", &open.nonce)?, caches: false }
         }

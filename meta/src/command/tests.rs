@@ -4,6 +4,7 @@ use super::{Command, CommandKind, DecodeError};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{
     AccessTime, AttrChange, Caller, CommitTerms, FileExtent, FileKind, InlinePlace, Name, NewSlice, NewTime,
     Op, RenameMode, Target, XattrMode, XattrName,
@@ -106,6 +107,7 @@ fn every_kind() -> Vec<CommandKind> {
     };
     let mut kinds = vec![
         CommandKind::Noop,
+        CommandKind::RaiseLevel { level: Level::HOSTS },
         CommandKind::OpenSession { nonce: [7; 16], caches: false },
         CommandKind::OpenSession { nonce: [7; 16], caches: true },
         CommandKind::CloseSession { session: SessionId(u64::MAX) },
@@ -163,8 +165,9 @@ fn decode_errors_name_the_field() {
 
 #[test]
 fn a_command_from_a_newer_build_asks_for_an_upgrade() {
-    let error = decode_error(|record| record.format = 8);
-    assert_eq!(error, "command from a newer version (format 8, this build supports 7): upgrade this server");
+    let error = decode_error(|record| record.format = 99);
+    let why = format!("format 99, this build supports {}", super::FORMAT);
+    assert_eq!(error, format!("command from a newer version ({why}): upgrade this server"));
     let error = decode_error(|record| record.kind = None);
     assert_eq!(error, "command from a newer version (unknown kind): upgrade this server");
     let mutate = proto::MutateCommand { op: Some(Default::default()), ..Default::default() };
@@ -177,6 +180,8 @@ fn a_command_from_a_newer_build_asks_for_an_upgrade() {
 fn commands_use_the_oldest_possible_format() {
     let formats = every_kind().into_iter().map(|kind| {
         let expected = match &kind {
+            CommandKind::RaiseLevel { level } => [6 + u32::from(level.get()); 2],
+            kind if kind.level() > Level::BASE => [6 + u32::from(kind.level().get()); 2],
             CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => [7, 7],
             CommandKind::Mutate { op: Op::Commit { slices, .. }, .. } if slices[0].is_inline() => [7, 7],
             CommandKind::Mutate { op: Op::SetAccessTimes { .. }, .. } => [6, 6],

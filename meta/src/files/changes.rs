@@ -1,6 +1,8 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
-use super::request::{ChangeReply, ClientState, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE};
+use super::request::{
+    ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE,
+};
 use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Effect, Reply};
@@ -100,6 +102,10 @@ impl<E: Env> FileStateMachine<E> {
                 CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
                 _ => Vec::new(),
             };
+            if let Some(denied) = self.level_refusal(&kind) {
+                self.reply((reply, change), Err(denied));
+                continue;
+            }
             let data = self.stamp(kind);
             if data.len() > self.group.config().group.entry_bytes_max() {
                 self.leasing.table.cancel_disable(&sessions_disabled);
@@ -116,6 +122,14 @@ impl<E: Env> FileStateMachine<E> {
             self.leasing.table.cancel_disable(&disabling);
             proposers.into_iter().for_each(|proposer| self.reply(proposer, Err(denied.clone())));
         }
+    }
+
+    /// Refuses a command that needs a level above the committed one.
+    fn level_refusal(&self, kind: &CommandKind) -> Option<Denied> {
+        (kind.level() > self.group.state.level()).then(|| match self.group.is_ready_leader() {
+            true => LEVEL_TOO_LOW,
+            false => Denied::Unavailable("the new leader has not applied its log yet".into()),
+        })
     }
 
     pub(super) fn refuse_proposals(&mut self, denied: &Denied) {

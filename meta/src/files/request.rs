@@ -22,6 +22,10 @@ pub(super) const NO_SPACE: Denied = Denied::Refused(
     Code::NoSpace,
     "metadata disk space or file map memory is low; remove files or add capacity",
 );
+pub(super) const LEVEL_TOO_LOW: Denied = Denied::Refused(
+    Code::Unimplemented,
+    "the cluster still writes the formats of an older version; upgrade all servers, then run `mooseng upgrade finish`",
+);
 pub(super) const STORE_FIRST: Denied =
     Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");
 

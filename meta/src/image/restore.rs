@@ -3,11 +3,13 @@
 
 use super::{
     FORMAT, FORMAT_FLAGS, FORMAT_OLDEST, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, is_supported,
+    level_of,
 };
 use crate::state::{
     CachingSession, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord,
 };
 use bytes::Bytes;
+use mooseng_core::level::Level;
 use mooseng_core::plant;
 
 /// Why an image is refused.
@@ -86,7 +88,7 @@ impl Restorer {
         }
         let mut reader = Reader::new(records);
         while !reader.is_empty() {
-            self.record(&mut reader).map_err(|field| format!("invalid {field}"))?;
+            self.record(&mut reader, level_of(raw_header[7])).map_err(|field| format!("invalid {field}"))?;
         }
         if let Some(state) = &mut self.state {
             state.uses_flags |= raw_header[7] >= FORMAT_FLAGS;
@@ -94,7 +96,7 @@ impl Restorer {
         Ok(())
     }
 
-    fn record(&mut self, reader: &mut Reader<'_>) -> Result<(), &'static str> {
+    fn record(&mut self, reader: &mut Reader<'_>, level: Level) -> Result<(), &'static str> {
         if self.hash.is_some() {
             return Err("data after the trailer");
         }
@@ -103,7 +105,7 @@ impl Restorer {
             if table != PREAMBLE {
                 return Err("first record");
             }
-            let config = StateConfig::take(reader)?;
+            let config = StateConfig::take(reader, level)?;
             self.state = Some(State::empty(config, Scalars::take(reader)?));
             return Ok(());
         };

@@ -4,10 +4,12 @@ use super::{CHUNK_BYTES_MIN, FORMAT, HEADER_BYTES, ImageChunks, PREFIX_BYTES, RE
 use super::{header, image, restore, unsupported_format};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind};
+use crate::fixtures::{apply_next, base_config};
 use crate::state::{State, StateConfig, check};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{
     Caller, CommitTerms, FileExtent, Name, NewSlice, Op, Target, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX,
     XattrMode, XattrName,
@@ -17,7 +19,7 @@ use mooseng_core::time::{Stamp, WallTime};
 
 /// A state with records in every table and names of varied lengths.
 fn populated(files: u64) -> State {
-    let mut state = State::new(StateConfig { name_hash_bits: 9, ..Default::default() });
+    let mut state = State::new(StateConfig { name_hash_bits: 9, ..base_config() });
     let mut rng = random::stream(files, "image", 0, 0);
     let session = SessionId(1);
     let mut kinds = vec![
@@ -218,8 +220,10 @@ fn invalid_images_are_refused_with_a_one_line_error() {
     let ordinal = chunks.len();
     assert_eq!(refusal(&longer), format!("image refused: chunk {ordinal}: damaged, or out of order"));
     let mut newer = chunks.clone();
-    newer[0] = Bytes::from([&b"mng-img\x05"[..], &chunks[0][8..]].concat());
-    let expected = "image refused: chunk 0: format 5, this build reads 2 to 4: use the build that wrote it";
+    newer[0] = Bytes::from([&b"mng-img\x63"[..], &chunks[0][8..]].concat());
+    let expected = format!(
+        "image refused: chunk 0: format 99, this build reads 2 to {FORMAT}: use the build that wrote it"
+    );
     assert_eq!(refusal(&newer), expected);
     let mut restorer = Restorer::new();
     assert!(restorer.chunk(b"garbage").is_err());
@@ -303,7 +307,7 @@ fn written_twice() -> Vec<CommandKind> {
 /// Images persist on disk and in archives, so a format's encoding must never change.
 #[test]
 fn the_bytes_of_a_small_image_are_pinned() {
-    let mut state = State::new(StateConfig::default());
+    let mut state = State::new(base_config());
     let (parent, name) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
     let op = Op::Create { parent, name, mode: 0o640, uid: 1, gid: 2 };
     let mutate = CommandKind::Mutate {
@@ -360,7 +364,23 @@ const PINNED: [&str; 22] = [
 #[test]
 fn only_an_image_with_inline_slices_has_a_new_format() {
     let format = |state: &State| image(state).next().expect("a first chunk")[PREFIX_BYTES - 1];
-    assert_eq!((format(&State::new(StateConfig::default())), format(&populated(1))), (2, 3));
+    assert_eq!((format(&State::new(base_config())), format(&populated(1))), (2, 3));
+}
+
+#[test]
+fn an_image_has_the_format_of_its_level() {
+    let mut state = populated(60);
+    for (level, format) in
+        [(Level::BASE, 3), (Level::HOSTS, 5), (Level::NEWEST, FORMAT), (Level::BASE, FORMAT)]
+    {
+        let before = state.level();
+        apply_next(&mut state, CommandKind::RaiseLevel { level });
+        let chunks: Vec<Bytes> = image(&state).collect();
+        assert_eq!(chunks[0][PREFIX_BYTES - 1], format);
+        let restored = restore(chunks).unwrap();
+        assert_eq!((restored.level(), restored.hash()), (level.max(before), state.hash()));
+    }
+    assert_ne!(State::new(base_config()).hash(), State::new(StateConfig::default()).hash());
 }
 
 #[test]

@@ -3,9 +3,10 @@
 
 use super::record::{Reader, Sink};
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::LINKS_MAX;
 
-/// Limits that all replicas of a group share. They never change.
+/// Limits that all replicas of a group share. Only the level ever changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StateConfig {
     /// How many of a `readdir` cookie's 63 bits hold the name's hash. The rest distinguish names with the
@@ -25,6 +26,8 @@ pub struct StateConfig {
     pub commit_extents_max: u32,
     /// Max pending slices per session.
     pub pending_max: u32,
+    /// The format level. An image stores it as its format number.
+    pub level: Level,
 }
 
 impl Default for StateConfig {
@@ -38,6 +41,7 @@ impl Default for StateConfig {
             sessions_max: 100_000,
             commit_extents_max: COMMIT_EXTENTS_MAX as u32,
             pending_max: 4_096,
+            level: Level::NEWEST,
         }
     }
 }
@@ -84,7 +88,7 @@ impl StateConfig {
         sink.u32(self.pending_max);
     }
 
-    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+    pub(crate) fn take(reader: &mut Reader<'_>, level: Level) -> Result<Self, &'static str> {
         let config = Self {
             name_hash_bits: reader.u32("name_hash_bits")?,
             first_counter: reader.u64("first_counter")?,
@@ -94,6 +98,7 @@ impl StateConfig {
             sessions_max: reader.u64("sessions_max")?,
             commit_extents_max: reader.u32("commit_extents_max")?,
             pending_max: reader.u32("pending_max")?,
+            level,
         };
         config.check().map_err(|_| "configuration")?;
         Ok(config)

@@ -98,7 +98,7 @@ impl Table for LockTable {
 
 macro_rules! state {
     (
-        tables { $($(#[$table_doc:meta])* $table:ident: $table_type:ty,)* }
+        tables { $($(#[$table_doc:meta])* $table:ident: $table_type:ty = $level:ident,)* }
         indexes { $($(#[$index_doc:meta])* $index:ident: $index_type:ty,)* }
     ) => {
         /// A shard's replicated state, without Raft's own state.
@@ -146,10 +146,13 @@ macro_rules! state {
                 0_u128 $(.wrapping_add(Table::hash_from_scratch(&self.$table)))*
             }
 
-            /// Checks the structure of each table and index.
+            /// Checks the structure of each table and index, and that tables above the level are empty.
             fn check_tables(&self) -> Result<(), String> {
                 $(self.$table.check()?;)*
                 $(self.$index.check()?;)*
+                $(if Level::$level > self.level() && Table::records(&self.$table, None).next().is_some() {
+                    return Err(format!("{} has records at level {}", stringify!($table), self.level()));
+                })*
                 Ok(())
             }
 

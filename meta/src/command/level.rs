@@ -1,0 +1,59 @@
+//! The format level that each command needs. The leader proposes no command above the committed level, because a
+//! replica of an older build would stop at it.
+
+use super::CommandKind;
+use mooseng_core::level::Level;
+use mooseng_core::namespace::Op;
+
+impl CommandKind {
+    /// The lowest level at which this command may enter the log. A new field of an old command counts, too: an
+    /// older build would skip the field and diverge.
+    pub fn level(&self) -> Level {
+        match self {
+            Self::Mutate { op, .. } => op_level(op),
+            // The leader checks all servers before it proposes this.
+            Self::RaiseLevel { .. } => Level::BASE,
+            Self::Noop
+            | Self::OpenSession { .. }
+            | Self::CloseSession { .. }
+            | Self::ExpireSessions { .. }
+            | Self::SetCaching { .. }
+            | Self::Collect { .. }
+            | Self::DeleteCut { .. }
+            | Self::AllotReplica { .. }
+            | Self::RegisterServer { .. }
+            | Self::RetireServer { .. }
+            | Self::ForgetSlices { .. }
+            | Self::MovePart { .. } => Level::BASE,
+        }
+    }
+}
+
+fn op_level(op: &Op) -> Level {
+    match op {
+        Op::Mkdir { .. }
+        | Op::Create { .. }
+        | Op::Unlink { .. }
+        | Op::Rmdir { .. }
+        | Op::Rename { .. }
+        | Op::Link { .. }
+        | Op::SetAttr { .. }
+        | Op::GrantSlices { .. }
+        | Op::AbandonSlices { .. }
+        | Op::Commit { .. }
+        | Op::Compact { .. }
+        | Op::StoreInline { .. }
+        | Op::Punch { .. }
+        | Op::Lengthen { .. }
+        | Op::CopyRange { .. }
+        | Op::SetClass { .. }
+        | Op::Symlink { .. }
+        | Op::Mknod { .. }
+        | Op::SetXattr { .. }
+        | Op::RemoveXattr { .. }
+        | Op::Lock { .. }
+        | Op::Unlock { .. }
+        | Op::SetAccessTimes { .. }
+        | Op::SetFlags { .. } => Level::BASE,
+    }
+}
