@@ -11,6 +11,7 @@ pub mod erasure;
 pub mod event;
 pub mod extent;
 pub mod id;
+pub mod identity;
 pub mod lease;
 pub mod level;
 pub mod namespace;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{join_all, select};
 use mooseng_core::env::{Address, Body, Clock, Disk, Env, File, Net, OpenMode, sleep};
+use mooseng_core::identity::Roles;
 use mooseng_net::rpc::{
     Admission, CallError, CallReply, Channel, ChannelConfig, Code, ExtentOf, Handler, Incoming, Method,
     ServerConfig, Status, serve,
@@ -19,12 +20,12 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-static ECHO: Method = Method { number: 1, name: "Test.Echo", one_way: false };
+static ECHO: Method = Method::open(1, "Test.Echo", false);
 /// Replies with a range of a file as the body.
-static PIECE: Method = Method { number: 2, name: "Test.Piece", one_way: false };
+static PIECE: Method = Method::open(2, "Test.Piece", false);
 /// Never replies.
-static HANG: Method = Method { number: 3, name: "Test.Hang", one_way: false };
-static STOP: Method = Method { number: 4, name: "Test.Stop", one_way: false };
+static HANG: Method = Method::open(3, "Test.Hang", false);
+static STOP: Method = Method::open(4, "Test.Stop", false);
 
 const FILE_BYTES: usize = 3 << 20;
 
@@ -50,6 +51,10 @@ impl<E: Env> Handler<E> for TestService<E> {
 
     fn is_high_priority(&self, _: u32) -> bool {
         false
+    }
+
+    fn callers(&self, _: u32) -> Roles {
+        Roles::AUTHENTICATED
     }
 
     async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<E>>, Status> {

@@ -8,13 +8,16 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 /// A method's options, as defined in `options.proto`.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Options {
     number: u32,
     one_way: bool,
     request_body: bool,
     reply_body: bool,
     high_priority: bool,
+    /// Expressions of the type `Roles`.
+    callers: String,
+    served_by: String,
 }
 
 /// The options of every method, by service and method.
@@ -50,7 +53,14 @@ impl Options {
             Ok::<_, String>(values.get_extension(&extension).into_owned())
         };
         let switch = |name: &str| Ok::<_, String>(value(name)?.as_bool().unwrap_or(false));
+        let served_by = pool.get_extension_by_name("mooseng.v1.served_by").ok_or("no option served_by")?;
+        let served_by = method.parent_service().options().get_extension(&served_by).into_owned();
+        let served_by = served_by.as_str().filter(|text| !text.is_empty()).unwrap_or("meta");
+        let needs =
+            |option: &str| format!("{} needs a valid `{option}`: see options.proto", method.full_name());
         let options = Self {
+            callers: value("callers")?.as_str().and_then(roles).ok_or_else(|| needs("callers"))?,
+            served_by: roles(served_by).ok_or_else(|| needs("served_by"))?,
             number: value("number")?.as_u32().unwrap_or(0),
             one_way: switch("one_way")?,
             request_body: switch("request_body")?,
@@ -67,12 +77,29 @@ impl Options {
     }
 }
 
+/// Translates a list of roles into an expression. `None` if it is empty or has an unknown word.
+fn roles(list: &str) -> Option<String> {
+    if list == "anyone" {
+        return Some("mooseng_core::identity::Roles::ANYONE".to_owned());
+    }
+    let role = |word: &str| {
+        let name = ["Meta", "Chunk", "Mount", "Operator", "Reader"]
+            .into_iter()
+            .find(|name| name.to_lowercase() == word)?;
+        Some(format!("mooseng_core::identity::Role::{name}"))
+    };
+    let roles: Vec<String> = list.split(' ').map(role).collect::<Option<_>>()?;
+    Some(format!("mooseng_core::identity::Roles::of(&[{}])", roles.join(", ")))
+}
+
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, text: &mut String) {
         let methods: Vec<(&Method, Options)> = service
             .methods
             .iter()
-            .map(|method| (method, self.options[&(service.proto_name.clone(), method.proto_name.clone())]))
+            .map(|method| {
+                (method, self.options[&(service.proto_name.clone(), method.proto_name.clone())].clone())
+            })
             .collect();
         write_methods(&service, &methods, text);
         write_trait(&service, &methods, text);
@@ -98,11 +125,14 @@ fn write_methods(service: &Service, methods: &[(&Method, Options)], text: &mut S
     text.push_str("    use crate::rpc::Method;\n");
     for (method, options) in methods {
         text.push_str(&format!(
-            "    pub static {}: Method = Method {{ number: {}, name: \"{name}.{}\", one_way: {} }};\n",
+            "    pub static {}: Method = Method {{ number: {}, name: \"{name}.{}\", one_way: {}, \
+             callers: {}, served_by: {} }};\n",
             constant(method),
             options.number,
             method.proto_name,
             options.one_way,
+            options.callers,
+            options.served_by,
         ));
     }
     let all: Vec<String> = methods.iter().map(|(method, _)| format!("&{}", constant(method))).collect();
@@ -145,7 +175,7 @@ fn matching(methods: &[(&Method, Options)], wanted: impl Fn(&Options) -> bool) -
 
 fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut String) {
     let name = &service.name;
-    let all = |_: &Options| true;
+    let (all, module) = (|_: &Options| true, snake_case(name));
     let (numbers, high_priority) =
         (matching(methods, all), matching(methods, |options| options.high_priority));
     text.push_str(&format!(
@@ -158,6 +188,8 @@ fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut S
          impl<E: mooseng_core::env::Env, S: {name}<E>> crate::rpc::Handler<E> for {name}Handler<E, S> {{\n    \
          fn serves(&self, method: u32) -> bool {{\n        {numbers}\n    }}\n\n    \
          fn is_high_priority(&self, method: u32) -> bool {{\n        {high_priority}\n    }}\n\n    \
+         fn callers(&self, method: u32) -> mooseng_core::identity::Roles {{\n        \
+         crate::rpc::Method::callers_of({module}_methods::ALL, method)\n    }}\n\n    \
          async fn handle(&self, method: u32, incoming: crate::rpc::Incoming) \
          -> Result<crate::rpc::CallReply<crate::rpc::ExtentOf<E>>, crate::rpc::Status> {{\n        \
          match method {{\n"
@@ -204,12 +236,12 @@ fn write_client(service: &Service, methods: &[(&Method, Options)], text: &mut St
     for (method, options) in methods {
         text.push('\n');
         comment(&method.comments, "    ", text);
-        write_client_method(service, method, *options, text);
+        write_client_method(service, method, options, text);
     }
     text.push_str("}\n\n");
 }
 
-fn write_client_method(service: &Service, method: &Method, options: Options, text: &mut String) {
+fn write_client_method(service: &Service, method: &Method, options: &Options, text: &mut String) {
     let description = format!("&{}_methods::{}", snake_case(&service.name), constant(method));
     let (name, input, output) = (&method.name, &method.input_type, &method.output_type);
     if options.one_way {

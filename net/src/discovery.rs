@@ -24,7 +24,7 @@ const PAUSE_JITTER_MS: u64 = 200;
 pub struct DiscoveryError {
     /// The last error, with the server's address.
     pub last: String,
-    /// Every server replied, but none is a metadata server.
+    /// Every server replied, but none is a metadata server that accepts this credential.
     pub wrong_kind: bool,
 }
 
@@ -90,16 +90,20 @@ async fn ask_once<E: Env>(env: &E, servers: &[Channel<E>]) -> Result<(Address, C
     let end = env.clock().now() + CALL_TIMEOUT;
     let ask = |channel: &Channel<E>| {
         let (address, client) = (channel.address().clone(), ClusterClient::new(channel.clone()));
-        async move { (address, client.status(&StatusRequest {}, end).await) }
+        async move { (address, client.status(&StatusRequest {}, end).await, client.channel().distrust()) }
     };
     let mut replies: FuturesUnordered<_> = servers.iter().map(ask).collect();
     let (mut last, mut wrong_kind) = (String::new(), 0);
-    while let Some((address, result)) = replies.next().await {
+    while let Some((address, result, distrust)) = replies.next().await {
         match result {
             Ok(reply) => return Ok((address, ClusterId(reply.cluster))),
             Err(CallError::Status(status)) if status.code == Code::Unimplemented => {
                 wrong_kind += 1;
                 last = format!("{address}: not a metadata server; specify the metadata servers' addresses");
+            }
+            Err(_) if let Some(why) = distrust => {
+                wrong_kind += 1;
+                last = format!("{address}: {why}");
             }
             Err(error) => last = format!("{address}: {error}"),
         }
@@ -116,6 +120,7 @@ mod tests {
     };
     use crate::testing::TestEnv;
     use mooseng_core::env::{Body, Net};
+    use mooseng_core::identity::Roles;
 
     /// A metadata server of the given cluster; `None`: another kind of server.
     #[derive(Clone)]
@@ -128,6 +133,10 @@ mod tests {
 
         fn is_high_priority(&self, _: u32) -> bool {
             false
+        }
+
+        fn callers(&self, _: u32) -> Roles {
+            Roles::AUTHENTICATED
         }
 
         async fn handle(&self, method: u32, _: Incoming) -> Result<CallReply<ExtentOf<TestEnv>>, Status> {

@@ -10,6 +10,7 @@ pub(crate) use network::TestNet;
 use futures::task::{ArcWake, waker_ref};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::Records;
 use mooseng_core::random;
 use mooseng_core::time::{Instant, WallTime};
 use null_disk::NullDisk;
@@ -126,9 +127,15 @@ impl TestEnv {
 }
 
 impl Env for TestEnv {
+    type Authority = Records;
     type Clock = Self;
     type Disk = NullDisk;
     type Net = TestNet;
+
+    fn authority(&self) -> &Records {
+        static RECORDS: Records = Records::new();
+        &RECORDS
+    }
 
     fn clock(&self) -> &Self {
         self

@@ -14,7 +14,7 @@ use mooseng_net::proto::cluster::{
 };
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
 use mooseng_net::rpc::route::{Miss, Route};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_net::rpc::{CallError, Channel};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -155,9 +155,8 @@ impl<E: Env> Announcer<E> {
 
     fn client(&mut self, target: &Address) -> (ClusterClient<E>, Instant) {
         let ChunkShared { env, config, .. } = &*self.server;
-        let control = ChannelConfig { control: true, ..config.channel };
         let channel = self.channels.entry(target.clone());
-        let channel = channel.or_insert_with(|| Channel::new(env, target.clone(), control)).clone();
+        let channel = channel.or_insert_with(|| Channel::new(env, target.clone(), config.channel)).clone();
         (ClusterClient::new(channel), env.clock().now() + config.metadata_timeout)
     }
 }

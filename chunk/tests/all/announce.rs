@@ -3,6 +3,7 @@
 use crate::fixture::{Caller, address, config, name, part};
 use mooseng_chunk::{ChunkServerConfig, run};
 use mooseng_core::env::{Address, Env, Net};
+use mooseng_core::identity::Principal;
 use mooseng_core::plant;
 use mooseng_net::proto::cluster::*;
 use mooseng_net::rpc::{self, Call, Code, Status};
@@ -114,16 +115,19 @@ impl Story {
         let meta = Arc::new(Mutex::new(MetaState { leader: 2, term: 1, ..MetaState::default() }));
         for id in 1..=2 {
             let node = sim.add_node(&format!("meta-{id}"), NodeConfig::default());
+            sim.certify(node, Principal::meta(mooseng_core::id::ServerId(id)));
             let meta = meta.clone();
             sim.boot(node, move |env| serve_fake(env, FakeMeta { id, meta: meta.clone() }));
         }
         let node = sim.add_node(&name(1), NodeConfig::default());
+        sim.certify(node, Principal::chunk(mooseng_core::id::ServerId(1)));
         let config =
             || ChunkServerConfig { metadata: vec![metadata(1), metadata(2)], rack: "a".into(), ..config(1) };
         sim.boot(node, move |env| async move {
             run(env, config()).await.unwrap();
         });
         let client = sim.add_node("client", NodeConfig::default());
+        sim.certify(client, Principal::meta(mooseng_core::id::ServerId(9)));
         sim.boot_idle(client);
         sim.run_for(Duration::from_secs(2));
         Self { sim, client, meta }

@@ -5,6 +5,7 @@ use mooseng_chunk::{ChunkServerConfig, run};
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf, leaves};
 use mooseng_core::env::{Address, Body, Clock, Env};
 use mooseng_core::id::{ClusterId, PartId, ServerId, SliceId, Slot};
+use mooseng_core::identity::Principal;
 use mooseng_core::random::mix;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
@@ -54,9 +55,11 @@ impl Fixture {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         for server in 1..=count {
             let node = sim.add_node(&name(server), NodeConfig::default());
+            sim.certify(node, Principal::chunk(ServerId(server)));
             sim.boot(node, move |env| serve(env, config(server)));
         }
         let client = sim.add_node("client", NodeConfig::default());
+        sim.certify(client, Principal::meta(mooseng_core::id::ServerId(9)));
         sim.boot_idle(client);
         // Let the servers create their stores.
         sim.run_for(Duration::from_secs(1));

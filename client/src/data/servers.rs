@@ -246,7 +246,7 @@ impl<E: Env> ServerChannels<E> {
             self.request_refresh();
             return Err(CallError::Unreachable(format!("{server} is not a known chunk server")));
         };
-        let connect = || Channel::new(&self.env, address, self.config.channel);
+        let connect = || Channel::new(&self.env, address, self.config.channel.only(server));
         Ok(ChunkClient::new(channels.entry(server).or_insert_with(connect).clone()))
     }
 

@@ -7,6 +7,7 @@ use mooseng_client::data::{ListedServer, ServerSource, SliceStore, SliceStoreCon
 use mooseng_core::checksum;
 use mooseng_core::env::{Address, Body, Env, Net};
 use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::identity::Principal;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Admission, BodyOf, Call, ServerConfig, Status, serve};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
@@ -217,6 +218,7 @@ impl ChunkWorld {
         for number in 1..=count {
             let server = Server { number, state: Arc::default() };
             let node = sim.add_node(&format!("chunk-{number}"), NodeConfig::default());
+            sim.certify(node, Principal::chunk(ServerId(number)));
             let (handler, listen) = (server.clone(), listing(number).address);
             sim.boot(node, move |env| run(env, listen.clone(), handler.clone()));
 

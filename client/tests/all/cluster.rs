@@ -12,6 +12,7 @@ use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::env::{Address, Body, Clock, Env, sleep};
 use mooseng_core::extent::{FileExtent, NewSlice};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, PartId, ReplicaId, ServerId, SliceId};
+use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Name, Op, Query};
 use mooseng_core::random::Rng;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
@@ -67,6 +68,7 @@ pub(crate) fn add_metadata_servers(sim: &mut Sim) {
         .collect();
     for number in 1..=METADATA_SERVERS {
         let node = sim.add_node(&format!("meta-{number}"), NodeConfig::default());
+        sim.certify(node, Principal::meta(ServerId(number)));
         let config = server_config(number);
         let format = FormatConfig {
             cluster: CLUSTER,
@@ -93,6 +95,7 @@ pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<List
         let mut config = ChunkServerConfig::new(ServerId(number), listing(number).address);
         (config.cluster, config.metadata) = (Some(CLUSTER), metadata.to_vec());
         let node = sim.add_node(&format!("chunk-{number}"), NodeConfig::default());
+        sim.certify(node, Principal::chunk(ServerId(number)));
         sim.boot(node, move |env| {
             let config = config.clone();
             async move { mooseng_chunk::run(env, config).await.expect("the server starts") }

@@ -5,6 +5,7 @@ use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim};
 use std::time::Duration;
@@ -18,6 +19,7 @@ fn add_chunk_server(sim: &mut Sim, name: &str, cluster: ClusterId) {
     config.cluster = Some(cluster);
     config.metadata = metadata_addresses();
     let node = sim.add_node(name, NodeConfig::default());
+    sim.certify(node, Principal::chunk(ServerId(101)));
     sim.install(node, move |env| {
         let config = config.clone();
         async move { mooseng_chunk::run(env, config).await.expect("the server starts") }

@@ -4,6 +4,7 @@
 //!
 //! Generics, not `dyn`: only static types tie a file's extent to the socket that sends it.
 
+mod authority;
 mod disk;
 mod net;
 mod wait;
@@ -11,6 +12,7 @@ mod wait;
 #[cfg(feature = "contract")]
 pub mod contract;
 
+pub use authority::Authority;
 pub use disk::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
 pub use net::{
     Accepted, Address, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver,
@@ -25,10 +27,12 @@ use std::future::Future;
 
 /// A node's handle on its machine.
 pub trait Env: Clone + Send + Sync + 'static {
+    type Authority: Authority;
     type Clock: Clock;
     type Disk: Disk;
     type Net: Net<Extent = <Self::Disk as Disk>::Extent>;
 
+    fn authority(&self) -> &Self::Authority;
     fn clock(&self) -> &Self::Clock;
     fn disk(&self) -> &Self::Disk;
     fn net(&self) -> &Self::Net;

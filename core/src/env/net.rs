@@ -1,6 +1,7 @@
-//! A node's network: connections that deliver frames atomically and in order.
+//! A node's network: authenticated connections that deliver frames atomically and in order.
 
 use super::disk::Extent;
+use crate::identity::{Claims, Credential, Fingerprint, IdentityError};
 use bytes::Bytes;
 use std::fmt;
 use std::future::Future;
@@ -42,6 +43,9 @@ pub enum NetError {
     /// Nothing was sent.
     #[error("{address}: cannot be reached: {what}")]
     Unreachable { address: Address, what: String },
+    /// One side did not accept the other's certificate. Nothing was sent.
+    #[error("{address}: {what}")]
+    Untrusted { address: Address, what: String },
     /// The connection is closed. The last frames sent may or may not have arrived.
     #[error("the connection was closed: {what}")]
     Closed { what: String },
@@ -100,8 +104,24 @@ pub trait Net: Send + Sync + 'static {
     type Conn: Conn<Extent = Self::Extent>;
     type Listener: Listener<Conn = Self::Conn>;
 
+    /// Sets the identity of this process for all later connections, also those of existing listeners. Open
+    /// connections stay. An inconsistent credential changes nothing; an expired one is adopted.
+    fn adopt(&self, credential: &Credential) -> Result<(), IdentityError>;
+
+    /// The claims of the adopted credential.
+    fn identity(&self) -> Option<Claims>;
+
+    /// Connects under the adopted credential. Succeeds only if both sides accept each other's certificate.
     fn connect(&self, address: &Address) -> impl Future<Output = Result<Self::Conn, NetError>> + Send;
 
+    /// Connects without a certificate, to a server whose certificate the CA with this fingerprint has signed.
+    fn connect_anonymously(
+        &self,
+        address: &Address,
+        authority: Fingerprint,
+    ) -> impl Future<Output = Result<Self::Conn, NetError>> + Send;
+
+    /// A listener accepts callers with a valid certificate and anonymous callers.
     fn listen(&self, address: &Address) -> impl Future<Output = Result<Self::Listener, NetError>> + Send;
 }
 
@@ -127,6 +147,9 @@ pub trait Conn: Send + 'static {
     type Extent: Extent;
     type Sender: FrameSender<Extent = Self::Extent>;
     type Receiver: FrameReceiver;
+
+    /// The authenticated peer. `None` for an anonymous caller; a server is never anonymous.
+    fn who(&self) -> Option<&Claims>;
 
     fn split(self) -> (Self::Sender, Self::Receiver);
 }

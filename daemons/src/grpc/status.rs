@@ -32,6 +32,7 @@ fn code(code: Code) -> tonic::Code {
         Code::Unavailable | Code::NotLeader => tonic::Code::Unavailable,
         Code::WrongGroup | Code::AnswerGone | Code::StoreFirst => tonic::Code::FailedPrecondition,
         Code::Deadline => tonic::Code::DeadlineExceeded,
+        Code::Denied => tonic::Code::PermissionDenied,
         Code::Invalid => tonic::Code::InvalidArgument,
         Code::UnknownSession | Code::NotHere => tonic::Code::NotFound,
         Code::Unimplemented => tonic::Code::Unimplemented,

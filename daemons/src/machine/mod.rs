@@ -23,6 +23,7 @@ use crate::stderr;
 use log::Log;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::Records;
 use pool::ThreadPool;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -124,9 +125,15 @@ fn draw_seed() -> rustix::io::Result<[u8; 32]> {
 }
 
 impl Env for RealEnv {
+    type Authority = Records;
     type Clock = BootClock;
     type Disk = RealDisk;
     type Net = TcpNet<Tcp>;
+
+    fn authority(&self) -> &Records {
+        static RECORDS: Records = Records::new();
+        &RECORDS
+    }
 
     fn clock(&self) -> &BootClock {
         &self.0.clock

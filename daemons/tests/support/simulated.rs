@@ -5,6 +5,7 @@ use crate::support::TempDir;
 use mooseng::machine::{Halves, RealDisk, Streams, TcpNet};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::Records;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::io;
@@ -74,9 +75,15 @@ pub(crate) struct HostInner {
 }
 
 impl Env for Host {
+    type Authority = Records;
     type Clock = VirtualClock;
     type Disk = RealDisk;
     type Net = TcpNet<Simulated>;
+
+    fn authority(&self) -> &Records {
+        static RECORDS: Records = Records::new();
+        &RECORDS
+    }
 
     fn clock(&self) -> &VirtualClock {
         &self.0.clock

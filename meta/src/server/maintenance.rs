@@ -156,7 +156,9 @@ impl<E: Env> MaintenanceRound<'_, E> {
 
     fn client(&self, server: ServerId) -> Option<ChunkClient<E>> {
         let record = self.state.chunk_server(server)?;
-        Some(ChunkClient::new(self.server.channels.to(&Address::new(record.address.to_string()))))
+        Some(ChunkClient::new(
+            self.server.channels.to_server(&Address::new(record.address.to_string()), server),
+        ))
     }
 
     /// Deletes garbage slices. A slice is forgotten once all its live servers have deleted their parts. The

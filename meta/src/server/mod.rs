@@ -93,10 +93,9 @@ impl<E: Env> MetaServer<E> {
 /// Serves until the machine stops; returns only if it cannot start.
 pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaServerError> {
     config.check().map_err(MetaServerError)?;
-    let own_channel = rpc::ChannelConfig { control: true, ..config.channel };
-    let identity = identity(&env, &config, &Channels::new(env.clone(), own_channel)).await?;
+    let identity = identity(&env, &config, &Channels::new(env.clone(), config.channel)).await?;
     let cluster = Some(identity.cluster);
-    let channels = Channels::new(env.clone(), rpc::ChannelConfig { cluster, ..own_channel });
+    let channels = Channels::new(env.clone(), rpc::ChannelConfig { cluster, ..config.channel });
     let address = &config.address;
     let listener = env.net().listen(address).await.map_err(|error| MetaServerError(error.to_string()))?;
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };

@@ -8,6 +8,7 @@
 use super::config::{Quota, ServerConfig};
 use super::in_flight::Limits;
 use futures::channel::oneshot;
+use mooseng_core::identity::Claims;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
@@ -27,15 +28,24 @@ pub struct Load {
 pub struct Admission {
     pub(super) clients: Arc<SlotPool>,
     pub(super) control: Arc<SlotPool>,
+    anonymous: Arc<SlotPool>,
 }
 
 impl Admission {
     pub fn new(config: &ServerConfig) -> Self {
-        Self { clients: SlotPool::new(config.clients), control: SlotPool::new(config.control) }
+        Self {
+            clients: SlotPool::new(config.clients),
+            control: SlotPool::new(config.control),
+            anonymous: SlotPool::new(Quota::ANONYMOUS),
+        }
     }
 
-    pub(super) fn of(&self, control: bool) -> &Arc<SlotPool> {
-        if control { &self.control } else { &self.clients }
+    pub(super) fn of(&self, caller: Option<&Claims>) -> &Arc<SlotPool> {
+        match caller {
+            Some(caller) if caller.principal.role().is_server() => &self.control,
+            Some(_) => &self.clients,
+            None => &self.anonymous,
+        }
     }
 
     /// The calls and bytes that count against the quota of clients, and against that of servers.
@@ -162,10 +172,10 @@ mod tests {
     #[test]
     fn servers_are_admitted_when_the_client_pool_is_full() {
         let admission = admission(2);
-        let clients = [admission.of(false).admit(at(1)).unwrap(), admission.of(false).admit(at(1)).unwrap()];
+        let clients = [admission.clients.admit(at(1)).unwrap(), admission.clients.admit(at(1)).unwrap()];
         clients.iter().for_each(|client| client.idle(None));
-        assert!(admission.of(false).admit(at(2)).is_none());
-        assert!(admission.of(true).admit(at(2)).is_some());
+        assert!(admission.clients.admit(at(2)).is_none());
+        assert!(admission.control.admit(at(2)).is_some());
         let connections = admission.loads().into_iter().find(|load| load.what == "client connections");
         assert_eq!(connections, Some(Load { what: "client connections", value: 2, limit: 2 }));
     }
@@ -173,8 +183,8 @@ mod tests {
     /// Does a connection that arrives this much later evict the first one?
     fn evicts(later: Duration) -> bool {
         let admission = admission(1);
-        let _slot = admission.of(false).admit(at(1)).unwrap();
-        admission.of(false).admit(at(1) + later).is_some()
+        let _slot = admission.clients.admit(at(1)).unwrap();
+        admission.clients.admit(at(1) + later).is_some()
     }
 
     #[test]
@@ -189,7 +199,7 @@ mod tests {
     #[test]
     fn the_longest_idle_connection_is_evicted_and_busy_ones_are_not() {
         let admission = admission(3);
-        let pool = admission.of(false);
+        let pool = &admission.clients;
         let mut slots: Vec<ConnectionSlot> = (1..=3).map(|second| pool.admit(at(second)).unwrap()).collect();
         slots[0].idle(None);
         slots[1].idle(Some(at(9)));

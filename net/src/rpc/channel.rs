@@ -14,6 +14,8 @@ use super::table::{CallResult, CallTable, fits};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Address, Body, Clock, Env, Extent, Received};
+use mooseng_core::id::ServerId;
+use mooseng_core::identity::{Claims, Role, Roles};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use prost::Message;
@@ -42,6 +44,9 @@ impl<E: Env> Channel<E> {
             liveness: PeerLiveness::new(config.liveness),
             sending: false,
             link: LinkState::Disconnected,
+            peer: None,
+            wanted: Roles::SERVERS,
+            distrust: None,
             failures: 0,
             connect_after: Instant::ZERO,
             last_line: String::new(),
@@ -55,6 +60,11 @@ impl<E: Env> Channel<E> {
 
     pub fn address(&self) -> &Address {
         &self.guard.shared.address
+    }
+
+    /// Why the last connection was refused, if a certificate was the reason. Retries will hardly change that.
+    pub fn distrust(&self) -> Option<String> {
+        self.guard.shared.lock().distrust.clone()
     }
 
     /// Calls a method and returns the reply's message and body. The deadline is sent with the call. Dropping
@@ -109,6 +119,7 @@ impl<E: Env> Channel<E> {
         if !state.is_connected() {
             shared.admit(&mut state, now)?;
         }
+        shared.expect(&mut state, method)?;
         state.table.notify(method.number, payload)?;
         shared.wake_link(state);
         Ok(())
@@ -132,6 +143,7 @@ impl<E: Env> Channel<E> {
         }
         let mut state = shared.lock();
         shared.admit(&mut state, now)?;
+        shared.expect(&mut state, method)?;
         let (number, result) = state.table.begin(method.number, payload, body, deadline)?;
         shared.wake_link(state);
         Ok(CallFuture { guard: self.guard.clone(), number, result, done: false })
@@ -143,6 +155,27 @@ fn wake<X>(mut state: MutexGuard<'_, ChannelState<X>>) {
     if let Some(waker) = state.waker.take() {
         drop(state);
         waker.wake();
+    }
+}
+
+/// Checks that a peer has one of these roles and, if given, this number.
+fn check_server(peer: &Claims, roles: Roles, server: Option<ServerId>) -> Result<(), String> {
+    let principal = &peer.principal;
+    if plant!("server-role-not-checked", !roles.admits(Some(peer)), false) {
+        let kind = if roles.contains(Role::Meta) { "metadata" } else { "chunk" };
+        return Err(format!("not a {kind} server, but {principal}; specify the {kind} servers' addresses"));
+    }
+    match server {
+        Some(server)
+            if plant!(
+                "server-number-not-checked",
+                peer.serial != u64::MAX && principal.server() != Some(server),
+                false
+            ) =>
+        {
+            Err(format!("{principal} answers at the address of {server}"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -177,6 +210,11 @@ pub(super) struct ChannelState<X> {
     /// A send is in progress and may be blocked.
     pub(super) sending: bool,
     link: LinkState,
+    /// The server's certificate, while connected.
+    peer: Option<Claims>,
+    /// The roles that serve all queued calls, while not connected.
+    wanted: Roles,
+    distrust: Option<String>,
     /// Failed connections and connection attempts since the peer last replied.
     failures: u32,
     pub(super) connect_after: Instant,
@@ -245,12 +283,25 @@ impl<E: Env> ChannelInner<E> {
 
     fn admit(&self, state: &mut ChannelState<ExtentOf<E>>, now: Instant) -> Result<(), CallError> {
         state.breaker.admit(now).map_err(|until| {
+            if let Some(why) = &state.distrust {
+                return CallError::Unreachable(format!("{}: {why}", self.address));
+            }
             let cooldown = until.since(now);
             CallError::Unreachable(format!(
                 "{}: repeated failures; next attempt in {cooldown:?}",
                 self.address
             ))
         })
+    }
+
+    /// Ensures that a call of `method` reaches only a server whose role serves it.
+    fn expect(&self, state: &mut ChannelState<ExtentOf<E>>, method: &Method) -> Result<(), CallError> {
+        let Some(peer) = &state.peer else {
+            state.wanted = state.wanted.intersection(method.served_by);
+            return Ok(());
+        };
+        check_server(peer, method.served_by, None)
+            .map_err(|why| CallError::Unreachable(format!("{}: {why}", self.address)))
     }
 
     /// Wakes the link's task after a frame was queued, or spawns it.
@@ -264,21 +315,26 @@ impl<E: Env> ChannelInner<E> {
         }
     }
 
-    /// Records a completed handshake.
-    pub(super) fn connected(&self) {
+    /// Records a completed handshake, unless the peer is not the expected server.
+    pub(super) fn connected(&self, peer: Claims) -> Result<(), String> {
         let mut state = self.lock();
+        check_server(&peer, state.wanted, self.config.server)?;
+        (state.peer, state.distrust) = (Some(peer), None);
         assert_eq!(state.link, LinkState::Connecting, "a channel has one link");
         state.link = LinkState::Connected;
         state.last_line.clear();
+        Ok(())
     }
 
     /// Records the end of the link; the next call reconnects. Logs `why` if `log` is set.
-    pub(super) fn disconnected(&self, why: &str, log: bool) {
+    pub(super) fn disconnected(&self, why: &str, log: bool, is_untrusted: bool) {
         let now = self.env.clock().now();
         let mut state = self.lock();
         let never_connected = !state.is_connected();
         let calls_failed = state.table.fail_all(&format!("{}: {why}", self.address));
         state.link = LinkState::Disconnected;
+        (state.peer, state.wanted) = (None, Roles::SERVERS);
+        state.distrust = is_untrusted.then(|| why.to_owned());
         state.waker = None;
         state.liveness = PeerLiveness::new(self.config.liveness);
         state.sending = false;

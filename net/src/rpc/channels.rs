@@ -2,18 +2,22 @@
 
 use super::{Channel, ChannelConfig};
 use mooseng_core::env::{Address, Env};
+use mooseng_core::id::ServerId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Max channels kept. Addresses may come from requests, so their number needs a limit.
 const CHANNELS_MAX: usize = 4_096;
 
-/// One channel per address. Clones share them.
+/// An address, and the server that must be there.
+type Target = (Address, Option<ServerId>);
+
+/// One channel per target. Clones share them.
 #[derive(Clone)]
 pub struct Channels<E: Env> {
     env: E,
     config: ChannelConfig,
-    channels: Arc<Mutex<BTreeMap<Address, Channel<E>>>>,
+    channels: Arc<Mutex<BTreeMap<Target, Channel<E>>>>,
 }
 
 impl<E: Env> Channels<E> {
@@ -21,12 +25,24 @@ impl<E: Env> Channels<E> {
         Self { env, config, channels: Arc::default() }
     }
 
+    /// A channel to whichever server of the right role listens at `address`.
     pub fn to(&self, address: &Address) -> Channel<E> {
+        self.get((address.clone(), None))
+    }
+
+    /// A channel to this server and no other.
+    pub fn to_server(&self, address: &Address, server: ServerId) -> Channel<E> {
+        self.get((address.clone(), Some(server)))
+    }
+
+    fn get(&self, target: Target) -> Channel<E> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if channels.len() >= CHANNELS_MAX && !channels.contains_key(address) {
+        if channels.len() >= CHANNELS_MAX && !channels.contains_key(&target) {
             channels.pop_first();
         }
-        let connect = || Channel::new(&self.env, address.clone(), self.config);
-        channels.entry(address.clone()).or_insert_with(connect).clone()
+        let connect = |(address, server): &Target| {
+            Channel::new(&self.env, address.clone(), ChannelConfig { server: *server, ..self.config })
+        };
+        channels.entry(target).or_insert_with_key(connect).clone()
     }
 }

@@ -4,7 +4,8 @@ use super::backoff::BackoffConfig;
 use super::breaker::BreakerConfig;
 use super::hello::Versions;
 use super::liveness::LivenessConfig;
-use mooseng_core::id::ClusterId;
+use mooseng_core::id::{ClusterId, ServerId};
+use mooseng_core::identity::Fingerprint;
 use std::time::Duration;
 
 /// A caller's settings for one peer.
@@ -13,8 +14,10 @@ pub struct ChannelConfig {
     pub versions: Versions,
     /// Servers of another cluster are rejected; `None` accepts any.
     pub cluster: Option<ClusterId>,
-    /// The caller is a server of the cluster itself: see [`Quota`].
-    pub control: bool,
+    /// The peer must have the certificate of this server. `None` accepts any of the right role.
+    pub server: Option<ServerId>,
+    /// Connects without a certificate, and trusts only this CA.
+    pub anonymous: Option<Fingerprint>,
     /// This build, for the peer's log.
     pub build: &'static str,
     /// Timeout for connecting, including the handshake.
@@ -29,12 +32,20 @@ pub struct ChannelConfig {
     pub queue_bytes_max: usize,
 }
 
+impl ChannelConfig {
+    /// The same settings, for a channel to this server and no other.
+    pub fn only(self, server: ServerId) -> Self {
+        Self { server: Some(server), ..self }
+    }
+}
+
 impl Default for ChannelConfig {
     fn default() -> Self {
         Self {
             versions: Versions::default(),
             cluster: None,
-            control: false,
+            server: None,
+            anonymous: None,
             build: env!("CARGO_PKG_VERSION"),
             connect_max: Duration::from_millis(500),
             liveness: LivenessConfig::default(),
@@ -61,6 +72,17 @@ pub struct Quota {
     pub bytes_max: usize,
 }
 
+impl Quota {
+    /// The limits for callers without a certificate, which only join.
+    pub(super) const ANONYMOUS: Quota = Quota {
+        connections_max: 64,
+        connection_calls_max: 4,
+        calls_max: 64,
+        one_way_max: 0,
+        bytes_max: 1 << 20,
+    };
+}
+
 /// A server's settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerConfig {
@@ -79,6 +101,8 @@ pub struct ServerConfig {
     pub hello_max: Duration,
     /// A connection that receives nothing for this long is closed.
     pub idle_max: Duration,
+    /// An older connection is closed between two calls, so that its certificates are checked again.
+    pub age_max: Duration,
     /// Time allowed for calls in flight to finish when the server stops.
     pub drain_max: Duration,
 }
@@ -107,6 +131,7 @@ impl Default for ServerConfig {
             deadline_max: Duration::from_secs(120),
             hello_max: Duration::from_secs(2),
             idle_max: Duration::from_secs(600),
+            age_max: Duration::from_secs(23 * 3_600),
             drain_max: Duration::from_secs(5),
         }
     }

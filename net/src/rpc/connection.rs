@@ -1,10 +1,10 @@
 //! One server connection: reads calls, runs their handlers concurrently, and sends each reply when it is
 //! ready. A single task does all of this; [`super::dispatcher`] decides how to handle each frame.
 
-use super::admission::{Admission, ConnectionSlot};
+use super::admission::{Admission, ConnectionSlot, SlotPool};
 use super::alarm::Alarm;
 use super::config::ServerConfig;
-use super::dispatcher::{Dispatcher, FrameAction, Task};
+use super::dispatcher::{Access, Dispatcher, FrameAction, Task};
 use super::hello::{self, LocalHello};
 use super::method::{CallReply, ExtentOf, Handler};
 use super::peer_log::PeerLog;
@@ -16,14 +16,17 @@ use futures::stream::{FuturesUnordered, Stream, StreamExt, unfold};
 use mooseng_core::env::{
     Address, Body, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, Net, NetError, Received, timeout,
 };
-use mooseng_core::probe;
+use mooseng_core::identity::Claims;
+use mooseng_core::{plant, probe};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub(super) struct ServerConnection<E, H> {
     pub(super) env: E,
     pub(super) peer: Address,
+    pub(super) who: Option<Claims>,
     pub(super) handler: H,
     pub(super) config: ServerConfig,
     pub(super) admission: Admission,
@@ -53,7 +56,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         let mut frames = pin!(unfold(receiver, receive));
         let hello_max = self.config.hello_max;
         let end = match timeout(&self.env, hello_max, self.handshake(&mut sender, frames.as_mut())).await {
-            Ok(Ok((slot, control))) => self.serve(frames, sender, drain, slot, control).await,
+            Ok(Ok((slot, pool))) => self.serve(frames, sender, drain, slot, pool).await,
             Ok(Err(end)) => end,
             Err(_) => CloseReason::ProtocolError(format!("no handshake within {hello_max:?}")),
         };
@@ -63,13 +66,13 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         }
     }
 
-    /// Exchanges hellos and takes a slot from the server pool (`true`) or the client pool. Our hello is sent
+    /// Exchanges hellos and takes a slot from the pool for the caller's role. Our hello is sent
     /// even if the peer is incompatible or no slot is free, so that both sides can report the reason.
     async fn handshake(
         &self,
         sender: &mut SenderOf<E>,
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
-    ) -> Result<(ConnectionSlot, bool), CloseReason> {
+    ) -> Result<(ConnectionSlot, &Arc<SlotPool>), CloseReason> {
         let first = match frames.next().await {
             Some(Ok(Some(first))) => first,
             Some(Err(NetError::Malformed { what })) => return Err(CloseReason::ProtocolError(what)),
@@ -77,16 +80,19 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         };
         let mut ours = LocalHello::new(self.config.versions, self.config.cluster, self.config.build);
         let negotiated = hello::negotiate(&ours, &first.head);
-        let slot = match &negotiated {
-            Ok(negotiated) => self.admission.of(negotiated.control).admit(self.env.clock().now()),
-            Err(_) => None,
+        let pool = match &negotiated {
+            Ok(negotiated) if negotiated.control && plant!("control-flag-believed", false, true) => {
+                &self.admission.control
+            }
+            _ => self.admission.of(self.who.as_ref()),
         };
+        let slot = negotiated.as_ref().ok().and_then(|_| pool.admit(self.env.clock().now()));
         if negotiated.is_ok() && slot.is_none() {
             ours.refusal = "connection limit reached";
         }
         sender.send(Frame { head: ours.head(), body: Body::Empty }).await.map_err(|_| CloseReason::Done)?;
-        let negotiated = negotiated.map_err(CloseReason::ProtocolError)?;
-        Ok((slot.ok_or(CloseReason::Done)?, negotiated.control))
+        negotiated.map_err(CloseReason::ProtocolError)?;
+        Ok((slot.ok_or(CloseReason::Done)?, pool))
     }
 
     /// Reads calls and sends replies until the connection closes.
@@ -96,11 +102,11 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         sender: SenderOf<E>,
         mut drain: oneshot::Receiver<()>,
         mut slot: ConnectionSlot,
-        control: bool,
+        pool: &SlotPool,
     ) -> CloseReason {
         let clock = self.env.clock();
-        let pool = self.admission.of(control);
-        let mut dispatcher = Dispatcher::new(self.peer.clone(), self.config, pool, clock.now());
+        let mut dispatcher =
+            Dispatcher::new(self.peer.clone(), self.who.clone(), self.config, pool, clock.now());
         let replies = ReplyQueue::new(pool.quota().connection_calls_max);
         let mut sending = pin!(send(sender, &replies));
         let mut running = FuturesUnordered::new();
@@ -152,9 +158,12 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         match arrival {
             Some(Ok(Some(received))) => {
                 let force_overload = self.env.buggify("rpc-server-overloaded");
-                let high_priority = |method| self.handler.is_high_priority(method);
+                let access = |method| Access {
+                    callers: self.handler.callers(method),
+                    high_priority: self.handler.is_high_priority(method),
+                };
                 dispatcher
-                    .on_frame(self.env.clock().now(), received, high_priority, force_overload)
+                    .on_frame(self.env.clock().now(), received, access, force_overload)
                     .map_err(CloseReason::ProtocolError)
             }
             Some(Err(NetError::Malformed { what })) => Err(CloseReason::ProtocolError(what)),

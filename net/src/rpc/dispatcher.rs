@@ -12,14 +12,29 @@ use super::table::{fits, header_only};
 use crate::proto::rpc::StatusDetail;
 use futures::future::{AbortHandle, AbortRegistration};
 use mooseng_core::env::{Address, Body, Extent, Frame, Received};
-use mooseng_core::probe;
+use mooseng_core::identity::{Claims, Roles};
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
+use std::time::Duration;
 
 /// A larger call is never high priority, whatever its method.
 const HIGH_PRIORITY_BYTES_MAX: usize = 4_096;
 
+/// How long after its `age_max` a connection may stay busy.
+const AGE_GRACE: Duration = Duration::from_secs(3_600);
+
+/// Who may call a method, and whether it is exempt from the normal limits.
+#[derive(Clone, Copy)]
+pub(super) struct Access {
+    pub(super) callers: Roles,
+    pub(super) high_priority: bool,
+}
+
 pub(super) struct Dispatcher {
     peer: Address,
+    who: Option<Claims>,
+    /// When the connection reaches its `age_max`.
+    old_at: Instant,
     config: ServerConfig,
     in_flight: InFlightTable,
     one_way_next: u64,
@@ -45,30 +60,50 @@ pub(super) enum FrameAction<X> {
 }
 
 impl Dispatcher {
-    pub(super) fn new(peer: Address, config: ServerConfig, pool: &SlotPool, now: Instant) -> Self {
+    pub(super) fn new(
+        peer: Address,
+        who: Option<Claims>,
+        config: ServerConfig,
+        pool: &SlotPool,
+        now: Instant,
+    ) -> Self {
         let in_flight = InFlightTable::new(pool.limits.clone());
-        Self { peer, config, in_flight, one_way_next: CALL_NUMBER_END, last_received: now, drain_until: None }
+        Self {
+            peer,
+            who,
+            old_at: now + config.age_max,
+            config,
+            in_flight,
+            one_way_next: CALL_NUMBER_END,
+            last_received: now,
+            drain_until: None,
+        }
     }
 
-    /// Handles an incoming frame. An error describes a protocol violation. `high_priority` selects the
-    /// methods that are exempt from the normal limits; `force_overload` refuses all other calls.
+    /// Handles an incoming frame. An error describes a protocol violation. `force_overload` refuses all calls
+    /// but those of high priority.
     pub(super) fn on_frame<X: Extent>(
         &mut self,
         now: Instant,
         received: Received,
-        high_priority: impl Fn(u32) -> bool,
+        access: impl Fn(u32) -> Access,
         force_overload: bool,
     ) -> Result<FrameAction<X>, String> {
         self.last_received = now;
         let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
+        let Access { callers, high_priority } = access(head.method);
+        let is_allowed = callers.admits(self.who.as_ref());
         match head.kind {
+            Kind::Call if plant!("method-open-to-all", !is_allowed, false) => {
+                Ok(FrameAction::Send(refuse(head.number, &self.denial(callers))))
+            }
+            Kind::Notify if plant!("one-way-method-open-to-all", !is_allowed, false) => {
+                Ok(FrameAction::Nothing)
+            }
             Kind::Call => {
                 let small = received.head.len() + received.body.len() <= HIGH_PRIORITY_BYTES_MAX;
-                let class = if small && high_priority(head.method) {
-                    CallClass::HighPriority
-                } else {
-                    CallClass::Ordinary
-                };
+                let class =
+                    if small && high_priority { CallClass::HighPriority } else { CallClass::Ordinary };
                 self.on_call(now, head, received, class, force_overload)
             }
             Kind::Notify => Ok(self.on_notify(now, head, received, force_overload)),
@@ -85,6 +120,11 @@ impl Dispatcher {
                 Err(format!("unexpected {:?} frame from a caller", head.kind))
             }
         }
+    }
+
+    fn denial(&self, callers: Roles) -> Status {
+        let who = self.who.as_ref().map_or("an anonymous caller".to_owned(), |who| who.principal.to_string());
+        Status::new(Code::Denied, format!("{who} may not do this; use a credential with the role {callers}"))
     }
 
     fn on_call<X: Extent>(
@@ -150,7 +190,7 @@ impl Dispatcher {
         let (handle, abort) = AbortHandle::new_pair();
         self.in_flight.admit(number, class, deadline, bytes, handle)?;
         let message = received.head.slice(HEADER_BYTES..);
-        let call = Call { peer: self.peer.clone(), deadline };
+        let call = Call { peer: self.peer.clone(), who: self.who.clone(), deadline };
         let incoming = Incoming { call, message, body: received.body };
         Ok(Task { number, method: head.method, incoming, abort })
     }
@@ -209,7 +249,11 @@ impl Dispatcher {
     pub(super) fn should_close(&self, now: Instant, sent: bool) -> bool {
         match self.drain_until {
             Some(until) => now >= until || (sent && self.in_flight.is_empty()),
-            None => now >= self.last_received + self.config.idle_max,
+            None => {
+                let is_too_old = now >= self.old_at + AGE_GRACE
+                    || (now >= self.old_at && sent && self.in_flight.is_idle());
+                is_too_old || now >= self.last_received + self.config.idle_max
+            }
         }
     }
 }

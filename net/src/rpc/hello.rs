@@ -35,26 +35,24 @@ pub struct LocalHello {
     pub cluster: Option<ClusterId>,
     /// This build, for the peer's log.
     pub build: &'static str,
-    /// The caller is a server of the cluster.
-    pub control: bool,
     /// Why a server rejects its caller; empty if it accepts.
     pub refusal: &'static str,
 }
 
 impl LocalHello {
     pub fn new(versions: Versions, cluster: Option<ClusterId>, build: &'static str) -> Self {
-        Self { versions, cluster, build, control: false, refusal: "" }
+        Self { versions, cluster, build, refusal: "" }
     }
 
     /// Encodes the hello, including its RPC header.
     pub(super) fn head(&self) -> Bytes {
-        let Self { versions, cluster, build, control, refusal } = self;
+        let Self { versions, cluster, build, refusal } = self;
         assert!(versions.oldest <= versions.newest, "empty version range {versions:?}");
         let hello = Hello {
             version_oldest: versions.oldest,
             version_newest: versions.newest,
             build: (*build).to_owned(),
-            control: *control,
+            control: false,
             refusal: (*refusal).to_owned(),
             cluster: cluster.map_or(0, |cluster| cluster.0),
         };
@@ -67,6 +65,7 @@ impl LocalHello {
 pub(super) struct Negotiated {
     /// The newest version that both sides support.
     pub(super) version: u32,
+    /// The peer claims to be a server. Only a planted bug believes it.
     pub(super) control: bool,
     pub(super) refusal: String,
 }
@@ -157,10 +156,10 @@ mod tests {
     }
 
     #[test]
-    fn the_control_flag_and_sanitized_refusal_reach_the_peer() {
+    fn a_sanitized_refusal_reaches_the_peer() {
         let ours = LocalHello::new(versions(1, 1), None, "1.4");
-        let theirs = LocalHello { control: true, refusal: "no\nroom", ..ours.clone() };
-        let negotiated = Negotiated { version: 1, control: true, refusal: "noroom".to_owned() };
+        let theirs = LocalHello { refusal: "no\nroom", ..ours.clone() };
+        let negotiated = Negotiated { version: 1, control: false, refusal: "noroom".to_owned() };
         assert_eq!(negotiate(&ours, &theirs.head()), Ok(negotiated));
     }
 

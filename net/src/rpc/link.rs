@@ -14,6 +14,7 @@ use futures::future::{Either, select};
 use mooseng_core::env::{
     Body, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, Net, NetError, Received, timeout_at,
 };
+use mooseng_core::identity::Claims;
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use prost::Message;
@@ -27,15 +28,21 @@ struct Disconnect {
     why: String,
     /// Set for unusual failures, which are logged. Routine network errors are not.
     log: bool,
+    /// A certificate was the reason.
+    is_untrusted: bool,
 }
 
 impl Disconnect {
     fn quiet(why: impl Into<String>) -> Self {
-        Self { why: why.into(), log: false }
+        Self { why: why.into(), log: false, is_untrusted: false }
     }
 
     fn logged(why: impl Into<String>) -> Self {
-        Self { why: why.into(), log: true }
+        Self { why: why.into(), log: true, is_untrusted: false }
+    }
+
+    fn untrusted(why: impl Into<String>) -> Self {
+        Self { is_untrusted: true, ..Self::logged(why) }
     }
 }
 
@@ -44,6 +51,7 @@ impl From<NetError> for Disconnect {
         match error {
             // `disconnected` adds the address.
             NetError::Unreachable { what, .. } => Disconnect::quiet(what),
+            NetError::Untrusted { what, .. } => Disconnect::untrusted(what),
             NetError::Malformed { .. } => Disconnect::logged(error.to_string()),
             _ => Disconnect::quiet(error.to_string()),
         }
@@ -59,7 +67,7 @@ pub(super) async fn run<E: Env>(shared: Arc<ChannelInner<E>>) {
             Either::Left((end, _)) | Either::Right((end, _)) => end,
         }
     };
-    shared.disconnected(&end.why, end.log);
+    shared.disconnected(&end.why, end.log, end.is_untrusted);
 }
 
 async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
@@ -73,11 +81,13 @@ async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
         Ok(negotiated) => negotiated,
         Err(_) => Err(Disconnect::quiet(format!("no connection within {:?}", shared.config.connect_max))),
     };
-    let (sender, receiver) = match negotiated {
-        Ok(halves) => halves,
+    let (peer, (sender, receiver)) = match negotiated {
+        Ok(connected) => connected,
         Err(end) => return end,
     };
-    shared.connected();
+    if let Err(why) = shared.connected(peer) {
+        return Disconnect::untrusted(why);
+    }
     match select(pin!(send(shared, sender)), pin!(receive(shared, receiver))).await {
         Either::Left((end, _)) | Either::Right((end, _)) => end,
     }
@@ -87,16 +97,21 @@ type ConnOf<E> = <<E as Env>::Net as Net>::Conn;
 type Halves<E> = (<ConnOf<E> as Conn>::Sender, <ConnOf<E> as Conn>::Receiver);
 
 /// Connects, and exchanges hellos.
-async fn handshake<E: Env>(shared: &ChannelInner<E>) -> Result<Halves<E>, Disconnect> {
-    let ChannelConfig { versions, cluster, build, control, .. } = shared.config;
-    let ours = LocalHello { control, ..LocalHello::new(versions, cluster, build) };
-    let (mut sender, mut receiver) = shared.env.net().connect(&shared.address).await?.split();
+async fn handshake<E: Env>(shared: &ChannelInner<E>) -> Result<(Claims, Halves<E>), Disconnect> {
+    let ChannelConfig { versions, cluster, build, anonymous, .. } = shared.config;
+    let ours = LocalHello::new(versions, cluster, build);
+    let conn = match anonymous {
+        None => shared.env.net().connect(&shared.address).await?,
+        Some(authority) => shared.env.net().connect_anonymously(&shared.address, authority).await?,
+    };
+    let peer = conn.who().cloned().ok_or_else(|| Disconnect::untrusted("the server has no certificate"))?;
+    let (mut sender, mut receiver) = conn.split();
     sender.send(Frame { head: ours.head(), body: Body::Empty }).await?;
     let Some(first) = receiver.recv().await? else {
         return Err(Disconnect::quiet("the peer closed the connection during the handshake"));
     };
     match hello::negotiate(&ours, &first.head) {
-        Ok(negotiated) if negotiated.refusal.is_empty() => Ok((sender, receiver)),
+        Ok(negotiated) if negotiated.refusal.is_empty() => Ok((peer, (sender, receiver))),
         Ok(negotiated) => {
             probe!("rpc caller rejected by the server");
             Err(Disconnect::quiet(format!("the server rejected the connection: {}", negotiated.refusal)))

@@ -1,10 +1,11 @@
 //! Method descriptors, incoming calls, outgoing replies, and the handler trait.
 
 use super::payload::Payload;
-use super::status::Status;
+use super::status::{Code, Status};
 use crate::convert::Malformed;
 use bytes::Bytes;
 use mooseng_core::env::{Address, Body, Disk, Env, Extent};
+use mooseng_core::identity::{Claims, Principal, Roles};
 use mooseng_core::time::Instant;
 use prost::Message;
 use std::future::Future;
@@ -22,6 +23,22 @@ pub struct Method {
     pub name: &'static str,
     /// The method has no reply.
     pub one_way: bool,
+    pub callers: Roles,
+    /// The roles of the servers to which a caller may send it.
+    pub served_by: Roles,
+}
+
+impl Method {
+    /// A method outside the .proto files, which every server may serve to every principal.
+    pub const fn open(number: u32, name: &'static str, one_way: bool) -> Self {
+        Self { number, name, one_way, callers: Roles::AUTHENTICATED, served_by: Roles::SERVERS }
+    }
+
+    /// The callers of one of `methods`. Only principals learn that a method is unknown.
+    pub fn callers_of(methods: &[&Method], number: u32) -> Roles {
+        let found = methods.iter().find(|method| method.number == number);
+        found.map_or(Roles::AUTHENTICATED, |method| method.callers)
+    }
 }
 
 /// The caller and the deadline of a call. When the deadline passes or the caller cancels, the handler's
@@ -29,7 +46,25 @@ pub struct Method {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
     pub peer: Address,
+    /// The caller's certificate, whose role is among the method's `callers`. `None`: the caller is anonymous.
+    pub who: Option<Claims>,
     pub deadline: Instant,
+}
+
+impl Call {
+    /// The caller's certificate. Refuses an anonymous caller.
+    pub fn claims(&self) -> Result<&Claims, Status> {
+        self.who.as_ref().ok_or_else(|| Status::new(Code::Denied, "this call needs a credential"))
+    }
+
+    /// Refuses every caller but `principal`.
+    pub fn require(&self, principal: &Principal) -> Result<(), Status> {
+        let caller = &self.claims()?.principal;
+        if caller != principal {
+            return Err(Status::new(Code::Denied, format!("{caller} may not act as {principal}")));
+        }
+        Ok(())
+    }
 }
 
 /// A received call, not yet decoded.
@@ -70,6 +105,9 @@ pub trait Handler<E: Env>: Clone + Send + Sync + 'static {
     /// True if refusing the method would make an overload worse.
     fn is_high_priority(&self, method: u32) -> bool;
 
+    /// Who may call the method. Other calls never reach [`Handler::handle`].
+    fn callers(&self, method: u32) -> Roles;
+
     fn handle(
         &self,
         method: u32,
@@ -84,6 +122,10 @@ impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
 
     fn is_high_priority(&self, method: u32) -> bool {
         self.0.is_high_priority(method) || self.1.is_high_priority(method)
+    }
+
+    fn callers(&self, method: u32) -> Roles {
+        if self.0.serves(method) { self.0.callers(method) } else { self.1.callers(method) }
     }
 
     async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<E>>, Status> {

@@ -2,12 +2,12 @@
 //! refuse new calls, finish those in flight, and close.
 
 use super::admission::Admission;
-use super::config::ServerConfig;
+use super::config::{Quota, ServerConfig};
 use super::connection;
 use super::method::Handler;
 use super::peer_log::PeerLog;
 use futures::channel::oneshot;
-use mooseng_core::env::{Accepted, Clock, Env, Listener, Net};
+use mooseng_core::env::{Accepted, Clock, Conn, Env, Listener, Net};
 use std::time::Duration;
 
 /// Pause after a failed accept, to avoid a busy loop when file descriptors run out.
@@ -26,6 +26,8 @@ pub async fn serve<E: Env, H: Handler<E>>(
     let peer_log = PeerLog::default();
     // Dropping a sender makes its connection drain.
     let mut connections: Vec<oneshot::Sender<()>> = Vec::new();
+    // Callers without a certificate cannot take the places of those that have one.
+    let mut anonymous = Vec::new();
     loop {
         let Accepted { conn, peer } = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -35,6 +37,11 @@ pub async fn serve<E: Env, H: Handler<E>>(
                 env.clock().sleep_until(env.clock().now() + PAUSE_AFTER_ERROR).await;
                 continue;
             }
+        };
+        let who = conn.who().cloned();
+        let (connections, connections_max) = match who {
+            Some(_) => (&mut connections, connections_max),
+            None => (&mut anonymous, 2 * Quota::ANONYMOUS.connections_max),
         };
         connections.retain(|connection| !connection.is_canceled());
         // Quotas apply only after the hello. This check also bounds connections that have not sent one.
@@ -47,6 +54,7 @@ pub async fn serve<E: Env, H: Handler<E>>(
         let connection = connection::ServerConnection {
             env: env.clone(),
             peer,
+            who,
             handler: handler.clone(),
             config,
             admission: admission.clone(),

@@ -35,6 +35,8 @@ pub enum Code {
     NoSpace,
     /// The commit carries inline data that must be stored on chunk servers first.
     StoreFirst,
+    /// The caller's credential does not permit the call. This is permanent.
+    Denied,
 }
 
 impl Code {
@@ -51,6 +53,7 @@ impl Code {
             | Code::WrongGroup
             | Code::NotHere
             | Code::NoSpace
+            | Code::Denied
             | Code::StoreFirst => false,
         }
     }
@@ -107,6 +110,7 @@ impl From<&Status> for StatusDetail {
             Code::Uncertain => StatusCode::Uncertain,
             Code::NoSpace => StatusCode::NoSpace,
             Code::StoreFirst => StatusCode::StoreFirst,
+            Code::Denied => StatusCode::Denied,
         };
         Self {
             code: code as i32,
@@ -134,6 +138,7 @@ impl From<StatusDetail> for Status {
             Ok(StatusCode::Uncertain) => Code::Uncertain,
             Ok(StatusCode::NoSpace) => Code::NoSpace,
             Ok(StatusCode::StoreFirst) => Code::StoreFirst,
+            Ok(StatusCode::Denied) => Code::Denied,
             Ok(StatusCode::Internal | StatusCode::Unspecified) | Err(_) => Code::Internal,
         };
         let leader = (!detail.leader.is_empty()).then(|| Address::new(detail.leader));
@@ -192,7 +197,8 @@ impl From<Status> for CallError {
 mod tests {
     use super::*;
 
-    const CODES: [Code; 14] = [
+    const CODES: &[Code] = &[
+        Code::Denied,
         Code::Overloaded,
         Code::NotLeader,
         Code::Unavailable,
@@ -211,7 +217,7 @@ mod tests {
 
     #[test]
     fn every_status_round_trips() {
-        for (index, code) in CODES.into_iter().enumerate() {
+        for (index, code) in CODES.iter().copied().enumerate() {
             let mut status = Status::new(code, format!("because {index}"));
             assert_eq!(Status::from(StatusDetail::from(&status)), status);
             status.leader = Some(Address::new("s2:9421"));

@@ -4,4 +4,5 @@ mod bad_peers;
 mod calls;
 mod fixture;
 mod loss;
+mod rights;
 mod services;

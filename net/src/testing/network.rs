@@ -5,12 +5,17 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use mooseng_core::env::{
-    Accepted, Address, Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Received,
+    Accepted, Address, Authority, Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, NetError,
+    Received,
 };
+use mooseng_core::identity::records::Records;
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Validity};
+use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 #[derive(Default)]
 pub(crate) struct TestNet {
@@ -22,6 +27,14 @@ struct NetState {
     listeners: BTreeMap<Address, mpsc::UnboundedSender<Accepted<TestConn>>>,
     pipes: Vec<Arc<TestPipe>>,
     connected: usize,
+    /// The certificates of later connections, if they are not `operator/test` and `meta/1`.
+    caller: Option<Claims>,
+    server: Option<Claims>,
+}
+
+fn claims(principal: &str) -> Claims {
+    let validity = Validity::starting(WallTime(0), Duration::MAX);
+    Claims { principal: principal.parse().unwrap(), validity, serial: 1 }
 }
 
 /// One direction of a connection.
@@ -60,6 +73,12 @@ impl TestNet {
         self.state.lock().unwrap().connected
     }
 
+    /// Sets the principals at both ends of later connections.
+    pub(crate) fn connect_as(&self, caller: &str, server: &str) {
+        let mut state = self.state.lock().unwrap();
+        (state.caller, state.server) = (Some(claims(caller)), Some(claims(server)));
+    }
+
     /// Resets every connection.
     pub(crate) fn reset(&self) {
         self.each_pipe(|pipe| pipe.broken = Some(NetError::Closed { what: "reset".into() }));
@@ -80,6 +99,23 @@ impl TestNet {
         self.each_pipe(|pipe| pipe.broken = Some(NetError::Malformed { what: "a bit flipped".into() }));
     }
 
+    fn dial(&self, address: &Address, caller: Option<Claims>) -> Result<TestConn, NetError> {
+        let mut state = self.state.lock().unwrap();
+        let unreachable = || NetError::Unreachable { address: address.clone(), what: "refused".into() };
+        let listener = state.listeners.get(address).ok_or_else(unreachable)?;
+        let (there, back) = (Arc::new(TestPipe::default()), Arc::new(TestPipe::default()));
+        let conn = TestConn { sends: back.clone(), receives: there.clone(), who: caller };
+        let peer = Address::new("caller");
+        listener.unbounded_send(Accepted { conn, peer }).map_err(|_| unreachable())?;
+        state.pipes.extend([there.clone(), back.clone()]);
+        state.connected += 1;
+        Ok(TestConn {
+            sends: there,
+            receives: back,
+            who: state.server.clone().or_else(|| Some(claims("meta/1"))),
+        })
+    }
+
     fn each_pipe(&self, change: impl Fn(&mut PipeState)) {
         let pipes = self.state.lock().unwrap().pipes.clone();
         pipes.iter().for_each(|pipe| pipe.change(&change));
@@ -91,17 +127,21 @@ impl Net for TestNet {
     type Conn = TestConn;
     type Listener = TestListener;
 
+    fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
+        self.state.lock().unwrap().caller = Some(Records::new().read(&credential.certificate)?);
+        Ok(())
+    }
+
+    fn identity(&self) -> Option<Claims> {
+        self.state.lock().unwrap().caller.clone().or_else(|| Some(claims("operator/test")))
+    }
+
     async fn connect(&self, address: &Address) -> Result<TestConn, NetError> {
-        let mut state = self.state.lock().unwrap();
-        let unreachable = || NetError::Unreachable { address: address.clone(), what: "refused".into() };
-        let listener = state.listeners.get(address).ok_or_else(unreachable)?;
-        let (there, back) = (Arc::new(TestPipe::default()), Arc::new(TestPipe::default()));
-        let conn = TestConn { sends: back.clone(), receives: there.clone() };
-        let peer = Address::new("caller");
-        listener.unbounded_send(Accepted { conn, peer }).map_err(|_| unreachable())?;
-        state.pipes.extend([there.clone(), back.clone()]);
-        state.connected += 1;
-        Ok(TestConn { sends: there, receives: back })
+        self.dial(address, self.identity())
+    }
+
+    async fn connect_anonymously(&self, address: &Address, _: Fingerprint) -> Result<TestConn, NetError> {
+        self.dial(address, None)
     }
 
     async fn listen(&self, address: &Address) -> Result<TestListener, NetError> {
@@ -132,12 +172,17 @@ impl Listener for TestListener {
 pub(crate) struct TestConn {
     sends: Arc<TestPipe>,
     receives: Arc<TestPipe>,
+    who: Option<Claims>,
 }
 
 impl Conn for TestConn {
     type Extent = TestExtent;
     type Sender = TestSender;
     type Receiver = TestReceiver;
+
+    fn who(&self) -> Option<&Claims> {
+        self.who.as_ref()
+    }
 
     fn split(self) -> (TestSender, TestReceiver) {
         (TestSender(self.sends), TestReceiver(self.receives))

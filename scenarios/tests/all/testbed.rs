@@ -4,6 +4,7 @@
 use mooseng_core::env::Address;
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::handle::GroupView;
@@ -57,7 +58,10 @@ impl Testbed {
     /// Formats servers 1 to `voters`, and starts none. Server `wrong` gets a state that differs from the others.
     pub(crate) fn formatted(seed: u64, voters: u64, wrong: Option<u64>) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
-        (1..=SERVERS_MAX).for_each(|server| _ = sim.add_node(&name(server), NodeConfig::default()));
+        for server in 1..=SERVERS_MAX {
+            let node = sim.add_node(&name(server), NodeConfig::default());
+            sim.certify(node, Principal::meta(ServerId(server)));
+        }
         let seen = Arc::<Mutex<Observations>>::default();
         let mut testbed = Self { sim, seen: seen.clone() };
         testbed.sim.on_event(Box::new(move |next, _| {

@@ -12,6 +12,7 @@ use mooseng_core::checksum::{decode_checksums, first_bad_leaf};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::identity::Principal;
 use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartEntry, PartOutcome, ReadPartRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::{Identity, Role, StoreConfig};
@@ -47,7 +48,12 @@ pub(super) enum Depth {
 impl ChunkServers {
     pub(super) fn add(sim: &mut Sim, plan: &Plan, metadata: &[Address]) -> Self {
         let numbers = 1..=plan.topology.chunk_servers;
-        let nodes = numbers.clone().map(|number| sim.add_node(&name(number), node_config())).collect();
+        let add = |number| {
+            let node = sim.add_node(&name(number), node_config());
+            sim.certify(node, Principal::chunk(server_id(number)));
+            node
+        };
+        let nodes = numbers.clone().map(add).collect();
         let configs = numbers.map(|number| config(plan, number, metadata.to_vec())).collect();
         Self { nodes, configs, is_misplaced: Arc::new(plan.knobs.data.changes_rack.into()) }
     }
@@ -101,7 +107,7 @@ impl ChunkServers {
 
     /// Lists the parts of every server that replies, by RPC from `node`.
     pub(super) fn inspect(&self, sim: &mut Sim, node: NodeId, depth: Depth) -> Vec<FinalChunkServer> {
-        let env = sim.env(node);
+        let env = sim.env(node).acting_as(super::operator::principal());
         let mut found = Vec::new();
         for (config, number) in self.configs.iter().zip(1..) {
             let listing = list_parts(env.clone(), config.address.clone(), depth);

@@ -19,6 +19,7 @@ use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Body, Clock, Env, sleep};
 use mooseng_core::id::{PartId, SliceId};
+use mooseng_core::identity::Principal;
 use mooseng_core::probe;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -113,9 +114,11 @@ impl OldNames {
 
     fn servers<'a>(&'a self, env: &'a SimEnv, call_max: Duration) -> [ServerCalls<'a>; 2] {
         let (versions, cluster) = (versions(env.wire_version()), Some(CLUSTER));
+        // Only a metadata server may delete and rebuild parts.
+        let leader = env.acting_as(Principal::meta(mooseng_core::id::ServerId(99)));
         [0, 1].map(|index| {
             let config = ChannelConfig { versions, cluster, ..ChannelConfig::default() };
-            let client = ChunkClient::new(Channel::new(env, address(u32::from(index) + 1), config));
+            let client = ChunkClient::new(Channel::new(&leader, address(u32::from(index) + 1), config));
             ServerCalls { shared: self, env, index, client, call_max, duplicates: Vec::new() }
         })
     }

@@ -7,6 +7,7 @@ use crate::machine::{Control, Fault, SimEnv};
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_meta::group::Members;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
@@ -24,6 +25,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REMOVING_MAX: Duration = Duration::from_secs(5);
 /// The leader may remove a member that has been silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+pub(super) fn principal() -> Principal {
+    "operator/admin".parse().expect("a valid principal")
+}
 
 pub(super) struct Operator {
     control: Control,
@@ -147,7 +152,8 @@ impl Operator {
         }
         let deadline = env.clock().now() + CALL_TIMEOUT;
         let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
-        let client = ClusterClient::new(Channel::new(env, address(group.leader), config));
+        let client =
+            ClusterClient::new(Channel::new(&env.acting_as(principal()), address(group.leader), config));
         if group.leader == server {
             let Some(successor) = remaining.first() else { return false };
             let request = TransferLeaderRequest { group: GROUP.0, replica: successor.0 };

@@ -15,6 +15,7 @@ use mooseng_client::cache::CacheConfig;
 use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Name;
 use mooseng_meta::files::{ApplyHook, FileServiceHandle};
 use mooseng_meta::group::ambiguity::ReplicaHealth;
@@ -61,6 +62,10 @@ impl MetaServers {
         let addresses: Vec<Address> = (1..=count).map(address).collect();
         let nodes: Vec<NodeId> =
             (1..=count).map(|number| sim.add_node(&name(number), node_config())).collect();
+        nodes
+            .iter()
+            .zip(1..)
+            .for_each(|(node, number)| sim.certify(*node, Principal::meta(ServerId(number))));
         let handles = Handles::default();
         let configs = nodes.iter().zip(1..).map(|(node, number)| {
             let (node, handles) = (*node, handles.clone());

@@ -9,6 +9,7 @@ use super::world::{SharedWorld, SimWorld, Spawned};
 use futures::FutureExt;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::{Keyring, Records};
 use mooseng_core::random;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
@@ -22,6 +23,8 @@ pub struct SimEnv {
     pub(crate) shared: Arc<SharedWorld>,
     pub(crate) node: NodeId,
     pub(crate) epoch: u32,
+    /// Replaces the credential of the process.
+    pub(crate) keyring: Option<Arc<Keyring>>,
 }
 
 impl SimEnv {
@@ -55,9 +58,14 @@ impl SimEnv {
 }
 
 impl Env for SimEnv {
+    type Authority = Records;
     type Clock = SimEnv;
     type Disk = SimEnv;
     type Net = SimEnv;
+
+    fn authority(&self) -> &Records {
+        &self.shared.records
+    }
 
     fn clock(&self) -> &SimEnv {
         self

@@ -20,6 +20,7 @@ mod control;
 mod disk;
 mod env;
 mod fault;
+mod identity;
 mod inject;
 mod network;
 mod node;

@@ -7,6 +7,7 @@ use super::rng::TimedRng;
 use super::slab::SlabKey;
 use super::trigger::OperationCounts;
 use futures::future::BoxFuture;
+use mooseng_core::identity::records::{Adopted, Keyring};
 use std::sync::Arc;
 
 /// A node's number, in the order in which nodes were added.
@@ -37,6 +38,9 @@ pub(crate) enum StopCause {
 pub(crate) struct SimNode {
     pub(crate) name: Arc<str>,
     pub(crate) config: NodeConfig,
+    /// The credential with which each process starts, and that of the current process.
+    pub(crate) credential: Option<Arc<Adopted>>,
+    pub(crate) keyring: Arc<Keyring>,
     /// Handles with another epoch belong to a stopped process and do nothing.
     pub(crate) epoch: u32,
     pub(crate) incarnation: u32,

@@ -107,7 +107,7 @@ impl Sim {
     /// The `Env` of a node's current process. It does nothing after that process stops.
     pub fn env(&self, node: NodeId) -> SimEnv {
         let epoch = self.shared.lock().node(node).epoch;
-        SimEnv { shared: self.shared.clone(), node, epoch }
+        SimEnv { shared: self.shared.clone(), node, epoch, keyring: None }
     }
 
     /// Adds a task to a node's current process.
@@ -236,7 +236,7 @@ impl Sim {
             let Some(process) = world.node(node).boot.clone() else { return };
             (world.begin_incarnation(node), process)
         };
-        let env = SimEnv { shared: self.shared.clone(), node, epoch };
+        let env = SimEnv { shared: self.shared.clone(), node, epoch, keyring: None };
         let main = process(env.clone());
         let future = async move {
             main.await;

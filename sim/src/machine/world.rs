@@ -7,6 +7,7 @@ use super::clock::{NodeClock, NodeTimer, Timers, timers_of};
 use super::config::MachineConfig;
 use super::disk::{DiskOperation, NodeDisk};
 use super::fault::Fault;
+use super::identity::Issuer;
 use super::network::Network;
 use super::node::{NodeConfig, NodeId, SimNode, StopCause};
 use super::observe::{MachineEvent, Observer, SimEvent, TimedEvent};
@@ -19,6 +20,8 @@ use super::trigger::{OperationKind, Timing, Trigger, Triggers};
 use crate::lock;
 use futures::future::BoxFuture;
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::{Keyring, Records};
+use mooseng_core::identity::{Principal, Role};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
@@ -96,6 +99,7 @@ pub(crate) struct SimWorld {
     pub(crate) nodes: Vec<SimNode>,
     pub(crate) names: BTreeMap<Arc<str>, NodeId>,
     pub(crate) network: Network,
+    pub(crate) issuer: Issuer,
     pub(crate) operations: Slab<DiskOperation>,
     pub(crate) triggers: Triggers,
     pub(crate) points: Points,
@@ -118,11 +122,12 @@ pub(crate) struct SharedWorld {
     world: Mutex<SimWorld>,
     /// The steps of work in the current poll. It is read after every poll, so it needs no lock.
     pub(crate) steps: AtomicU64,
+    pub(crate) records: Arc<Records>,
 }
 
 impl SharedWorld {
     pub(crate) fn new(world: SimWorld) -> Self {
-        Self { world: Mutex::new(world), steps: AtomicU64::new(0) }
+        Self { records: world.issuer.records.clone(), world: Mutex::new(world), steps: AtomicU64::new(0) }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, SimWorld> {
@@ -141,6 +146,7 @@ impl SimWorld {
             nodes: Vec::new(),
             names: BTreeMap::new(),
             network: Network::new(seed),
+            issuer: Issuer::new(config.clock.wall_ns),
             operations: Slab::default(),
             triggers: Triggers::default(),
             points: Points::new(seed),
@@ -175,6 +181,8 @@ impl SimWorld {
             disk_owner: id,
             name: name.clone(),
             config,
+            credential: None,
+            keyring: Arc::default(),
             epoch: 0,
             incarnation: 0,
             up: false,
@@ -191,6 +199,9 @@ impl SimWorld {
             halted: None,
             rng,
         });
+        let operator = Principal::new(Role::Operator, &name).expect("a node's name is a principal's name");
+        let credential = self.issuer.issue(operator);
+        self.install_credential(id, Some(&credential));
         let names: Vec<Arc<str>> = self.nodes.iter().map(|node| node.name.clone()).collect();
         self.network.add_host(&names, &self.config.network);
         if self.config.disk.checkpoint_every_ns > 0 {
@@ -304,6 +315,7 @@ impl SimWorld {
         host.up = true;
         host.powered = true;
         host.halted = None;
+        host.keyring = Arc::new(Keyring::new(host.credential.clone()));
         host.incarnation += 1;
         host.epoch += 1;
         let (epoch, incarnation) = (host.epoch, host.incarnation);

@@ -13,6 +13,7 @@ use disk::DiskImages;
 use executor::MachineState;
 use mooseng_core::env::{Clock, DiskError, Env, sleep};
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::Records;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
@@ -112,9 +113,15 @@ impl Machine {
 }
 
 impl Env for Machine {
+    type Authority = Records;
     type Clock = Self;
     type Disk = Self;
     type Net = net::NoNet;
+
+    fn authority(&self) -> &Records {
+        static RECORDS: Records = Records::new();
+        &RECORDS
+    }
 
     fn clock(&self) -> &Self {
         self

@@ -4,6 +4,7 @@ use super::disk::NoExtent;
 use mooseng_core::env::{
     Accepted, Address, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Received,
 };
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 
 pub(crate) struct NoNet;
 
@@ -14,6 +15,18 @@ impl Net for NoNet {
     type Extent = NoExtent;
     type Conn = Never;
     type Listener = Never;
+
+    fn adopt(&self, _: &Credential) -> Result<(), IdentityError> {
+        Err(IdentityError::new("there is no network"))
+    }
+
+    fn identity(&self) -> Option<Claims> {
+        None
+    }
+
+    async fn connect_anonymously(&self, address: &Address, _: Fingerprint) -> Result<Never, NetError> {
+        self.connect(address).await
+    }
 
     async fn connect(&self, address: &Address) -> Result<Never, NetError> {
         Err(NetError::Unreachable { address: address.clone(), what: "there is no network".to_owned() })
@@ -40,6 +53,10 @@ impl Conn for Never {
     type Extent = NoExtent;
     type Sender = Never;
     type Receiver = Never;
+
+    fn who(&self) -> Option<&Claims> {
+        match *self {}
+    }
 
     fn split(self) -> (Never, Never) {
         match self {}

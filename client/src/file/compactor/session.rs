@@ -42,10 +42,8 @@ impl<E: Env> Clone for WorkerSession<E> {
 }
 
 impl<E: Env> WorkerSession<E> {
-    /// Opens the session on first use. The worker connects as a cluster server, so it does not count against
-    /// the limits for clients.
-    pub fn new(env: &E, mut config: SessionConfig) -> Self {
-        config.channel.control = true;
+    /// Opens the session on first use.
+    pub fn new(env: &E, config: SessionConfig) -> Self {
         Self { env: env.clone(), config, current: Arc::default() }
     }
 

@@ -87,7 +87,11 @@ impl Survey {
         let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
         let alive = chunks.filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
         let replies = alive.map(|chunk| async move {
-            let channel = Channel::new(env, Address::new(chunk.address.as_str()), ChannelConfig::default());
+            let channel = Channel::new(
+                env,
+                Address::new(chunk.address.as_str()),
+                ChannelConfig::default().only(mooseng_core::id::ServerId(chunk.server)),
+            );
             (chunk.server, ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline()).await)
         });
         let replies = join_all(replies).await;

@@ -13,12 +13,20 @@ pub use stream::{Halves, Streams, Tcp};
 use super::RealExtent;
 use buffers::Buffers;
 use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError};
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Validity};
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Delay before retrying `accept` when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Stands for every peer while connections have no TLS. Its serial number passes all checks.
+static UNCHECKED: std::sync::LazyLock<Claims> = std::sync::LazyLock::new(|| Claims {
+    principal: "operator/unchecked".parse().expect("a valid principal"),
+    validity: Validity::starting(Default::default(), Duration::MAX),
+    serial: u64::MAX,
+});
 
 pub struct TcpNet<S> {
     streams: S,
@@ -45,6 +53,18 @@ impl<S: Streams> Net for TcpNet<S> {
     type Extent = RealExtent;
     type Conn = TcpConn<S>;
     type Listener = TcpListener<S>;
+
+    fn adopt(&self, _: &Credential) -> Result<(), IdentityError> {
+        Ok(())
+    }
+
+    fn identity(&self) -> Option<Claims> {
+        Some(UNCHECKED.clone())
+    }
+
+    async fn connect_anonymously(&self, address: &Address, _: Fingerprint) -> Result<TcpConn<S>, NetError> {
+        self.connect(address).await
+    }
 
     async fn connect(&self, address: &Address) -> Result<TcpConn<S>, NetError> {
         match self.streams.connect(address.as_str()).await {
@@ -113,6 +133,10 @@ impl<S: Streams> Conn for TcpConn<S> {
     type Extent = RealExtent;
     type Sender = TcpSender<S>;
     type Receiver = TcpReceiver<S>;
+
+    fn who(&self) -> Option<&Claims> {
+        Some(&UNCHECKED)
+    }
 
     fn split(self) -> (TcpSender<S>, TcpReceiver<S>) {
         let (reader, writer) = self.halves;

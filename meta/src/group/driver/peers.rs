@@ -66,7 +66,7 @@ impl<E: Env> Peers<E> {
         for (replica, member) in members.iter() {
             let known = self.addresses.get(&replica).is_some_and(|(known, _)| *known == member.address);
             if !known && replica != self.own {
-                let client = RaftClient::new(self.channels.to(&member.address));
+                let client = RaftClient::new(self.channels.to_server(&member.address, member.server));
                 self.addresses.insert(replica, (member.address.clone(), client));
                 plant!("replacement-becomes-extra-voter", self.newest_member_at = self.env.clock().now(), ());
             }

@@ -29,11 +29,15 @@ fn dispatcher(calls_max: usize) -> Dispatcher {
         idle_max: Duration::from_millis(1_000),
         ..ServerConfig::default()
     };
-    Dispatcher::new(Address::new("caller"), config, Admission::new(&config).of(false), at(0))
+    Dispatcher::new(Address::new("caller"), None, config, &Admission::new(&config).clients, at(0))
 }
 
 /// The number of a high-priority method.
 const HIGH_PRIORITY: u32 = 7;
+
+fn access(method: u32) -> Access {
+    Access { callers: Roles::ANYONE, high_priority: method == HIGH_PRIORITY }
+}
 
 fn frame(head: Header, message: &'static [u8]) -> Received {
     Received { head: Payload::from_bytes(message).into_head(&head), body: Bytes::new() }
@@ -46,7 +50,7 @@ fn call(number: u64, left_millis: u64) -> Received {
 }
 
 fn feed(dispatcher: &mut Dispatcher, now: u64, received: Received) -> FrameAction<TestExtent> {
-    dispatcher.on_frame(at(now), received, |method| method == HIGH_PRIORITY, false).unwrap()
+    dispatcher.on_frame(at(now), received, access, false).unwrap()
 }
 
 fn task(action: FrameAction<TestExtent>) -> Task {
@@ -110,10 +114,10 @@ fn an_overloaded_server_admits_only_high_priority_calls() {
         Header { method: HIGH_PRIORITY, time_left_micros: 1, ..Header::for_call(Kind::Call, 4) },
         b"ask",
     );
-    task(dispatcher.on_frame(at(0), high_priority, |method| method == HIGH_PRIORITY, true).unwrap());
+    task(dispatcher.on_frame(at(0), high_priority, access, true).unwrap());
     dispatcher.complete::<TestExtent>(1, Err(Status::unimplemented(9)));
     assert_eq!(
-        refused(dispatcher.on_frame(at(0), call(3, 30), |method| method == HIGH_PRIORITY, true).unwrap()),
+        refused(dispatcher.on_frame(at(0), call(3, 30), access, true).unwrap()),
         (3, Code::Overloaded)
     );
     task(feed(&mut dispatcher, 0, call(3, 30)));
@@ -196,27 +200,18 @@ fn an_idle_connection_ends() {
 fn protocol_violations_are_errors() {
     let mut dispatcher = dispatcher(9);
     task(feed(&mut dispatcher, 0, call(1, 30)));
-    let twice = dispatcher
-        .on_frame::<TestExtent>(at(0), call(1, 30), |method| method == HIGH_PRIORITY, false)
-        .unwrap_err();
+    let twice = dispatcher.on_frame::<TestExtent>(at(0), call(1, 30), access, false).unwrap_err();
     assert_eq!(twice, "duplicate call number 1");
     for kind in [Kind::Hello, Kind::Reply, Kind::Refusal, Kind::Pong] {
         assert!(
             dispatcher
-                .on_frame::<TestExtent>(
-                    at(0),
-                    frame(Header::for_call(kind, 1), b""),
-                    |method| method == HIGH_PRIORITY,
-                    false
-                )
+                .on_frame::<TestExtent>(at(0), frame(Header::for_call(kind, 1), b""), access, false)
                 .is_err(),
             "{kind:?}"
         );
     }
     let short = Received { head: Bytes::from_static(b"short"), body: Bytes::new() };
-    assert!(
-        dispatcher.on_frame::<TestExtent>(at(0), short, |method| method == HIGH_PRIORITY, false).is_err()
-    );
+    assert!(dispatcher.on_frame::<TestExtent>(at(0), short, access, false).is_err());
 }
 
 /// Arbitrary bytes yield an action or an error, never a panic.
@@ -240,12 +235,7 @@ fn malformed_input_never_panics() {
             }
             let length = if rng.chance(100_000) { rng.below(24) as usize } else { 24 };
             let received = Received { head: Bytes::copy_from_slice(&head[..length]), body: Bytes::new() };
-            match dispatcher.on_frame::<TestExtent>(
-                at(now),
-                received,
-                |method| method == HIGH_PRIORITY,
-                rng.chance(50_000),
-            ) {
+            match dispatcher.on_frame::<TestExtent>(at(now), received, access, rng.chance(50_000)) {
                 Ok(action) => {
                     actions += 1;
                     admitted += usize::from(matches!(action, FrameAction::Execute(_)));

@@ -45,7 +45,7 @@ fn a_refusal_carries_its_code_and_leader_hint() {
         let refusal = channel.call(&LEAD, Bytes::new(), Body::Empty, fixture.within(100)).await.unwrap_err();
         let CallError::Status(status) = refusal else { panic!("{refusal}") };
         assert_eq!((status.code, status.leader), (Code::NotLeader, Some(Address::new("elsewhere"))));
-        static UNKNOWN: Method = Method { number: 99, name: "Lab.Unknown", one_way: false };
+        static UNKNOWN: Method = Method::open(99, "Lab.Unknown", false);
         let refusal =
             channel.call(&UNKNOWN, Bytes::new(), Body::Empty, fixture.within(100)).await.unwrap_err();
         assert!(matches!(refusal, CallError::Status(status) if status.code == Code::Unimplemented));

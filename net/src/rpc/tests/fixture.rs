@@ -7,18 +7,19 @@ use crate::rpc::{
 use crate::testing::TestEnv;
 use bytes::Bytes;
 use mooseng_core::env::{Address, Body, Clock, Env, Net, Received, sleep};
+use mooseng_core::identity::Roles;
 use mooseng_core::time::Instant;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Returns the message and the body.
-pub(super) static ECHO: Method = Method { number: 1, name: "Lab.Echo", one_way: false };
+pub(super) static ECHO: Method = Method::open(1, "Lab.Echo", false);
 /// Sleeps for the number of milliseconds in the message.
-pub(super) static WAIT: Method = Method { number: 2, name: "Lab.Wait", one_way: false };
+pub(super) static WAIT: Method = Method::open(2, "Lab.Wait", false);
 /// Logs the message.
-pub(super) static NEWS: Method = Method { number: 3, name: "Lab.News", one_way: true };
+pub(super) static NEWS: Method = Method::open(3, "Lab.News", true);
 /// Fails with `NotLeader` and a leader hint.
-pub(super) static LEAD: Method = Method { number: 4, name: "Lab.Lead", one_way: false };
+pub(super) static LEAD: Method = Method::open(4, "Lab.Lead", false);
 
 /// The default server config with a modified client quota.
 pub(super) fn with_client_quota(change: impl FnOnce(&mut Quota)) -> ServerConfig {
@@ -121,6 +122,10 @@ impl Handler<TestEnv> for Fixture {
 
     fn is_high_priority(&self, _: u32) -> bool {
         false
+    }
+
+    fn callers(&self, _: u32) -> Roles {
+        Roles::AUTHENTICATED
     }
 
     async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<TestEnv>>, Status> {

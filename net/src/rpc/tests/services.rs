@@ -133,10 +133,11 @@ fn two_services_share_a_server_and_a_connection() {
         let server = Server::default();
         let channel = open(&fixture, &server).await;
         let metadata = MetadataClient::new(channel.clone());
-        let raft = RaftClient::new(channel.clone());
         let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), caches: false, client: None };
         let opened = metadata.open_session(&request, fixture.within(100)).await;
         assert_eq!(opened, Ok(OpenSessionReply { session: 9, lifetime_ms: 60_000, index: 3 }));
+        fixture.env.network().connect_as("meta/2", "meta/1");
+        let raft = RaftClient::new(fixture.channel(ChannelConfig::default()));
         let request = FetchSnapshotRequest { bytes_max: 5, ..FetchSnapshotRequest::default() };
         let (reply, body) = raft.fetch_snapshot(&request, fixture.within(100)).await.unwrap();
         assert_eq!((reply.total, &reply.manifest[..], &body[..]), (10, &b"manifest"[..], &[7; 5][..]));
@@ -144,8 +145,17 @@ fn two_services_share_a_server_and_a_connection() {
             RaftMessage { group: 1, payload: Bytes::from_static(b"opaque"), ..RaftMessage::default() };
         assert_eq!(raft.step(&message), Ok(()));
         fixture.pause(1).await;
-        assert_eq!(*server.steps.lock().unwrap(), [message]);
-        assert_eq!(fixture.env.network().connected(), 1);
+        assert_eq!(*server.steps.lock().unwrap(), std::slice::from_ref(&message));
+        let forge = async || {
+            assert_eq!(RaftClient::new(channel.clone()).step(&message), Ok(()));
+            fixture.pause(1).await;
+            server.steps.lock().unwrap().len()
+        };
+        assert_eq!(forge().await, 1, "the first connection is that of an operator");
+        mooseng_core::plant::activate(Some("one-way-method-open-to-all"));
+        assert_eq!(forge().await, 2);
+        mooseng_core::plant::activate(None);
+        assert_eq!(fixture.env.network().connected(), 2);
     });
 }
 

@@ -1,4 +1,4 @@
-//! Connection setup: listen, connect and the TCP handshake.
+//! Connection setup: listen, connect and the TCP handshake, which also checks both certificates.
 
 use super::super::env::SimEnv;
 use super::super::node::NodeId;
@@ -11,6 +11,9 @@ use super::stream::SimConn;
 use super::{EPHEMERAL_PORT_FIRST, Listening};
 use crate::machine::disk::SimExtent;
 use mooseng_core::env::{Accepted, Address, Listener, Net, NetError};
+use mooseng_core::identity::records::Dialler;
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use mooseng_core::time::WallTime;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
@@ -26,6 +29,10 @@ fn unreachable_at(address: &Address, what: &str) -> NetError {
     NetError::Unreachable { address: address.clone(), what: what.into() }
 }
 
+fn untrusted_at(address: &Address, what: &str) -> NetError {
+    NetError::Untrusted { address: address.clone(), what: what.into() }
+}
+
 /// Splits `host:port`.
 fn parse(address: &Address) -> Option<(&str, u16)> {
     let (host, port) = address.as_str().rsplit_once(':')?;
@@ -37,8 +44,29 @@ impl Net for SimEnv {
     type Conn = SimConn;
     type Listener = SimListener;
 
+    fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
+        self.keyring(&self.shared.lock()).adopt(credential)
+    }
+
+    fn identity(&self) -> Option<Claims> {
+        self.keyring(&self.shared.lock()).claims()
+    }
+
     async fn connect(&self, address: &Address) -> Result<SimConn, NetError> {
-        let mut connecting = Connecting { env: self, address, key: None };
+        let dialler = self.world().map(|world| self.keyring(&world).dialler());
+        let Some(dialler) = dialler else { return std::future::pending().await };
+        let dialler = dialler.map_err(|why| untrusted_at(address, why))?;
+        let mut connecting = Connecting { env: self, address, dialler, key: None };
+        poll_fn(|context| connecting.poll(context)).await
+    }
+
+    async fn connect_anonymously(
+        &self,
+        address: &Address,
+        authority: Fingerprint,
+    ) -> Result<SimConn, NetError> {
+        let mut connecting =
+            Connecting { env: self, address, dialler: Dialler::Anonymous(authority), key: None };
         poll_fn(|context| connecting.poll(context)).await
     }
 
@@ -59,7 +87,9 @@ impl Net for SimEnv {
             return Err(refuse("the port is in use"));
         }
         let serial = world.network.next_serial();
-        let listening = Listening { epoch: self.epoch, serial, waiting: VecDeque::new(), waker: None };
+        let keyring = self.keyring(world);
+        let listening =
+            Listening { epoch: self.epoch, serial, keyring, waiting: VecDeque::new(), waker: None };
         if world.is_alive(self.node, self.epoch) {
             world.network.listeners.insert((self.node, port), listening);
         }
@@ -73,6 +103,7 @@ impl Net for SimEnv {
 struct Connecting<'a> {
     env: &'a SimEnv,
     address: &'a Address,
+    dialler: Dialler,
     key: Option<SlabKey>,
 }
 
@@ -86,7 +117,7 @@ impl Connecting<'_> {
             let Some((target, port)) = target else {
                 return Poll::Ready(Err(unreachable_at(self.address, "unknown host")));
             };
-            self.key = world.begin_connecting(env, target, port, context.waker());
+            self.key = world.begin_connecting(env, (target, port), self.dialler.clone(), context.waker());
             return Poll::Pending;
         };
         let Some(connection) = world.network.connections.get_mut(key) else { return Poll::Pending };
@@ -97,10 +128,14 @@ impl Connecting<'_> {
             }
             Stage::Open => {
                 self.key = None;
+                let server = connection.handshake.clone().and_then(Result::ok).map(|(server, _)| server);
                 drop(guard);
-                Poll::Ready(Ok(SimConn::new(env, key, 0)))
+                Poll::Ready(Ok(SimConn::new(env, key, 0, server)))
             }
-            Stage::Refused(why) => Poll::Ready(Err(unreachable_at(self.address, why))),
+            Stage::Refused(why) => Poll::Ready(Err(match connection.handshake {
+                Some(Err(why)) => untrusted_at(self.address, why),
+                _ => unreachable_at(self.address, why),
+            })),
         }
     }
 }
@@ -128,8 +163,8 @@ impl SimWorld {
     fn begin_connecting(
         &mut self,
         env: &SimEnv,
-        target: NodeId,
-        port: u16,
+        (target, port): (NodeId, u16),
+        dialler: Dialler,
         waker: &Waker,
     ) -> Option<SlabKey> {
         let after = self.on_peer_operation(env.node, OperationKind::Connect, target)?;
@@ -144,6 +179,8 @@ impl SimWorld {
             port,
             local_port,
             connector: Some(waker.clone()),
+            dialler,
+            handshake: None,
         });
         self.trace_connection(env.node, target, "connects", key);
         let arrival = self.arrival(env.node, target);
@@ -167,8 +204,13 @@ impl SimWorld {
             return self.queue.push(retry, Scheduled::Syn(key));
         }
         let port = connection.port;
-        let refused = match self.network.listeners.get_mut(&(target, port)) {
+        let clocks = [source, target].map(|node| WallTime(self.node(node).clock.wall(self.now)));
+        let listening = self.network.listeners.get_mut(&(target, port));
+        let handshake =
+            listening.as_ref().map(|server| server.keyring.handshake(&connection.dialler, clocks));
+        let refused = match listening {
             None => true,
+            Some(_) if matches!(handshake, Some(Err(_))) => true,
             Some(listening) if listening.waiting.len() >= backlog => {
                 return self.queue.push(retry, Scheduled::Syn(key));
             }
@@ -178,9 +220,9 @@ impl SimWorld {
                 false
             }
         };
-        if let Some(connection) = self.network.connections.get_mut(key)
-            && !refused
-        {
+        let Some(connection) = self.network.connections.get_mut(key) else { return };
+        connection.handshake = handshake;
+        if !refused {
             connection.stage = Stage::SynReceived;
             let end = &mut connection.ends[1];
             (end.alive, end.sender_held, end.receiver_held) = (true, true, true);
@@ -272,8 +314,9 @@ impl SimListener {
             let Some(connection) = world.network.connections.get(key) else { continue };
             let (source, port) = (connection.ends[0].node, connection.local_port);
             let peer = Address::new(format!("{}:{port}", world.node(source).name));
+            let caller = connection.handshake.clone().and_then(Result::ok).and_then(|(_, caller)| caller);
             drop(guard);
-            return Poll::Ready(Ok(Accepted { conn: SimConn::new(&self.env, key, 1), peer }));
+            return Poll::Ready(Ok(Accepted { conn: SimConn::new(&self.env, key, 1, caller), peer }));
         }
         world.actions.park(&mut listening.waker, context.waker());
         Poll::Pending

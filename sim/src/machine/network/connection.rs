@@ -9,6 +9,8 @@ use super::super::slab::SlabKey;
 use super::super::trace::{Tag, text_hash};
 use super::super::world::SimWorld;
 use super::packet::{Packet, PacketPayload};
+use mooseng_core::identity::Claims;
+use mooseng_core::identity::records::Dialler;
 use mooseng_core::random::Rng;
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -65,6 +67,9 @@ pub(crate) struct TcpConnection {
     pub(super) port: u16,
     pub(super) local_port: u16,
     pub(super) connector: Option<Waker>,
+    pub(super) dialler: Dialler,
+    /// Once the server has seen the connection: its claims and the caller's, or why the handshake failed.
+    pub(super) handshake: Option<Result<(Claims, Option<Claims>), &'static str>>,
 }
 
 impl TcpConnection {

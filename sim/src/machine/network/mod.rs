@@ -16,6 +16,7 @@ use super::node::NodeId;
 use super::slab::{Slab, SlabKey};
 use connection::TcpConnection;
 pub(crate) use link::Link;
+use mooseng_core::identity::records::Keyring;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
@@ -28,6 +29,7 @@ pub(crate) struct Listening {
     epoch: u32,
     /// Distinguishes this listener from earlier ones on the same port.
     serial: u64,
+    keyring: Arc<Keyring>,
     /// Connections that came in and wait to be accepted.
     waiting: VecDeque<SlabKey>,
     waker: Option<Waker>,

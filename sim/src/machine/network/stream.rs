@@ -15,6 +15,7 @@ use mooseng_core::env::{
     Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver, FrameSender, NetError,
     Received,
 };
+use mooseng_core::identity::Claims;
 use mooseng_core::random::Rng;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -31,6 +32,7 @@ struct Socket {
 pub struct SimConn {
     sender: SimSender,
     receiver: SimReceiver,
+    who: Option<Claims>,
 }
 
 pub struct SimSender(Socket);
@@ -42,9 +44,9 @@ fn closed(what: &str) -> NetError {
 }
 
 impl SimConn {
-    pub(super) fn new(env: &SimEnv, key: SlabKey, side: u8) -> Self {
+    pub(super) fn new(env: &SimEnv, key: SlabKey, side: u8, who: Option<Claims>) -> Self {
         let socket = Socket { env: env.clone(), key, side };
-        Self { sender: SimSender(socket.clone()), receiver: SimReceiver(socket) }
+        Self { sender: SimSender(socket.clone()), receiver: SimReceiver(socket), who }
     }
 }
 
@@ -52,6 +54,10 @@ impl Conn for SimConn {
     type Extent = SimExtent;
     type Sender = SimSender;
     type Receiver = SimReceiver;
+
+    fn who(&self) -> Option<&Claims> {
+        self.who.as_ref()
+    }
 
     fn split(self) -> (SimSender, SimReceiver) {
         (self.sender, self.receiver)
