@@ -10,10 +10,11 @@ use std::error::Error;
 use std::fs;
 use std::path::PathBuf;
 
-const FILES: [&str; 8] = [
+const FILES: &[&str] = &[
     "mooseng/v1/admin.proto",
     "mooseng/v1/chunk.proto",
     "mooseng/v1/cluster.proto",
+    "mooseng/v1/drain.proto",
     "mooseng/v1/log.proto",
     "mooseng/v1/metadata.proto",
     "mooseng/v1/namespace.proto",

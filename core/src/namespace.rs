@@ -596,6 +596,9 @@ pub enum Refusal {
     /// The session must commit or abandon some first.
     #[error("the session has too many pending slices")]
     TooManyPending,
+    /// The client must store the slice again, on other servers.
+    #[error("a part is on a chunk server that was removed")]
+    ServerRetired,
     /// Only occurs in replies cached by older versions. Files may now have any number of extents.
     #[error("the chunk has too many extents")]
     TooFragmented,

@@ -2,8 +2,8 @@
 //! slice's, and the best scores win. When a server leaves, only its parts move. A new server takes parts from
 //! all others, in proportion to its weight.
 //!
-//! Racks take priority over scores: a part goes to a rack with the fewest parts of its slice. The caller
-//! supplies liveness and weights.
+//! Failure domains take priority over scores: a part goes to a rack with the fewest parts of its slice, and among
+//! those racks to a host with the fewest. The caller supplies liveness and weights.
 
 use crate::class::StorageClass;
 use crate::id::{ServerId, SliceId};
@@ -18,9 +18,16 @@ pub struct Candidate {
     pub server: ServerId,
     /// The failure domain. Servers without a configured rack share the rack "".
     pub rack: Arc<str>,
+    /// The computer that runs the server: see [`host_of`].
+    pub host: Arc<str>,
     /// Relative share of the data, e.g. capacity in bytes. 0 makes the server unusable.
     pub weight: u64,
     pub usable: bool,
+}
+
+/// The host in an address of the form `HOST:PORT`. Servers that differ only in their ports fail together.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _port)| host)
 }
 
 /// The result of [`place`].
@@ -48,25 +55,28 @@ pub fn place(slice: SliceId, class: StorageClass, candidates: &[Candidate], take
 }
 
 struct Racks<'a> {
-    /// Available servers by rack, best last.
-    free: BTreeMap<&'a str, Vec<(PlacementScore, ServerId)>>,
-    /// How many parts each rack holds.
+    /// Available servers by rack and host, best last.
+    free: BTreeMap<(&'a str, &'a str), Vec<(PlacementScore, ServerId)>>,
+    /// How many parts each rack holds, and each host.
     held: BTreeMap<&'a str, usize>,
+    held_by_host: BTreeMap<&'a str, usize>,
     distinct: bool,
 }
 
 impl<'a> Racks<'a> {
     fn new(slice: SliceId, candidates: &'a [Candidate], taken: &[ServerId]) -> Self {
-        let mut racks = Self { free: BTreeMap::new(), held: BTreeMap::new(), distinct: true };
+        let (free, held, held_by_host) = Default::default();
+        let mut racks = Self { free, held, held_by_host, distinct: true };
         let mut unique: Vec<&Candidate> = candidates.iter().collect();
         unique.sort_by_key(|candidate| candidate.server);
         unique.dedup_by_key(|candidate| candidate.server);
         for candidate in unique {
+            let domain = (&*candidate.rack, &*candidate.host);
             if taken.contains(&candidate.server) {
-                racks.hold(&candidate.rack);
+                racks.hold(domain);
             } else if candidate.usable && candidate.weight > 0 {
                 let score = PlacementScore::new(slice, candidate);
-                racks.free.entry(&candidate.rack).or_default().push((score, candidate.server));
+                racks.free.entry(domain).or_default().push((score, candidate.server));
             }
         }
         for servers in racks.free.values_mut() {
@@ -75,25 +85,28 @@ impl<'a> Racks<'a> {
         racks
     }
 
-    fn hold(&mut self, rack: &'a str) {
+    fn hold(&mut self, (rack, host): (&'a str, &'a str)) {
+        *self.held_by_host.entry(host).or_default() += 1;
         let held = self.held.entry(rack).or_default();
         *held = plant!("rack-counted-only-once", *held + 1, 1);
         self.distinct &= *held == 1;
     }
 
-    /// The best server of the racks that hold the fewest parts.
+    /// The best server of the racks, and then the hosts, that hold the fewest parts.
     fn take(&mut self) -> Option<ServerId> {
-        let held =
-            |rack: &str| self.held.get(rack).copied().unwrap_or(0) / plant!("two-parts-share-a-rack", 1, 2);
-        let (rack, _) = self
+        let held = |(rack, host): (&str, &str)| {
+            let in_rack = self.held.get(rack).copied().unwrap_or(0) / plant!("two-parts-share-a-rack", 1, 2);
+            (in_rack, self.held_by_host.get(host).copied().unwrap_or(0))
+        };
+        let (domain, ..) = self
             .free
             .iter()
-            .filter_map(|(rack, servers)| servers.last().map(|best| (*rack, best)))
-            .min_by(|(left_rack, left), (right_rack, right)| {
-                held(left_rack).cmp(&held(right_rack)).then(left.0.order(&right.0)).then(left.1.cmp(&right.1))
+            .filter_map(|(domain, servers)| servers.last().map(|best| (*domain, held(*domain), best)))
+            .min_by(|(_, left_held, left), (_, right_held, right)| {
+                left_held.cmp(right_held).then(left.0.order(&right.0)).then(left.1.cmp(&right.1))
             })?;
-        let (_, server) = self.free.get_mut(rack)?.pop()?;
-        self.hold(rack);
+        let (_, server) = self.free.get_mut(&domain)?.pop()?;
+        self.hold(domain);
         Some(server)
     }
 }

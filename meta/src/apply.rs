@@ -12,6 +12,7 @@ mod link;
 mod lock;
 mod maintenance;
 mod rename;
+mod server_mode;
 mod unlink;
 mod xattr;
 
@@ -90,6 +91,7 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
             maintenance::register(state, *server, address, rack)
         }
         CommandKind::RetireServer { server } => maintenance::retire(state, *server),
+        CommandKind::ServerMode { server, change } => server_mode::change(state, *server, *change),
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
         CommandKind::MovePart { slice, index, source, target } => {
             maintenance::move_part(state, *slice, *index, *source, *target)

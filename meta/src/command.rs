@@ -3,11 +3,13 @@
 
 mod codec;
 mod level;
+mod server_mode;
 
 #[cfg(test)]
 mod tests;
 
 pub use codec::{DecodeError, FORMAT};
+pub use server_mode::ModeChange;
 
 use crate::state::Nonce;
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
@@ -85,9 +87,14 @@ pub enum CommandKind {
         address: Box<str>,
         rack: Box<str>,
     },
-    /// Removes a chunk server permanently.
+    /// Removes a chunk server's registration. No server proposes it: [`ModeChange::Retire`] also bars the number.
     RetireServer {
         server: ServerId,
+    },
+    /// Drains, maintains or retires a chunk server.
+    ServerMode {
+        server: ServerId,
+        change: ModeChange,
     },
     /// Drops garbage slices whose parts were deleted wherever possible.
     ForgetSlices {

@@ -10,11 +10,12 @@ mod walk;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
 use crate::registry::{Registry, ServerLiveness};
-use crate::state::State;
+use crate::repair::{DrainCounter, DrainCounts};
+use crate::state::{Drain, State};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SliceHealth {
@@ -41,15 +42,24 @@ pub struct HealthView {
     now: Instant,
     servers: BTreeMap<ServerId, ServerLiveness>,
     alive: usize,
+    /// The servers that count as silent only because they are in maintenance.
+    away: BTreeSet<ServerId>,
+    drains: DrainCounter,
 }
 
 impl HealthView {
     /// Returns `None` while a new leader waits for a first heartbeat. It cannot judge that server's parts yet.
     pub fn new(state: &State, registry: Registry, now: Instant) -> Option<Self> {
         let known = |(server, _)| Some((server, registry.known_liveness(server, now)?));
-        let servers: BTreeMap<_, _> = state.chunk_servers().map(known).collect::<Option<_>>()?;
+        let mut servers: BTreeMap<_, _> = state.chunk_servers().map(known).collect::<Option<_>>()?;
+        let mut away = BTreeSet::new();
+        for (server, liveness) in &mut servers {
+            let shown = liveness.during(state.server_mode(*server));
+            away.extend((std::mem::replace(liveness, shown) != shown).then_some(*server));
+        }
         let alive = servers.values().filter(|liveness| **liveness == ServerLiveness::Alive).count();
-        Some(Self { registry, now, servers, alive })
+        let drains = DrainCounter::new(state, &registry, now);
+        Some(Self { registry, now, servers, alive, away, drains })
     }
 
     /// The servers of the parts that are not known to be damaged.
@@ -70,6 +80,14 @@ impl HealthView {
             }
         }
         (usable, silent)
+    }
+
+    /// How many parts of a readable slice repair rebuilds.
+    fn parts_to_rebuild(&self, info: &SliceInfo) -> usize {
+        let ((usable, silent), needed) = (self.parts(info), usize::from(info.class.data()));
+        let away = self.intact(info).filter(|server| self.away.contains(server)).count();
+        let cannot_wait = away > 0 && usable + silent - away == needed;
+        (info.parts.len() - usable - silent).max(usize::from(cannot_wait))
     }
 
     /// An inline slice has no parts, and is complete.
@@ -101,40 +119,49 @@ pub struct HealthCounts {
     pub lost: u64,
 }
 
-impl HealthCounts {
-    fn add(&mut self, view: &HealthView, info: &SliceInfo) {
-        self.live += 1;
-        match view.health(info) {
-            SliceHealth::Complete => {}
-            SliceHealth::Unavailable => self.unavailable += 1,
-            SliceHealth::Lost => self.lost += 1,
-            health @ (SliceHealth::UnderReplicated | SliceHealth::AtRisk) => {
-                let (usable, silent) = view.parts(info);
-                let is_repairing = usable + silent < info.parts.len();
-                self.under_replicated += 1;
-                self.at_risk += u64::from(health == SliceHealth::AtRisk);
-                self.repairing += u64::from(is_repairing);
-                self.short_of_servers += u64::from(is_repairing && info.parts.len() > view.alive);
-            }
-        }
-    }
-}
-
 /// The counts of one pass over the slices.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HealthPass {
     pub counts: HealthCounts,
     /// The parts that were taken to be intact, by server. A server that stores fewer has lost some unnoticed.
     pub parts: BTreeMap<ServerId, u64>,
+    /// The parts that repair can rebuild.
+    pub rebuilds: u64,
+    /// The draining servers that have parts.
+    pub drains: BTreeMap<ServerId, DrainCounts>,
     pub begun: Instant,
 }
 
-/// Counts all slices in batches. It discards its counts when the term or a server's liveness changes, so it never
-/// returns counts from before a failure.
+impl HealthPass {
+    fn add(&mut self, view: &HealthView, info: &SliceInfo) {
+        let (counts, health) = (&mut self.counts, view.health(info));
+        counts.live += 1;
+        match health {
+            SliceHealth::Complete => {}
+            SliceHealth::Unavailable => counts.unavailable += 1,
+            SliceHealth::Lost => counts.lost += 1,
+            SliceHealth::UnderReplicated | SliceHealth::AtRisk => {
+                let (rebuilds, (usable, _)) = (view.parts_to_rebuild(info), view.parts(info));
+                let possible = rebuilds.min(view.alive.saturating_sub(usable));
+                counts.under_replicated += 1;
+                counts.at_risk += u64::from(health == SliceHealth::AtRisk);
+                counts.repairing += u64::from(rebuilds > 0);
+                counts.short_of_servers += u64::from(possible < rebuilds);
+                self.rebuilds += possible as u64;
+            }
+        }
+        view.intact(info).for_each(|server| *self.parts.entry(server).or_default() += 1);
+        view.drains.add(&mut self.drains, info, !health.is_unreadable());
+    }
+}
+
+/// Counts all slices in batches. It discards its counts when the term, a server's liveness or a drain changes, so it
+/// never returns counts from before a failure.
 #[derive(Default)]
 pub struct HealthCounter {
     term: u64,
     servers: BTreeMap<ServerId, ServerLiveness>,
+    drains: BTreeMap<ServerId, Drain>,
     /// The pass under way, and its next slice.
     current: Option<(HealthPass, SliceId)>,
     complete: Option<HealthPass>,
@@ -143,16 +170,17 @@ pub struct HealthCounter {
 impl HealthCounter {
     /// Counts up to `slices_max` more slices. Returns the last complete pass, if it is still valid.
     pub fn advance(&mut self, state: &State, view: &HealthView, slices_max: usize) -> Option<HealthPass> {
-        if self.term != view.registry.term() || self.servers != view.servers {
-            *self = Self { term: view.registry.term(), servers: view.servers.clone(), ..Self::default() };
+        if self.term != view.registry.term()
+            || self.servers != view.servers
+            || self.drains != view.drains.drains
+        {
+            let (servers, drains) = (view.servers.clone(), view.drains.drains.clone());
+            *self = Self { term: view.registry.term(), servers, drains, ..Self::default() };
         }
         let (pass, from) = self.current.take().unzip();
         let mut pass = pass.unwrap_or(HealthPass { begun: view.now, ..HealthPass::default() });
         let mut slices = state.slices_from(from);
-        for info in slices.by_ref().take(slices_max) {
-            pass.counts.add(view, &info);
-            view.intact(&info).for_each(|server| *pass.parts.entry(server).or_default() += 1);
-        }
+        slices.by_ref().take(slices_max).for_each(|info| pass.add(view, &info));
         match slices.next() {
             Some(next) => self.current = Some((pass, next.slice)),
             None => self.complete = Some(pass),

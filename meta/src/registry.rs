@@ -4,6 +4,7 @@
 //!
 //! Pure: the time is an argument.
 
+use crate::state::{Maintenance, ServerMode, State};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -51,6 +52,13 @@ pub enum ServerLiveness {
     Lost,
 }
 
+impl ServerLiveness {
+    /// The liveness that operators see. A server in maintenance does not count as lost.
+    pub fn during(self, mode: ServerMode) -> Self {
+        if mode.maintenance.is_some() { self.min(Self::Silent) } else { self }
+    }
+}
+
 /// A server's disk space, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ServerSpace {
@@ -80,6 +88,8 @@ pub struct Registry {
     /// Damaged parts of slices that have too few healthy parts, unless a lost server returns. They have their
     /// own limit: a lost disk may hold millions of them, and repair of other slices must continue.
     beyond_repair: BTreeMap<(PartId, ServerId), u64>,
+    /// When this leader first saw the current maintenance record of each server, by the record's log index.
+    maintenance_seen: BTreeMap<ServerId, (u64, Instant)>,
 }
 
 impl Registry {
@@ -204,6 +214,39 @@ impl Registry {
     /// Is this leader so new that a live server may not have reported to it yet?
     pub fn awaits_first_heartbeats(&self, now: Instant) -> bool {
         now.since(self.started) < self.config.silent_after
+    }
+
+    /// Starts the clock of each maintenance record that is new to this leader.
+    pub fn observe_maintenance(&mut self, state: &State, now: Instant) {
+        self.maintenance_seen.retain(|server, _| state.chunk_server(*server).is_some());
+        for (server, mode) in state.server_modes() {
+            let Some(Maintenance { since, .. }) = mode.maintenance else { continue };
+            let seen = self.maintenance_seen.entry(server).or_insert((since, now));
+            if seen.0 < since {
+                *seen = (since, now);
+            }
+        }
+    }
+
+    /// The rest of a maintenance period on this leader's clock.
+    pub fn maintenance_left(&self, server: ServerId, record: Maintenance, now: Instant) -> Duration {
+        let seen = self.maintenance_seen.get(&server).filter(|(since, _)| *since == record.since);
+        let start = seen.map_or(now, |(_, at)| plant!("maintenance-counts-from-election", *at, self.started));
+        Duration::from_millis(record.left_ms).saturating_sub(now.since(start))
+    }
+
+    /// The maintenance periods whose rest the log must record: those that are over, and each other one after every
+    /// `lost_after`. So a change of leader prolongs a period by little more than that.
+    pub fn countdowns(&self, state: &State, now: Instant) -> Vec<(ServerId, Maintenance)> {
+        let due = state.server_modes().filter_map(|(server, mode)| {
+            let record = mode.maintenance?;
+            let left_ms = self.maintenance_left(server, record, now).as_millis() as u64;
+            let is_due =
+                left_ms == 0 || Duration::from_millis(record.left_ms - left_ms) >= self.config.lost_after;
+            plant!("maintenance-never-ends", is_due, false)
+                .then_some((server, Maintenance { left_ms, ..record }))
+        });
+        due.collect()
     }
 
     pub fn space(&self, server: ServerId) -> ServerSpace {

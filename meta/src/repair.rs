@@ -1,29 +1,34 @@
 //! Plans repairs: which parts to rebuild, from which sources, and where. A part needs repair if it is
 //! damaged, its server is lost, or it never had a server. Slices with the least remaining redundancy come
-//! first. Rebalancing healthy slices across racks, as after a rack outage, comes last.
+//! first. Then parts leave draining servers. Rebalancing healthy slices across racks, as after a rack outage,
+//! comes last. A part on a server in maintenance is rebuilt only if its slice cannot bear another loss.
 //!
 //! Pure: it reads the state and the registry and returns orders. The maintenance loop executes them and
 //! commits each new location by compare-and-swap, so a stale order is harmless.
 
+mod drain;
 mod failures;
 mod pass;
+mod speed;
 mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use drain::{DrainCounter, DrainCounts, StillNeeded, check_retirement};
 pub use failures::Failures;
 pub use pass::RepairPass;
+pub use speed::RepairSpeed;
 
 use crate::registry::{Registry, ServerLiveness};
 use crate::state::State;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::placement::Candidate;
-use mooseng_core::plant;
+use mooseng_core::placement::{Candidate, host_of};
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use targets::Targets;
+use targets::{Candidates, Targets};
 
 /// Min free space that a target must report: one segment of the default length. With less, its store may
 /// refuse small parts. [`Failures`] covers servers with longer segments.
@@ -37,7 +42,9 @@ pub enum Reason {
     Missing,
     /// Too few parts are fully intact. The rebuild combines their intact leaves, as a client's read does.
     Damaged,
-    /// The slice is healthy, but too many of its parts are in one rack.
+    /// The slice is healthy, but the part is on a draining server.
+    Draining,
+    /// The slice is healthy, but too many of its parts are in one rack or on one host.
     Crowded,
 }
 
@@ -131,7 +138,7 @@ pub fn plan(
     slices_max: usize,
 ) -> RepairPlan {
     let view = View { state, registry, now };
-    let mut plan = scan(view, &Targets::new(view.candidates(), failures), from, slices_max);
+    let mut plan = scan(view, &Targets::new(view.candidates(), failures, now), from, slices_max);
     plan.orders.sort_by_cached_key(|order| (failures.urgency(order), order.slice.slice, order.index));
     plan
 }
@@ -144,7 +151,12 @@ pub fn count(
     from: Option<SliceId>,
     slices_max: usize,
 ) -> RepairPlan {
-    scan(View { state, registry, now }, &Targets::new(Vec::new(), &Failures::default()), from, slices_max)
+    scan(
+        View { state, registry, now },
+        &Targets::new(Candidates::default(), &Failures::default(), now),
+        from,
+        slices_max,
+    )
 }
 
 fn scan(view: View<'_>, targets: &Targets<'_>, from: Option<SliceId>, slices_max: usize) -> RepairPlan {
@@ -158,10 +170,11 @@ fn scan(view: View<'_>, targets: &Targets<'_>, from: Option<SliceId>, slices_max
     plan
 }
 
-/// The registered servers that are lost.
+/// The servers that are lost or retired.
 pub fn lost_servers(state: &State, registry: &Registry, now: Instant) -> BTreeSet<ServerId> {
     let servers = state.chunk_servers().map(|(server, _)| server);
-    servers.filter(|server| registry.liveness(*server, now) == ServerLiveness::Lost).collect()
+    let lost = servers.filter(|server| registry.liveness(*server, now) == ServerLiveness::Lost);
+    lost.chain(state.server_modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server)).collect()
 }
 
 /// Records that a part is damaged or missing on its assigned server.
@@ -182,7 +195,8 @@ pub fn note_damaged(state: &State, registry: &mut Registry, now: Instant, part: 
 pub fn forget_lost(state: &State, registry: &Registry, now: Instant, info: &mut SliceInfo) {
     let view = View { state, registry, now };
     for server in &mut info.parts {
-        *server = server.filter(|server| view.liveness(*server) != ServerLiveness::Lost);
+        *server =
+            server.filter(|server| view.liveness(*server) != ServerLiveness::Lost || view.is_away(*server));
     }
 }
 
@@ -203,14 +217,32 @@ impl View<'_> {
         }
     }
 
-    /// All registered servers as placement candidates.
-    fn candidates(&self) -> Vec<Candidate> {
-        let each = self.state.chunk_servers().map(|(server, record)| {
+    /// Would the server be lost if it were not in maintenance?
+    fn is_away(&self, server: ServerId) -> bool {
+        let is_maintained = self.state.server_mode(server).maintenance.is_some();
+        is_maintained
+            && self.liveness(server) == ServerLiveness::Lost
+            && plant!("maintenance-ignored", true, false)
+    }
+
+    fn candidates(&self) -> Candidates {
+        let mut all = Candidates::default();
+        for (server, record) in self.state.chunk_servers() {
             let space = self.registry.space(server);
-            let usable = self.liveness(server) == ServerLiveness::Alive && space.free >= FREE_BYTES_MIN;
-            Candidate { server, rack: (*record.rack).into(), weight: space.total, usable }
-        });
-        each.collect()
+            let mut usable = self.liveness(server) == ServerLiveness::Alive && space.free >= FREE_BYTES_MIN;
+            if usable && self.state.server_mode(server).is_draining() {
+                all.last_resort.insert(server);
+                usable = false;
+            }
+            let (rack, host) = ((*record.rack).into(), host_of(&record.address).into());
+            all.servers.push(Candidate { server, rack, host, weight: space.total, usable });
+        }
+        all
+    }
+
+    /// Those of these parts whose servers are alive.
+    fn readable(&self, parts: &[(u8, ServerId)]) -> Vec<(u8, ServerId)> {
+        parts.iter().copied().filter(|(_, server)| self.liveness(*server) == ServerLiveness::Alive).collect()
     }
 
     /// The parts of a slice that are neither on a lost server nor known to be damaged.
@@ -228,23 +260,42 @@ fn assigned_parts(info: &SliceInfo) -> impl Iterator<Item = (u8, ServerId)> {
     (0..).zip(&info.parts).filter_map(|(index, server)| Some((index, (*server)?)))
 }
 
-fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) {
-    let healthy = view.healthy(info);
+/// The index and server of each part to rebuild, and the servers in maintenance whose parts are left alone.
+fn missing_parts(
+    info: &SliceInfo,
+    healthy: &[(u8, ServerId)],
+    view: View<'_>,
+) -> (Vec<(u8, Option<ServerId>)>, Vec<ServerId>) {
     let missing = (0..).zip(info.parts.iter().copied()).filter(|(index, server)| {
         let is_healthy = healthy.iter().any(|(other, _)| other == index);
         !is_healthy && (server.is_some() || plant!("deficit-never-repaired", true, false))
     });
-    let missing: Vec<(u8, Option<ServerId>)> = missing.collect();
+    let (mut away, mut missing): (Vec<_>, Vec<_>) = missing.partition(|&(index, server)| {
+        let part = PartId { slice: info.slice, index };
+        server.is_some_and(|server| view.is_away(server) && !view.registry.is_damaged(part, server))
+    });
+    // One rebuilt part is enough to bear another loss.
+    if missing.is_empty() && !away.is_empty() && healthy.len() == usize::from(info.class.data()) {
+        probe!("a slice cannot wait for the end of maintenance");
+        plant!("maintenance-leaves-slices-at-risk", missing.extend(away.pop()), ());
+    }
+    (missing, away.into_iter().filter_map(|(_, server)| server).collect())
+}
+
+fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) {
+    let healthy = view.healthy(info);
+    let (missing, away) = missing_parts(info, &healthy, view);
     plan.counts.live += 1;
     let data = info.class.data();
-    let readable =
-        healthy.iter().copied().filter(|(_, server)| view.liveness(*server) == ServerLiveness::Alive);
-    let from: Vec<(u8, ServerId)> = readable.collect();
-    let is_unavailable = from.len() < usize::from(data) && healthy.len() >= usize::from(data);
+    let from = view.readable(&healthy);
+    let is_lost = healthy.len() + away.len() < usize::from(data);
+    let is_unavailable = from.len() < usize::from(data) && !is_lost;
     let is_unavailable = is_unavailable && !view.registry.awaits_first_heartbeats(view.now);
     plan.counts.unavailable += u64::from(plant!("silent-servers-count-as-readable", is_unavailable, false));
     if missing.is_empty() {
-        if from.len() == info.parts.len()
+        if let Some(order) = drain::order(info, &from, view.state, targets) {
+            plan.orders.push(order);
+        } else if from.len() == info.parts.len()
             && let Some((index, source, target)) = targets.spread(info, &from)
         {
             let (reason, spare, slice) = (Reason::Crowded, info.class.parity(), info.clone());
@@ -253,8 +304,8 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
         return;
     }
     if healthy.len() < usize::from(data) {
-        plan.counts.lost += 1;
-        plan.lost.push(info.slice);
+        plan.counts.lost += u64::from(is_lost);
+        plan.lost.extend(is_lost.then_some(info.slice));
         plan.orders.extend(salvage(info, view, targets));
         return;
     }
@@ -264,7 +315,7 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
         return;
     }
     let spare = healthy.len() as u8 - data;
-    let mut taken: Vec<ServerId> = healthy.iter().map(|(_, server)| *server).collect();
+    let mut taken: Vec<ServerId> = healthy.iter().map(|(_, server)| *server).chain(away).collect();
     let former: Vec<ServerId> = missing.iter().filter_map(|(_, server)| *server).collect();
     for (index, source) in missing {
         let former: &[ServerId] = plant!("target-holds-another-damaged-part", &former, source.as_slice());

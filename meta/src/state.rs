@@ -18,6 +18,7 @@ mod inode;
 mod lock;
 mod orphan;
 mod record;
+mod server_mode;
 mod session;
 mod slice;
 mod table;
@@ -41,6 +42,7 @@ pub(crate) use inode::{Inode, MODE_MASK};
 pub(crate) use lock::{LockRecord, LockTable};
 pub(crate) use orphan::Orphan;
 pub(crate) use record::{Reader, Sink, StateRecord};
+pub use server_mode::{Drain, Maintenance, ServerMode};
 pub use session::Nonce;
 pub(crate) use session::{
     AllocatedReplica, AnswerKey, CachedOutcome, CachedReply, CachingSession, Counter, SessionRecord,
@@ -88,6 +90,8 @@ tables::state! {
         locks: LockTable = BASE,
         /// The bytes of live slices that are not on chunk servers yet.
         inline: StateTable<Inline> = BASE,
+        /// The chunk servers that are draining, in maintenance or retired.
+        server_modes: StateTable<ServerMode> = HOSTS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -9,7 +9,7 @@ mod op;
 mod outcome;
 mod table;
 
-pub use data::{DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, server, slice};
+pub use data::{DAMAGE_SLICES_MAX, DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, server, slice};
 pub use field::{Malformed, NONCE_BYTES, count, inode, inodes, nonce, required, session, sessions, slot};
 pub use op::{access, caller, write_caller};
 

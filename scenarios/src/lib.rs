@@ -26,9 +26,10 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `idle`: one scene on a cluster that is otherwise idle.
 /// - `repairs`: `stripes` or `cluster`, with tiny limits for repair.
 /// - `outages`: one scene on the data path, with no chunk server to spare.
+/// - `drains`: an operator drains, maintains and retires chunk servers.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 16] = [
+pub const SCENARIOS: [&str; 17] = [
     "swarm",
     "cluster",
     "mounts",
@@ -42,6 +43,7 @@ pub const SCENARIOS: [&str; 16] = [
     "idle",
     "repairs",
     "outages",
+    "drains",
     "probes",
     "beyond",
     "cluster-beyond",
@@ -64,6 +66,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "idle" => Plan::idle(seed),
         "repairs" => Plan::repairs(seed),
         "outages" => Plan::outages(seed),
+        "drains" => Plan::drains(seed),
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }

@@ -195,6 +195,8 @@ pub struct Committed {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CommitLog {
     entries: BTreeMap<u64, Committed>,
+    /// Outcomes that were reported before their entries.
+    outcomes: BTreeMap<u64, Outcome>,
 }
 
 impl CommitLog {
@@ -208,9 +210,14 @@ impl CommitLog {
             return Err(Box::new(known.clone()));
         }
         if known.outcome.is_none() {
-            known.outcome.clone_from(&entry.outcome);
+            known.outcome = self.outcomes.remove(&index).or_else(|| entry.outcome.clone());
         }
         Ok(())
+    }
+
+    /// Records the outcome of the entry that is being applied.
+    pub fn report_outcome(&mut self, index: u64, outcome: &Outcome) {
+        self.outcomes.insert(index, outcome.clone());
     }
 
     pub fn get(&self, index: u64) -> Option<&Committed> {

@@ -145,11 +145,12 @@ impl<E: Env> Announcer<E> {
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
     }
 
-    /// The space available for parts. Zero if the disk cannot be queried.
+    /// The space available for parts. Zero if the disk cannot be queried, or refuses writes.
     async fn space(&self) -> DiskSpace {
         let Ok(DiskSpace { total, free }) = self.server.store.space().await else {
             return DiskSpace { total: 0, free: 0 };
         };
+        let free = if self.server.write_error().is_some() { 0 } else { free };
         DiskSpace { total, free: free.saturating_sub(self.server.config.store.free_bytes_min) }
     }
 

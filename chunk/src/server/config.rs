@@ -39,6 +39,8 @@ pub struct ChunkServerConfig {
     pub scrub_bytes_per_second: u64,
     pub scrub_pause: Duration,
     pub compact_pause: Duration,
+    /// The pause between two checks that the disk accepts new files; `None` disables them.
+    pub write_check_pause: Option<Duration>,
     /// Max bytes that rebuilds on this server read per second.
     pub repair_bytes_per_second: u64,
     /// Leaves of each part that a rebuild holds in memory at once.
@@ -67,6 +69,7 @@ impl ChunkServerConfig {
             scrub_bytes_per_second: 16 << 20,
             scrub_pause: Duration::from_secs(3_600),
             compact_pause: Duration::from_secs(5),
+            write_check_pause: Some(Duration::from_secs(5)),
             repair_bytes_per_second: 100 << 20,
             rebuild_window_leaves: NonZeroU16::new(256).expect("256 is not 0"),
             source_timeout: Duration::from_secs(10),

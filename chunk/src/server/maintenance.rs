@@ -1,12 +1,13 @@
-//! Background tasks: rate-limited scrubbing, segment compaction, and expiry of idle uploads. None of them
-//! decides that a part is garbage. Every loop pauses between rounds, regardless of the configuration.
+//! Background tasks: rate-limited scrubbing, segment compaction, expiry of idle uploads, and a check that the disk
+//! is writable. None of them decides that a part is garbage. Every loop pauses between rounds, regardless of the
+//! configuration.
 
 use super::{ChunkShared, is_fatal};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, DiskError, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::probe;
-use mooseng_storage::StoreError;
 use mooseng_storage::store::Health;
+use mooseng_storage::{StorageError, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -88,11 +89,35 @@ pub(super) async fn expire_uploads<E: Env>(server: Arc<ChunkShared<E>>) {
     }
 }
 
+/// Finds out whether the disk refuses new files although it has free space, as when it is read-only or out of inodes.
+/// The server then reports no free space, so that it gets no new parts.
+pub(super) async fn check_writes<E: Env>(server: Arc<ChunkShared<E>>, pause: Duration) {
+    loop {
+        let created = async { server.store.upload().await?.discard().await };
+        let error = match created.await {
+            Ok(()) => None,
+            Err(error) if is_fatal(&error) => return,
+            Err(StoreError::NoSpace) => {
+                let has_space = |space: DiskSpace| space.free > server.config.store.free_bytes_min;
+                server.store.space().await.is_ok_and(has_space).then(|| "out of inodes or quota".to_owned())
+            }
+            // The file's name differs each time.
+            Err(StoreError::Storage(StorageError::Disk(DiskError::Io { what, .. }))) => Some(what),
+            Err(error) => Some(error.to_string()),
+        };
+        if std::mem::replace(&mut *server.write_error(), error.clone()) != error {
+            server.env.note(Event::Note(match error {
+                Some(error) => format!("the disk refuses writes ({error}); this server takes no new parts"),
+                None => "the disk no longer refuses writes".to_owned(),
+            }));
+        }
+        sleep(&server.env, pause.max(PAUSE_MIN)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::env::DiskError;
-    use mooseng_storage::StorageError;
 
     /// Otherwise nothing is scrubbed until the next restart.
     #[test]

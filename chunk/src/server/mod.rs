@@ -44,6 +44,8 @@ struct ChunkShared<E: Env> {
     rebuilt: Mutex<RecentRebuilds>,
     /// Chosen at random at each start.
     incarnation: u64,
+    /// Why the disk refused a new file at the last check.
+    write_error: Mutex<Option<String>>,
     scrubs: AtomicU64,
     scrubbed_bytes: AtomicU64,
 }
@@ -51,6 +53,10 @@ struct ChunkShared<E: Env> {
 impl<E: Env> ChunkShared<E> {
     fn rebuilt(&self) -> MutexGuard<'_, RecentRebuilds> {
         self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write_error(&self) -> MutexGuard<'_, Option<String>> {
+        self.write_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -77,6 +83,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
         uploads,
         rebuilt: Mutex::default(),
         incarnation,
+        write_error: Mutex::default(),
         scrubs: AtomicU64::new(0),
         scrubbed_bytes: AtomicU64::new(0),
     });
@@ -84,6 +91,9 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     env.spawn("scrub", maintenance::scrub(server.clone()));
     env.spawn("compact", maintenance::compact(server.clone()));
     env.spawn("expire uploads", maintenance::expire_uploads(server.clone()));
+    if let Some(pause) = server.config.write_check_pause {
+        env.spawn("check writes", maintenance::check_writes(server.clone(), pause));
+    }
     let admission = rpc::Admission::new(&rpc_config);
     rpc::serve(env, listener, ChunkHandler::new(service::ChunkService { server }), rpc_config, admission)
         .await;

@@ -285,6 +285,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
             bytes: usage.bytes,
             damaged: usage.damaged,
             uploads: uploads.len() as u64,
+            write_error: self.server.write_error().clone().unwrap_or_default(),
             scrubs: scrubs.load(Ordering::Relaxed),
             scrubbed_bytes: scrubbed_bytes.load(Ordering::Relaxed),
         })

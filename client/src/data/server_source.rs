@@ -30,6 +30,7 @@ fn chunk_server(status: ChunkServerStatus) -> Option<ListedServer> {
         free: status.free,
         disk: status.disk,
         alive,
+        draining: status.draining,
     })
 }
 
@@ -47,6 +48,7 @@ mod tests {
             free: 4,
             liveness: liveness.into(),
             disk: 3,
+            draining: false,
         };
         let alive = chunk_server(status(1, "c:1", ChunkServerLiveness::Alive)).unwrap();
         assert_eq!((alive.server, alive.alive, alive.disk), (ServerId(1), true, 3));

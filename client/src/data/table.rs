@@ -3,7 +3,8 @@
 
 use mooseng_core::env::Address;
 use mooseng_core::id::{ServerId, SliceId};
-use mooseng_core::placement::Candidate;
+use mooseng_core::placement::{Candidate, host_of};
+use mooseng_core::plant;
 use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ pub struct ListedServer {
     /// Identifies the file system that `total` and `free` describe; 0: not shared with another server.
     pub disk: u64,
     pub alive: bool,
+    pub draining: bool,
 }
 
 impl ListedServer {
@@ -62,20 +64,27 @@ impl ServerTable {
         self.servers.get(&server).map(|info| &info.address)
     }
 
-    /// Placement candidates for `parts` parts. Unhealthy servers are usable only if there are too few others.
+    /// Placement candidates for `parts` parts. Draining servers, and then unhealthy ones, are usable only if there are
+    /// too few others.
     pub(super) fn candidates(&self, parts: usize, now: Instant) -> Vec<Candidate> {
         // Unknown capacity counts as the largest.
         let heaviest = self.servers.values().map(|info| info.total).max().unwrap_or(0).max(1);
         let candidate = |info: &ListedServer| Candidate {
             server: info.server,
             rack: info.rack.clone(),
+            host: host_of(info.address.as_str()).into(),
             weight: if info.total == 0 { heaviest } else { info.total },
             usable: info.alive && info.has_space() && !self.is_suspect(info.server, now),
         };
         let mut candidates: Vec<Candidate> = self.servers.values().map(candidate).collect();
-        if candidates.iter().filter(|candidate| candidate.usable).count() < parts {
-            for candidate in &mut candidates {
-                candidate.usable = self.servers[&candidate.server].has_space();
+        let usable =
+            || candidates.iter().zip(self.servers.values()).filter(|(candidate, _)| candidate.usable);
+        let (healthy, staying) = (usable().count(), usable().filter(|(_, info)| !info.draining).count());
+        for (candidate, info) in candidates.iter_mut().zip(self.servers.values()) {
+            if healthy < parts {
+                candidate.usable = info.has_space();
+            } else if info.draining && staying >= parts {
+                plant!("client-writes-to-draining-server", candidate.usable = false, ());
             }
         }
         candidates
@@ -161,6 +170,7 @@ mod tests {
             free: 1 << 39,
             disk: 0,
             alive: true,
+            draining: false,
         }
     }
 
@@ -199,6 +209,16 @@ mod tests {
         let mut table = ServerTable::default();
         table.update(servers);
         assert_eq!(usable(&table, 3, at(0)), [2, 3]);
+    }
+
+    #[test]
+    fn a_draining_server_is_used_only_for_full_redundancy() {
+        let mut servers: Vec<ListedServer> = (1..=4).map(server).collect();
+        (servers[0].draining, servers[1].alive) = (true, false);
+        let mut table = ServerTable::default();
+        table.update(servers);
+        assert_eq!(usable(&table, 2, at(0)), [3, 4]);
+        assert_eq!(usable(&table, 3, at(0)), [1, 3, 4]);
     }
 
     /// A new leader has no disk usage reports yet.

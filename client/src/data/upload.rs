@@ -171,6 +171,7 @@ mod tests {
         let candidate = |server| Candidate {
             server: ServerId(server),
             rack: format!("rack {}", server % 3).into(),
+            host: format!("host {server}").into(),
             weight: 1,
             usable: true,
         };

@@ -125,6 +125,9 @@ impl<E: Env> SharedFile<E> {
             FileError::SessionLost | FileError::Refused(Refusal::NotPending) => {
                 plant!("session-loss-drops-dirty-data", false, true)
             }
+            FileError::Refused(Refusal::ServerRetired) => {
+                plant!("write-to-retired-server-dropped", false, true)
+            }
             FileError::Refused(refusal) => *refusal != Refusal::TooManyPending,
             FileError::Fenced | FileError::TooLarge | FileError::Io { .. } => true,
         };
@@ -277,7 +280,9 @@ fn loss_cause(error: &FileError, retried_for: Duration) -> LossCause {
         | FileError::NoSpace { .. }
         | FileError::SessionLost
         | FileError::StoreFirst
-        | FileError::Refused(Refusal::NotPending | Refusal::TooManyPending) => LossCause::GaveUp(retried_for),
+        | FileError::Refused(Refusal::NotPending | Refusal::TooManyPending | Refusal::ServerRetired) => {
+            LossCause::GaveUp(retried_for)
+        }
         FileError::Refused(_) | FileError::TooLarge | FileError::Io { .. } => LossCause::Unexpected,
     }
 }

@@ -105,7 +105,7 @@ mod tests {
 
     fn server(number: u64, disk: u64, total: u64, free: u64) -> ListedServer {
         let (server, address) = (ServerId(number), Address::new("c:1"));
-        ListedServer { server, address, rack: "a".into(), total, free, disk, alive: true }
+        ListedServer { server, address, rack: "a".into(), total, free, disk, alive: true, draining: false }
     }
 
     #[test]

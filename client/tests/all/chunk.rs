@@ -188,6 +188,7 @@ pub(crate) fn listing(number: u64) -> ListedServer {
         free: 1 << 39,
         disk: 0,
         alive: true,
+        draining: false,
     }
 }
 

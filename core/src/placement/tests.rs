@@ -18,6 +18,7 @@ fn servers(racks: u64, each: u64) -> Vec<Candidate> {
         .map(|index| Candidate {
             server: ServerId(index + 1),
             rack: format!("rack {}", index % racks).into(),
+            host: format!("host {index}").into(),
             weight: 1 << 40,
             usable: true,
         })
@@ -153,5 +154,20 @@ fn fixed_point_log_matches_floating_point() {
         let exact = 64.0 - (word as f64 + 1.0).log2();
         let ours = negative_log2(word) as f64 / 4_294_967_296.0;
         assert!((exact - ours).abs() < 1e-6, "{word}: {exact} {ours}");
+    }
+}
+
+/// Three hosts with four disks each, in one rack.
+#[test]
+fn parts_share_a_host_only_if_they_must() {
+    let mut candidates = servers(1, 12);
+    let address = |server: ServerId| format!("[fd00::{}]:{}", server.0 % 3, 9_430 + server.0);
+    candidates.iter_mut().for_each(|one| one.host = host_of(&address(one.server)).into());
+    for (name, most) in [("copies=2", 1), ("copies=3", 1), ("ec=4+2", 2)] {
+        for number in 1..50 {
+            let servers = chosen(number, name, &candidates);
+            let on_host = |host| servers.iter().filter(|server| server.0 % 3 == host).count();
+            assert_eq!((0..3).map(on_host).max(), Some(most), "{name}: {servers:?}");
+        }
     }
 }

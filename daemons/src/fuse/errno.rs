@@ -40,9 +40,11 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::Deadlock => Errno::EDEADLK,
         // Internal to the protocol. Applications see these only if the client and the service are out of
         // sync.
-        Refusal::NotPending | Refusal::TooManyPending | Refusal::TooFragmented | Refusal::Conflict => {
-            Errno::EIO
-        }
+        Refusal::NotPending
+        | Refusal::TooManyPending
+        | Refusal::ServerRetired
+        | Refusal::TooFragmented
+        | Refusal::Conflict => Errno::EIO,
     }
 }
 

@@ -21,6 +21,9 @@ pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack:
     if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
         return Reply::Refused(Refusal::Invalid);
     }
+    if state.server_mode(server).is_retired {
+        plant!("retired-server-registers-again", return Reply::Refused(Refusal::ServerRetired), ());
+    }
     if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
         return Reply::Refused(Refusal::NoSpace);
     }
@@ -29,7 +32,7 @@ pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack:
     Reply::Done
 }
 
-/// Removes a chunk server. Its parts count as lost from now on.
+/// Removes a chunk server's registration. Its parts count as lost until it registers again.
 pub(super) fn retire(state: &mut State, server: ServerId) -> Reply {
     state.chunk_servers.remove(&server);
     Reply::Done
@@ -46,7 +49,7 @@ pub(super) fn forget(state: &mut State, slices: &[SliceId]) -> Reply {
 }
 
 /// Compare-and-swap on a part's location. Refused unless the part is on `source` and `target` holds no part
-/// of the slice.
+/// of the slice and is not retired.
 pub(super) fn move_part(
     state: &mut State,
     slice: SliceId,
@@ -63,6 +66,10 @@ pub(super) fn move_part(
         probe!("a part move fails its compare-and-swap");
         plant!("move-part-without-compare", return Reply::Refused(Refusal::Conflict), ());
     }
+    if target.is_some_and(|target| state.server_mode(target).is_retired) {
+        return Reply::Refused(Refusal::ServerRetired);
+    }
+    target.into_iter().for_each(|target| state.note_new_part(target));
     state.live.change(&slice, |live| live.servers.set(index, target));
     Reply::Done
 }

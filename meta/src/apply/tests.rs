@@ -10,6 +10,7 @@ mod permission;
 mod posix;
 mod random;
 mod script;
+mod server_mode;
 mod session;
 mod transcript;
 mod xattr;

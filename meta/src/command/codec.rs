@@ -1,7 +1,7 @@
 //! Encodes commands as the `CommandRecord` of `log.proto`. Decoding validates every field, because the bytes
 //! come from disk.
 
-use super::{Command, CommandKind};
+use super::{Command, CommandKind, ModeChange};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
 use mooseng_core::level::Level;
@@ -148,6 +148,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::RetireServer { server } => {
             Kind::RetireServer(proto::RetireServerCommand { server: server.0 })
         }
+        CommandKind::ServerMode { server, change } => Kind::ServerMode(change.encode(*server)),
         CommandKind::ForgetSlices { slices } => {
             let slices = slices.iter().map(|slice| slice.raw()).collect();
             Kind::ForgetSlices(proto::ForgetSlicesCommand { slices })
@@ -208,6 +209,10 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
             rack: register.rack.into(),
         },
         Kind::RetireServer(retire) => CommandKind::RetireServer { server: ServerId(retire.server) },
+        Kind::ServerMode(command) => {
+            let (server, change) = ModeChange::decode(command)?;
+            CommandKind::ServerMode { server, change }
+        }
         Kind::ForgetSlices(forget) => {
             let each = forget.slices.into_iter().map(|raw| slice("forget_slices.slices", raw));
             CommandKind::ForgetSlices { slices: each.collect::<Result<_, Malformed>>()? }

@@ -13,6 +13,7 @@ impl CommandKind {
             Self::Mutate { op, .. } => op_level(op),
             // The leader checks all servers before it proposes this.
             Self::RaiseLevel { .. } => Level::BASE,
+            Self::ServerMode { .. } => Level::HOSTS,
             Self::Noop
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }

@@ -124,6 +124,15 @@ fn every_kind() -> Vec<CommandKind> {
         CommandKind::ForgetSlices { slices: vec![slice] },
         CommandKind::MovePart { slice, index: 63, source: None, target: Some(ServerId(1)) },
     ];
+    let changes = [
+        super::ModeChange::Drain(crate::state::Drain::Off),
+        super::ModeChange::Drain(crate::state::Drain::IgnoreRacks),
+        super::ModeChange::Maintain { duration_ms: 0 },
+        super::ModeChange::CountDown(crate::state::Maintenance { since: 7, left_ms: 9 }),
+        super::ModeChange::Retire { checked: 7 },
+        super::ModeChange::RetireByForce,
+    ];
+    kinds.extend(changes.map(|change| CommandKind::ServerMode { server: ServerId(8), change }));
     kinds.extend(ops.map(mutate));
     kinds
 }

@@ -12,17 +12,40 @@ use std::time::Duration;
 
 /// How long a failure is remembered.
 const AGE_MAX: Duration = Duration::from_secs(300);
+/// The wait before an optional rebuild is tried again. It doubles with each failure, up to 256 s.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const DOUBLINGS_MAX: u32 = 8;
 /// Max failures remembered; the oldest are forgotten first.
 const FAILURES_MAX: usize = 65_536;
 /// A target that fails this many times in a row is avoided for every slice.
 const IN_A_ROW_MAX: u32 = 3;
 
+#[derive(Clone, Copy, Debug, Default)]
+struct Failure {
+    /// How many rounds have failed, and when the last one did.
+    rounds: u32,
+    at: Instant,
+}
+
+impl Failure {
+    fn repeat(&mut self, now: Instant) {
+        if self.rounds == 0 || self.at != now {
+            *self = Self { rounds: self.rounds.saturating_add(1), at: now };
+        }
+    }
+
+    fn is_backing_off(&self, now: Instant) -> bool {
+        let wait = BACKOFF_MIN * (1 << self.rounds.saturating_sub(1).min(DOUBLINGS_MAX));
+        now.since(self.at) < plant!("failed-move-waits-for-minutes", wait, AGE_MAX)
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Failures {
-    /// When a target last failed to rebuild a part of a slice.
-    slices: BTreeMap<(SliceId, ServerId), Instant>,
-    /// How many times in a row a target has failed, and when it last did.
-    targets: BTreeMap<ServerId, (u32, Instant)>,
+    /// The failures of a target to rebuild a part of a slice.
+    slices: BTreeMap<(SliceId, ServerId), Failure>,
+    /// How many orders in a row a target has failed.
+    targets: BTreeMap<ServerId, (u32, Failure)>,
 }
 
 impl Failures {
@@ -32,13 +55,14 @@ impl Failures {
         let with_result =
             |result: bool| orders.iter().zip(succeeded).filter(move |(_, succeeded)| **succeeded == result);
         for (order, _) in with_result(false) {
-            self.slices.insert((order.slice.slice, order.target), now);
+            self.slices.entry((order.slice.slice, order.target)).or_default().repeat(now);
             // The sources may be too damaged, which is not the target's fault.
             if order.reason == Reason::Damaged {
                 continue;
             }
-            let (in_a_row, last) = self.targets.entry(order.target).or_insert((0, now));
-            (*in_a_row, *last) = (in_a_row.saturating_add(1), now);
+            let (in_a_row, failure) = self.targets.entry(order.target).or_default();
+            *in_a_row = in_a_row.saturating_add(1);
+            failure.repeat(now);
         }
         // One success shows that a target works, even if other orders failed.
         for (order, _) in with_result(true) {
@@ -46,20 +70,28 @@ impl Failures {
         }
         // A round's failures have the same time, so each scan forgets a whole round.
         while self.slices.len() > FAILURES_MAX {
-            let oldest = self.slices.values().min().copied();
-            self.slices.retain(|_, at| Some(*at) != oldest);
+            let oldest = self.slices.values().map(|failure| failure.at).min();
+            self.slices.retain(|_, failure| Some(failure.at) != oldest);
         }
     }
 
     /// Forgets failures that are too old.
     pub fn expire(&mut self, now: Instant) {
-        plant!("failed-move-never-forgotten", self.slices.retain(|_, at| now.since(*at) < AGE_MAX), ());
-        self.targets.retain(|_, (_, last)| now.since(*last) < AGE_MAX);
+        self.slices.retain(|_, failure| now.since(failure.at) < AGE_MAX);
+        self.targets.retain(|_, (_, failure)| now.since(failure.at) < AGE_MAX);
     }
 
     /// Should another target be tried for this slice, if there is one?
     pub(super) fn avoid(&self, slice: SliceId, target: ServerId) -> bool {
         self.keeps_failing(target) || self.slices.contains_key(&(slice, target))
+    }
+
+    /// Must a move or a salvage wait before it tries this target again? Unlike a repair, it can afford to.
+    pub(super) fn is_backing_off(&self, slice: SliceId, target: ServerId, now: Instant) -> bool {
+        let of_target = self.targets.get(&target).filter(|_| self.keeps_failing(target));
+        let mut failures =
+            of_target.map(|(_, failure)| failure).into_iter().chain(self.slices.get(&(slice, target)));
+        failures.any(|failure| failure.is_backing_off(now))
     }
 
     /// Ranks an order. Those without a failure come first, those whose target keeps failing last.

@@ -1,27 +1,61 @@
-//! Chooses the target servers of repairs, and the parts that should move to another rack. Pure.
+//! Chooses the target servers of repairs and drains, and the parts that should move to another rack or host. Pure.
 
 use super::Failures;
 use mooseng_core::id::ServerId;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::placement::{Candidate, place};
 use mooseng_core::plant;
+use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The registered servers as targets, sorted by id. A draining server is not usable.
+#[derive(Default)]
+pub(super) struct Candidates {
+    pub(super) servers: Vec<Candidate>,
+    /// The draining servers that would be usable otherwise.
+    pub(super) last_resort: BTreeSet<ServerId>,
+}
+
+impl Candidates {
+    fn get(&self, server: ServerId) -> Option<&Candidate> {
+        let at = self.servers.binary_search_by_key(&server, |candidate| candidate.server).ok()?;
+        Some(&self.servers[at])
+    }
+
+    /// How many other parts of the slice the part on `source` would share its rack and its host with on `target`.
+    fn crowding(&self, info: &SliceInfo, source: ServerId, target: &Candidate) -> (usize, usize) {
+        let others = info.parts.iter().flatten().filter(|server| **server != source);
+        others.filter_map(|server| self.get(*server)).fold((0, 0), |(racks, hosts), other| {
+            (racks + usize::from(other.rack == target.rack), hosts + usize::from(other.host == target.host))
+        })
+    }
+
+    /// Is the slice spread at least as widely once its part has moved from `source` to `target`?
+    pub(super) fn keeps_spread(&self, info: &SliceInfo, source: ServerId, target: &Candidate) -> bool {
+        self.get(source)
+            .is_none_or(|own| self.crowding(info, source, target) <= self.crowding(info, source, own))
+    }
+}
+
 pub(super) struct Targets<'a> {
-    /// All registered servers, sorted by id.
-    servers: Vec<Candidate>,
-    /// The racks in which a server is usable.
+    pub(super) candidates: Candidates,
+    /// The racks and the hosts in which a server is usable.
     racks: BTreeSet<Arc<str>>,
+    hosts: BTreeSet<Arc<str>>,
     failures: &'a Failures,
+    now: Instant,
 }
 
 impl<'a> Targets<'a> {
-    pub(super) fn new(servers: Vec<Candidate>, failures: &'a Failures) -> Self {
-        assert!(servers.is_sorted_by_key(|candidate| candidate.server), "servers are sorted by id");
-        let usable = servers.iter().filter(|candidate| candidate.usable);
-        let racks = usable.map(|candidate| candidate.rack.clone()).collect();
-        Self { servers, racks, failures }
+    pub(super) fn new(candidates: Candidates, failures: &'a Failures, now: Instant) -> Self {
+        assert!(
+            candidates.servers.is_sorted_by_key(|candidate| candidate.server),
+            "servers are sorted by id"
+        );
+        let usable = candidates.servers.iter().filter(|candidate| candidate.usable);
+        let (racks, hosts) = usable.map(|candidate| (candidate.rack.clone(), candidate.host.clone())).unzip();
+        Self { candidates, racks, hosts, failures, now }
     }
 
     /// Picks the target for a missing part: never a server that holds another part (`taken`), and one that
@@ -33,31 +67,37 @@ impl<'a> Targets<'a> {
         taken: &[ServerId],
         former: &[ServerId],
     ) -> Option<ServerId> {
-        // A server that failed recently is better than none.
-        [true, false].into_iter().find_map(|avoid| {
+        // A server that failed recently is better than none, and so is one that is draining.
+        [(true, false), (false, false), (false, true)].into_iter().find_map(|(avoid, may_drain)| {
             let usable = |candidate: &Candidate| {
                 let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
-                candidate.usable && !(avoid && self.failures.avoid(info.slice, candidate.server))
+                let is_last_resort = self.candidates.last_resort.contains(&candidate.server)
+                    && plant!("repair-fills-draining-server", may_drain, true);
+                (candidate.usable || is_last_resort)
+                    && !(avoid && self.failures.avoid(info.slice, candidate.server))
             };
             let placed =
                 self.place(info, taken, |candidate| usable(candidate) && !former.contains(&candidate.server));
             // Fall back to the part's old server: its disk may have been replaced.
-            let same = || {
-                self.servers.iter().find(|candidate| Some(candidate.server) == source && usable(candidate))
-            };
+            let same = || self.candidates.get(source?).filter(|candidate| usable(candidate));
             placed.or_else(|| {
                 plant!("part-never-rebuilt-in-place", same(), None).map(|candidate| candidate.server)
             })
         })
     }
 
-    /// Chooses a part of a healthy slice that should move, and its target: from the rack with the most parts to
-    /// one with at least two fewer. Each move makes racks more even, so no part moves back and forth.
+    /// Chooses a part of a healthy slice that should move. Returns its index, its server and its target. Each move
+    /// makes racks more even, or else hosts, so no part moves back and forth.
     pub(super) fn spread(
         &self,
         info: &SliceInfo,
         parts: &[(u8, ServerId)],
     ) -> Option<(u8, ServerId, ServerId)> {
+        self.spread_racks(info, parts).or_else(|| self.spread_hosts(info, parts))
+    }
+
+    /// From the rack with the most parts to one with at least two fewer.
+    fn spread_racks(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(u8, ServerId, ServerId)> {
         let mut per_rack: BTreeMap<&str, usize> = BTreeMap::new();
         for (_, server) in parts {
             *per_rack.entry(self.rack(*server)?).or_default() += 1;
@@ -73,29 +113,42 @@ impl<'a> Targets<'a> {
         let is_crowded = |server| self.rack(server).and_then(|rack| per_rack.get(rack)) == Some(&most);
         let may_move = |server| is_crowded(server) || plant!("spread-moves-part-of-any-rack", false, true);
         let (index, source) = parts.iter().copied().rfind(|(_, server)| may_move(*server))?;
-        Some((index, source, self.pick_other(info, source, has_fewer)?))
+        Some((index, source, self.pick_other(info, source, |target| has_fewer(&target.rack))?))
     }
 
-    /// Picks a new server for the part on `source`: in an allowed rack, without a part of the slice, and
-    /// without a recent failure.
+    fn spread_hosts(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(u8, ServerId, ServerId)> {
+        let mut per_host: BTreeMap<&str, usize> = BTreeMap::new();
+        for (_, server) in parts {
+            *per_host.entry(&self.candidates.get(*server)?.host).or_default() += 1;
+        }
+        let most = per_host.values().copied().max().filter(|most| *most > 1)?;
+        self.hosts.iter().find(|host| per_host.get(&***host).copied().unwrap_or(0) + 2 <= most)?;
+        parts.iter().rev().find_map(|&(index, source)| {
+            let crowding = |target: &Candidate| self.candidates.crowding(info, source, target);
+            let before = crowding(self.candidates.get(source)?);
+            Some((index, source, self.pick_other(info, source, |target| crowding(target) < before)?))
+        })
+    }
+
+    /// Picks a new server for the part on `source`: an allowed one without a part of the slice. It prefers servers
+    /// without a recent failure, and skips those that have only just failed.
     pub(super) fn pick_other(
         &self,
         info: &SliceInfo,
         source: ServerId,
-        allows_rack: impl Fn(&str) -> bool,
+        is_allowed: impl Fn(&Candidate) -> bool,
     ) -> Option<ServerId> {
         let assigned = info.parts.iter().copied().flatten();
         let taken: Vec<ServerId> = assigned.filter(|server| *server != source).collect();
-        let usable = |candidate: &Candidate| {
-            let is_other = candidate.usable && candidate.server != source && allows_rack(&candidate.rack);
-            is_other && !self.failures.avoid(info.slice, candidate.server)
-        };
-        self.place(info, &taken, usable)
+        let is_other = |target: &Candidate| target.usable && target.server != source && is_allowed(target);
+        let is_fresh = |target: &Candidate| !self.failures.avoid(info.slice, target.server);
+        let is_due = |target: &Candidate| !self.failures.is_backing_off(info.slice, target.server, self.now);
+        self.place(info, &taken, |target| is_other(target) && is_fresh(target))
+            .or_else(|| self.place(info, &taken, |target| is_other(target) && is_due(target)))
     }
 
     fn rack(&self, server: ServerId) -> Option<&str> {
-        let at = self.servers.binary_search_by_key(&server, |candidate| candidate.server).ok()?;
-        Some(&self.servers[at].rack)
+        Some(&self.candidates.get(server)?.rack)
     }
 
     /// The best usable server for one more part beside those at `taken`.
@@ -105,8 +158,10 @@ impl<'a> Targets<'a> {
         taken: &[ServerId],
         usable: impl Fn(&Candidate) -> bool,
     ) -> Option<ServerId> {
-        let servers =
-            self.servers.iter().map(|candidate| Candidate { usable: usable(candidate), ..candidate.clone() });
+        let servers = self.candidates.servers.iter().filter_map(|candidate| {
+            let usable = usable(candidate);
+            (usable || taken.contains(&candidate.server)).then(|| Candidate { usable, ..candidate.clone() })
+        });
         let placed = place(info.slice, info.class, &servers.collect::<Vec<_>>(), taken).servers;
         placed.first().copied().flatten()
     }

@@ -6,15 +6,16 @@ use crate::files::request::ReadRequest;
 use crate::group::handle::{Denied, GroupView};
 use crate::health::{self, HealthPass, HealthView, SliceHealth};
 use crate::registry::{Registry, ServerSpace};
+use crate::repair::RepairSpeed;
 use crate::state::State;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{ServerId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
-    Admin, ChunkServerHealth, EvictSessionReply, EvictSessionRequest, FileFilter, FindFilesReply,
-    FindFilesRequest, HealthReply, HealthRequest, LeaderReport, ListSessionsReply, ListSessionsRequest,
-    MemberHealth, SliceHealthCounts, TreePosition,
+    Admin, ChunkServerHealth, DrainProgress, EvictSessionReply, EvictSessionRequest, FileFilter,
+    FindFilesReply, FindFilesRequest, HealthReply, HealthRequest, LeaderReport, ListSessionsReply,
+    ListSessionsRequest, MemberHealth, SliceHealthCounts, TreePosition,
 };
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -44,6 +45,8 @@ impl<E: Env> AdminService<E> {
     async fn leader_health(&self) -> Result<HealthReply, Status> {
         self.confirm_leadership().await?;
         let (_, group, state) = self.server.leading().await?;
+        self.server
+            .with_registry(|registry| registry.observe_maintenance(&state, self.server.env.clock().now()));
         let (registry, now) = self.registry();
         let mut report = LeaderReport {
             server: self.server.identity.server.0,
@@ -62,7 +65,9 @@ impl<E: Env> AdminService<E> {
                 counter.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX)
             };
             match self.server.env.compute(bytes, count).await {
-                Some(pass) => add_counts(&mut report, pass, now),
+                Some(pass) => {
+                    add_counts(&mut report, pass, self.server.with_progress(|progress| progress.speed), now)
+                }
                 None => report.counting = true,
             }
         }
@@ -85,7 +90,9 @@ fn members(group: &GroupView, now: Option<Instant>) -> Vec<MemberHealth> {
 fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkServerHealth> {
     let servers = state.chunk_servers().map(|(server, record)| {
         let ServerSpace { total, free, disk } = registry.space(server);
-        let liveness = registry.known_liveness(server, now);
+        let mode = state.server_mode(server);
+        let liveness = registry.known_liveness(server, now).map(|liveness| liveness.during(mode));
+        let maintenance_left = mode.maintenance.map(|record| registry.maintenance_left(server, record, now));
         ChunkServerHealth {
             server: server.0,
             address: record.address.to_string(),
@@ -96,14 +103,32 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
             free,
             disk,
             parts_expected: 0,
+            draining: mode.is_draining(),
+            drain: None,
+            maintenance_ms_left: maintenance_left.map(|left| left.as_millis() as u64),
         }
     });
     servers.collect()
 }
 
-fn add_counts(report: &mut LeaderReport, HealthPass { counts, parts, begun }: HealthPass, now: Instant) {
+fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, now: Instant) {
+    let HealthPass { counts, parts, rebuilds, drains, begun } = pass;
+    report.repair_ms_left = speed.estimate_ms(rebuilds, now).filter(|_| rebuilds > 0);
+    let moves: u64 = drains.values().map(|left| left.parts - left.blocked()).sum();
     for chunk in &mut report.chunk_servers {
         chunk.parts_expected = parts.get(&ServerId(chunk.server)).copied().unwrap_or(0);
+        let left = drains.get(&ServerId(chunk.server)).copied().unwrap_or_default();
+        chunk.drain = chunk.draining.then(|| DrainProgress {
+            parts: left.parts,
+            bytes: left.bytes,
+            without_server: left.without_server,
+            without_space: left.without_space,
+            without_rack: left.without_rack,
+            unreadable: left.unreadable,
+            ms_left: speed
+                .estimate_ms(rebuilds + moves, now)
+                .filter(|_| left.parts > 0 && left.blocked() == 0),
+        });
     }
     report.slices = Some(SliceHealthCounts {
         live: counts.live,

@@ -45,6 +45,13 @@ impl<E: Env> MetaServer<E> {
             return Err(Status::new(Code::Invalid, why));
         }
         let (handle, view, state) = self.leading().await?;
+        if state.server_mode(server).is_retired {
+            probe!("a retired chunk server tries to register");
+            let why = format!(
+                "server: {server} was removed; to use its disk again, empty it and choose a new number"
+            );
+            plant!("retired-server-registers-again", return Err(Status::new(Code::Invalid, why)), ());
+        }
         let known = state.chunk_server(server);
         if let Some(other) = known.filter(|known| *known.address != *address)
             && self.with_registry(|registry| registry.is_taken(server, incarnation, self.env.clock().now()))
@@ -111,8 +118,10 @@ impl<E: Env> MetaServer<E> {
             let each = state.chunk_servers().map(|(server, held)| {
                 let ServerSpace { total, free, disk } = registry.space(server);
                 let (address, rack) = (held.address.to_string(), held.rack.to_string());
-                let liveness = wire_liveness(registry.liveness(server, now)) as i32;
-                ChunkServerStatus { server: server.0, address, rack, total, free, liveness, disk }
+                let mode = state.server_mode(server);
+                let liveness = wire_liveness(registry.liveness(server, now).during(mode)) as i32;
+                let draining = mode.is_draining();
+                ChunkServerStatus { server: server.0, address, rack, total, free, liveness, disk, draining }
             });
             each.collect()
         });

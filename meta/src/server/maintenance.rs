@@ -9,11 +9,11 @@ mod scan;
 use super::MetaServer;
 use super::chunk_servers::leads;
 use crate::collect::GarbageCollector;
-use crate::command::CommandKind;
+use crate::command::{CommandKind, ModeChange};
 use crate::files::FileServiceHandle;
 use crate::inventory::StrayTracker;
 use crate::registry::ServerLiveness;
-use crate::repair::{Failures, RepairPass, SliceCounts};
+use crate::repair::{Failures, RepairPass, RepairSpeed, SliceCounts};
 use crate::state::State;
 use futures::future::{join_all, select};
 use health::HealthCursor;
@@ -75,8 +75,9 @@ impl Default for MaintenanceConfig {
 pub(super) struct MaintenanceProgress {
     /// The result of the last complete pass over all slices.
     pub(super) counts: Option<SliceCounts>,
-    /// The number of parts rebuilt.
+    /// The number of parts rebuilt, without those that a drain has moved.
     pub(super) repaired: u64,
+    pub(super) speed: RepairSpeed,
 }
 
 /// The position of the inventory scan.
@@ -119,6 +120,7 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
         }
         server.with_registry(|registry| registry.lead(view.answer.term, server.env.clock().now()));
         let round = MaintenanceRound { server: &server, handle, state, term: view.answer.term };
+        round.count_down().await;
         round.collect(&mut cursor.collector).await;
         round.scan_inventory(&mut cursor.scan).await;
         round.count(&mut cursor.health);
@@ -159,6 +161,21 @@ impl<E: Env> MaintenanceRound<'_, E> {
         Some(ChunkClient::new(
             self.server.channels.to_server(&Address::new(record.address.to_string()), server),
         ))
+    }
+
+    /// Records in the log how much is left of each maintenance period.
+    async fn count_down(&self) {
+        let countdowns = self.server.with_registry(|registry| {
+            registry.observe_maintenance(&self.state, self.now());
+            registry.countdowns(&self.state, self.now())
+        });
+        for (server, left) in countdowns {
+            // If the proposal fails, the next round repeats it.
+            let _ = self
+                .handle
+                .propose(CommandKind::ServerMode { server, change: ModeChange::CountDown(left) })
+                .await;
+        }
     }
 
     /// Deletes garbage slices. A slice is forgotten once all its live servers have deleted their parts. The

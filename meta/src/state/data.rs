@@ -184,6 +184,7 @@ impl State {
     pub(crate) fn make_live(&mut self, info: &SliceInfo) {
         let SliceInfo { slice, class, length, ref parts, ref inline } = *info;
         self.take_pending(slice);
+        parts.iter().flatten().for_each(|server| self.note_new_part(*server));
         let servers = PartServers::new(parts);
         let live = Live { extents: 1, referred: 0, length, class, servers };
         self.usage.stored += u64::from(live.stored());

@@ -240,7 +240,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
 }
 
 /// The encoding of refusals in images. It must never change.
-const REFUSALS: [(u8, Refusal); 22] = [
+const REFUSALS: [(u8, Refusal); 23] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
     (3, Refusal::NotDirectory),
@@ -254,6 +254,7 @@ const REFUSALS: [(u8, Refusal); 22] = [
     (11, Refusal::NoSpace),
     (30, Refusal::NotPending),
     (31, Refusal::TooManyPending),
+    (70, Refusal::ServerRetired),
     (32, Refusal::TooFragmented),
     (33, Refusal::Conflict),
     (12, Refusal::AccessDenied),

@@ -15,6 +15,8 @@ use mooseng_core::namespace::{FileExtent, InlinePlace, SliceInfo};
 pub const PARTS_MAX: usize = 4_096;
 /// Max damaged parts reported in one heartbeat.
 pub const DAMAGED_MAX: usize = 256;
+/// Max slices in one request for their damaged parts.
+pub const DAMAGE_SLICES_MAX: usize = 1_024;
 
 pub fn slice(field: &'static str, raw: u64) -> Result<SliceId, Malformed> {
     SliceId::from_raw(raw).ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid slice id")))

@@ -78,7 +78,8 @@ messages! {
 enums! {
     Refusal {
         NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, NameTooLong, TooManyLinks, NotPermitted,
-        Stale, NoSpace, NotPending, TooManyPending, TooFragmented, Conflict, AccessDenied, NoAttribute, TooBig,
+        Stale, NoSpace, NotPending, TooManyPending, ServerRetired,
+        TooFragmented, Conflict, AccessDenied, NoAttribute, TooBig,
         Unsupported, Locked, TooManyLocks, Deadlock,
     }
 }

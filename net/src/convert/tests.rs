@@ -26,7 +26,7 @@ const KINDS: [FileKind; 7] = [
     FileKind::BlockDevice,
 ];
 
-const REFUSALS: [Refusal; 22] = [
+const REFUSALS: [Refusal; 23] = [
     Refusal::NotFound,
     Refusal::Exists,
     Refusal::NotDirectory,
@@ -40,6 +40,7 @@ const REFUSALS: [Refusal; 22] = [
     Refusal::NoSpace,
     Refusal::NotPending,
     Refusal::TooManyPending,
+    Refusal::ServerRetired,
     Refusal::TooFragmented,
     Refusal::Conflict,
     Refusal::AccessDenied,

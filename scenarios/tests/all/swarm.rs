@@ -85,6 +85,18 @@ fn a_majority_makes_progress_while_the_others_stay_dead() {
 }
 
 #[test]
+fn drains_maintenance_and_retirements_lose_nothing() {
+    let probes = [
+        "a part leaves a draining server",
+        "a slice cannot wait for the end of maintenance",
+        "a chunk server is still needed",
+        "a commit names a retired chunk server",
+        "a retired chunk server tries to register",
+    ];
+    assert_reached(&sweep(120, "drains"), &probes);
+}
+
+#[test]
 fn faults_at_probes_violate_no_guarantee() {
     sweep(300, "probes");
 }

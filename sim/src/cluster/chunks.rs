@@ -16,7 +16,7 @@ use mooseng_core::identity::Principal;
 use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartEntry, PartOutcome, ReadPartRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::{Identity, Role, StoreConfig};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,6 +34,8 @@ pub(super) struct ChunkServers {
     configs: Vec<ChunkServerConfig>,
     /// The first server is not in its proper rack yet.
     is_misplaced: Arc<AtomicBool>,
+    /// Known only at the end of the run.
+    pub(super) retired: BTreeSet<ServerId>,
 }
 
 /// How thoroughly to inspect a chunk server.
@@ -55,7 +57,12 @@ impl ChunkServers {
         };
         let nodes = numbers.clone().map(add).collect();
         let configs = numbers.map(|number| config(plan, number, metadata.to_vec())).collect();
-        Self { nodes, configs, is_misplaced: Arc::new(plan.knobs.data.changes_rack.into()) }
+        Self {
+            nodes,
+            configs,
+            is_misplaced: Arc::new(plan.knobs.data.changes_rack.into()),
+            retired: BTreeSet::new(),
+        }
     }
 
     /// Writes each server's identity to its disk before faults begin. A server would claim any unformatted
@@ -73,8 +80,20 @@ impl ChunkServers {
         (1..=self.nodes.len() as u32).map(name).collect()
     }
 
+    /// The names of the servers that are not retired.
+    pub(super) fn in_service(&self) -> Vec<String> {
+        (1..=self.nodes.len() as u32)
+            .filter(|number| !self.retired.contains(&server_id(*number)))
+            .map(name)
+            .collect()
+    }
+
     pub(super) fn racks(&self) -> BTreeMap<ServerId, String> {
-        self.configs.iter().map(|config| (config.server, config.rack.clone())).collect()
+        self.configs
+            .iter()
+            .filter(|config| !self.retired.contains(&config.server))
+            .map(|config| (config.server, config.rack.clone()))
+            .collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -109,7 +128,9 @@ impl ChunkServers {
     pub(super) fn inspect(&self, sim: &mut Sim, node: NodeId, depth: Depth) -> Vec<FinalChunkServer> {
         let env = sim.env(node).acting_as(super::operator::principal());
         let mut found = Vec::new();
-        for (config, number) in self.configs.iter().zip(1..) {
+        for (config, number) in
+            self.configs.iter().zip(1..).filter(|(one, _)| !self.retired.contains(&one.server))
+        {
             let listing = list_parts(env.clone(), config.address.clone(), depth);
             if let Some(Some(parts)) = sim.run(node, INSPECT_MAX, listing) {
                 let node = NodeName::Chunk(number);
@@ -196,6 +217,7 @@ fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig
         scrub_pause: millis(data.scrub_pause_ms),
         compact_pause: millis(data.compact_pause_ms),
         upload_idle_max: millis(data.upload_idle_ms),
+        write_check_pause: (data.write_check_ms > 0).then(|| millis(data.write_check_ms)),
         upload_bytes_max: data.upload_bytes_max as usize,
         rebuild_window_leaves: data.rebuild_window_leaves.try_into().expect("the knobs are checked"),
         ..ChunkServerConfig::new(server_id(number), address(number))

@@ -4,6 +4,7 @@
 
 mod chunks;
 mod compactors;
+mod drains;
 mod files;
 mod monitor;
 mod mounts;
@@ -17,7 +18,6 @@ mod workload;
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::members::unfinished_change;
 use crate::oracle::parts::find_mismatch;
-use crate::oracle::racks::{find_crowded, pairs_in_one_rack};
 use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation};
 use crate::panic;
 use crate::plan::{FaultBudget, Milestone, NodeName, Plan, WIRE_VERSION};
@@ -62,8 +62,6 @@ const MAP_RETRY_GAP_MAX: Duration = Duration::from_secs(3);
 /// Max time for every part to reach its proper chunk server, and the polling interval.
 const PARTS_CONVERGE_MAX: Duration = Duration::from_secs(30);
 const PARTS_CONVERGE_STEP: Duration = Duration::from_millis(500);
-/// Max restarts of the leader after which no part spreads. One is too few: a rebuild can fail without a fault.
-const LEADER_RESTARTS_MAX: u32 = 3;
 /// Max time for the final read of all files.
 const FINAL_READ_MAX: Duration = Duration::from_secs(30);
 /// How often the judge receives each node's poll count.
@@ -182,6 +180,7 @@ impl<'a> ClusterRun<'a> {
         self.wait_for_replicas();
         self.wait_for_clients();
         self.finish_old_names(old_names);
+        self.finish_drains();
         let (replicas, stored) = self.converge();
         let mut failure = self.judge(&replicas, &stored);
         if failure.is_none() {
@@ -465,7 +464,7 @@ impl<'a> ClusterRun<'a> {
 
     fn parts_converged(&mut self, stored: &[FinalChunkServer]) -> bool {
         let replicas = self.servers.inspect(&mut self.sim);
-        stored.len() == self.chunk_servers.names().len() && parts_match(&replicas, stored)
+        stored.len() == self.chunk_servers.in_service().len() && parts_match(&replicas, stored)
     }
 
     /// Reports each replica's snapshots. Waits first if a replica may be replacing its snapshot.
@@ -501,43 +500,9 @@ impl<'a> ClusterRun<'a> {
         }
     }
 
-    /// Reports where the parts lie once repair stops spreading them. A leader avoids the target of a failed rebuild
-    /// for minutes. Restarting the leader ends that, and is much cheaper than simulating the wait. A plan that
-    /// has waited gets no restart.
-    fn check_racks(&mut self) {
-        if self.plan.budget == FaultBudget::Beyond || self.plan.topology.racks == 1 {
-            return;
-        }
-        let racks = self.chunk_servers.racks();
-        let has_waited = self.plan.end >= self.plan.faults_end + Plan::FAILURES_FORGOTTEN;
-        let (mut restarts, mut fewest) = (0, usize::MAX);
-        while !self.has_failed() {
-            let replicas = self.servers.inspect(&mut self.sim);
-            let Some(FinalReplica { slices, .. }) = replicas.iter().max_by_key(|replica| replica.applied)
-            else {
-                return;
-            };
-            let pairs = slices.iter().map(|info| pairs_in_one_rack(info, &racks)).sum();
-            if pairs < fewest {
-                (restarts, fewest) = (0, pairs);
-            }
-            if has_waited
-                || restarts == LEADER_RESTARTS_MAX
-                || slices.iter().all(|info| find_crowded(info, &racks).is_none())
-            {
-                return self.record.report(Fact::Placed { slices, racks: &racks });
-            }
-            if let Some(node) = self.monitor.leader() {
-                self.sim.apply(&Fault::Kill { node, restart_ms: Some(0) }).expect("the node was added");
-            }
-            restarts += 1;
-            self.run_until(self.sim.now() + PROGRESS_MAX);
-        }
-    }
-
     /// Permanently stops as many chunk servers as the data tolerates, then reads all files again.
     fn lose_servers(&mut self) {
-        let mut names = self.chunk_servers.names();
+        let mut names = self.chunk_servers.in_service();
         if self.has_failed() || self.plan.budget == FaultBudget::Beyond || names.is_empty() {
             return;
         }

@@ -78,12 +78,6 @@ impl Monitor {
         self.lock().elections
     }
 
-    /// The server that was elected last.
-    pub(super) fn leader(&self) -> Option<String> {
-        let roles = &self.lock().roles;
-        roles.leader.map(|leader| roles.servers[leader].clone())
-    }
-
     pub(super) fn swapped(&self) -> BTreeSet<String> {
         self.lock().swapped.clone()
     }

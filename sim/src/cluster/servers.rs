@@ -16,7 +16,8 @@ use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_core::namespace::Name;
+use mooseng_core::namespace::{Name, Refusal};
+use mooseng_meta::command::{CommandKind, Reply};
 use mooseng_meta::files::{ApplyHook, FileServiceHandle};
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::GroupView;
@@ -177,6 +178,11 @@ impl MetaServers {
         copies.iter().filter_map(|(number, view, state)| final_replica(*number, view, state)).collect()
     }
 
+    /// The state of the running server that has applied the most.
+    pub(super) fn newest_state(&self, sim: &mut Sim) -> Option<State> {
+        self.copies(sim).into_iter().map(|(_, _, state)| state).max_by_key(State::applied)
+    }
+
     /// Checks the invariants of every running server's state.
     pub(super) fn check_states(&self, sim: &mut Sim, record: &RunRecord) {
         for (number, _, state) in self.copies(sim) {
@@ -276,6 +282,14 @@ fn on_apply(control: Control, record: Arc<RunRecord>) -> ApplyHook {
         if reported.fetch_max(index, Ordering::Relaxed) < index {
             let inodes: Vec<_> = state.attrs().collect();
             record.report(Fact::Command { command, applied, inodes: &inodes });
+            if let CommandKind::ServerMode { .. } = command.kind {
+                let (modes, slices) =
+                    (state.server_modes().collect(), state.slices_from(None).collect::<Vec<_>>());
+                record.report(Fact::ServerModes { modes: &modes, slices: &slices });
+            }
+            if let Reply::Outcome { outcome: outcome @ Err(Refusal::ServerRetired), index } = &applied.reply {
+                record.judge(|judge| judge.report_outcome(*index, outcome));
+            }
         }
     })
 }

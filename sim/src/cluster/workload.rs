@@ -134,6 +134,9 @@ impl Client {
                 Action::RemoveServer { server } => {
                     self.operator.remove(env, server, || self.monitor.is_healed()).await;
                 }
+                Action::Drain { .. } | Action::Maintain { .. } | Action::Retire { .. } => {
+                    super::drains::order(env, &self.config(env), &step.action).await;
+                }
                 _ => return Some(step),
             }
         }

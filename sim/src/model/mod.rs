@@ -178,6 +178,10 @@ impl Model {
         if self.accept_deleted_orphan(&operation.inodes(), &reasons, observed) {
             return Ok(());
         }
+        // The oracle `drains` checks that a server of the slice is retired.
+        if observed == Some(&Err(Refusal::ServerRetired)) {
+            return Ok(());
+        }
         if !reasons.is_empty() {
             return match observed {
                 None => Ok(()),

@@ -1,5 +1,6 @@
 //! G9: a new leader declares no chunk server lost before the full timeout. Until then it moves a part only because of
-//! damage, or to another rack. Otherwise every election could start to rebuild whole servers.
+//! damage or a drain, or to another rack. Otherwise every election could start to rebuild whole
+//! servers.
 
 use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
 use crate::plan::NodeName;
@@ -7,7 +8,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
 use mooseng_core::time::Instant;
 use mooseng_meta::command::CommandKind;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -15,6 +16,8 @@ pub struct EarlyRepair {
     lost_after: Duration,
     may_be_damaged: bool,
     racks: BTreeMap<ServerId, Box<str>>,
+    /// The servers that have been draining or are retired.
+    leaving: BTreeSet<ServerId>,
     elected: BTreeMap<u64, Instant>,
     /// The source of the move that is being applied. Only the event that follows has its term.
     source: Option<ServerId>,
@@ -36,12 +39,18 @@ impl Oracle for EarlyRepair {
         match seen.fact {
             Fact::DiskFault { node: NodeName::Chunk(_), .. } => self.may_be_damaged = true,
             Fact::Event { event: Event::Elected { term, .. }, .. } => _ = self.elected.insert(*term, seen.at),
+            Fact::ServerModes { modes, .. } => {
+                let leaving = modes.iter().filter(|(_, mode)| mode.is_draining() || mode.is_retired);
+                self.leaving.extend(leaving.map(|(server, _)| *server));
+            }
             Fact::Command { command, .. } => match &command.kind {
                 CommandKind::RegisterServer { server, rack, .. } => {
                     _ = self.racks.insert(*server, rack.clone())
                 }
                 CommandKind::MovePart { source: Some(source), target: Some(target), .. }
-                    if !self.may_be_damaged && self.racks.get(source) == self.racks.get(target) =>
+                    if !self.may_be_damaged
+                        && !self.leaving.contains(source)
+                        && self.racks.get(source) == self.racks.get(target) =>
                 {
                     self.source = Some(*source);
                 }

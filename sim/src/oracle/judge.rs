@@ -2,17 +2,17 @@
 
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
-    contents, data, durable, early_repair, exactly_once, failover, fsynced, gone, incarnations, invented,
-    kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts, needless_repair, open_files,
-    parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, restarts, sessions,
-    snapshots, space, spin, state, steady, times, timestamps, tree, voters, writes_resume,
+    contents, data, drains, durable, early_repair, exactly_once, failover, fsynced, gone, incarnations,
+    invented, kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts, needless_repair,
+    open_files, parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, restarts,
+    sessions, snapshots, space, spin, state, steady, times, timestamps, tree, voters, writes_resume,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
 use crate::model::contents::{ContentModel, SeenRead};
 use crate::plan::{Action, NodeName, Plan};
 use mooseng_core::event::Event;
-use mooseng_core::namespace::{Caller, LINKS_MAX};
+use mooseng_core::namespace::{Caller, LINKS_MAX, Outcome};
 use mooseng_core::time::Instant;
 use mooseng_meta::files::map_memory::EXTENT_BYTES;
 use std::collections::BTreeSet;
@@ -228,6 +228,11 @@ impl Judge {
         }
     }
 
+    /// Records an outcome that the model cannot predict, because its client may never receive it.
+    pub fn report_outcome(&mut self, index: u64, outcome: &Outcome) {
+        self.log.report_outcome(index, outcome);
+    }
+
     pub fn observe(&mut self, at: Instant, fact: Fact<'_>) -> Result<(), Violation> {
         let seen = Observation { at, fact, history: &self.history };
         self.oracles.iter_mut().try_for_each(|oracle| oracle.observe(&seen))
@@ -291,6 +296,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     }
     oracles.push(Box::new(live_bytes::LiveBytes));
     if settings.fault_level == FaultLevel::Tolerated {
+        oracles.push(Box::new(drains::Drains::new(settings.calm)));
         oracles.push(Box::new(parts::Parts));
         oracles.push(Box::new(racks::RackSpread));
         oracles.push(Box::new(incarnations::Incarnations::new(settings.swaps_disks)));

@@ -8,6 +8,7 @@ pub mod bounded;
 pub mod close_to_open;
 pub mod contents;
 pub mod data;
+pub mod drains;
 pub mod durable;
 pub mod early_repair;
 pub mod exactly_once;
@@ -67,6 +68,7 @@ use mooseng_core::namespace::{Attr, FileLock};
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{Applied, Command};
 use mooseng_meta::group::Members;
+use mooseng_meta::state::ServerMode;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -194,6 +196,10 @@ pub enum Fact<'a> {
     Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
     /// The live slices after repair has had its time, and the rack of each chunk server.
     Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
+    /// The first replica's state right after a command that changes the mode of a chunk server.
+    ServerModes { modes: &'a BTreeMap<ServerId, ServerMode>, slices: &'a [SliceInfo] },
+    /// The live slices after drains and maintenance have had their time, and the rack of each chunk server.
+    Drained { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
     /// A request about a part was sent to a chunk server, or got its reply.
     Part { node: NodeName, part: PartId, step: incarnations::PartStep },
     /// A leader planned a round of repair.

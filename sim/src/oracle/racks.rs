@@ -28,12 +28,6 @@ pub fn find_crowded(info: &SliceInfo, racks: &BTreeMap<ServerId, String>) -> Opt
     Some(format!("{crowded} has {most} parts of {}, but {free} in {rack} could take one", info.slice))
 }
 
-/// Counts the pairs of parts that share a rack. Each move that spreads the slice lowers the count.
-pub fn pairs_in_one_rack(info: &SliceInfo, racks: &BTreeMap<ServerId, String>) -> usize {
-    let used: Vec<_> = info.parts.iter().flatten().map(|server| racks.get(server)).collect();
-    used.iter().enumerate().map(|(at, rack)| used[..at].iter().filter(|other| *other == rack).count()).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::testing::{Script, feed};

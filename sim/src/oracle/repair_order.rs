@@ -13,22 +13,27 @@ use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::probe;
 use mooseng_meta::registry::ServerLiveness;
 use mooseng_meta::repair::RepairRound;
+use mooseng_meta::state::ServerMode;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A server with this much free space can certainly take a part.
-const AMPLE_BYTES: u64 = 1 << 30;
+pub(super) const AMPLE_BYTES: u64 = 1 << 30;
 
 /// A leader's knowledge in one round of repair, and its orders.
 #[derive(Clone, Debug, Default)]
 pub struct PlannedRound {
-    /// The liveness and the free bytes of each registered server.
-    servers: BTreeMap<ServerId, (ServerLiveness, u64)>,
-    slices: Vec<SliceInfo>,
-    damaged: BTreeSet<PartId>,
+    /// The liveness and the free bytes of each server. A retired one is lost.
+    pub(super) servers: BTreeMap<ServerId, (ServerLiveness, u64)>,
+    pub(super) modes: BTreeMap<ServerId, ServerMode>,
+    pub(super) racks: BTreeMap<ServerId, String>,
+    pub(super) slices: Vec<SliceInfo>,
+    pub(super) damaged: BTreeSet<PartId>,
     /// The first slice of this batch, and of the next.
-    batch: (Option<SliceId>, Option<SliceId>),
+    pub(super) batch: (Option<SliceId>, Option<SliceId>),
     /// The slice and the target of each order, in sequence.
-    orders: Vec<(SliceId, ServerId)>,
+    pub(super) orders: Vec<(SliceId, ServerId)>,
+    /// The index of the part of each order.
+    pub(super) indexes: Vec<u8>,
 }
 
 /// A slice's need of repair. The smallest is the most urgent.
@@ -36,7 +41,7 @@ pub struct PlannedRound {
 enum Risk {
     /// Parts are missing, and the slice can bear this many further losses.
     Bears(usize),
-    /// No part is missing, or too many are for an ordinary repair.
+    /// No part is missing, or they can wait for the end of maintenance, or too many are for an ordinary repair.
     Other,
 }
 
@@ -47,8 +52,17 @@ impl PlannedRound {
         let slices: Vec<SliceInfo> = state.slices_from(None).collect();
         let damaged =
             slices.iter().flat_map(parts).filter(|(part, server)| registry.is_damaged(*part, *server));
+        let retired = state.server_modes().filter(|(_, mode)| mode.is_retired);
+        let retired = retired.map(|(server, _)| (server, (ServerLiveness::Lost, 0)));
         Self {
-            servers: state.chunk_servers().map(|(server, _)| (server, status(server))).collect(),
+            servers: state
+                .chunk_servers()
+                .map(|(server, _)| (server, status(server)))
+                .chain(retired)
+                .collect(),
+            modes: state.server_modes().collect(),
+            racks: state.chunk_servers().map(|(server, record)| (server, record.rack.to_string())).collect(),
+            indexes: orders.iter().map(|order| order.index).collect(),
             damaged: damaged.map(|(part, _)| part).collect(),
             orders: orders.iter().map(|order| (order.slice.slice, order.target)).collect(),
             slices,
@@ -56,25 +70,36 @@ impl PlannedRound {
         }
     }
 
-    fn liveness(&self, server: ServerId) -> ServerLiveness {
+    pub(super) fn liveness(&self, server: ServerId) -> ServerLiveness {
         self.servers.get(&server).map_or(ServerLiveness::Lost, |(liveness, _)| *liveness)
     }
 
     /// The servers that hold an intact part, and are not lost.
-    fn holders<'a>(&'a self, info: &'a SliceInfo) -> impl Iterator<Item = ServerId> + 'a {
+    pub(super) fn holders<'a>(&'a self, info: &'a SliceInfo) -> impl Iterator<Item = ServerId> + 'a {
         let intact = parts(info).filter(|(part, _)| !self.damaged.contains(part));
         intact.map(|(_, server)| server).filter(|server| self.liveness(*server) != ServerLiveness::Lost)
     }
 
+    /// The lost servers in maintenance that hold an intact part.
+    pub(super) fn away<'a>(&'a self, info: &'a SliceInfo) -> impl Iterator<Item = ServerId> + 'a {
+        let intact = parts(info).filter(|(part, _)| !self.damaged.contains(part)).map(|(_, server)| server);
+        intact.filter(|server| {
+            let is_maintained = self.modes.get(server).is_some_and(|mode| mode.maintenance.is_some());
+            is_maintained && self.liveness(*server) == ServerLiveness::Lost
+        })
+    }
+
     fn risk(&self, info: &SliceInfo) -> Risk {
-        match self.holders(info).count().checked_sub(usize::from(info.class.data())) {
+        let holders = self.holders(info).count();
+        match holders.checked_sub(usize::from(info.class.data())) {
+            Some(1..) if holders + self.away(info).count() == info.parts.len() => Risk::Other,
             Some(losses) if losses < usize::from(info.class.parity()) => Risk::Bears(losses),
             _ => Risk::Other,
         }
     }
 
     /// Can enough parts be read now, and can a server take another?
-    fn can_repair(&self, info: &SliceInfo) -> bool {
+    pub(super) fn can_repair(&self, info: &SliceInfo) -> bool {
         let sources = self.holders(info).filter(|server| self.liveness(*server) == ServerLiveness::Alive);
         let mut usable = self
             .servers
@@ -238,6 +263,7 @@ mod tests {
             damaged: [1, 2].map(|number| PartId { slice: slice(number), index: 0 }).into(),
             batch: (Some(slice(batch.start)), Some(slice(batch.end))),
             orders: orders.iter().map(|number| (slice(*number), ServerId(4))).collect(),
+            ..PlannedRound::default()
         }
     }
 

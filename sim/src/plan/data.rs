@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 const LEAF: u64 = 4_096;
 
 /// The defaults match the daemons, with these exceptions. Write sets are smaller. Segments are smaller,
-/// because zero-filling them would dominate a run. Access times and inline writes are off, as they were when
-/// most corpus plans were recorded.
+/// because zero-filling them would dominate a run. Access times, inline writes and write checks are off, as
+/// they were when most corpus plans were recorded.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DataKnobs {
@@ -38,6 +38,8 @@ pub struct DataKnobs {
     pub scrub_pause_ms: u64,
     pub compact_pause_ms: u64,
     pub upload_idle_ms: u64,
+    /// Pause between two checks that a chunk server's disk accepts new files (0: no checks).
+    pub write_check_ms: u64,
     /// Mean pause between requests that store parts again under an old name (0: no such requests).
     pub store_again_pause_ms: u64,
     /// Max bytes that the uploads of a chunk server buffer, and the leaves that a rebuild reads at once.
@@ -112,6 +114,7 @@ impl Default for DataKnobs {
             scrub_pause_ms: 3_600_000,
             compact_pause_ms: 5_000,
             upload_idle_ms: 60_000,
+            write_check_ms: 0,
             store_again_pause_ms: 0,
             upload_bytes_max: 256 << 20,
             rebuild_window_leaves: 256,

@@ -65,9 +65,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A leader avoids the target of a failed rebuild for 300 s. After this time it has also repeated the rebuild.
-    pub(crate) const FAILURES_FORGOTTEN: Duration = Duration::from_secs(310);
-
     /// A plan without steps or faults, as a starting point for stories.
     pub fn quiet(story: &str, seed: u64) -> Self {
         Self {
@@ -131,6 +128,11 @@ impl Plan {
         self.faults.iter().all(|planned| {
             !matches!(planned.fault, Fault::DiskFull { .. }) && planned.nodes().iter().all(is_chunk_server)
         })
+    }
+
+    /// Does the operator drain, maintain or retire chunk servers?
+    pub(crate) fn has_drains(&self) -> bool {
+        self.clients.iter().flatten().any(|step| step.action.chunk_server().is_some())
     }
 
     /// The number of client operations. A write counts once per slice: each is granted, stored and committed.

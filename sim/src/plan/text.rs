@@ -189,6 +189,7 @@ impl Plan {
                 return Err(format!("client: `{action}`: already an initial voter: name a spare"));
             }
         }
+        self.check_retirements()?;
         let has_late_client = self.clients.iter().flatten().any(|step| step.action.join_ms().is_some());
         if has_late_client && self.may_remove_initial_voters() {
             return Err("client: `join` needs an initial voter that is never removed: keep one".to_owned());
@@ -217,7 +218,34 @@ impl Plan {
         Ok(())
     }
 
-    /// Checks that there is one chunk server for each part of the widest class.
+    /// Checks the chunk servers that the operator names. A retirement may cost as much as a damaged server.
+    fn check_retirements(&self) -> Result<(), String> {
+        let actions = || self.clients.iter().flatten().map(|step| &step.action);
+        for server in actions().filter_map(Action::chunk_server) {
+            self.check_node(&NodeName::Chunk(server).to_string())
+                .map_err(|line| format!("client: {line}"))?;
+        }
+        let is_forced = actions().any(|action| matches!(action, Action::Retire { force: true, .. }));
+        match self.retiring_chunk_servers() {
+            1.. if self.chunk_servers_damaged() > 0 => {
+                Err("client: `retire` does not go with damage to chunk servers: remove either".to_owned())
+            }
+            2.. if is_forced => {
+                Err("client: `retire force=1` allows no other retirement: remove it".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn retiring_chunk_servers(&self) -> u32 {
+        let retiring = self.clients.iter().flatten().filter_map(|step| match step.action {
+            Action::Retire { server, .. } => Some(server),
+            _ => None,
+        });
+        retiring.collect::<BTreeSet<_>>().len() as u32
+    }
+
+    /// Checks that there is one chunk server for each part of the widest class, without those that may be retired.
     fn check_classes(&self) -> Result<(), String> {
         let classes = self.clients.iter().flatten().filter_map(|step| match step.action {
             Action::Change(Op::SetClass { class, .. }) => Some(class),
@@ -225,7 +253,7 @@ impl Plan {
         });
         let default = u32::from(StorageClass::default().parts());
         let widest = classes.map(|class| u32::from(class.parts())).fold(default, u32::max);
-        let has = self.topology.chunk_servers;
+        let has = self.topology.chunk_servers.saturating_sub(self.retiring_chunk_servers());
         if has < widest {
             return Err(format!("topology.chunk_servers: {has}, but a class has {widest} parts: add some"));
         }

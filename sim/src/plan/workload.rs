@@ -9,6 +9,7 @@ pub(super) use text::{read_duration, write_duration};
 use super::path::StepPath;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, FileLock, Name, Op, Query, RenameMode};
+use mooseng_meta::state::Drain;
 use std::time::Duration;
 
 const MODE_DIRECTORY: u16 = 0o755;
@@ -62,6 +63,13 @@ pub enum Action {
     /// As an operator: removes a metadata server from its group if enough voters remain, and shuts it down
     /// permanently.
     RemoveServer { server: u32 },
+    /// As an operator: starts or cancels the drain of a chunk server.
+    Drain { server: u32, drain: Drain },
+    /// As an operator: puts a chunk server into maintenance for `ms`, or ends it with 0.
+    Maintain { server: u32, ms: u32 },
+    /// As an operator: removes a chunk server for good, and tries again for a while if that is refused. The server
+    /// keeps running.
+    Retire { server: u32, force: bool },
     /// Lists the whole directory, in pages of at most `page` entries.
     ReadDir { directory: StepPath, page: u32 },
     /// Locks a byte range for one of the client's lock owners. With `waits`, blocks for a while on a
@@ -193,6 +201,16 @@ impl Action {
     pub fn server(&self) -> Option<u32> {
         match self {
             Action::AddServer { server } | Action::RemoveServer { server } => Some(*server),
+            _ => None,
+        }
+    }
+
+    /// The chunk server that an operator action drains, maintains or retires.
+    pub fn chunk_server(&self) -> Option<u32> {
+        match self {
+            Action::Drain { server, .. }
+            | Action::Maintain { server, .. }
+            | Action::Retire { server, .. } => Some(*server),
             _ => None,
         }
     }

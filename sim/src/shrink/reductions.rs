@@ -76,6 +76,13 @@ fn rename(plan: &mut Plan, new: impl Fn(NodeName) -> Option<NodeName>) {
                 }
                 true
             }
+            Action::Drain { server, .. }
+            | Action::Maintain { server, .. }
+            | Action::Retire { server, .. } => {
+                let Some(NodeName::Chunk(number)) = new(NodeName::Chunk(*server)) else { return false };
+                *server = number;
+                true
+            }
             _ => true,
         });
     }

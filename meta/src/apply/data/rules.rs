@@ -44,7 +44,7 @@ pub(super) fn check(
     if slices.iter().any(|info| !may_commit(state, session, info.slice)) {
         return Err(Refusal::NotPending);
     }
-    if slices.iter().any(has_too_few_parts) { Err(Refusal::NoSpace) } else { Ok(()) }
+    slices.iter().try_for_each(|info| check_parts(state, info))
 }
 
 /// Validates a slice that replaces inline slices.
@@ -54,6 +54,15 @@ pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -
     }
     if !may_commit(state, session, info.slice) {
         return Err(Refusal::NotPending);
+    }
+    check_parts(state, info)
+}
+
+/// A part on a retired server is lost, although its writer saw it become durable.
+fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
+    if info.parts.iter().flatten().any(|server| state.server_mode(*server).is_retired) {
+        probe!("a commit names a retired chunk server");
+        plant!("commit-accepts-retired-server", return Err(Refusal::ServerRetired), ());
     }
     if has_too_few_parts(info) { Err(Refusal::NoSpace) } else { Ok(()) }
 }

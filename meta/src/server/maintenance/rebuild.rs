@@ -4,7 +4,7 @@ use super::MaintenanceRound;
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::Denied;
 use crate::registry::Registry;
-use crate::repair::{self, Failures, Order, RepairPass, RepairPlan, RepairRound};
+use crate::repair::{self, Failures, Order, Reason, RepairPass, RepairPlan, RepairRound};
 use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::{Env, sleep};
@@ -105,7 +105,10 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let stays =
             source.map_or(plant!("added-part-never-recorded", false, true), |source| source == order.target);
         if stays || self.commit(moved).await {
-            self.server.with_progress(|progress| progress.repaired += 1);
+            self.server.with_progress(|progress| {
+                progress.repaired += u64::from(order.reason != Reason::Draining);
+                progress.speed.record(self.now());
+            });
             let part = PartId { slice, index };
             self.server.with_registry(|registry| {
                 registry.clear_damage(part, order.target);

@@ -11,9 +11,9 @@ use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
 /// All chunk servers have registered by then, and all clients know them.
-const START_MS: u64 = 4_000;
+pub(super) const START_MS: u64 = 4_000;
 /// The files that a scene writes at the start are durable by then.
-const WRITTEN_MS: u64 = START_MS + 500;
+pub(super) const WRITTEN_MS: u64 = START_MS + 500;
 /// Min bytes per data part of an erasure-coded slice.
 const PART_BYTES_MIN: u64 = 64 << 10;
 const CLASSES: [&str; 5] = ["copies=2", "copies=3,strict", "ec=2+1", "ec=3+1", "ec=2+2"];
@@ -21,16 +21,7 @@ const CLASSES: [&str; 5] = ["copies=2", "copies=3,strict", "ec=2+1", "ec=3+1", "
 impl Plan {
     /// Draws a plan of the scenario `outages`.
     pub fn outages(seed: u64) -> Self {
-        let mut plan = Self::quiet("outages", seed);
-        plan.schedules = vec![random::once(seed, "plan: schedule", 0, 0)];
-        (plan.clients, plan.end) = (vec![Vec::new()], Duration::ZERO);
-        plan.knobs.segment_bytes = 256 << 10;
-        let data = &mut plan.knobs.data;
-        (data.segment_bytes, data.grace_ms, data.compaction_busy_permille) = (512 << 10, 100, 0);
-        // Longer than any outage. The leader also keeps a moved part for this long.
-        data.lost_after_ms = 15_000;
-        let mut scene = Scene { plan, rng: random::stream(seed, "plan: outages", 0, 0) };
-        scene.wait_until(0, START_MS);
+        let mut scene = Scene::new("outages", seed);
         let faults_end_ms = match scene.rng.weighted(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 1]) {
             0 => scene.crowded_racks(),
             1 => scene.write_in_an_outage(),
@@ -43,20 +34,36 @@ impl Plan {
             8 => scene.follow_through_an_election(),
             _ => scene.failed_move(),
         };
-        let mut plan = scene.plan;
-        plan.faults_end = Duration::from_millis(faults_end_ms);
-        plan.end = plan.end.max(plan.faults_end);
-        plan
+        scene.finish(faults_end_ms)
     }
 }
 
 /// Each scene returns the end of its safety phase, in milliseconds.
-struct Scene {
-    plan: Plan,
-    rng: ChaCha8Rng,
+pub(super) struct Scene {
+    pub(super) plan: Plan,
+    pub(super) rng: ChaCha8Rng,
 }
 
 impl Scene {
+    pub(super) fn new(story: &str, seed: u64) -> Self {
+        let mut plan = Plan::quiet(story, seed);
+        plan.schedules = vec![random::once(seed, "plan: schedule", 0, 0)];
+        plan.clients = vec![Vec::new()];
+        plan.knobs.segment_bytes = 256 << 10;
+        let data = &mut plan.knobs.data;
+        (data.segment_bytes, data.grace_ms, data.compaction_busy_permille) = (512 << 10, 100, 0);
+        // Longer than any outage. The leader also keeps a moved part for this long.
+        data.lost_after_ms = 15_000;
+        let mut scene = Self { plan, rng: random::stream(seed, "plan: outages", 0, 0) };
+        scene.wait_until(0, START_MS);
+        scene
+    }
+
+    pub(super) fn finish(self, faults_end_ms: u64) -> Plan {
+        let faults_end = Duration::from_millis(faults_end_ms);
+        Plan { faults_end, end: faults_end, ..self.plan }
+    }
+
     /// No fault, but each rack must take several parts of a slice.
     fn crowded_racks(&mut self) -> u64 {
         let (class, racks) =
@@ -198,8 +205,7 @@ impl Scene {
         START_MS + ROUNDS * ROUND_MS
     }
 
-    /// The only server of a rack is down but not yet silent, so a write and then a move to it fail. The run lasts
-    /// until the leader has forgotten that.
+    /// The only server of a rack is down but not yet silent, so a write and then a move to it fail.
     fn failed_move(&mut self) -> u64 {
         (self.plan.topology.chunk_servers, self.plan.topology.racks) = (3, 2);
         self.fault(
@@ -207,9 +213,7 @@ impl Scene {
             Fault::Kill { node: NodeName::Chunk(2).to_string(), restart_ms: Some(2_000) },
         );
         self.write("f1", "copies=2");
-        let faults_end_ms = START_MS + 2_000;
-        self.plan.end = Duration::from_millis(faults_end_ms) + Plan::FAILURES_FORGOTTEN;
-        faults_end_ms
+        START_MS + 2_000
     }
 
     /// Draws a class, and starts one chunk server per part.
@@ -227,7 +231,7 @@ impl Scene {
     }
 
     /// The first client writes and closes a file of one slice that is long enough to be striped.
-    fn write(&mut self, name: &str, class: &str) -> StepPath {
+    pub(super) fn write(&mut self, name: &str, class: &str) -> StepPath {
         let (file, class) = (StepPath::in_root(name), parsed(class));
         let length = (PART_BYTES_MIN * u64::from(class.data()) + self.rng.below(20_000)) as u32;
         self.push(0, Action::create(file.clone()));
@@ -237,7 +241,7 @@ impl Scene {
         file
     }
 
-    fn outage(&mut self, at_ms: u64, node: String, for_ms: u64) {
+    pub(super) fn outage(&mut self, at_ms: u64, node: String, for_ms: u64) {
         let fault = match self.rng.below(3) {
             0 => Fault::Kill { node, restart_ms: Some(for_ms) },
             1 => Fault::Crash { node, restart_ms: Some(for_ms) },
@@ -246,15 +250,15 @@ impl Scene {
         self.fault(at_ms, fault);
     }
 
-    fn fault(&mut self, at_ms: u64, fault: Fault) {
+    pub(super) fn fault(&mut self, at_ms: u64, fault: Fault) {
         self.plan.faults.push(PlannedFault { when: When::at(Duration::from_millis(at_ms)), fault });
     }
 
-    fn wait_until(&mut self, client: usize, ms: u64) {
+    pub(super) fn wait_until(&mut self, client: usize, ms: u64) {
         self.push(client, Action::WaitUntil { ms: ms as u32 });
     }
 
-    fn push(&mut self, client: usize, action: Action) {
+    pub(super) fn push(&mut self, client: usize, action: Action) {
         self.plan.clients[client].push(at_once(action));
     }
 }
@@ -263,7 +267,7 @@ fn at_once(action: Action) -> Step {
     Step::after(Duration::ZERO, action)
 }
 
-fn read_all(file: &StepPath) -> Action {
+pub(super) fn read_all(file: &StepPath) -> Action {
     Action::Get { file: file.clone(), offset: 0, length: 600_000 }
 }
 

@@ -2,11 +2,12 @@
 
 use super::super::path::StepPath;
 use super::syntax::{
-    Attributes, Bits, Count, FullPath, Hidden, Is, Last, LockSyntax, Number, OctalMode, Owner, Parent, Range,
-    ServerName, Switch, Syntax, Word, Words,
+    Attributes, Bits, ChunkName, Count, FullPath, Hidden, Is, Last, LockSyntax, Number, OctalMode, Owner,
+    Parent, Range, ServerName, Switch, Syntax, Word, Words,
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
 use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
+use mooseng_meta::state::Drain;
 use std::fmt;
 
 /// A type whose variants have text forms.
@@ -130,6 +131,11 @@ forms! { Action {
     "leave" => Leave {}
     "add-server" => AddServer { server: ServerName }
     "remove-server" => RemoveServer { server: ServerName }
+    "drain" => Drain { server: ChunkName, drain: Is(Drain::KeepSpread) }
+    "drain-anywhere" => Drain { server: ChunkName, drain: Is(Drain::IgnoreRacks) }
+    "cancel-drain" => Drain { server: ChunkName, drain: Is(Drain::Off) }
+    "maintain" => Maintain { server: ChunkName, ms: Number("ms", 0) }
+    "retire" => Retire { server: ChunkName, force: Switch("force") }
 }}
 
 impl fmt::Display for Action {

@@ -255,6 +255,22 @@ impl Syntax<u32> for ServerName {
     }
 }
 
+/// A chunk server, such as `chunk-4`.
+pub(super) struct ChunkName;
+
+impl Syntax<u32> for ChunkName {
+    fn write(&self, server: &u32, line: &mut String) {
+        push(line, NodeName::Chunk(*server));
+    }
+
+    fn read(&self, words: &mut Words<'_>) -> Result<u32, String> {
+        match words.next("a chunk server, such as `chunk-4`")?.parse()? {
+            NodeName::Chunk(number) => Ok(number),
+            other => Err(format!("`{other}` is not a chunk server: write `chunk-4`")),
+        }
+    }
+}
+
 /// One word, whose form depends on the type.
 pub(super) struct Word;
 

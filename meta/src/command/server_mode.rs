@@ -1,0 +1,74 @@
+//! The commands that drain, maintain and retire a chunk server, and their encoding.
+
+use crate::state::{Drain, Maintenance};
+use mooseng_core::id::ServerId;
+use mooseng_net::convert::{Malformed, count, required};
+use mooseng_net::proto::drain::DrainMode;
+use mooseng_net::proto::log::server_mode_command::Change;
+use mooseng_net::proto::log::{MaintenanceCountdown, NoopCommand, ServerModeCommand};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ModeChange {
+    Drain(Drain),
+    /// Starts a maintenance period, in place of an earlier one. 0 ends it.
+    Maintain {
+        duration_ms: u64,
+    },
+    /// Shortens the maintenance period to `left_ms`, if it still counts from the log index `since`.
+    CountDown(Maintenance),
+    /// Retires a draining server. The leader found that safe in the state at the log index `checked`. Refused if the
+    /// server has got a part since, or another one was retired.
+    Retire {
+        checked: u64,
+    },
+    RetireByForce,
+}
+
+impl ModeChange {
+    pub(super) fn encode(self, server: ServerId) -> ServerModeCommand {
+        let change = match self {
+            Self::Drain(drain) => Change::Drain(DrainMode::from(drain).into()),
+            Self::Maintain { duration_ms } => Change::MaintainMs(duration_ms),
+            Self::CountDown(Maintenance { since, left_ms }) => {
+                Change::CountDown(MaintenanceCountdown { since, left_ms })
+            }
+            Self::Retire { checked } => Change::RetireChecked(checked),
+            Self::RetireByForce => Change::RetireByForce(NoopCommand {}),
+        };
+        ServerModeCommand { server: server.0, change: Some(change) }
+    }
+
+    pub(super) fn decode(command: ServerModeCommand) -> Result<(ServerId, Self), Malformed> {
+        let change = match required("server_mode.change", command.change)? {
+            Change::Drain(raw) => Self::Drain(Drain::parse("server_mode.drain", raw)?),
+            Change::MaintainMs(duration_ms) => Self::Maintain { duration_ms },
+            Change::CountDown(MaintenanceCountdown { since, left_ms }) => {
+                Self::CountDown(Maintenance { since, left_ms })
+            }
+            Change::RetireChecked(checked) => Self::Retire { checked },
+            Change::RetireByForce(NoopCommand {}) => Self::RetireByForce,
+        };
+        Ok((ServerId(count("server_mode.server", command.server)?), change))
+    }
+}
+
+impl Drain {
+    pub(crate) fn parse(field: &'static str, raw: i32) -> Result<Self, Malformed> {
+        match DrainMode::try_from(raw) {
+            Ok(DrainMode::Off) => Ok(Self::Off),
+            Ok(DrainMode::KeepSpread) => Ok(Self::KeepSpread),
+            Ok(DrainMode::IgnoreRacks) => Ok(Self::IgnoreRacks),
+            Err(_) => Err(Malformed::new(field, format!("{raw} is not a drain mode"))),
+        }
+    }
+}
+
+impl From<Drain> for DrainMode {
+    fn from(drain: Drain) -> Self {
+        match drain {
+            Drain::Off => Self::Off,
+            Drain::KeepSpread => Self::KeepSpread,
+            Drain::IgnoreRacks => Self::IgnoreRacks,
+        }
+    }
+}

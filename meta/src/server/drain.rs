@@ -1,0 +1,156 @@
+//! The `Drain` service: drains, maintains and retires chunk servers.
+
+use super::MetaServer;
+use crate::command::{CommandKind, ModeChange, Reply};
+use crate::files::request::ReadRequest;
+use crate::repair::{StillNeeded, check_retirement};
+use crate::state::{Drain, State};
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::id::{PartId, ServerId, SessionId};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::probe;
+use mooseng_net::convert::{self, DAMAGE_SLICES_MAX};
+use mooseng_net::proto::cluster::DamagedPart;
+use mooseng_net::proto::drain::{
+    self, FindDamageReply, FindDamageRequest, RetireChunkServerReply, RetireChunkServerRequest,
+    SetDrainReply, SetDrainRequest, SetMaintenanceReply, SetMaintenanceRequest,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::Arc;
+
+/// The longest maintenance period: 30 days.
+const MAINTENANCE_MS_MAX: u64 = 30 * 86_400_000;
+/// The size of a slice's record, which determines the cost of the check before a retirement.
+const SLICE_BYTES: usize = 40;
+
+#[derive(Clone)]
+pub(super) struct DrainService<E: Env> {
+    pub(super) server: Arc<MetaServer<E>>,
+}
+
+fn unknown(server: ServerId) -> Status {
+    Status::new(
+        Code::Invalid,
+        format!("server: there is no chunk server {}; see `mooseng status -v`", server.0),
+    )
+}
+
+fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
+    let line = match why {
+        StillNeeded::Parts(parts) => format!(
+            "chunk server {number} still holds parts ({parts}); run `mooseng node drain {number} --wait` first"
+        ),
+        StillNeeded::Slices(slices) => format!(
+            "slices ({slices}) cannot be read without chunk server {number}; bring it or other servers back, or give \
+             up their data with --force"
+        ),
+    };
+    Status::new(Code::Invalid, line)
+}
+
+impl<E: Env> MetaServer<E> {
+    pub(super) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<(), Status> {
+        match self.group()?.propose(CommandKind::ServerMode { server, change }).await?.0 {
+            Reply::Done => Ok(()),
+            Reply::Refused(Refusal::NotFound) => Err(unknown(server)),
+            Reply::Refused(Refusal::Conflict) => {
+                Err(Status::new(Code::Unavailable, format!("{server} changed during the check; try again")))
+            }
+            Reply::Refused(Refusal::NoSpace) => {
+                Err(Status::new(Code::Invalid, "server: the table of removed chunk servers is full"))
+            }
+            other => Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
+        }
+    }
+
+    /// Retires a registered chunk server. Succeeds if it is retired already.
+    pub(super) async fn retire_chunk_server(&self, server: ServerId, force: bool) -> Result<(), Status> {
+        let mut state = self.current_state().await?;
+        if state.server_mode(server).is_retired {
+            return Ok(());
+        }
+        state.chunk_server(server).ok_or_else(|| unknown(server))?;
+        if force {
+            return self.change_mode(server, ModeChange::RetireByForce).await;
+        }
+        // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain.
+        if !state.server_mode(server).is_draining() {
+            self.check_retirement(state, server).await?;
+            self.change_mode(server, ModeChange::Drain(Drain::KeepSpread)).await?;
+            state = self.current_state().await?;
+        }
+        let checked = state.applied();
+        self.check_retirement(state, server).await?;
+        self.change_mode(server, ModeChange::Retire { checked }).await
+    }
+
+    pub(super) async fn check_retirement(&self, state: State, server: ServerId) -> Result<(), Status> {
+        let (registry, now) = (self.with_registry(|registry| registry.clone()), self.env.clock().now());
+        let bytes = state.live.len() * SLICE_BYTES;
+        let checked = self.env.compute(bytes, move || check_retirement(&state, &registry, now, server)).await;
+        checked.map_err(|why| {
+            probe!("a chunk server is still needed");
+            still_needed(server, why)
+        })
+    }
+
+    /// The state after a read barrier. Session 0 does not exist, but only a leader with a quorum replies.
+    async fn current_state(&self) -> Result<State, Status> {
+        self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        Ok(self.leading().await?.2)
+    }
+}
+
+impl<E: Env> drain::Drain<E> for DrainService<E> {
+    async fn set_drain(&self, _: Call, request: SetDrainRequest) -> Result<SetDrainReply, Status> {
+        let server = ServerId(convert::count("server", request.server)?);
+        self.server.change_mode(server, ModeChange::Drain(Drain::parse("mode", request.mode)?)).await?;
+        Ok(SetDrainReply {})
+    }
+
+    async fn set_maintenance(
+        &self,
+        _: Call,
+        request: SetMaintenanceRequest,
+    ) -> Result<SetMaintenanceReply, Status> {
+        let (server, duration_ms) =
+            (ServerId(convert::count("server", request.server)?), request.duration_ms);
+        if duration_ms > MAINTENANCE_MS_MAX {
+            return Err(Status::new(
+                Code::Invalid,
+                "duration: at most 30d; drain a server that is away for longer",
+            ));
+        }
+        self.server.change_mode(server, ModeChange::Maintain { duration_ms }).await?;
+        Ok(SetMaintenanceReply {})
+    }
+
+    async fn retire_chunk_server(
+        &self,
+        _: Call,
+        request: RetireChunkServerRequest,
+    ) -> Result<RetireChunkServerReply, Status> {
+        let server = ServerId(convert::count("server", request.server)?);
+        self.server.retire_chunk_server(server, request.force).await?;
+        Ok(RetireChunkServerReply {})
+    }
+
+    async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply, Status> {
+        if request.slices.len() > DAMAGE_SLICES_MAX {
+            return Err(Status::new(Code::Invalid, format!("slices: at most {DAMAGE_SLICES_MAX} at once")));
+        }
+        let (state, mut parts) = (self.server.current_state().await?, Vec::new());
+        for raw in request.slices {
+            let Some(info) = state.slice(convert::slice("slices", raw)?) else { continue };
+            for (index, server) in (0..).zip(info.parts) {
+                let part = PartId { slice: info.slice, index };
+                if server.is_some_and(|server| {
+                    self.server.with_registry(|registry| registry.is_damaged(part, server))
+                }) {
+                    parts.push(DamagedPart { slice: raw, index: index.into() });
+                }
+            }
+        }
+        Ok(FindDamageReply { parts })
+    }
+}

@@ -1,0 +1,113 @@
+//! The operator's orders for chunk servers, and the final checks of where parts lie.
+
+use super::chunks::server_id;
+use super::{ClusterRun, PARTS_CONVERGE_MAX, PARTS_CONVERGE_STEP};
+use crate::machine::SimEnv;
+use crate::oracle::Fact;
+use crate::oracle::drains::find_movable;
+use crate::oracle::racks::find_crowded;
+use crate::plan::{Action, FaultBudget};
+use mooseng_client::SessionConfig;
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::extent::SliceInfo;
+use mooseng_core::time::Instant;
+use mooseng_meta::state::State;
+use mooseng_net::proto::drain::{
+    DrainClient, DrainMode, RetireChunkServerRequest, SetDrainRequest, SetMaintenanceRequest,
+};
+use mooseng_net::rpc::{CallError, Channels};
+use std::time::Duration;
+
+/// For how long the operator repeats an order, the timeout of one attempt, and the pause after it.
+const ORDER_MAX: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Gives an order to one metadata server after another, until it succeeds or the time is up.
+pub(super) async fn order(env: &SimEnv, config: &SessionConfig, action: &Action) {
+    let channels = Channels::new(env.acting_as(super::operator::principal()), config.channel);
+    let latest = env.clock().now() + ORDER_MAX;
+    for address in config.servers.iter().cycle() {
+        let client = DrainClient::new(channels.to(address));
+        if env.clock().now() >= latest
+            || call(&client, action, env.clock().now() + CALL_TIMEOUT).await.is_ok()
+        {
+            return;
+        }
+        sleep(env, PAUSE).await;
+    }
+}
+
+async fn call(client: &DrainClient<SimEnv>, action: &Action, deadline: Instant) -> Result<(), CallError> {
+    let server = server_id(action.chunk_server().expect("an order names a chunk server")).0;
+    match *action {
+        Action::Drain { drain, .. } => {
+            let request = SetDrainRequest { server, mode: DrainMode::from(drain).into() };
+            client.set_drain(&request, deadline).await.map(drop)
+        }
+        Action::Maintain { ms, .. } => client
+            .set_maintenance(&SetMaintenanceRequest { server, duration_ms: ms.into() }, deadline)
+            .await
+            .map(drop),
+        Action::Retire { force, .. } => {
+            client.retire_chunk_server(&RetireChunkServerRequest { server, force }, deadline).await.map(drop)
+        }
+        _ => unreachable!("`{action}` is not an order"),
+    }
+}
+
+impl ClusterRun<'_> {
+    /// Waits until the newest state satisfies `is_done`, and returns it. The pause before a failed move is repeated
+    /// can grow as long as the faults that made it fail.
+    fn wait_for_moves(&mut self, is_done: impl Fn(&State) -> bool) -> Option<State> {
+        let latest = self.sim.now() + self.plan.faults_end + PARTS_CONVERGE_MAX;
+        while !self.has_failed() {
+            let state = self.servers.newest_state(&mut self.sim)?;
+            if self.sim.now() >= latest || is_done(&state) {
+                return Some(state);
+            }
+            self.run_until(self.sim.now() + PARTS_CONVERGE_STEP);
+        }
+        None
+    }
+
+    /// Reports where the parts lie once drains and maintenance are over. Later checks leave out retired servers.
+    pub(super) fn finish_drains(&mut self) {
+        if !self.plan.has_drains() {
+            return;
+        }
+        let racks = self.chunk_servers.racks();
+        let is_done = |state: &State| {
+            let modes = state.server_modes().collect();
+            state.server_modes().all(|(_, mode)| mode.maintenance.is_none())
+                && state.slices_from(None).all(|info| find_movable(&info, &racks, &modes).is_none())
+        };
+        let Some(state) = self.wait_for_moves(is_done) else { return };
+        let slices: Vec<SliceInfo> = state.slices_from(None).collect();
+        self.record.report(Fact::Drained { slices: &slices, racks: &racks });
+        self.chunk_servers.retired =
+            state.server_modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server).collect();
+    }
+
+    /// Reports where the parts lie once repair has spread them over the servers that stay.
+    pub(super) fn check_racks(&mut self) {
+        if self.plan.budget == FaultBudget::Beyond || self.plan.topology.racks == 1 {
+            return;
+        }
+        let all = self.chunk_servers.racks();
+        let placed = |state: &State| {
+            let mut racks = all.clone();
+            racks.retain(|server, _| !state.server_mode(*server).is_draining());
+            let stays =
+                |info: &SliceInfo| info.parts.iter().flatten().all(|server| racks.contains_key(server));
+            (state.slices_from(None).filter(stays).collect::<Vec<_>>(), racks)
+        };
+        let is_done = |state: &State| {
+            let (slices, racks) = placed(state);
+            slices.iter().all(|info| find_crowded(info, &racks).is_none())
+        };
+        if let Some((slices, racks)) = self.wait_for_moves(is_done).as_ref().map(placed) {
+            self.record.report(Fact::Placed { slices: &slices, racks: &racks });
+        }
+    }
+}
