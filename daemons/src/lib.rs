@@ -6,6 +6,7 @@
 
 pub mod calendar;
 pub mod cli;
+pub mod credentials;
 pub mod fuse;
 pub mod grpc;
 pub mod http;

@@ -13,7 +13,7 @@ use binary::{failure, mooseng, stdout};
 use bytes::Bytes;
 use mooseng::machine::RealEnv;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Env, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op, Query};
 use rustix::process::{Pid, Signal, kill_process};
@@ -82,6 +82,14 @@ impl Cluster {
 
     fn directory(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// An `Env` with one of the cluster's credentials. Call it on a runtime.
+    fn env(&self, file: &str) -> RealEnv {
+        let credential = mooseng::credentials::load(&self.directory().join("credentials").join(file));
+        let env = RealEnv::without_disk().expect("an Env");
+        env.net().adopt(&credential.expect("a credential")).expect("adopt");
+        env
     }
 
     fn servers(&self) -> Vec<Address> {
@@ -424,7 +432,7 @@ fn closed_stdout_exits_silently(cluster: &Cluster) {
 fn acknowledged_files_survive_kills(cluster: &Cluster) {
     let runtime = support::runtime();
     let _entered = runtime.enter();
-    let env = RealEnv::without_disk().expect("an Env");
+    let env = cluster.env("operator.pem");
     let config = SessionConfig { operation_timeout: WAIT_MAX, ..SessionConfig::new(cluster.servers()) };
     let open = || runtime.block_on(Session::open(&env, config.clone()));
     let (session, witness) = (open().expect("a session"), open().expect("a second session"));

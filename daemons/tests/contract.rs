@@ -17,9 +17,24 @@ macro_rules! alone {
 
 macro_rules! pair {
     ($name:ident, $listen:path, $dial:path) => {
-        #[test]
-        fn $name() {
-            run_pair(|env, address| $listen(env, address), |env, address| $dial(env, address));
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn plain() {
+                run_pair(|env, address| $listen(env, address), |env, address| $dial(env, address));
+            }
+
+            #[test]
+            fn encrypted() {
+                run_pair(
+                    |env, address| $listen(env, address),
+                    |env, address| {
+                        mooseng_core::env::Env::net(&env).encrypt_on_loopback();
+                        $dial(env, address)
+                    },
+                );
+            }
         }
     };
 }

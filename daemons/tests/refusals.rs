@@ -185,7 +185,8 @@ fn unknown_config_keys_are_rejected() {
     let file = directory.path().join("mooseng.toml");
     std::fs::write(&file, "[up]\nport = 1\n\n[client]\ntimout = \"1s\"\n").expect("the file is written");
     let path = file.to_str().expect("UTF-8");
-    let expected = format!("mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout");
+    let expected =
+        format!("mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout, credential");
     assert_refused(&["status", "--config", path], 3, &expected);
     assert_refused(&["up", "--config", path], 2, &expected);
 }

@@ -385,6 +385,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("snapshot-ignores-state-size", "meta/src/group/driver/snapshots.rs"),
     ("snapshot-block-number-ignored", "sim/src/machine/tests/neighbours.rs"),
     ("replaced-voter-awaited", "scenarios/tests/all/group.rs"),
+    ("any-caller-may-forward", "net/src/rpc/tests/rights.rs"),
     ("method-open-to-all", "net/src/rpc/tests/rights.rs"),
     ("server-role-not-checked", "net/src/rpc/tests/rights.rs"),
     ("server-number-not-checked", "net/src/rpc/tests/rights.rs"),

@@ -14,7 +14,7 @@
 use futures::future::try_join_all;
 use mooseng::machine::RealEnv;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Clock, Env, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op};
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
@@ -88,7 +88,8 @@ async fn measure(
     on_mount: bool,
 ) -> Result<Vec<Duration>> {
     let cluster = LocalCluster::start(binary, on_mount)?;
-    let env = RealEnv::without_disk()?;
+    let (env, credential) = (RealEnv::without_disk()?, cluster.data.join("credentials/operator.pem"));
+    env.net().adopt(&mooseng::credentials::load(&credential)?)?;
     let servers: Vec<_> = (PORT..PORT + 3).map(|port| Address::new(format!("127.0.0.1:{port}"))).collect();
     let first = ClusterClient::new(Channel::new(&env, servers[0].clone(), ChannelConfig::default()));
     let session = Session::open(&env, SessionConfig::new(servers)).await?;

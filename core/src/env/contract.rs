@@ -19,6 +19,7 @@ pub mod disk;
 pub mod extent;
 pub mod flow;
 pub mod frames;
+pub mod identity;
 pub mod names;
 pub mod ports;
 pub mod task;
@@ -55,6 +56,8 @@ macro_rules! contract_cases {
                 a_removed_file_stays_open, the_wrong_file_type_is_an_error,
                 invalid_paths_are_errors;
             extent: an_extent_lies_within_its_file, an_extent_reports_its_length;
+            identity: a_certificate_holds_its_claims, only_the_master_key_opens_a_secret,
+                an_inconsistent_credential_is_not_adopted;
             task: a_spawned_task_runs, spawned_tasks_run_concurrently, compute_returns_the_result,
                 rng_streams_differ, a_note_changes_nothing;
         }
@@ -66,6 +69,7 @@ macro_rules! contract_cases {
                 a_dropped_accept_loses_no_connection;
             close: a_dropped_sender_ends_one_direction, send_fails_on_a_closed_connection,
                 dropping_a_send_closes_the_connection;
+            identity: each_side_knows_its_peer;
             ports: port_zero_binds_a_free_port, an_address_in_use_is_refused,
                 connect_fails_without_a_listener, dropping_a_listener_keeps_its_connections;
             extent: an_extent_arrives_as_it_was_written, an_extent_survives_file_removal,

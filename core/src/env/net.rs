@@ -121,7 +121,8 @@ pub trait Net: Send + Sync + 'static {
         authority: Fingerprint,
     ) -> impl Future<Output = Result<Self::Conn, NetError>> + Send;
 
-    /// A listener accepts callers with a valid certificate and anonymous callers.
+    /// A listener accepts callers with a valid certificate, and anonymous callers. Their handshakes may advance
+    /// only during [`Listener::accept`].
     fn listen(&self, address: &Address) -> impl Future<Output = Result<Self::Listener, NetError>> + Send;
 }
 

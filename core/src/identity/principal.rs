@@ -146,7 +146,7 @@ impl Roles {
     /// Whether the set admits this peer. `None` is an anonymous one.
     pub fn admits(self, peer: Option<&Claims>) -> bool {
         match peer {
-            Some(peer) => peer.serial == u64::MAX || self.contains(peer.principal.role),
+            Some(peer) => self.contains(peer.principal.role),
             None => self.0 & Self::ANONYMOUS_BIT != 0,
         }
     }

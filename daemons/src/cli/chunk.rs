@@ -3,6 +3,7 @@
 mod compaction;
 mod health;
 
+use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
 use super::members_file;
 use super::process::{
@@ -18,6 +19,7 @@ use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
 use mooseng_core::env::Address;
+use mooseng_core::identity::Principal;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,6 +57,7 @@ pub(super) static SECTION: Section = Section {
             Some("100"),
             "Max share of time spent moving live data out of mostly dead slices; 0 disables compaction",
         ),
+        CREDENTIAL,
         LOG_LEVEL,
     ],
 };
@@ -77,10 +80,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
         reloader.start(&env);
+        credential::adopt_for_server(&env, &settings, &Principal::chunk(config.server))?;
         config.disk = env.file_system();
         if let Some(listener) = listen(&settings, "http").await? {
             let role = Arc::new(health::ChunkRole::new(&env, &config.address));
-            tokio::spawn(http::serve(listener, role));
+            tokio::spawn(http::serve(listener, env.clone(), role));
         }
         let (server, address) = (config.server, &config.address);
         stderr::log(format_args!(

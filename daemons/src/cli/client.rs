@@ -1,12 +1,15 @@
 //! Shared code for the subcommands that act as clients of a cluster.
 
+use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
 use super::settings;
 use crate::machine::RealEnv;
 use crate::settings::{Section, key};
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use mooseng_core::env::Address;
+use mooseng_core::identity::Role;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(super) static SECTION: Section = Section {
@@ -20,12 +23,14 @@ pub(super) static SECTION: Section = Section {
         )
         .with_alias("metadata"),
         key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
+        CREDENTIAL,
     ],
 };
 
 pub(super) struct ClientSettings {
     pub(super) servers: Vec<Address>,
     pub(super) timeout: Duration,
+    pub(super) credential: Option<PathBuf>,
 }
 
 impl ClientSettings {
@@ -34,6 +39,7 @@ impl ClientSettings {
         Ok(Self {
             servers: settings.get("servers")?,
             timeout: settings.at_least("timeout", Duration::from_millis(1))?,
+            credential: credential::configured(&settings)?,
         })
     }
 }
@@ -61,8 +67,24 @@ pub(super) fn liveness_name(liveness: ChunkServerLiveness) -> &'static str {
     }
 }
 
-/// Runs a subcommand in a diskless environment.
+/// Runs a subcommand in a diskless environment, with a credential that the servers do not refuse.
 pub(super) fn run_client(
+    settings: ClientSettings,
+    subcommand: impl AsyncFnOnce(RealEnv, ClientSettings) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let path = credential::of_client(
+        settings.credential.clone(),
+        &settings.servers,
+        &[Role::Operator, Role::Reader],
+    )?;
+    run_without_credential(async |env| {
+        credential::adopt(&env, &path)?;
+        credential::check_accepted(&env, &settings.servers).await?;
+        subcommand(env, settings).await
+    })
+}
+
+pub(super) fn run_without_credential(
     subcommand: impl AsyncFnOnce(RealEnv) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

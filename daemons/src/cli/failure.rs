@@ -1,5 +1,6 @@
 //! Errors of subcommands. Each prints as one line.
 
+use crate::credentials::CredentialError;
 use crate::fuse::MountError;
 use crate::machine::StartError;
 use crate::settings::SettingsError;
@@ -12,6 +13,8 @@ pub(super) enum CliError {
     Settings(#[from] SettingsError),
     #[error(transparent)]
     Start(#[from] StartError),
+    #[error(transparent)]
+    Credential(#[from] CredentialError),
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(transparent)]

@@ -21,7 +21,7 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub(super) fn new(env: &RealEnv, ClientSettings { servers, timeout }: ClientSettings) -> Self {
+    pub(super) fn new(env: &RealEnv, ClientSettings { servers, timeout, .. }: ClientSettings) -> Self {
         let channels = Channels::new(env.clone(), ChannelConfig::default());
         Self { env: env.clone(), channels, route: Route::new(servers, 0), rng: env.rng("leader", 0), timeout }
     }

@@ -3,6 +3,7 @@
 mod changes;
 mod health;
 
+use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
 use super::output::print_line;
 use super::process::{
@@ -19,11 +20,11 @@ use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;
 use mooseng_meta::registry::RegistryConfig;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Reachability, is_wildcard, reachability};
 use mooseng_meta::state::StateConfig;
-use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::JournalConfig;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
@@ -68,6 +69,7 @@ pub(super) static SECTION: Section = Section {
             "Do not wait for these voters to confirm a damaged journal tail; may lose its changes",
         ),
         key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
+        CREDENTIAL,
         LOG_LEVEL,
     ],
 };
@@ -114,16 +116,16 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
         reloader.start(&env);
+        credential::adopt_for_server(&env, &settings, &Principal::meta(config.server))?;
         // The seed only staggers elections; correctness does not depend on it.
         config.driver.group.seed = env.rng("elections", 0).word();
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
         tokio::spawn(role.clone().log_changes());
         if let Some(listener) = listen(&settings, "http").await? {
-            tokio::spawn(http::serve(listener, role.clone()));
+            tokio::spawn(http::serve(listener, env.clone(), role.clone()));
         }
         if let Some(listener) = listen(&settings, "grpc").await? {
-            let channel = Channel::new(&env, config.address.clone(), ChannelConfig::default());
-            tokio::spawn(grpc::serve(listener, channel, env.clone(), role));
+            tokio::spawn(grpc::serve(listener, config.address.clone(), env.clone(), role));
         }
         stderr::log(format_args!(
             "{} starts at {}, data directory {}",

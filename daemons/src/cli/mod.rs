@@ -9,6 +9,7 @@ mod class;
 mod client;
 mod cluster;
 mod completion;
+mod credential;
 mod failure;
 mod file;
 mod leader;

@@ -8,6 +8,7 @@ mod request;
 mod source;
 
 use super::cluster;
+use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
 use super::members_file;
 use super::output::announce;
@@ -27,6 +28,7 @@ use health::MountRole;
 use log_file::LogFile;
 use mooseng_client::mount::Mount;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::identity::Role;
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -78,6 +80,7 @@ pub(super) static SECTION: Section = Section {
         ),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
+        CREDENTIAL,
         LOG_LEVEL,
     ],
 };
@@ -123,7 +126,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         reloader.start_with(&env, move || reopened.as_ref().map_or(Ok(()), LogFile::reopen));
         let role = Arc::new(MountRole::new(place.clone()));
         if let Some(listener) = listen(&request.settings, "http").await? {
-            tokio::spawn(http::serve(listener, role.clone()));
+            tokio::spawn(http::serve(listener, env.clone(), role.clone()));
         }
         let stop = stop_signal()?.boxed().shared();
         let (mount, subtree) = match select(pin!(connect(&env, &request)), stop.clone()).await {
@@ -157,6 +160,13 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
+    let configured = credential::configured(&request.settings)?;
+    credential::adopt_and_follow(
+        env,
+        &credential::of_client(configured, servers, &[Role::Mount, Role::Operator])?,
+    )?;
+    let saved = members_file::load(path).map(|(_, saved)| saved.get()).unwrap_or_default();
+    credential::check_accepted(env, &[servers.clone(), saved].concat()).await?;
     let found = cluster::rediscover(env, servers, path, request.cluster, *limit).await?;
     let cluster = Some(found.0);
     *members = found.1;

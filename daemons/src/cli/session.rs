@@ -35,7 +35,7 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
-    run_client(async |env| {
+    run_client(settings, async |env, settings| {
         let mut leader = Leader::new(&env, settings);
         match subcommand {
             SessionCommand::Ls { json: true } => {

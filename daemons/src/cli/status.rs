@@ -42,7 +42,7 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = ClientSettings::read(matches)?;
-    run_client(async |env| {
+    run_client(settings, async |env, settings| {
         loop {
             let survey = Survey::take(&env, &settings).await;
             let verdict = Verdict::of(&survey);

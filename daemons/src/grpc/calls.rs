@@ -1,10 +1,11 @@
 //! Forwards gRPC calls unchanged to the server's RPC port and follows redirects to the leader, so gRPC
-//! clients need not know the leader.
+//! clients need not know the leader. The calls get the rights of the client, not those of this server.
 
 use super::status;
 use crate::machine::RealEnv;
 use futures::FutureExt;
 use mooseng_core::env::{Address, Body, Clock, Env, Received};
+use mooseng_core::identity::Claims;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -16,8 +17,10 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Max redirects per call. An election moves the leader once.
 const HOPS_MAX: usize = 3;
 
+/// Forwards the calls of one connection.
 #[derive(Clone)]
 pub(super) struct Proxy {
+    client: Claims,
     local: Channel<RealEnv>,
     /// Cached channel to the last known leader.
     leader: Arc<Mutex<Option<Channel<RealEnv>>>>,
@@ -25,15 +28,23 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    pub(super) fn new(local: Channel<RealEnv>, env: RealEnv) -> Self {
-        Self { local, leader: Arc::default(), env }
+    pub(super) fn new(env: RealEnv, local: Address, client: Claims) -> Self {
+        let local = Channel::forwarding(&env, local, ChannelConfig::default(), Some(client.clone()));
+        Self { client, local, leader: Arc::default(), env }
     }
 
     fn channel_to(&self, address: &Address) -> Channel<RealEnv> {
         let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         match &*leader {
             Some(channel) if channel.address() == address => channel.clone(),
-            _ => leader.insert(Channel::new(&self.env, address.clone(), ChannelConfig::default())).clone(),
+            _ => leader
+                .insert(Channel::forwarding(
+                    &self.env,
+                    address.clone(),
+                    ChannelConfig::default(),
+                    Some(self.client.clone()),
+                ))
+                .clone(),
         }
     }
 

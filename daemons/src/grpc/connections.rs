@@ -1,34 +1,73 @@
-//! Accepts a limited number of concurrent connections. Others wait in the listen backlog.
+//! Accepts a limited number of connections, each with mutual TLS. Callers without a certificate are disconnected.
 
+use super::calls::Proxy;
+use crate::machine::{Handshakes, RealEnv};
+use futures::future::{Either, select};
 use futures::stream::{Stream, unfold};
+use mooseng_core::env::{Address, Env};
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
 const CONNECTIONS_MAX: usize = 64;
 
-pub(super) fn connections(listener: TcpListener) -> impl Stream<Item = io::Result<GrpcConnection>> {
-    unfold((listener, Arc::new(Semaphore::new(CONNECTIONS_MAX))), |(listener, permits)| async move {
-        let (stream, _permit) = crate::http::accept(&listener, &permits).await;
-        Some((Ok(GrpcConnection { stream, _permit }), (listener, permits)))
+/// `local` is the server's RPC address.
+pub(super) fn connections(
+    listener: TcpListener,
+    env: RealEnv,
+    local: Address,
+) -> impl Stream<Item = io::Result<GrpcConnection>> {
+    let acceptor = Acceptor { listener, env, local, handshakes: Handshakes::new() };
+    unfold((acceptor, Arc::new(Semaphore::new(CONNECTIONS_MAX))), |(mut acceptor, permits)| async move {
+        let _permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let (stream, proxy) = acceptor.next().await;
+        Some((Ok(GrpcConnection { stream, proxy, _permit }), (acceptor, permits)))
     })
+}
+
+struct Acceptor {
+    listener: TcpListener,
+    env: RealEnv,
+    local: Address,
+    handshakes: Handshakes<(TlsStream<TcpStream>, Proxy)>,
+}
+
+impl Acceptor {
+    async fn next(&mut self) -> (TlsStream<TcpStream>, Proxy) {
+        loop {
+            let (stream, peer) =
+                match select(pin!(self.handshakes.next()), pin!(crate::http::accept(&self.listener))).await {
+                    Either::Left((done, _)) => return done,
+                    Either::Right((accepted, _)) => accepted,
+                };
+            let (env, local) = (self.env.clone(), self.local.clone());
+            self.handshakes.start(peer.ip(), async move {
+                let (stream, caller) = env.net().keyring().accept(stream, &["h2"]).await.ok()?;
+                Some((stream, Proxy::new(env, local, caller?)))
+            });
+        }
+    }
 }
 
 /// A stream that counts against the connection limit until dropped.
 pub(super) struct GrpcConnection {
-    stream: TcpStream,
+    stream: TlsStream<TcpStream>,
+    proxy: Proxy,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Connected for GrpcConnection {
-    type ConnectInfo = ();
+    type ConnectInfo = Proxy;
 
-    fn connect_info(&self) {}
+    fn connect_info(&self) -> Proxy {
+        self.proxy.clone()
+    }
 }
 
 impl AsyncRead for GrpcConnection {

@@ -12,9 +12,10 @@ use crate::machine::RealEnv;
 use calls::{CALL_TIMEOUT, GrpcCall, Proxy};
 use connections::connections;
 use futures::FutureExt;
+use mooseng_core::env::Address;
 use mooseng_net::proto::cluster::cluster_methods;
 use mooseng_net::proto::metadata::metadata_methods;
-use mooseng_net::rpc::{Channel, Method};
+use mooseng_net::rpc::Method;
 use raw::Raw;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -34,13 +35,15 @@ const SERVICES: [&[&Method]; 2] = [cluster_methods::ALL, metadata_methods::ALL];
 static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/services.bin"));
 /// Max in-flight calls per connection.
 const CALLS_MAX: usize = 64;
+/// An older connection is closed, so that its certificate is checked again.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(23 * 3_600);
 /// How often the health service checks readiness.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer request is refused.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// Serves gRPC until the future is dropped.
-pub async fn serve(listener: TcpListener, channel: Channel<RealEnv>, env: RealEnv, role: Arc<dyn Monitored>) {
+/// Serves gRPC until the future is dropped. `local` is the server's RPC address.
+pub async fn serve(listener: TcpListener, local: Address, env: RealEnv, role: Arc<dyn Monitored>) {
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(report_health(role, reporter));
     let builder = || {
@@ -51,13 +54,15 @@ pub async fn serve(listener: TcpListener, channel: Channel<RealEnv>, env: RealEn
     let valid = "protox wrote a valid descriptor set";
     let reflection = builder().build_v1().expect(valid);
     let reflection_alpha = builder().build_v1alpha().expect(valid);
-    let router = Router { health, reflection, reflection_alpha, proxy: Proxy::new(channel, env) };
+    let router = Router { health, reflection, reflection_alpha };
     let server = Server::builder()
         .concurrency_limit_per_connection(CALLS_MAX)
         .max_concurrent_streams(Some(CALLS_MAX as u32))
+        .max_connection_age(CONNECTION_AGE_MAX)
+        .max_connection_age_grace(CALL_TIMEOUT)
         .timeout(CALL_TIMEOUT);
     // Never returns, because the stream of connections never ends.
-    let _ = server.serve_with_incoming(router, connections(listener)).await;
+    let _ = server.serve_with_incoming(router, connections(listener, env, local)).await;
 }
 
 /// Periodically publishes the server's readiness as the health of each service.
@@ -84,7 +89,6 @@ struct Router<H, R, A> {
     reflection: R,
     /// The same reflection service under the name that older clients use.
     reflection_alpha: A,
-    proxy: Proxy,
 }
 
 impl<H, R, A> Service<Request> for Router<H, R, A>
@@ -116,7 +120,9 @@ where
         if path.starts_with("/grpc.reflection.v1alpha.ServerReflection/") {
             return self.reflection_alpha.call(request).boxed();
         }
-        let call = GrpcCall { proxy: self.proxy.clone(), method: method(path) };
+        let proxy =
+            request.extensions().get::<Proxy>().expect("tonic adds the information of the connection");
+        let call = GrpcCall { proxy: proxy.clone(), method: method(path) };
         async move {
             let mut grpc = Grpc::new(Raw).max_decoding_message_size(REQUEST_BYTES_MAX);
             Ok(grpc.unary(call, request).await)

@@ -6,20 +6,23 @@ mod request;
 
 pub use metrics::Metrics;
 
-use futures::future::BoxFuture;
-use mooseng_core::env::Address;
+use crate::machine::{Handshakes, RealEnv};
+use futures::future::{BoxFuture, Either, select};
+use mooseng_core::env::{Address, Env};
+use mooseng_core::identity::{Role, Roles};
 use request::{HEADER_BYTES_MAX, HttpRequest, parse};
 use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
 
-/// Max concurrent connections. Others wait in the listen backlog.
-const CONNECTIONS_MAX: usize = 32;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Who may read metrics from another host.
+const READERS: Roles = Roles::of(&[Role::Reader, Role::Operator]);
+/// The first byte that a TLS client sends.
+const TLS_HANDSHAKE: u8 = 0x16;
 /// Delay before retrying `accept` when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -36,35 +39,44 @@ pub async fn listen(address: &Address) -> io::Result<TcpListener> {
     TcpListener::bind(address.as_str()).await
 }
 
-/// Serves HTTP until the future is dropped.
-pub async fn serve(listener: TcpListener, role: Arc<dyn Monitored>) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+/// Serves HTTP and HTTPS until the future is dropped.
+pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>) {
+    // A request is as short as a handshake, and gets the same limits.
+    let mut requests = Handshakes::<()>::new();
     loop {
-        let (stream, permit) = accept(&listener, &permits).await;
-        let role = role.clone();
-        tokio::spawn(async move {
-            // A client that is too slow or disconnects gets no response.
-            let _ = timeout(REQUEST_TIMEOUT, respond(stream, &*role)).await;
-            drop(permit);
+        let Either::Right(((stream, peer), _)) = select(pin!(requests.next()), pin!(accept(&listener))).await
+        else {
+            continue;
+        };
+        let (keyring, role) = (env.net().keyring().clone(), role.clone());
+        requests.start(peer.ip(), async move {
+            let is_local = peer.ip().to_canonical().is_loopback();
+            let mut first = [0];
+            stream.peek(&mut first).await.ok()?;
+            if first != [TLS_HANDSHAKE] {
+                return respond(stream, &*role, is_local).await.ok();
+            }
+            let (stream, caller) = keyring.accept(stream, &["http/1.1"]).await.ok()?;
+            respond(stream, &*role, is_local || READERS.admits(caller.as_ref())).await.ok()
         });
     }
 }
 
-/// Accepts a connection once a permit is free.
-pub(crate) async fn accept(
-    listener: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> (TcpStream, OwnedSemaphorePermit) {
-    let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => return (stream, permit),
+            Ok(accepted) => return accepted,
             Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
         }
     }
 }
 
-async fn respond(mut stream: TcpStream, role: &dyn Monitored) -> io::Result<()> {
+/// A caller that is not trusted learns only whether the process is alive and ready.
+async fn respond(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    role: &dyn Monitored,
+    is_trusted: bool,
+) -> io::Result<()> {
     let mut header = Vec::new();
     let parsed = loop {
         if let Some(parsed) = parse(&header) {
@@ -78,8 +90,12 @@ async fn respond(mut stream: TcpStream, role: &dyn Monitored) -> io::Result<()> 
         HttpRequest::Health => ("200 OK", "ok\n".to_owned()),
         HttpRequest::Ready => match role.ready().await {
             Ok(()) => ("200 OK", "ready\n".to_owned()),
+            Err(_) if !is_trusted => ("503 Service Unavailable", "not ready\n".to_owned()),
             Err(why) => ("503 Service Unavailable", format!("{why}\n")),
         },
+        HttpRequest::Metrics if !is_trusted => {
+            ("403 Forbidden", "use HTTPS with the credential of a reader, or ask on loopback\n".to_owned())
+        }
         HttpRequest::Metrics => ("200 OK", role.metrics().await),
         HttpRequest::Unknown => ("404 Not Found", "not found; try /health, /ready or /metrics\n".to_owned()),
         HttpRequest::NotGet => ("405 Method Not Allowed", "method not allowed; use GET\n".to_owned()),
@@ -125,14 +141,14 @@ mod tests {
         runtime.block_on(async {
             let listener = listen(&Address::new("127.0.0.1:0")).await.unwrap();
             let address = listener.local_addr().unwrap();
-            tokio::spawn(serve(listener, Arc::new(NotReady)));
+            tokio::spawn(serve(listener, RealEnv::without_disk().unwrap(), Arc::new(NotReady)));
             for (request, status, text) in [
                 (&b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n"[..], "200 OK", "ok\n"),
                 (b"GET /ready HTTP/1.1\r\n\r\n", "503 Service Unavailable", "no leader is known\n"),
                 (b"GET /metrics?x=1 HTTP/1.0\r\n\r\n", "200 OK", "mooseng_things 3\n"),
                 (b"GET /etc/passwd HTTP/1.1\r\n\r\n", "404 Not Found", "/metrics\n"),
                 (b"POST /health HTTP/1.1\r\n\r\n", "405 Method Not Allowed", "GET\n"),
-                (b"\x16\x03\x01\x02\r\n\r\n", "400 Bad Request", "malformed HTTP request\n"),
+                (b"\x17\x03\x01\x02\r\n\r\n", "400 Bad Request", "malformed HTTP request\n"),
             ] {
                 let response = get(address, request).await;
                 assert!(response.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{response}");

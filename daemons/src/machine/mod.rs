@@ -12,18 +12,20 @@ mod disk;
 mod log;
 mod net;
 mod pool;
+mod tls;
 
 pub use clock::BootClock;
 pub use disk::{RealDisk, RealExtent, RealFile};
 pub use log::LogLevel;
 pub(crate) use net::describe_listen_error;
 pub use net::{Halves, Streams, Tcp, TcpNet, TcpReceiver, TcpSender};
+pub(crate) use tls::Handshakes;
+pub use tls::{Authenticated, Keyring, X509};
 
 use crate::stderr;
 use log::Log;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_core::identity::records::Records;
 use pool::ThreadPool;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -125,14 +127,13 @@ fn draw_seed() -> rustix::io::Result<[u8; 32]> {
 }
 
 impl Env for RealEnv {
-    type Authority = Records;
+    type Authority = X509;
     type Clock = BootClock;
     type Disk = RealDisk;
     type Net = TcpNet<Tcp>;
 
-    fn authority(&self) -> &Records {
-        static RECORDS: Records = Records::new();
-        &RECORDS
+    fn authority(&self) -> &X509 {
+        &X509
     }
 
     fn clock(&self) -> &BootClock {

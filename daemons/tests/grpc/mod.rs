@@ -2,11 +2,15 @@
 
 use crate::support::WAIT_MAX;
 use crate::{Cluster, SERVERS, grpc_port};
+use mooseng::machine::RealEnv;
+use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
+use mooseng_core::identity::Fingerprint;
 use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, StatusReply, StatusRequest};
 use mooseng_net::proto::metadata::{OpenSessionReply, OpenSessionRequest, QueryReply, QueryRequest};
 use mooseng_net::proto::namespace::{GetAttr, Query, query};
 use std::time::{Duration, Instant};
+use tokio::net::{TcpListener, TcpStream};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream;
 use tonic::transport::{Channel, Endpoint};
@@ -23,15 +27,29 @@ use tonic_reflection::pb::v1alpha;
 pub(crate) fn endpoints_serve_standard_clients(cluster: &Cluster) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let mut channels = Vec::new();
+        let (mut channels, env) = (Vec::new(), cluster.env("operator.pem"));
         for server in 0..SERVERS {
-            let url = format!("http://127.0.0.1:{}", grpc_port(cluster.port) + server);
-            channels.push(Endpoint::from_shared(url).expect("an address").connect().await.expect("connect"));
+            channels.push(connect(&env, None, grpc_port(cluster.port) + server).await);
         }
         reflection_lists_services(channels[0].clone()).await;
         health_is_serving(channels[0].clone()).await;
         calls_work(&channels).await;
     });
+}
+
+/// Connects through a local port that adds TLS, which this build of tonic lacks.
+pub(crate) async fn connect(env: &RealEnv, anonymous: Option<Fingerprint>, port: u32) -> Channel {
+    let (listener, keyring) =
+        (TcpListener::bind("127.0.0.1:0").await.expect("bind"), env.net().keyring().clone());
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    tokio::spawn(async move {
+        while let Ok((mut plain, _)) = listener.accept().await {
+            let stream = TcpStream::connect(("127.0.0.1", port as u16)).await.expect("connect");
+            let Ok((mut stream, _)) = keyring.connect(stream, anonymous, &["h2"]).await else { continue };
+            let _ = tokio::io::copy_bidirectional(&mut plain, &mut stream).await;
+        }
+    });
+    Endpoint::from_shared(url).expect("an address").connect_lazy()
 }
 
 /// Checks both reflection versions, v1alpha and v1.
@@ -121,7 +139,7 @@ async fn session(channels: &[Channel]) -> u64 {
     }
 }
 
-async fn call<M, R>(channel: &Channel, path: &str, request: M) -> Result<R, Status>
+pub(crate) async fn call<M, R>(channel: &Channel, path: &str, request: M) -> Result<R, Status>
 where
     M: prost::Message + Send + Sync + 'static,
     R: prost::Message + Default + Send + Sync + 'static,

@@ -16,7 +16,7 @@ use mooseng_net::proto::chunk::{
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,15 +29,24 @@ const KILLS_MIN: u32 = 8;
 const WRITERS: u64 = 8;
 
 fn start_server(data: &Path, address: &Address) -> KillOnDrop {
-    let child = Command::new(env!("CARGO_BIN_EXE_mooseng"))
-        .args(["chunk", "--server", "1", "--cluster", "7", "--segment", "1MiB", "--small", "64KiB"])
-        // No metadata server listens here. The chunk server serves requests regardless.
-        .args(["--metadata", "127.0.0.1:1"])
-        .args(["--listen", address.as_str(), "--parent", &std::process::id().to_string(), "--data"])
-        .arg(data)
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("the binary starts");
+    let child = crate::binary::mooseng(&[
+        "chunk",
+        "--server",
+        "1",
+        "--cluster",
+        "7",
+        "--segment",
+        "1MiB",
+        "--small",
+        "64KiB",
+    ])
+    // No metadata server listens here. The chunk server serves requests regardless.
+    .args(["--metadata", "127.0.0.1:1"])
+    .args(["--listen", address.as_str(), "--parent", &std::process::id().to_string(), "--data"])
+    .arg(data)
+    .stderr(Stdio::null())
+    .spawn()
+    .expect("the binary starts");
     KillOnDrop(child)
 }
 
@@ -65,6 +74,8 @@ struct Caller {
 impl Caller {
     fn new(address: &Address) -> Self {
         let env = RealEnv::without_disk().expect("an Env");
+        let credential = mooseng::credentials::load(&crate::binary::credential("meta/1")).expect("load");
+        mooseng_core::env::Net::adopt(env.net(), &credential).expect("adopt");
         let channel = Channel::new(&env, address.clone(), ChannelConfig::default());
         Self { env, client: Arc::new(ChunkClient::new(channel)) }
     }

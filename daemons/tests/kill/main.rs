@@ -5,6 +5,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "these tests kill real processes")]
 
+#[path = "../support/binary.rs"]
+mod binary;
 mod child;
 mod chunk;
 mod expected;

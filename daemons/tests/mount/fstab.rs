@@ -183,6 +183,12 @@ fn failures_have_one_line_and_an_exit_code(host: &MountNamespace, cluster: &Clus
         assert_eq!((found, text.lines().count()), (Some(code), 1), "{arguments}: {text}");
         assert!(text.starts_with(&format!("mooseng: {expected}")), "{arguments}: {text}");
     }
+    let (code, text) = host.failure("mount -t mooseng 127.0.0.1:9:/ other");
+    assert!(
+        code == Some(32) && text.contains("credential: /etc/mooseng/mount.pem: does not exist"),
+        "{text}"
+    );
+    host.shell(&format!("cp {}/credentials/operator.pem /etc/mooseng", cluster.directory().display()));
     let (code, text) = host.failure("mount -t mooseng -o timeo=1s 127.0.0.1:9:/ other");
     assert!(code == Some(32) && text.contains("could not be reached in time"), "{code:?}: {text}");
     // One server still replies, but there is no quorum.

@@ -2,11 +2,36 @@
 
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
+use mooseng::credentials::LocalAuthority;
+use mooseng_core::id::ClusterId;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+/// The default credentials of all commands, instead of /etc/mooseng. All tests share them.
+const CREDENTIALS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/credentials");
+
+/// The file of a principal's credential, from the CA of the servers that tests start one by one.
+pub(crate) fn credential(principal: &str) -> PathBuf {
+    std::fs::create_dir_all(CREDENTIALS).expect("mkdir");
+    let lock = std::fs::OpenOptions::new().read(true).open(CREDENTIALS).expect("open");
+    lock.lock().expect("flock");
+    let authority = LocalAuthority::open(Path::new(CREDENTIALS), ClusterId(7)).expect("a CA");
+    let path = authority.ensure(&principal.parse().expect("a principal")).expect("a credential");
+    // A child that another thread is starting may hold a copy of the descriptor.
+    lock.unlock().expect("flock");
+    path
+}
+
+/// A server gets a credential for its `--server`. A client gets an operator's, unless it finds that of `up`.
 pub(crate) fn mooseng(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
-    command.args(arguments);
+    let number =
+        arguments.windows(2).find(|pair| pair[0] == "--server").and_then(|pair| pair[1].parse::<u64>().ok());
+    credential(&match (arguments, number) {
+        ([role @ ("meta" | "chunk"), ..], Some(number)) => format!("{role}/{number}"),
+        _ => "operator/test".to_owned(),
+    });
+    command.args(arguments).env("MOOSENG_CREDENTIALS", CREDENTIALS);
     command
 }
 

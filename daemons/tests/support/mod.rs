@@ -7,12 +7,15 @@
 )]
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Authority, Clock, Env, Net};
+use mooseng_core::id::ClusterId;
+use mooseng_core::identity::{CertificateAuthority, Claims, Validity};
 use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Child;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
@@ -47,6 +50,16 @@ pub(crate) fn wait_until(what: &str, reached: impl FnMut() -> bool) {
 
 pub(crate) fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
+}
+
+/// Gives `env` a credential of a CA that exists only in this process.
+pub(crate) fn adopt(env: &impl Env, principal: &str) {
+    static AUTHORITY: OnceLock<CertificateAuthority> = OnceLock::new();
+    let validity = Validity::starting(env.clock().wall(), Duration::from_secs(86_400));
+    let authority =
+        AUTHORITY.get_or_init(|| env.authority().create_authority(ClusterId(7), validity).expect("a CA"));
+    let claims = Claims { principal: principal.parse().expect("a principal"), validity, serial: 1 };
+    env.net().adopt(&env.authority().issue(authority, &claims).expect("a credential")).expect("adopt");
 }
 
 /// A child process that does not outlive its test.

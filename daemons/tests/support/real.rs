@@ -11,7 +11,9 @@ fn run_with_timeout(case: impl Future<Output = ()>) {
 }
 
 fn start(directory: &TempDir) -> RealEnv {
-    RealEnv::start_with(directory.path(), |reason| panic!("halted: {reason}")).expect("an Env")
+    let env = RealEnv::start_with(directory.path(), |reason| panic!("halted: {reason}")).expect("an Env");
+    support::adopt(&env, "meta/1");
+    env
 }
 
 pub(crate) fn run_alone<F: Future<Output = ()>>(case: impl FnOnce(RealEnv) -> F) {

@@ -2,10 +2,9 @@
 //! is real and is tested elsewhere.
 
 use crate::support::TempDir;
-use mooseng::machine::{Halves, RealDisk, Streams, TcpNet};
+use mooseng::machine::{BootClock, Halves, RealDisk, Streams, TcpNet, X509};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
-use mooseng_core::identity::records::Records;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
 use std::io;
@@ -56,8 +55,9 @@ impl Clock for VirtualClock {
         Instant::ZERO + self.start.elapsed()
     }
 
+    /// TLS judges certificates by the real time.
     fn wall(&self) -> WallTime {
-        WallTime(0)
+        BootClock.wall()
     }
 
     async fn sleep_until(&self, deadline: Instant) {
@@ -75,14 +75,13 @@ pub(crate) struct HostInner {
 }
 
 impl Env for Host {
-    type Authority = Records;
+    type Authority = X509;
     type Clock = VirtualClock;
     type Disk = RealDisk;
     type Net = TcpNet<Simulated>;
 
-    fn authority(&self) -> &Records {
-        static RECORDS: Records = Records::new();
-        &RECORDS
+    fn authority(&self) -> &X509 {
+        &X509
     }
 
     fn clock(&self) -> &VirtualClock {
@@ -123,7 +122,9 @@ impl Env for Host {
 /// Creates the `Env`. Call it on the simulated host, whose clock it captures.
 pub(crate) fn host(disk: RealDisk) -> Host {
     let clock = VirtualClock { start: tokio::time::Instant::now() };
-    Host(Arc::new(HostInner { clock, disk, net: TcpNet::new(Simulated) }))
+    let host = Host(Arc::new(HostInner { clock, disk, net: TcpNet::new(Simulated) }));
+    crate::support::adopt(&host, "meta/1");
+    host
 }
 
 /// Runs a listener and a dialler on two simulated hosts.

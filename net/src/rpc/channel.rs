@@ -38,6 +38,11 @@ impl<E: Env> Clone for Channel<E> {
 impl<E: Env> Channel<E> {
     /// Does not connect until the first call.
     pub fn new(env: &E, address: Address, config: ChannelConfig) -> Self {
+        Self::forwarding(env, address, config, None)
+    }
+
+    /// A metadata server's channel for the calls of `client`, which get only that client's rights.
+    pub fn forwarding(env: &E, address: Address, config: ChannelConfig, client: Option<Claims>) -> Self {
         let state = ChannelState {
             table: CallTable::new(&config),
             breaker: Breaker::new(config.breaker),
@@ -54,7 +59,8 @@ impl<E: Env> Channel<E> {
             waker: None,
             closed: false,
         };
-        let shared = ChannelInner { env: env.clone(), address, config, state: Mutex::new(state) };
+        let shared =
+            ChannelInner { env: env.clone(), address, config, forwarded: client, state: Mutex::new(state) };
         Self { guard: Arc::new(ChannelGuard { shared: Arc::new(shared) }) }
     }
 
@@ -166,13 +172,7 @@ fn check_server(peer: &Claims, roles: Roles, server: Option<ServerId>) -> Result
         return Err(format!("not a {kind} server, but {principal}; specify the {kind} servers' addresses"));
     }
     match server {
-        Some(server)
-            if plant!(
-                "server-number-not-checked",
-                peer.serial != u64::MAX && principal.server() != Some(server),
-                false
-            ) =>
-        {
+        Some(server) if plant!("server-number-not-checked", principal.server() != Some(server), false) => {
             Err(format!("{principal} answers at the address of {server}"))
         }
         _ => Ok(()),
@@ -200,6 +200,7 @@ pub(super) struct ChannelInner<E: Env> {
     pub(super) env: E,
     pub(super) address: Address,
     pub(super) config: ChannelConfig,
+    pub(super) forwarded: Option<Claims>,
     state: Mutex<ChannelState<ExtentOf<E>>>,
 }
 

@@ -5,7 +5,7 @@ use super::admission::{Admission, ConnectionSlot, SlotPool};
 use super::alarm::Alarm;
 use super::config::ServerConfig;
 use super::dispatcher::{Access, Dispatcher, FrameAction, Task};
-use super::hello::{self, LocalHello};
+use super::hello::{self, LocalHello, Negotiated};
 use super::method::{CallReply, ExtentOf, Handler};
 use super::peer_log::PeerLog;
 use super::reply_queue::ReplyQueue;
@@ -20,7 +20,6 @@ use mooseng_core::identity::Claims;
 use mooseng_core::{plant, probe};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub(super) struct ServerConnection<E, H> {
@@ -31,6 +30,13 @@ pub(super) struct ServerConnection<E, H> {
     pub(super) config: ServerConfig,
     pub(super) admission: Admission,
     pub(super) peer_log: PeerLog,
+}
+
+/// A caller after the hello.
+struct Admitted<'a> {
+    caller: Option<Claims>,
+    pool: &'a SlotPool,
+    slot: ConnectionSlot,
 }
 
 enum CloseReason {
@@ -56,7 +62,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         let mut frames = pin!(unfold(receiver, receive));
         let hello_max = self.config.hello_max;
         let end = match timeout(&self.env, hello_max, self.handshake(&mut sender, frames.as_mut())).await {
-            Ok(Ok((slot, pool))) => self.serve(frames, sender, drain, slot, pool).await,
+            Ok(Ok(admitted)) => self.serve(frames, sender, drain, admitted).await,
             Ok(Err(end)) => end,
             Err(_) => CloseReason::ProtocolError(format!("no handshake within {hello_max:?}")),
         };
@@ -72,7 +78,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         &self,
         sender: &mut SenderOf<E>,
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
-    ) -> Result<(ConnectionSlot, &Arc<SlotPool>), CloseReason> {
+    ) -> Result<Admitted<'_>, CloseReason> {
         let first = match frames.next().await {
             Some(Ok(Some(first))) => first,
             Some(Err(NetError::Malformed { what })) => return Err(CloseReason::ProtocolError(what)),
@@ -80,19 +86,19 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         };
         let mut ours = LocalHello::new(self.config.versions, self.config.cluster, self.config.build);
         let negotiated = hello::negotiate(&ours, &first.head);
-        let pool = match &negotiated {
-            Ok(negotiated) if negotiated.control && plant!("control-flag-believed", false, true) => {
-                &self.admission.control
-            }
-            _ => self.admission.of(self.who.as_ref()),
+        let admit = |negotiated: &Negotiated| {
+            let caller = negotiated.caller(self.who.as_ref())?;
+            let is_believed = negotiated.control && plant!("control-flag-believed", false, true);
+            let pool = if is_believed { &self.admission.control } else { self.admission.of(caller.as_ref()) };
+            let slot = pool.admit(self.env.clock().now()).ok_or("connection limit reached")?;
+            Ok(Admitted { caller, pool, slot })
         };
-        let slot = negotiated.as_ref().ok().and_then(|_| pool.admit(self.env.clock().now()));
-        if negotiated.is_ok() && slot.is_none() {
-            ours.refusal = "connection limit reached";
+        let admitted = negotiated.map(|negotiated| admit(&negotiated));
+        if let Ok(Err(refusal)) = admitted {
+            ours.refusal = refusal;
         }
         sender.send(Frame { head: ours.head(), body: Body::Empty }).await.map_err(|_| CloseReason::Done)?;
-        negotiated.map_err(CloseReason::ProtocolError)?;
-        Ok((slot.ok_or(CloseReason::Done)?, pool))
+        admitted.map_err(CloseReason::ProtocolError)?.map_err(|_| CloseReason::Done)
     }
 
     /// Reads calls and sends replies until the connection closes.
@@ -101,12 +107,10 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
         sender: SenderOf<E>,
         mut drain: oneshot::Receiver<()>,
-        mut slot: ConnectionSlot,
-        pool: &SlotPool,
+        Admitted { caller, pool, mut slot }: Admitted<'_>,
     ) -> CloseReason {
         let clock = self.env.clock();
-        let mut dispatcher =
-            Dispatcher::new(self.peer.clone(), self.who.clone(), self.config, pool, clock.now());
+        let mut dispatcher = Dispatcher::new(self.peer.clone(), caller, self.config, pool, clock.now());
         let replies = ReplyQueue::new(pool.quota().connection_calls_max);
         let mut sending = pin!(send(sender, &replies));
         let mut running = FuturesUnordered::new();

@@ -3,10 +3,12 @@
 
 use super::header::{HEADER_BYTES, Header, Kind};
 use super::payload::Payload;
-use crate::proto::rpc::Hello;
+use crate::proto::rpc::{ForwardedCaller, Hello};
 use bytes::Bytes;
 use mooseng_core::id::ClusterId;
+use mooseng_core::identity::{Claims, Role, Validity};
 use mooseng_core::plant;
+use mooseng_core::time::WallTime;
 use prost::Message;
 
 /// The newest protocol version that this build supports.
@@ -37,16 +39,18 @@ pub struct LocalHello {
     pub build: &'static str,
     /// Why a server rejects its caller; empty if it accepts.
     pub refusal: &'static str,
+    /// The client whose calls this connection forwards.
+    pub forwarded: Option<Claims>,
 }
 
 impl LocalHello {
     pub fn new(versions: Versions, cluster: Option<ClusterId>, build: &'static str) -> Self {
-        Self { versions, cluster, build, refusal: "" }
+        Self { versions, cluster, build, refusal: "", forwarded: None }
     }
 
     /// Encodes the hello, including its RPC header.
     pub(super) fn head(&self) -> Bytes {
-        let Self { versions, cluster, build, refusal } = self;
+        let Self { versions, cluster, build, refusal, forwarded } = self;
         assert!(versions.oldest <= versions.newest, "empty version range {versions:?}");
         let hello = Hello {
             version_oldest: versions.oldest,
@@ -55,6 +59,12 @@ impl LocalHello {
             control: false,
             refusal: (*refusal).to_owned(),
             cluster: cluster.map_or(0, |cluster| cluster.0),
+            forwarded: forwarded.as_ref().map(|Claims { principal, validity, serial }| ForwardedCaller {
+                principal: principal.to_string(),
+                serial: *serial,
+                not_before: validity.not_before.0,
+                not_after: validity.not_after.0,
+            }),
         };
         Payload::of(&hello).into_head(&Header::of(Kind::Hello))
     }
@@ -68,6 +78,26 @@ pub(super) struct Negotiated {
     /// The peer claims to be a server. Only a planted bug believes it.
     pub(super) control: bool,
     pub(super) refusal: String,
+    forwarded: Option<ForwardedCaller>,
+}
+
+impl Negotiated {
+    /// Whose rights the connection of `peer` gets. A metadata server may forward for a client: it holds the key of
+    /// the CA, so it gains nothing by that.
+    pub(super) fn caller(&self, peer: Option<&Claims>) -> Result<Option<Claims>, &'static str> {
+        let Some(ForwardedCaller { principal, serial, not_before, not_after }) = &self.forwarded else {
+            return Ok(peer.cloned());
+        };
+        let is_metadata_server = peer.is_some_and(|peer| peer.principal.role() == Role::Meta);
+        if plant!("any-caller-may-forward", !is_metadata_server, false) {
+            return Err("only a metadata server may forward calls");
+        }
+        let validity = Validity { not_before: WallTime(*not_before), not_after: WallTime(*not_after) };
+        match principal.parse().map(|principal| Claims { principal, validity, serial: *serial }) {
+            Ok(client) if !client.principal.role().is_server() => Ok(Some(client)),
+            _ => Err("only the calls of a mount, an operator or a reader are forwarded"),
+        }
+    }
 }
 
 /// Checks a peer's first frame against our hello. An error is a one-line log message.
@@ -97,7 +127,12 @@ pub(super) fn negotiate(ours: &LocalHello, first: &Bytes) -> Result<Negotiated, 
         let theirs = ClusterId(theirs);
         return Err(format!("the peer belongs to {theirs}, not {ours}: another cluster uses this address"));
     }
-    Ok(Negotiated { version, control: hello.control, refusal: sanitize(&hello.refusal) })
+    Ok(Negotiated {
+        version,
+        control: hello.control,
+        refusal: sanitize(&hello.refusal),
+        forwarded: hello.forwarded,
+    })
 }
 
 /// Removes control characters from untrusted text and truncates it to one line.
@@ -159,7 +194,8 @@ mod tests {
     fn a_sanitized_refusal_reaches_the_peer() {
         let ours = LocalHello::new(versions(1, 1), None, "1.4");
         let theirs = LocalHello { refusal: "no\nroom", ..ours.clone() };
-        let negotiated = Negotiated { version: 1, control: false, refusal: "noroom".to_owned() };
+        let negotiated =
+            Negotiated { version: 1, control: false, refusal: "noroom".to_owned(), forwarded: None };
         assert_eq!(negotiate(&ours, &theirs.head()), Ok(negotiated));
     }
 

@@ -99,7 +99,8 @@ type Halves<E> = (<ConnOf<E> as Conn>::Sender, <ConnOf<E> as Conn>::Receiver);
 /// Connects, and exchanges hellos.
 async fn handshake<E: Env>(shared: &ChannelInner<E>) -> Result<(Claims, Halves<E>), Disconnect> {
     let ChannelConfig { versions, cluster, build, anonymous, .. } = shared.config;
-    let ours = LocalHello::new(versions, cluster, build);
+    let ours =
+        LocalHello { forwarded: shared.forwarded.clone(), ..LocalHello::new(versions, cluster, build) };
     let conn = match anonymous {
         None => shared.env.net().connect(&shared.address).await?,
         Some(authority) => shared.env.net().connect_anonymously(&shared.address, authority).await?,

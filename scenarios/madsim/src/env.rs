@@ -6,6 +6,7 @@ use crate::host::{HostState, Process};
 use madsim::time::Sleep;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::Records;
 use mooseng_core::random;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
@@ -45,9 +46,14 @@ impl MadEnv {
 }
 
 impl Env for MadEnv {
+    type Authority = Records;
     type Clock = MadEnv;
     type Disk = MadEnv;
     type Net = MadEnv;
+
+    fn authority(&self) -> &Records {
+        self.host().run_state().records()
+    }
 
     fn clock(&self) -> &MadEnv {
         self

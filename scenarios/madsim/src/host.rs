@@ -8,6 +8,8 @@ use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::{JoinHandle, NodeId};
 use mooseng_core::event::Event;
+use mooseng_core::identity::records::Keyring;
+use mooseng_core::identity::{Principal, Role};
 use mooseng_core::random;
 use std::future::Future;
 use std::net::IpAddr;
@@ -31,6 +33,8 @@ struct Running {
     /// How many processes have been started here.
     incarnations: u64,
     process: Option<Arc<Process>>,
+    /// The principal of new processes, if it is not an operator.
+    principal: Option<Principal>,
 }
 
 impl HostState {
@@ -74,6 +78,7 @@ pub(crate) struct Process {
     node: NodeHandle,
     alive: AtomicBool,
     ports: Ports,
+    keyring: Keyring,
 }
 
 impl Process {
@@ -88,6 +93,10 @@ impl Process {
     /// The handle for spawning tasks. madsim ties it to this incarnation.
     pub(crate) fn node(&self) -> &NodeHandle {
         &self.node
+    }
+
+    pub(crate) fn keyring(&self) -> &Keyring {
+        &self.keyring
     }
 
     pub(crate) fn ports(&self) -> &Ports {
@@ -135,6 +144,11 @@ impl Host {
         self.0.node
     }
 
+    /// Sets the principal of later processes.
+    pub fn certify(&self, principal: Principal) {
+        self.0.running().principal = Some(principal);
+    }
+
     /// Starts a process on the existing disk contents.
     pub fn start(&self) -> MadEnv {
         let handle = Handle::current();
@@ -146,12 +160,17 @@ impl Host {
             handle.restart(self.0.node);
         }
         let node = handle.get_node(self.0.node).expect("the host exists");
+        let operator = || Principal::new(Role::Operator, &self.0.name).expect("a valid name");
+        let principal = running.principal.clone().unwrap_or_else(operator);
+        let keyring = Keyring::default();
+        keyring.adopt(&self.0.run_state.issue(principal, self.0.number)).expect("a new credential is valid");
         let process = Arc::new(Process {
             host: self.0.clone(),
             incarnation: running.incarnations,
             node,
             alive: AtomicBool::new(true),
             ports: Ports::default(),
+            keyring,
         });
         running.process = Some(process.clone());
         MadEnv::new(process)

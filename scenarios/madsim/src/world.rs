@@ -5,7 +5,11 @@ use crate::trace::Trace;
 use madsim::net::NetSim;
 use madsim::rand::random;
 use madsim::time::{Sleep, TimeHandle};
+use mooseng_core::env::Authority;
 use mooseng_core::event::Event;
+use mooseng_core::id::ClusterId;
+use mooseng_core::identity::records::Records;
+use mooseng_core::identity::{CertificateAuthority, Claims, Credential, Principal, Validity};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, WallTime};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,9 +28,25 @@ pub(crate) struct RunState {
     time: TimeHandle,
     origin: std::time::Instant,
     trace: Arc<Mutex<Trace>>,
+    records: Records,
+    authority: CertificateAuthority,
+}
+
+/// The validity of the CA and of every host's certificate.
+fn validity() -> Validity {
+    Validity::starting(WallTime(WALL_START), Duration::from_secs(90 * 86_400))
 }
 
 impl RunState {
+    pub(crate) fn records(&self) -> &Records {
+        &self.records
+    }
+
+    pub(crate) fn issue(&self, principal: Principal, serial: u64) -> Credential {
+        let claims = Claims { principal, validity: validity(), serial };
+        self.records.issue(&self.authority, &claims).expect("the CA is valid")
+    }
+
     pub(crate) fn seed(&self) -> u64 {
         self.seed
     }
@@ -107,7 +127,9 @@ impl MadWorld {
             config.packet_loss_rate = f64::from(loss_ppm) / 1e6;
         });
         let origin = time.now_instant();
-        let run_state = RunState { seed, time, origin, trace };
+        let records = Records::new();
+        let authority = records.create_authority(ClusterId(1), validity()).expect("records cannot fail");
+        let run_state = RunState { seed, time, origin, trace, records, authority };
         Self { run_state: Arc::new(run_state), hosts: Arc::default() }
     }
 

@@ -23,7 +23,7 @@ pub(super) struct LsOptions {
 
 pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), CliError> {
     let filter = if options.unreadable { FileFilter::Unreadable } else { FileFilter::AtRisk };
-    run_client(async |env| {
+    run_client(settings, async |env, settings| {
         let (mut leader, mut skipped) = (Leader::new(&env, settings), 0_u64);
         let mut request = FindFilesRequest { filter: filter as i32, from: None };
         loop {

@@ -102,7 +102,7 @@ pub(super) fn with_namespace(
     settings: ClientSettings,
     subcommand: impl AsyncFnOnce(&Namespace) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    run_client(async |env| {
+    run_client(settings, async |env, settings| {
         let client = Some(super::session::client_info("command", None));
         let config = SessionConfig {
             operation_timeout: settings.timeout,

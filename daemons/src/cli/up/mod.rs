@@ -5,10 +5,14 @@
 //! lost it: it joins as a new replica and never reuses its old replica ID.
 
 mod claim;
+mod credentials;
 mod formed;
 mod logs;
 mod supervisor;
 
+pub(super) use credentials::find_credential;
+
+use super::credential;
 use super::failure::CliError;
 use super::meta::{FormatJob, LOST_AFTER, Peer, lost_after};
 use super::output::announce;
@@ -23,6 +27,7 @@ use clap::{ArgMatches, Command};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_storage::{Identity, JournalConfig, Role};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -78,11 +83,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     // Use a separate runtime: dropping it releases all locks on the servers' directories.
     cluster.id = runtime()?.block_on(cluster.format_once())?;
     cluster.warn_omitted();
+    cluster.provide_credentials()?;
     run_main(async {
         let supervisor = Supervisor::new(cluster.process_specs()?, SupervisorConfig::default());
         let stop = stop_signal()?;
         let addresses = cluster.voters.iter().map(|peer| peer.address.clone()).collect();
-        let report = tokio::spawn(report(addresses, cluster.id, cluster.mount.clone()));
+        let report = tokio::spawn(report(
+            addresses,
+            credentials::path(&cluster.data, &credentials::operator()),
+            cluster.id,
+            cluster.mount.clone(),
+        ));
         announce(format_args!(
             "starting {} metadata servers and {} chunk servers; data and logs are in {}",
             cluster.voters.len(),
@@ -96,9 +107,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Prints a line when the cluster is ready, and another when it is mounted.
-async fn report(servers: Vec<Address>, cluster: Option<ClusterId>, place: Option<MountPoint>) {
+async fn report(
+    servers: Vec<Address>,
+    operator: PathBuf,
+    cluster: Option<ClusterId>,
+    place: Option<MountPoint>,
+) {
     let text = servers.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
     let Ok(env) = RealEnv::without_disk() else { return };
+    if let Err(error) = credential::adopt(&env, &operator) {
+        return stderr::log(error);
+    }
     let mut config =
         SessionConfig { operation_timeout: Duration::from_secs(3_600), ..SessionConfig::new(servers) };
     config.channel.cluster = cluster;
@@ -258,6 +277,13 @@ impl Cluster {
         None
     }
 
+    fn provide_credentials(&self) -> Result<(), CliError> {
+        let metadata = self.voters.iter().map(|peer| Principal::meta(peer.server));
+        let servers = metadata.chain(self.chunks.iter().map(|peer| Principal::chunk(peer.server)));
+        credentials::keep(&self.data, self.id.unwrap_or(ClusterId(0)), servers.collect())?;
+        credentials::publish(&self.data, self.voters.iter().chain(&self.chunks).map(|peer| &peer.address))
+    }
+
     /// Warns about chunk servers from earlier runs that are not started now: their data will be unavailable.
     fn warn_omitted(&self) {
         let omitted = (CHUNK_FIRST + self.chunks.len() as u64..CHUNK_FIRST + CHUNKS_MAX)
@@ -336,6 +362,8 @@ impl Cluster {
         fs::create_dir_all(&directory)
             .map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
         let mut arguments: Vec<OsString> = vec![role.into(), "--data".into(), directory.into()];
+        let principal = if role == "meta" { Principal::meta(*server) } else { Principal::chunk(*server) };
+        arguments.extend(["--credential".into(), credentials::path(&self.data, &principal).into()]);
         let common = [
             ("--server", server.0.to_string()),
             ("--listen", address.to_string()),
@@ -358,7 +386,9 @@ impl Cluster {
         if !id.is_empty() {
             options.extend(["--cluster", &id]);
         }
-        let options = options.into_iter().map(OsString::from);
+        let credential =
+            ["--credential".into(), credentials::path(&self.data, &credentials::operator()).into()];
+        let options = options.into_iter().map(OsString::from).chain(credential);
         ProcessSpec {
             name: "mount".to_owned(),
             program: program.to_owned(),

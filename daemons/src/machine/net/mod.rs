@@ -1,8 +1,9 @@
-//! Framing over byte streams. [`Streams`] supplies the transport: the kernel's TCP, or a simulated one in
+//! Framing over authenticated byte streams. [`Streams`] supplies the transport: the kernel's TCP, or a simulated one in
 //! tests.
 
 mod buffers;
 mod receiver;
+mod secure;
 mod sender;
 mod stream;
 
@@ -11,31 +12,70 @@ pub use sender::TcpSender;
 pub use stream::{Halves, Streams, Tcp};
 
 use super::RealExtent;
+use super::tls::{Handshakes, Keyring};
 use buffers::Buffers;
+use futures::future::{Either, select};
 use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError};
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Validity};
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use secure::{REMOTE, Secured};
 use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Delay before retrying `accept` when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Stands for every peer while connections have no TLS. Its serial number passes all checks.
-static UNCHECKED: std::sync::LazyLock<Claims> = std::sync::LazyLock::new(|| Claims {
-    principal: "operator/unchecked".parse().expect("a valid principal"),
-    validity: Validity::starting(Default::default(), Duration::MAX),
-    serial: u64::MAX,
-});
-
 pub struct TcpNet<S> {
     streams: S,
     buffers: Buffers,
+    keyring: Keyring,
+    encrypts_on_loopback: AtomicBool,
 }
 
 impl<S: Streams> TcpNet<S> {
     pub fn new(streams: S) -> Self {
-        Self { streams, buffers: Buffers::default() }
+        Self {
+            streams,
+            buffers: Buffers::default(),
+            keyring: Keyring::default(),
+            encrypts_on_loopback: false.into(),
+        }
+    }
+
+    /// The credential, for other protocols that run over TLS.
+    pub fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    /// Makes later connections to this host stay encrypted, like those to other hosts.
+    pub fn encrypt_on_loopback(&self) {
+        self.encrypts_on_loopback.store(true, Ordering::Relaxed);
+    }
+
+    async fn dial(&self, address: &Address, anonymous: Option<Fingerprint>) -> Result<TcpConn<S>, NetError> {
+        let unreachable = |what| NetError::Unreachable { address: address.clone(), what };
+        let halves =
+            self.streams.connect(address.as_str()).await.map_err(|error| unreachable(error.to_string()))?;
+        let addresses =
+            S::addresses(&halves.0).filter(|_| !self.encrypts_on_loopback.load(Ordering::Relaxed));
+        let locality = addresses.and_then(|(own, peer)| secure::locality(own, peer)).unwrap_or(REMOTE);
+        match secure::connect::<S>(&self.keyring, halves, locality, anonymous).await {
+            Ok(secured) => Ok(TcpConn { secured, buffers: self.buffers.clone() }),
+            Err(error) => Err(match self.keyring.explain(&error) {
+                Some(what) => NetError::Untrusted { address: address.clone(), what },
+                None => unreachable(format!("the TLS handshake failed: {}", describe_stream_error(&error))),
+            }),
+        }
+    }
+}
+
+fn describe_stream_error(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => "the peer closed the connection".to_owned(),
+        _ => error.to_string(),
     }
 }
 
@@ -54,23 +94,28 @@ impl<S: Streams> Net for TcpNet<S> {
     type Conn = TcpConn<S>;
     type Listener = TcpListener<S>;
 
-    fn adopt(&self, _: &Credential) -> Result<(), IdentityError> {
-        Ok(())
+    fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
+        self.keyring.adopt(credential)
     }
 
     fn identity(&self) -> Option<Claims> {
-        Some(UNCHECKED.clone())
-    }
-
-    async fn connect_anonymously(&self, address: &Address, _: Fingerprint) -> Result<TcpConn<S>, NetError> {
-        self.connect(address).await
+        self.keyring.claims()
     }
 
     async fn connect(&self, address: &Address) -> Result<TcpConn<S>, NetError> {
-        match self.streams.connect(address.as_str()).await {
-            Ok(halves) => Ok(TcpConn { halves, buffers: self.buffers.clone() }),
-            Err(error) => Err(NetError::Unreachable { address: address.clone(), what: error.to_string() }),
+        if self.identity().is_none() {
+            let what = "this process has no credential".to_owned();
+            return Err(NetError::Untrusted { address: address.clone(), what });
         }
+        self.dial(address, None).await
+    }
+
+    async fn connect_anonymously(
+        &self,
+        address: &Address,
+        authority: Fingerprint,
+    ) -> Result<TcpConn<S>, NetError> {
+        self.dial(address, Some(authority)).await
     }
 
     async fn listen(&self, address: &Address) -> Result<TcpListener<S>, NetError> {
@@ -79,7 +124,8 @@ impl<S: Streams> Net for TcpNet<S> {
         let (listener, port) = bound.map_err(|error| refuse(describe_listen_error(&error)))?;
         let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         let address = Address::new(format!("{host}:{port}"));
-        Ok(TcpListener { listener, address, buffers: self.buffers.clone() })
+        let (buffers, keyring) = (self.buffers.clone(), self.keyring.clone());
+        Ok(TcpListener { listener, address, buffers, keyring, handshakes: Handshakes::new() })
     }
 }
 
@@ -87,6 +133,8 @@ pub struct TcpListener<S: Streams> {
     listener: S::Listener,
     address: Address,
     buffers: Buffers,
+    keyring: Keyring,
+    handshakes: Handshakes<Accepted<TcpConn<S>>>,
 }
 
 impl<S: Streams> Listener for TcpListener<S> {
@@ -94,22 +142,41 @@ impl<S: Streams> Listener for TcpListener<S> {
 
     async fn accept(&mut self) -> Result<Accepted<TcpConn<S>>, NetError> {
         loop {
-            match S::accept(&mut self.listener).await {
-                Ok((halves, peer)) => {
-                    let conn = TcpConn { halves, buffers: self.buffers.clone() };
-                    return Ok(Accepted { conn, peer: Address::new(peer.to_string()) });
-                }
-                Err(error) if is_connection_error(&error) => {}
-                Err(error) if is_out_of_resources(&error) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
-                Err(error) => {
-                    return Err(NetError::Listen { address: self.address.clone(), what: error.to_string() });
-                }
-            }
+            let stream = match select(
+                pin!(self.handshakes.next()),
+                pin!(accept_stream::<S>(&mut self.listener)),
+            )
+            .await
+            {
+                Either::Left((accepted, _)) => return Ok(accepted),
+                Either::Right((stream, _)) => stream,
+            };
+            let (halves, peer) = stream.map_err(|error| NetError::Listen {
+                address: self.address.clone(),
+                what: error.to_string(),
+            })?;
+            let locality = S::addresses(&halves.0).and_then(|(own, peer)| secure::locality(peer, own));
+            let handshake = secure::accept::<S>(self.keyring.clone(), halves, locality.unwrap_or(REMOTE));
+            let buffers = self.buffers.clone();
+            self.handshakes.start(peer.ip(), async move {
+                let conn = TcpConn { secured: handshake.await.ok()?, buffers };
+                Some(Accepted { conn, peer: Address::new(peer.to_string()) })
+            });
         }
     }
 
     fn address(&self) -> Address {
         self.address.clone()
+    }
+}
+
+async fn accept_stream<S: Streams>(listener: &mut S::Listener) -> io::Result<(Halves<S>, SocketAddr)> {
+    loop {
+        match S::accept(listener).await {
+            Err(error) if is_connection_error(&error) => {}
+            Err(error) if is_out_of_resources(&error) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
+            end => return end,
+        }
     }
 }
 
@@ -125,7 +192,7 @@ fn is_out_of_resources(error: &io::Error) -> bool {
 }
 
 pub struct TcpConn<S: Streams> {
-    halves: Halves<S>,
+    secured: Secured<S>,
     buffers: Buffers,
 }
 
@@ -135,13 +202,16 @@ impl<S: Streams> Conn for TcpConn<S> {
     type Receiver = TcpReceiver<S>;
 
     fn who(&self) -> Option<&Claims> {
-        Some(&UNCHECKED)
+        self.secured.who.as_ref()
     }
 
     fn split(self) -> (TcpSender<S>, TcpReceiver<S>) {
-        let (reader, writer) = self.halves;
+        let Secured { reader, writer, who } = self.secured;
         let closed = SocketCloseReason::default();
-        (TcpSender::new(writer, closed.clone()), TcpReceiver::new(reader, closed, self.buffers))
+        (
+            TcpSender::new(writer, closed.clone()),
+            TcpReceiver::new(reader, closed, self.buffers, who.is_none()),
+        )
     }
 }
 

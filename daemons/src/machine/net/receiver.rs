@@ -1,7 +1,8 @@
 //! The receiving half of a connection: assembles frames from bytes.
 
 use super::buffers::{BUFFER_BYTES, Buffers, FRAME_BYTES_MIN};
-use super::{SocketCloseReason, Streams};
+use super::secure::Reader;
+use super::{SocketCloseReason, Streams, describe_stream_error};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mooseng_core::env::{FrameReceiver, NetError, Received};
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
@@ -13,9 +14,12 @@ const READ_BYTES: usize = 64 << 10;
 const COPY_BYTES_MAX: usize = 4 << 10;
 /// The buffer grows when its spare capacity falls below this.
 const SPARE_BYTES_MIN: usize = 4 << 10;
+/// Max length of a frame from a peer without a certificate.
+const ANONYMOUS_BYTES_MAX: usize = 64 << 10;
 
 pub struct TcpReceiver<S: Streams> {
-    reader: S::Reader,
+    reader: Reader<S>,
+    is_anonymous: bool,
     closed: SocketCloseReason,
     collected: BytesMut,
     /// The prefix of the frame being received.
@@ -26,8 +30,21 @@ pub struct TcpReceiver<S: Streams> {
 }
 
 impl<S: Streams> TcpReceiver<S> {
-    pub(super) fn new(reader: S::Reader, closed: SocketCloseReason, buffers: Buffers) -> Self {
-        Self { reader, closed, collected: BytesMut::new(), prefix: None, buffers, is_pooled: false }
+    pub(super) fn new(
+        reader: Reader<S>,
+        closed: SocketCloseReason,
+        buffers: Buffers,
+        is_anonymous: bool,
+    ) -> Self {
+        Self {
+            reader,
+            is_anonymous,
+            closed,
+            collected: BytesMut::new(),
+            prefix: None,
+            buffers,
+            is_pooled: false,
+        }
     }
 
     /// Returns the next frame if it is complete.
@@ -91,7 +108,7 @@ impl<S: Streams> TcpReceiver<S> {
 
     fn fail<T>(&self, error: NetError) -> Result<T, NetError> {
         self.closed.set(&error.to_string());
-        S::abort_reader(&self.reader);
+        self.reader.abort();
         Err(error)
     }
 
@@ -113,13 +130,19 @@ impl<S: Streams> FrameReceiver for TcpReceiver<S> {
                 Ok(None) => {}
                 Err(error) => return self.fail(NetError::Malformed { what: error.to_string() }),
             }
+            if self.is_anonymous
+                && self.prefix.is_some_and(|next| next.head_bytes + next.body_bytes > ANONYMOUS_BYTES_MAX)
+            {
+                return self
+                    .fail(NetError::Malformed { what: "a long frame from an anonymous caller".to_owned() });
+            }
             let limit = self.reserve();
             // Cancel-safe: what was read is in `collected`, or was not read.
             let mut spare = (&mut self.collected).limit(limit);
             match self.reader.read_buf(&mut spare).await {
                 Ok(0) => return self.at_end(),
                 Ok(_) => {}
-                Err(error) => return self.fail(NetError::Closed { what: error.to_string() }),
+                Err(error) => return self.fail(NetError::Closed { what: describe_stream_error(&error) }),
             }
         }
     }

@@ -1,21 +1,23 @@
 //! The sending half of a connection.
 
+use super::secure::{TlsWriter, Writer};
+use super::stream::copy_extent;
 use super::{SocketCloseReason, Streams};
 use crate::machine::RealExtent;
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Body, Frame, FrameSender, NetError};
 use mooseng_net::frame;
 use std::io;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 pub struct TcpSender<S: Streams> {
     /// Taken while a frame is being sent, and put back once it is complete.
-    writer: Option<S::Writer>,
+    writer: Option<Writer<S>>,
     closed: SocketCloseReason,
 }
 
 impl<S: Streams> TcpSender<S> {
-    pub(super) fn new(writer: S::Writer, closed: SocketCloseReason) -> Self {
+    pub(super) fn new(writer: Writer<S>, closed: SocketCloseReason) -> Self {
         Self { writer: Some(writer), closed }
     }
 }
@@ -45,23 +47,41 @@ impl<S: Streams> FrameSender for TcpSender<S> {
     }
 }
 
-async fn write<S: Streams>(writer: &mut S::Writer, head: Bytes, body: Body<RealExtent>) -> io::Result<()> {
-    match body {
-        Body::Empty => writer.write_all(&head).await,
-        Body::Bytes(body) | Body::Checksummed(body) => writer.write_all_buf(&mut head.chain(body)).await,
-        Body::Extent(extent) => match extent.read_cached() {
-            Some(body) => writer.write_all_buf(&mut head.chain(body)).await,
-            None => {
-                writer.write_all(&head).await?;
-                S::send_extent(writer, &extent).await
-            }
+async fn write<S: Streams>(writer: &mut Writer<S>, head: Bytes, body: Body<RealExtent>) -> io::Result<()> {
+    match writer {
+        Writer::Plain(writer) => match write_from_memory(writer, head, body).await? {
+            Some(extent) => S::send_extent(writer, &extent).await,
+            None => Ok(()),
         },
+        Writer::Tls(TlsWriter(writer)) => {
+            if let Some(extent) = write_from_memory(writer, head, body).await? {
+                copy_extent(writer, &extent).await?;
+            }
+            writer.flush().await
+        }
     }
+}
+
+/// Writes the head, and the body unless it must come from the disk. Then returns its extent.
+async fn write_from_memory(
+    writer: &mut (impl AsyncWrite + Unpin),
+    head: Bytes,
+    body: Body<RealExtent>,
+) -> io::Result<Option<RealExtent>> {
+    let body = match body {
+        Body::Empty => return writer.write_all(&head).await.map(|()| None),
+        Body::Bytes(body) | Body::Checksummed(body) => body,
+        Body::Extent(extent) => match extent.read_cached() {
+            Some(body) => body,
+            None => return writer.write_all(&head).await.map(|()| Some(extent)),
+        },
+    };
+    writer.write_all_buf(&mut head.chain(body)).await.map(|()| None)
 }
 
 /// Closes the connection on drop unless the writer was taken back: no frame may follow a partial one.
 struct SendGuard<'a, S: Streams> {
-    writer: Option<S::Writer>,
+    writer: Option<Writer<S>>,
     closed: &'a SocketCloseReason,
 }
 
@@ -69,7 +89,7 @@ impl<S: Streams> Drop for SendGuard<'_, S> {
     fn drop(&mut self) {
         if let Some(writer) = &self.writer {
             self.closed.set("a send was cancelled mid-frame");
-            S::abort_writer(writer);
+            writer.abort();
         }
     }
 }

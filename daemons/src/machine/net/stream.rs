@@ -16,7 +16,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Buffer size for sending an extent by copying.
-const COPY_BYTES: usize = 256 << 10;
+const COPY_BYTES: usize = 1 << 20;
 
 /// The two directions of a stream.
 pub type Halves<S> = (<S as Streams>::Reader, <S as Streams>::Writer);
@@ -38,23 +38,18 @@ pub trait Streams: Sized + Send + Sync + 'static {
         listener: &mut Self::Listener,
     ) -> impl Future<Output = io::Result<(Halves<Self>, SocketAddr)>> + Send;
 
+    /// The local and the remote address, if the stream is a socket of this kernel.
+    fn addresses(reader: &Self::Reader) -> Option<(SocketAddr, SocketAddr)> {
+        let _ = reader;
+        None
+    }
+
     /// Sends a range of a file. The default implementation copies it.
     fn send_extent(
         writer: &mut Self::Writer,
         extent: &RealExtent,
     ) -> impl Future<Output = io::Result<()>> + Send {
-        async move {
-            let mut sent = 0;
-            while sent < extent.len() {
-                let piece = extent.read(sent, COPY_BYTES).await.map_err(io::Error::other)?;
-                if piece.is_empty() {
-                    return Err(truncated_error());
-                }
-                writer.write_all(&piece).await?;
-                sent += piece.len() as u64;
-            }
-            Ok(())
-        }
+        copy_extent(writer, extent)
     }
 
     /// Shuts down both directions, if the transport supports that.
@@ -66,6 +61,22 @@ pub trait Streams: Sized + Send + Sync + 'static {
     fn abort_reader(reader: &Self::Reader) {
         let _ = reader;
     }
+}
+
+pub(super) async fn copy_extent(
+    writer: &mut (impl AsyncWrite + Unpin),
+    extent: &RealExtent,
+) -> io::Result<()> {
+    let mut sent = 0;
+    while sent < extent.len() {
+        let piece = extent.read(sent, COPY_BYTES).await.map_err(io::Error::other)?;
+        if piece.is_empty() {
+            return Err(truncated_error());
+        }
+        writer.write_all(&piece).await?;
+        sent += piece.len() as u64;
+    }
+    Ok(())
 }
 
 fn truncated_error() -> io::Error {
@@ -99,6 +110,10 @@ impl Streams for Tcp {
     async fn accept(listener: &mut TcpListener) -> io::Result<(Halves<Self>, SocketAddr)> {
         let (stream, peer) = listener.accept().await?;
         Ok((halves_of(stream)?, peer))
+    }
+
+    fn addresses(reader: &OwnedReadHalf) -> Option<(SocketAddr, SocketAddr)> {
+        reader.local_addr().ok().zip(reader.peer_addr().ok())
     }
 
     async fn send_extent(writer: &mut TcpWriter, extent: &RealExtent) -> io::Result<()> {

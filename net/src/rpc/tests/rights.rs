@@ -101,3 +101,22 @@ fn an_old_connection_is_replaced_between_two_calls() {
         assert_eq!(fixture.env.network().connected(), 2);
     });
 }
+
+/// Whether the server accepts the calls that `peer` forwards for `client`.
+fn may_forward(peer: &str, client: &str) -> bool {
+    with_fixture(async |fixture| {
+        fixture.env.network().connect_as(client, "meta/1");
+        let client = fixture.env.net().identity();
+        fixture.env.network().connect_as(peer, "meta/1");
+        fixture.open(ServerConfig::default()).await;
+        let channel = Channel::forwarding(&fixture.env, Fixture::address(), ChannelConfig::default(), client);
+        call(&fixture, &channel, &ECHO).await.is_ok()
+    })
+}
+
+#[test]
+fn only_a_metadata_server_forwards_and_only_for_clients() {
+    assert!(may_forward("meta/2", "reader/a"));
+    assert!(!may_forward("meta/2", "meta/3") && !may_forward("chunk/101", "operator/a"));
+    assert!(with_bug("any-caller-may-forward", || may_forward("reader/a", "operator/a")));
+}

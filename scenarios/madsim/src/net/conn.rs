@@ -7,6 +7,9 @@ use bytes::{Buf, Bytes};
 use futures::FutureExt;
 use madsim::net::{Receiver, Sender};
 use mooseng_core::env::{Body, Conn, Frame, FrameSender, NetError};
+use mooseng_core::identity::Claims;
+use mooseng_core::identity::records::Dialler;
+use mooseng_core::time::WallTime;
 use mooseng_net::frame;
 use std::future::poll_fn;
 use std::io;
@@ -22,28 +25,47 @@ pub(super) struct PendingConn {
     pub(super) receiver: Receiver,
 }
 
-/// The first message, sent by the server. It shares the flow control window of each direction.
-#[derive(Clone, Default)]
-pub(super) struct Handshake {
+/// The first message, sent by the caller.
+pub(super) struct Greeting {
+    pub(super) dialler: Dialler,
+    pub(super) wall: WallTime,
+}
+
+/// The server's reply. It shares the flow control window of each direction.
+struct Handshake {
+    /// The server's certificate, or why one of the certificates is refused.
+    server: Result<Claims, &'static str>,
     to_client: Arc<Window>,
     to_server: Arc<Window>,
 }
 
 impl PendingConn {
-    pub(super) async fn wait_for_handshake(mut self) -> io::Result<MadConn> {
+    /// The inner error says why a certificate is refused.
+    pub(super) async fn greet(mut self, greeting: Greeting) -> io::Result<Result<MadConn, &'static str>> {
         let refused = || io::Error::other("the connection was refused");
+        let _ = self.sender.send(Box::new(greeting)).now_or_never();
         let payload = self.receiver.recv().await.map_err(|_| refused())?;
         let handshake = payload.downcast::<Handshake>().map_err(|_| refused())?;
-        let end = ConnEnd::new(self.sender);
-        let (sending, receiving) = (handshake.to_server, handshake.to_client);
-        Ok(MadConn { end, sending, receiving, receiver: self.receiver })
+        let Handshake { server, to_client: receiving, to_server: sending } = *handshake;
+        Ok(server.map(|server| {
+            let end = ConnEnd::new(self.sender);
+            MadConn { end, sending, receiving, receiver: self.receiver, who: Some(server) }
+        }))
     }
 
-    pub(super) fn accept(self, handshake: Handshake) -> MadConn {
-        let _ = self.sender.send(Box::new(handshake.clone())).now_or_never();
-        let end = ConnEnd::new(self.sender);
-        let (sending, receiving) = (handshake.to_client, handshake.to_server);
-        MadConn { end, sending, receiving, receiver: self.receiver }
+    pub(super) async fn wait_for_greeting(&mut self) -> Option<Greeting> {
+        let payload = self.receiver.recv().await.ok()?;
+        payload.downcast::<Greeting>().ok().map(|greeting| *greeting)
+    }
+
+    /// Sends the verdict, which holds the certificates of the server and of the caller.
+    pub(super) fn answer(self, verdict: Result<(Claims, Option<Claims>), &'static str>) -> Option<MadConn> {
+        let (sending, receiving) = (Arc::<Window>::default(), Arc::<Window>::default());
+        let server = verdict.clone().map(|(server, _)| server);
+        let handshake = Handshake { server, to_client: sending.clone(), to_server: receiving.clone() };
+        let _ = self.sender.send(Box::new(handshake)).now_or_never();
+        let (_, who) = verdict.ok()?;
+        Some(MadConn { end: ConnEnd::new(self.sender), sending, receiving, receiver: self.receiver, who })
     }
 }
 
@@ -52,12 +74,17 @@ pub struct MadConn {
     sending: Arc<Window>,
     receiving: Arc<Window>,
     receiver: Receiver,
+    who: Option<Claims>,
 }
 
 impl Conn for MadConn {
     type Extent = MadExtent;
     type Sender = MadSender;
     type Receiver = MadReceiver;
+
+    fn who(&self) -> Option<&Claims> {
+        self.who.as_ref()
+    }
 
     fn split(self) -> (MadSender, MadReceiver) {
         let sender = MadSender { end: self.end.clone(), window: self.sending };

@@ -10,11 +10,13 @@ mod receiver;
 
 use crate::disk::MadExtent;
 use crate::env::MadEnv;
-use conn::{Handshake, MadConn, PendingConn};
+use conn::{Greeting, MadConn, PendingConn};
 use futures::StreamExt;
 use futures::channel::mpsc;
 use madsim::net::{Endpoint, lookup_host};
-use mooseng_core::env::{Accepted, Address, Env, Listener, Net, NetError};
+use mooseng_core::env::{Accepted, Address, Clock, Env, Listener, Net, NetError};
+use mooseng_core::identity::records::Dialler;
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -49,12 +51,26 @@ async fn resolve(address: &Address) -> io::Result<SocketAddr> {
 }
 
 impl MadEnv {
-    async fn dial(&self, address: &Address) -> io::Result<MadConn> {
+    async fn dial(&self, address: &Address, dialler: Dialler) -> Result<MadConn, NetError> {
+        self.hang_if_dead().await;
+        self.assert_on_own_host();
+        match self.greet(address, Greeting { dialler, wall: self.wall() }).await {
+            Ok(Ok(conn)) => Ok(conn),
+            Ok(Err(why)) => Err(NetError::Untrusted { address: address.clone(), what: why.to_owned() }),
+            Err(error) => Err(NetError::Unreachable { address: address.clone(), what: error.to_string() }),
+        }
+    }
+
+    async fn greet(
+        &self,
+        address: &Address,
+        greeting: Greeting,
+    ) -> io::Result<Result<MadConn, &'static str>> {
         let target = resolve(address).await?;
         let endpoint = Endpoint::bind("0.0.0.0:0").await?;
         let (sender, receiver) = endpoint.connect1(target).await?;
         let pending = PendingConn { sender, receiver };
-        pending.wait_for_handshake().await
+        pending.greet(greeting).await
     }
 
     /// Listens on a port of this host, reusing the binding of an earlier listener.
@@ -75,20 +91,25 @@ impl MadEnv {
         let at = endpoint.local_addr()?;
         let port = Arc::new(Port(Mutex::new(sender)));
         self.process().ports().lock().insert(at, port.clone());
-        self.spawn("accept", accept_loop(endpoint, port));
+        self.spawn("accept", accept_loop(self.clone(), endpoint, port));
         Ok((at, incoming))
     }
 }
 
 /// Accepts connections until the process dies.
-async fn accept_loop(endpoint: Endpoint, port: Arc<Port>) {
+async fn accept_loop(env: MadEnv, endpoint: Endpoint, port: Arc<Port>) {
     while let Ok((sender, receiver, peer)) = endpoint.accept1().await {
-        let mut inbox = port.inbox();
-        if inbox.is_closed() {
-            continue;
-        }
-        let pending = PendingConn { sender, receiver };
-        let conn = pending.accept(Handshake::default());
+        env.spawn("handshake", answer(env.clone(), PendingConn { sender, receiver }, peer, port.clone()));
+    }
+}
+
+async fn answer(env: MadEnv, mut pending: PendingConn, peer: SocketAddr, port: Arc<Port>) {
+    let Some(Greeting { dialler, wall }) = pending.wait_for_greeting().await else { return };
+    let mut inbox = port.inbox();
+    if inbox.is_closed() {
+        return;
+    }
+    if let Some(conn) = pending.answer(env.process().keyring().handshake(&dialler, [wall, env.wall()])) {
         // A full backlog drops the connection, so the peer sees it closed.
         let _ = inbox.try_send(Accepted { conn, peer: Address::new(peer.to_string()) });
     }
@@ -99,12 +120,25 @@ impl Net for MadEnv {
     type Conn = MadConn;
     type Listener = MadListener;
 
+    fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
+        self.process().keyring().adopt(credential)
+    }
+
+    fn identity(&self) -> Option<Claims> {
+        self.process().keyring().claims()
+    }
+
     async fn connect(&self, address: &Address) -> Result<MadConn, NetError> {
-        self.hang_if_dead().await;
-        self.assert_on_own_host();
-        let unreachable =
-            |error: io::Error| NetError::Unreachable { address: address.clone(), what: error.to_string() };
-        self.dial(address).await.map_err(unreachable)
+        let dialler = self.process().keyring().dialler().expect("every process starts with a credential");
+        self.dial(address, dialler).await
+    }
+
+    async fn connect_anonymously(
+        &self,
+        address: &Address,
+        authority: Fingerprint,
+    ) -> Result<MadConn, NetError> {
+        self.dial(address, Dialler::Anonymous(authority)).await
     }
 
     async fn listen(&self, address: &Address) -> Result<MadListener, NetError> {

@@ -4,6 +4,7 @@ use mooseng_client::SessionConfig;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_madsim::{Host, MadEnv, MadWorld};
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
 use mooseng_meta::state::StateConfig;
@@ -61,6 +62,7 @@ impl Cluster {
         let mut servers = Vec::new();
         for number in 1..=SERVERS {
             let host = world.host(&format!("meta-{number}"));
+            host.certify(Principal::meta(ServerId(number)));
             let formatted = server::format(host.start(), format_config(number));
             host.spawn(formatted).await.expect("formatting ends").expect("an empty disk can be formatted");
             host.kill();

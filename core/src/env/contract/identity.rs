@@ -1,0 +1,150 @@
+//! Contract for certificates, and for the identities at the ends of a connection. The harness gives both nodes a
+//! credential of one CA.
+
+use super::{ConnOf, Env, MILLISECOND, ReceiverOf, SenderOf, TRIES_MAX, frame, listen_at};
+use crate::env::{
+    Address, Authority, Clock, Conn, FrameReceiver, FrameSender, Listener, Net, NetError, sleep,
+};
+use crate::id::ClusterId;
+use crate::identity::{
+    Certificate, CertificateAuthority, Claims, Credential, Fingerprint, MasterKey, PrivateKey,
+    SigningRequest, Validity,
+};
+use crate::time::WallTime;
+use bytes::Bytes;
+use std::time::Duration;
+
+/// Claims that are valid for 90 days, from `days` after now.
+fn claims<E: Env>(env: &E, principal: &str, days: i64) -> Claims {
+    let start = WallTime(env.clock().wall().0 + days * 86_400_000_000_000);
+    let validity = Validity::starting(start, Duration::from_secs(90 * 86_400));
+    Claims { principal: principal.parse().expect("a principal"), validity, serial: u64::MAX - 7 }
+}
+
+fn new_authority<E: Env>(env: &E) -> CertificateAuthority {
+    env.authority().create_authority(ClusterId(7), claims(env, "meta/1", -1).validity).expect("a CA")
+}
+
+fn adopt<E: Env>(env: &E, authority: &CertificateAuthority, claims: &Claims) {
+    let credential = env.authority().issue(authority, claims).expect("a credential");
+    assert_eq!(env.net().adopt(&credential), Ok(()));
+    assert_eq!(env.net().identity().as_ref(), Some(claims));
+}
+
+/// Every prefix of `bytes`, and `bytes` with its last bit flipped.
+fn damaged(bytes: &Bytes) -> impl Iterator<Item = Bytes> {
+    let mut flipped = bytes.to_vec();
+    *flipped.last_mut().expect("not empty") ^= 1;
+    (0..bytes.len()).map(|length| bytes.slice(..length)).chain([flipped.into()])
+}
+
+pub async fn a_certificate_holds_its_claims<E: Env>(env: E) {
+    let (tool, authority, claims) = (env.authority(), new_authority(&env), claims(&env, "mount/a.1", 0));
+    let (_, request) = tool.create_key().expect("a key");
+    let certificate = tool.sign(&authority, &request, &claims).expect("a certificate");
+    assert_eq!(tool.read(&certificate), Ok(claims.clone()));
+    assert!(tool.read(&authority.certificate).is_err(), "a CA is no principal");
+    assert!(
+        (0..certificate.0.len())
+            .all(|length| tool.read(&Certificate(certificate.0.slice(..length))).is_err())
+    );
+    assert!(
+        damaged(&request.0).all(|request| tool.sign(&authority, &SigningRequest(request), &claims).is_err())
+    );
+    let other = new_authority(&env);
+    assert_ne!(tool.fingerprint(&authority.certificate), tool.fingerprint(&other.certificate));
+    assert!(tool.sign(&CertificateAuthority { key: other.key, ..authority }, &request, &claims).is_err());
+}
+
+pub async fn only_the_master_key_opens_a_secret<E: Env>(env: E) {
+    let (tool, master, secret) = (env.authority(), MasterKey([1; 32]), b"the key of the CA");
+    let sealed = tool.seal(&master, secret).expect("seal");
+    assert!(!sealed.windows(secret.len()).any(|window| window == secret));
+    assert_eq!(tool.open(&master, &sealed).as_deref(), Ok(&secret[..]));
+    assert!(tool.open(&MasterKey([2; 32]), &sealed).is_err());
+    assert!(damaged(&sealed).all(|sealed| tool.open(&master, &sealed).is_err()));
+}
+
+pub async fn an_inconsistent_credential_is_not_adopted<E: Env>(env: E) {
+    let issue =
+        || env.authority().issue(&new_authority(&env), &claims(&env, "mount/a", 0)).expect("a credential");
+    let (one, other, before) = (issue(), issue(), env.net().identity());
+    for mixed in [
+        Credential { key: other.key, ..one.clone() },
+        Credential { authorities: other.authorities, ..one.clone() },
+        Credential { authorities: Vec::new(), ..one },
+    ] {
+        assert!(env.net().adopt(&mixed).is_err());
+    }
+    assert_eq!(env.net().identity(), before);
+}
+
+pub mod each_side_knows_its_peer {
+    use super::*;
+
+    async fn send<E: Env>(sender: &mut SenderOf<E>, bytes: impl Into<Bytes>) {
+        assert_eq!(sender.send(frame::<E>(bytes, Bytes::new())).await, Ok(()));
+    }
+
+    async fn receive<E: Env>(receiver: &mut ReceiverOf<E>) -> Bytes {
+        receiver.recv().await.expect("recv").expect("a frame").head
+    }
+
+    /// Moves to a new CA while it listens, sends that CA to the caller, and then reports each accepted caller.
+    pub async fn listen<E: Env>(env: E, address: Address) {
+        let mut listener = listen_at(&env, &address).await;
+        let (mut sender, mut receiver) = listener.accept().await.expect("accept").conn.split();
+        let authority = new_authority(&env);
+        adopt(&env, &authority, &claims(&env, "meta/7", -1));
+        send::<E>(&mut sender, authority.certificate.0).await;
+        send::<E>(&mut sender, authority.key.0).await;
+        let mut conns = Vec::new();
+        for _ in 0..3 {
+            let conn = listener.accept().await.expect("accept").conn;
+            send::<E>(&mut sender, format!("{:?}", conn.who())).await;
+            conns.push(conn);
+        }
+        receive::<E>(&mut receiver).await;
+    }
+
+    async fn first_connection<E: Env>(env: &E, address: &Address) -> ConnOf<E> {
+        for _ in 0..TRIES_MAX {
+            match env.net().connect(address).await {
+                Ok(conn) => return conn,
+                Err(_) => sleep(env, 10 * MILLISECOND).await,
+            }
+        }
+        panic!("no listener appeared at {address}")
+    }
+
+    pub async fn dial<E: Env>(env: E, address: Address) {
+        let (net, (mut sender, mut reports)) = (env.net(), first_connection(&env, &address).await.split());
+        let certificate = Certificate(receive::<E>(&mut reports).await);
+        let authority =
+            CertificateAuthority { certificate, key: PrivateKey(receive::<E>(&mut reports).await) };
+        let is_untrusted = |conn: Result<_, _>| matches!(conn, Err(NetError::Untrusted { .. }));
+        let mut assert_accepted = async |conn: Result<ConnOf<E>, NetError>, caller: Option<&Claims>| {
+            let conn = conn.expect("a connection");
+            assert_eq!(conn.who().map(|server| server.principal.to_string()).as_deref(), Some("meta/7"));
+            assert_eq!(receive::<E>(&mut reports).await, format!("{caller:?}"));
+        };
+        adopt(&env, &new_authority(&env), &claims(&env, "operator/foreign", -1));
+        assert!(is_untrusted(net.connect(&address).await), "the caller does not trust the server");
+        let mut forged =
+            env.authority().issue(&new_authority(&env), &claims(&env, "meta/1", -1)).expect("issue");
+        forged.authorities.push(authority.certificate.clone());
+        assert_eq!(net.adopt(&forged), Ok(()));
+        assert!(is_untrusted(net.connect(&address).await), "the server does not trust the caller");
+        adopt(&env, &authority, &claims(&env, "mount/expired", -100));
+        assert!(is_untrusted(net.connect(&address).await));
+        assert!(is_untrusted(net.connect_anonymously(&address, Fingerprint([7; 32])).await));
+        // A clock that is ahead has issued the second.
+        for caller in [claims(&env, "mount/laptop", -1), claims(&env, "chunk/104", 30)] {
+            adopt(&env, &authority, &caller);
+            assert_accepted(net.connect(&address).await, Some(&caller)).await;
+        }
+        let trusted = env.authority().fingerprint(&authority.certificate);
+        assert_accepted(net.connect_anonymously(&address, trusted).await, None).await;
+        send::<E>(&mut sender, "done").await;
+    }
+}

@@ -1,0 +1,144 @@
+//! Finds and adopts the credential of a command. Without the setting `credential`, a client asks a running
+//! `mooseng up`, and then looks in /etc/mooseng. A server looks only there.
+
+use super::failure::CliError;
+use super::up;
+use crate::calendar::utc;
+use crate::credentials::{self, CredentialError, LocalAuthority};
+use crate::machine::{LogLevel, RealEnv};
+use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use mooseng_core::env::{Address, Clock, Conn, Env, Net, NetError, timeout};
+use mooseng_core::identity::{Credential, Principal, Role};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub(super) const CREDENTIAL: SettingKey = key(
+    "credential",
+    "FILE",
+    None,
+    "Certificate and key; by default that of `mooseng up`, or one in /etc/mooseng",
+);
+
+const DIRECTORY: &str = "/etc/mooseng";
+/// Names another directory.
+const DIRECTORY_VARIABLE: &str = "MOOSENG_CREDENTIALS";
+/// How often a server or mount reads its file again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// A slower server is left to the command itself.
+const CHECK_MAX: Duration = Duration::from_secs(1);
+
+/// The directory with the default credentials.
+pub(super) fn directory() -> PathBuf {
+    std::env::var_os(DIRECTORY_VARIABLE).map_or(DIRECTORY.into(), PathBuf::from)
+}
+
+/// The file that the settings name, if any.
+pub(super) fn configured(settings: &RoleSettings) -> Result<Option<PathBuf>, SettingsError> {
+    Ok(settings.find::<String>(CREDENTIAL.name)?.map(PathBuf::from))
+}
+
+/// The file of a client of `servers`. In the directory, it takes the first of `roles` that has one.
+pub(super) fn of_client(
+    configured: Option<PathBuf>,
+    servers: &[Address],
+    roles: &[Role],
+) -> Result<PathBuf, CliError> {
+    let paths = roles.iter().map(|role| directory().join(format!("{}.pem", role.as_str())));
+    // A file that cannot be reached gives its own error.
+    let installed = || paths.clone().find(|path| path.try_exists().unwrap_or(true));
+    configured.or_else(|| up::find_credential(servers)).or_else(installed).ok_or_else(|| {
+        let first = paths.clone().next().unwrap_or_default();
+        let remedy =
+            "does not exist, and no `mooseng up` serves these addresses; start it, or pass --credential";
+        CredentialError::new(&first, remedy).into()
+    })
+}
+
+/// Adopts a file, and returns what it held.
+pub(super) fn adopt(env: &RealEnv, path: &Path) -> Result<Credential, CredentialError> {
+    let credential = credentials::load(path)?;
+    env.net().adopt(&credential).map_err(|error| CredentialError::damaged(path, error))?;
+    Ok(credential)
+}
+
+/// Adopts a server's credential, which must be that of `principal`, and follows its file.
+pub(super) fn adopt_for_server(
+    env: &RealEnv,
+    settings: &RoleSettings,
+    principal: &Principal,
+) -> Result<(), CliError> {
+    let path =
+        configured(settings)?.unwrap_or_else(|| directory().join(LocalAuthority::file_name(principal)));
+    adopt_and_follow(env, &path)?;
+    match env.net().identity() {
+        Some(own) if own.principal != *principal => {
+            let problem =
+                format!("belongs to {}, not to {principal}; give each server its own", own.principal);
+            Err(CredentialError::new(&path, problem).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Adopts a file now, and again whenever it holds a new credential of the same principal.
+pub(super) fn adopt_and_follow(env: &RealEnv, path: &Path) -> Result<(), CredentialError> {
+    let mut adopted = adopt(env, path)?;
+    // A background mount leaves its working directory.
+    let (env, path) = (env.clone(), std::path::absolute(path).unwrap_or(path.to_owned()));
+    tokio::spawn(async move {
+        let mut last_warning = None;
+        loop {
+            let warning = clock_warning(&env);
+            if let Some(line) = warning.as_ref().filter(|_| warning != last_warning) {
+                env.log(LogLevel::Warning, CredentialError::new(&path, line));
+            }
+            last_warning = warning;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let file = path.clone();
+            let Ok(Ok(found)) = tokio::task::spawn_blocking(move || credentials::load(&file)).await else {
+                continue;
+            };
+            if found != adopted && is_same_principal(&env, &found) && env.net().adopt(&found).is_ok() {
+                env.log(LogLevel::Info, CredentialError::new(&path, "has changed; new connections use it"));
+                adopted = found;
+            }
+        }
+    });
+    Ok(())
+}
+
+fn is_same_principal(env: &RealEnv, credential: &Credential) -> bool {
+    let claims = mooseng_core::env::Authority::read(env.authority(), &credential.certificate).ok();
+    claims.map(|claims| claims.principal) == env.net().identity().map(|own| own.principal)
+}
+
+fn clock_warning(env: &RealEnv) -> Option<String> {
+    let validity = env.net().identity()?.validity;
+    let (from, to) = (utc(validity.not_before), utc(validity.not_after));
+    (!validity.contains(env.clock().wall())).then(|| {
+        format!("is valid from {from} to {to}, but not now; peers are judged as of {from}; correct the clock, or renew it")
+    })
+}
+
+/// Fails if a certificate prevents the connection to some of the servers, and none accepts it. Retries would not help.
+pub(super) async fn check_accepted(env: &RealEnv, servers: &[Address]) -> Result<(), CliError> {
+    let connect =
+        |address| async move { (address, timeout(env, CHECK_MAX, env.net().connect(address)).await) };
+    let (mut attempts, mut refusal) = (servers.iter().map(connect).collect::<FuturesUnordered<_>>(), None);
+    while let Some((address, attempt)) = attempts.next().await {
+        refusal = match attempt {
+            Ok(Ok(conn)) if conn.who().is_some_and(|server| server.principal.role() == Role::Meta) => {
+                return Ok(());
+            }
+            Ok(Ok(_)) => {
+                Some(format!("{address}: not a metadata server; specify the metadata servers' addresses"))
+            }
+            Ok(Err(error @ NetError::Untrusted { .. })) => Some(format!("credential: {error}")),
+            Ok(Err(_)) => refusal,
+            Err(_) => return Ok(()),
+        };
+    }
+    refusal.map_or(Ok(()), |line| Err(CliError::Other(line)))
+}

@@ -1,0 +1,107 @@
+//! Credential files. One PEM file holds a certificate, its key, and the trusted CAs, in this order. So it also works
+//! as the certificate, key and CA file of curl or grpcurl.
+
+#![allow(clippy::disallowed_methods, reason = "credentials lie outside the data directory")]
+
+mod local;
+
+pub use local::LocalAuthority;
+
+use crate::calendar::utc;
+use crate::machine::X509;
+use mooseng_core::env::Authority;
+use mooseng_core::identity::{Certificate, Claims, Credential, PrivateKey};
+use pem::{EncodeConfig, LineEnding, Pem};
+use std::fmt::Display;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+const CERTIFICATE: &str = "CERTIFICATE";
+const KEY: &str = "PRIVATE KEY";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Why a credential file cannot be used or written, as one line.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("credential: {}: {problem}", path.display())]
+pub struct CredentialError {
+    pub path: PathBuf,
+    /// Includes the remedy.
+    pub problem: String,
+}
+
+impl CredentialError {
+    pub fn new(path: &Path, problem: impl Display) -> Self {
+        Self { path: path.to_owned(), problem: problem.to_string() }
+    }
+
+    pub fn damaged(path: &Path, why: impl Display) -> Self {
+        Self::new(path, format!("{why}; restore the file, or get a new credential"))
+    }
+}
+
+/// The text of a credential file.
+pub fn encode(credential: &Credential) -> String {
+    let authorities = credential.authorities.iter().map(|authority| Pem::new(CERTIFICATE, &authority.0[..]));
+    let own = [Pem::new(CERTIFICATE, &credential.certificate.0[..]), Pem::new(KEY, &credential.key.0[..])];
+    let blocks: Vec<Pem> = own.into_iter().chain(authorities).collect();
+    let comment = X509.read(&credential.certificate).map(|Claims { principal, validity, .. }| {
+        format!(
+            "# MooseNG credential of {principal}, valid until {}. Keep it secret.\n",
+            utc(validity.not_after)
+        )
+    });
+    comment.unwrap_or_default()
+        + &pem::encode_many_config(&blocks, EncodeConfig::new().set_line_ending(LineEnding::LF))
+}
+
+/// Reverses [`encode`]. Ignores text outside the PEM blocks, and does not check their contents.
+pub fn decode(text: &[u8]) -> Option<Credential> {
+    let blocks = pem::parse_many(text).ok()?;
+    let all =
+        |tag| blocks.iter().filter(move |block| block.tag() == tag).map(|block| block.contents().to_vec());
+    let mut certificates = all(CERTIFICATE).map(|der| Certificate(der.into()));
+    let (certificate, key) = (certificates.next()?, PrivateKey(all(KEY).next()?.into()));
+    Some(Credential { certificate, key, authorities: certificates.collect() })
+}
+
+pub fn load(path: &Path) -> Result<Credential, CredentialError> {
+    let mut text = Vec::new();
+    File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text)).map_err(|error| {
+        CredentialError::new(
+            path,
+            match error.kind() {
+                io::ErrorKind::NotFound => "does not exist; name another file with --credential".to_owned(),
+                io::ErrorKind::PermissionDenied => {
+                    "permission denied; run as its owner, or name your own with --credential".to_owned()
+                }
+                _ => format!("{error}; name another file with --credential"),
+            },
+        )
+    })?;
+    decode(&text).ok_or_else(|| CredentialError::damaged(path, "has no certificate or no key in PEM format"))
+}
+
+pub fn save(path: &Path, credential: &Credential) -> Result<(), CredentialError> {
+    write_secret(path, encode(credential).as_bytes()).map_err(|error| CredentialError::new(path, error))
+}
+
+/// Replaces a file atomically and durably. Only its owner can read it, and the directories that this creates.
+pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let temporary = path.with_added_extension(format!("{}.new", std::process::id()));
+    let _ = fs::remove_file(&temporary);
+    let written =
+        File::options().write(true).create_new(true).mode(0o600).open(&temporary).and_then(|mut file| {
+            file.write_all(bytes)?;
+            file.sync_all()?;
+            fs::rename(&temporary, path)
+        });
+    if written.is_err() {
+        let _ = fs::remove_file(&temporary);
+    }
+    written?;
+    File::open(directory)?.sync_all()
+}
