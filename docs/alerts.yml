@@ -47,6 +47,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "Less than 10 % of the disk of {{ $labels.instance }} is free."}
+      - alert: MooseNGChunkDiskRefusesWrites
+        expr: mooseng_chunk_disk_refuses_writes == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "The disk of {{ $labels.instance }} is read-only or out of inodes."}
+      - alert: MooseNGDrainBlocked
+        expr: mooseng_cluster_drain_parts_blocked > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} parts cannot leave draining servers. Run `mooseng status`."}
       - alert: MooseNGMountDisconnected
         expr: mooseng_mount_metadata_up == 0
         for: 1m

@@ -2,8 +2,9 @@
 
 mod ls;
 
-use super::client::{liveness_name, parse_subcommand, with_subcommands};
+use super::client::{ClientSettings, liveness_name, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
+use super::leader::Leader;
 use super::ns::path::NsPath;
 use super::ns::{Namespace, unexpected_reply, with_namespace};
 use super::output::{count, escaped, print_line};
@@ -12,9 +13,11 @@ use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, FileKind, Query};
+use mooseng_net::convert::DAMAGE_SLICES_MAX;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus};
+use mooseng_net::proto::drain::{DrainClient, FindDamageRequest};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Subcommand)]
 enum FileCommand {
@@ -37,8 +40,13 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         (settings, FileCommand::Info { path, json }) => (settings, path, json),
         (settings, FileCommand::Ls(options)) => return ls::run(settings, &options),
     };
+    let mut fetched = None;
     with_namespace(settings, async |namespace| {
-        let info = FileInfo::fetch(namespace, &path).await?;
+        FileInfo::fetch(namespace, &path).await.map(|info| fetched = Some(info))
+    })?;
+    let Some(mut info) = fetched else { return Ok(()) };
+    run_client(ClientSettings::read(matches)?, async |env, settings| {
+        info.fetch_damage(&mut Leader::new(&env, settings)).await?;
         if json {
             print_line(format_args!("{:#}", info.json()))
         } else {
@@ -64,6 +72,8 @@ struct FileInfo {
     extents: Vec<FileExtent>,
     slices: BTreeMap<SliceId, SliceInfo>,
     servers: BTreeMap<ServerId, ChunkServerStatus>,
+    /// The slice and index of each part that the leader knows to be damaged or missing on its server.
+    damaged: BTreeSet<(u64, u32)>,
 }
 
 impl FileInfo {
@@ -76,7 +86,8 @@ impl FileInfo {
         let servers = namespace.session.chunk_servers().await?.servers.into_iter();
         let servers = servers.map(|status| (ServerId(status.server), status)).collect();
         let (extents, slices) = (Vec::new(), BTreeMap::new());
-        let mut info = Self { path: path.to_string(), attr, extents, slices, servers };
+        let mut info =
+            Self { path: path.to_string(), attr, extents, slices, servers, damaged: BTreeSet::new() };
         let mut offset = 0;
         while offset < info.attr.size {
             let (inode, length) = (info.attr.inode, info.attr.size - offset);
@@ -92,16 +103,31 @@ impl FileInfo {
         Ok(info)
     }
 
+    async fn fetch_damage(&mut self, leader: &mut Leader) -> Result<(), CliError> {
+        let slices: Vec<u64> = self.slices.keys().map(|slice| slice.raw()).collect();
+        for batch in slices.chunks(DAMAGE_SLICES_MAX) {
+            let request = FindDamageRequest { slices: batch.to_vec() };
+            let reply = leader.call(async |admin, deadline| {
+                DrainClient::new(admin.channel().clone()).find_damage(&request, deadline).await
+            });
+            self.damaged.extend(reply.await?.parts.iter().map(|part| (part.slice, part.index)));
+        }
+        Ok(())
+    }
+
+    fn is_damaged(&self, slice: SliceId, index: u8) -> bool {
+        self.damaged.contains(&(slice.raw(), index.into()))
+    }
+
     fn liveness(&self, server: ServerId) -> ChunkServerLiveness {
         self.servers.get(&server).map_or(ChunkServerLiveness::Unspecified, ChunkServerStatus::liveness)
     }
 
     fn parts_alive(&self, slice: &SliceInfo) -> usize {
-        slice
-            .parts
-            .iter()
-            .flatten()
-            .filter(|server| self.liveness(**server) == ChunkServerLiveness::Alive)
+        let intact = (0..).zip(&slice.parts).filter(|(index, _)| !self.is_damaged(slice.slice, *index));
+        intact
+            .filter_map(|(_, server)| *server)
+            .filter(|server| self.liveness(*server) == ChunkServerLiveness::Alive)
             .count()
     }
 
@@ -127,19 +153,22 @@ impl FileInfo {
                 "{number}: {length} bytes as {class}; {} alive, {needed} needed",
                 count(alive as u64, "part")
             ));
-            lines.extend((0..).zip(parts).map(|(index, server)| self.part_line(index, *server)));
+            lines.extend((0..).zip(parts).map(|(index, server)| self.part_line(*number, index, *server)));
         }
         lines
     }
 
-    fn part_line(&self, index: u8, server: Option<ServerId>) -> String {
-        let Some(server) = server else { return format!("  part {index} is missing, repair pending") };
+    fn part_line(&self, slice: SliceId, index: u8, server: Option<ServerId>) -> String {
+        let Some(server) = server.filter(|server| self.servers.contains_key(server)) else {
+            return format!("  part {index} is missing, repair pending");
+        };
+        let damage = if self.is_damaged(slice, index) { "damaged or missing " } else { "" };
         let location = self.servers.get(&server).map_or(String::new(), |status| {
             let rack = if status.rack.is_empty() { "-" } else { &status.rack };
             format!(" at {} in rack {}", escaped(&status.address), escaped(rack))
         });
         format!(
-            "  part {index} is on chunk server {}{location}, {}",
+            "  part {index} is {damage}on chunk server {}{location}, {}",
             server.0,
             liveness_name(self.liveness(server))
         )
@@ -156,10 +185,11 @@ impl FileInfo {
                 "slice_offset": extent.slice_offset,
             })
         });
-        let part = |(index, server): (u8, &Option<ServerId>)| {
+        let part = |slice: SliceId, (index, server): (u8, &Option<ServerId>)| {
             let status = server.and_then(|server| self.servers.get(&server));
             json!({
                 "index": index,
+                "damaged": self.is_damaged(slice, index),
                 "server": server.map(|server| server.0),
                 "address": status.map(|status| status.address.as_str()),
                 "rack": status.map(|status| status.rack.as_str()),
@@ -174,7 +204,7 @@ impl FileInfo {
                 "inline": slice.is_inline(),
                 "parts_needed": if slice.is_inline() { 0 } else { slice.class.data() },
                 "parts_alive": self.parts_alive(slice),
-                "parts": (0..).zip(&slice.parts).map(part).collect::<Vec<_>>(),
+                "parts": (0..).zip(&slice.parts).map(|each| part(slice.slice, each)).collect::<Vec<_>>(),
             })
         });
         json!({

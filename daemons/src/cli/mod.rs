@@ -17,6 +17,7 @@ mod manual;
 mod members_file;
 mod meta;
 mod mount;
+mod node;
 mod ns;
 mod output;
 mod process;
@@ -40,13 +41,14 @@ const SECTIONS: [&Section; 5] =
 
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
 
-const SUBCOMMANDS: [Subcommand; 12] = [
+const SUBCOMMANDS: &[Subcommand] = &[
     (up::command, up::run),
     (meta::format_command, meta::run_format),
     (meta::command, meta::run),
     (chunk::command, chunk::run),
     (mount::command, mount::run),
     (status::command, status::run),
+    (node::command, node::run),
     (ns::command, ns::run),
     (file::command, file::run),
     (class::command, class::run),

@@ -46,6 +46,15 @@ pub(super) fn human_duration(milliseconds: u64) -> String {
     format!("{} {name}", seconds / unit)
 }
 
+/// Formats an estimated time, such as `about 9 minutes`.
+pub(super) fn human_estimate(milliseconds: u64) -> String {
+    match milliseconds.saturating_add(30_000) / 60_000 {
+        0 => "less than a minute".to_owned(),
+        minutes @ ..120 => format!("about {}", count(minutes, "minute")),
+        minutes => format!("about {} hours", (minutes + 30) / 60),
+    }
+}
+
 /// Formats a table cell whose value may be unknown.
 pub(super) fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())

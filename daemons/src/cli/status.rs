@@ -8,7 +8,7 @@ mod tests;
 mod text;
 mod verdict;
 
-pub(super) use verdict::space_warning;
+pub(super) use verdict::{DrainState, drain_state, space_warning};
 
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;

@@ -1,5 +1,7 @@
 //! `mooseng status`, `file ls` and `session`, with the metrics and logs, while servers and mounts fail.
 
+mod drains;
+
 use super::Host;
 use crate::binary::{failure, mooseng, run, stdout};
 use crate::mount::{ExtraMount, can_mount, pause, resume};

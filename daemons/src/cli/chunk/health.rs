@@ -45,9 +45,10 @@ impl Monitored for ChunkRole {
 
 type Getter = fn(&ChunkStatusReply) -> u64;
 
-const METRICS: [(&str, &str, Getter); 8] = [
+const METRICS: [(&str, &str, Getter); 9] = [
     ("disk_bytes", "gauge", |reply| reply.total),
     ("disk_free_bytes", "gauge", |reply| reply.free),
+    ("disk_refuses_writes", "gauge", |reply| u64::from(!reply.write_error.is_empty())),
     ("parts", "gauge", |reply| reply.parts),
     ("part_bytes", "gauge", |reply| reply.bytes),
     ("damaged_parts", "gauge", |reply| reply.damaged),

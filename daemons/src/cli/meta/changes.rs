@@ -17,6 +17,8 @@ pub(super) struct HealthChanges {
 struct LeaderChanges {
     silent_replicas: BTreeSet<u64>,
     chunk_servers: BTreeMap<u64, ChunkServerLiveness>,
+    /// Whether each chunk server is draining, and in maintenance.
+    modes: BTreeMap<u64, (bool, bool)>,
     has_unreadable: bool,
     repaired: u64,
     /// The value of `repaired` when the current repair began.
@@ -37,6 +39,7 @@ impl HealthChanges {
         match &health.report {
             Some(report) => {
                 self.leading.servers(&health.members, report, &mut lines);
+                self.leading.modes(report, &mut lines);
                 self.leading.data(report, &mut lines);
             }
             None => self.leading = LeaderChanges::default(),
@@ -69,6 +72,27 @@ impl LeaderChanges {
             if before.unwrap_or(ChunkServerLiveness::Alive) != chunk.liveness() {
                 lines.push(format!("chunk server {} at {} is {change}", chunk.server, chunk.address));
             }
+        }
+    }
+
+    fn modes(&mut self, report: &LeaderReport, lines: &mut Vec<String>) {
+        let mut before = std::mem::take(&mut self.modes);
+        for chunk in &report.chunk_servers {
+            let (server, is) = (chunk.server, (chunk.draining, chunk.maintenance_ms_left.is_some()));
+            let was = before.remove(&server).unwrap_or_default();
+            for (mode, was, is) in [("draining", was.0, is.0), ("in maintenance", was.1, is.1)] {
+                if was != is {
+                    lines.push(format!(
+                        "chunk server {server} is {}{mode}",
+                        if is { "" } else { "no longer " }
+                    ));
+                }
+            }
+            self.modes.insert(server, is);
+        }
+        for server in before.into_keys() {
+            self.chunk_servers.remove(&server);
+            lines.push(format!("chunk server {server} is removed"));
         }
     }
 

@@ -9,7 +9,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_net::proto::admin::{AdminClient, HealthReply, HealthRequest, SliceHealthCounts};
+use mooseng_net::proto::admin::{
+    AdminClient, ChunkServerHealth, DrainProgress, HealthReply, HealthRequest, LeaderReport,
+    SliceHealthCounts,
+};
 use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterClient, DiskSpaceLevel, GroupStatus, StatusReply, StatusRequest,
 };
@@ -154,14 +157,35 @@ fn cluster_metrics(health: &HealthReply) -> String {
     for (name, get) in SLICE_GAUGES {
         metrics.gauge(&format!("mooseng_cluster_{name}"), report.slices.as_ref().map(get));
     }
+    mode_metrics(&mut metrics, report);
     metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(String::new(), report.repaired)]);
     metrics.into_text()
+}
+
+fn mode_metrics(metrics: &mut Metrics, report: &LeaderReport) {
+    let servers = |is: fn(&ChunkServerHealth) -> bool| {
+        [report.chunk_servers.iter().filter(|chunk| is(chunk)).count() as u64]
+    };
+    metrics.gauge("mooseng_cluster_chunk_servers_draining", servers(|chunk| chunk.draining));
+    metrics.gauge(
+        "mooseng_cluster_chunk_servers_in_maintenance",
+        servers(|chunk| chunk.maintenance_ms_left.is_some()),
+    );
+    let parts = |get: fn(DrainProgress) -> u64| {
+        report
+            .slices
+            .map(|_| report.chunk_servers.iter().filter_map(|chunk| chunk.drain).map(get).sum::<u64>())
+    };
+    metrics.gauge("mooseng_cluster_drain_parts_left", parts(|left| left.parts));
+    let blocked =
+        |left: DrainProgress| left.without_server + left.without_space + left.without_rack + left.unreadable;
+    metrics.gauge("mooseng_cluster_drain_parts_blocked", parts(blocked));
+    metrics.gauge("mooseng_cluster_repair_seconds_left", report.repair_ms_left.map(|ms| ms / 1_000));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_net::proto::admin::LeaderReport;
 
     fn reply(leader: u64) -> StatusReply {
         let group =

@@ -1,7 +1,9 @@
 //! Parses paths and permission bits from the command line.
 
+use clap::builder::{OsStringValueParser, TypedValueParser, ValueParser, ValueParserFactory};
 use mooseng_core::namespace::{Name, Refusal};
 use std::fmt;
+use std::os::unix::ffi::OsStrExt;
 use std::str::FromStr;
 
 /// The components of an absolute path; empty for the root.
@@ -25,14 +27,29 @@ impl NsPath {
     }
 }
 
+/// Names need not be UTF-8.
+impl ValueParserFactory for NsPath {
+    type Parser = ValueParser;
+
+    fn value_parser() -> ValueParser {
+        OsStringValueParser::new().try_map(|text| Self::from_bytes(text.as_bytes())).into()
+    }
+}
+
 impl FromStr for NsPath {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let Some(rest) = text.strip_prefix('/') else {
+        Self::from_bytes(text.as_bytes())
+    }
+}
+
+impl NsPath {
+    fn from_bytes(text: &[u8]) -> Result<Self, String> {
+        let Some(rest) = text.strip_prefix(b"/") else {
             return Err("the path must start with `/`".to_owned());
         };
-        let parts = rest.split('/').filter(|part| !part.is_empty());
+        let parts = rest.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
         let names = parts.map(|part| Name::new(part.to_owned()));
         names.collect::<Result<_, _>>().map(NsPath).map_err(|refusal| match refusal {
             Refusal::NameTooLong => refusal.to_string(),

@@ -36,6 +36,7 @@ fn slices(report: &LeaderReport) -> Option<Value> {
         "age_ms": counts.age_ms,
         "garbage": report.garbage,
         "repaired": report.repaired,
+        "repair_ms_left": report.repair_ms_left,
         "bytes": report.bytes,
         "dead_bytes": report.bytes_dead,
     }))
@@ -98,6 +99,17 @@ fn chunk_server(survey: &Survey, status: &ChunkServerHealth) -> Value {
         "liveness": liveness_name(status.liveness()),
         "silent_ms": status.silent_ms,
         "parts_expected": status.parts_expected,
+        "draining": status.draining,
+        "drain": status.drain.map(|left| json!({
+            "parts": left.parts,
+            "bytes": left.bytes,
+            "without_server": left.without_server,
+            "without_space": left.without_space,
+            "without_rack": left.without_rack,
+            "unreadable": left.unreadable,
+            "ms_left": left.ms_left,
+        })),
+        "maintenance_ms_left": status.maintenance_ms_left,
         "disk_bytes": status.total,
         "disk_free_bytes": status.free,
         "disk": (status.disk != 0).then(|| format!("{:016x}", status.disk)),
@@ -111,6 +123,7 @@ fn chunk_server(survey: &Survey, status: &ChunkServerHealth) -> Value {
             entry["parts"] = reply.parts.into();
             entry["bytes"] = reply.bytes.into();
             entry["damaged"] = reply.damaged.into();
+            entry["write_error"] = Some(reply.write_error.as_str()).filter(|error| !error.is_empty()).into();
             entry["uploads"] = reply.uploads.into();
             entry["scrubs"] = reply.scrubs.into();
             entry["scrubbed_bytes"] = reply.scrubbed_bytes.into();

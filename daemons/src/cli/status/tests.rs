@@ -5,7 +5,7 @@ use super::verdict::{Level, Verdict};
 use super::{json, text};
 use mooseng_core::env::Address;
 use mooseng_net::proto::admin::{
-    ChunkServerHealth, HealthReply, LeaderReport, MemberHealth, SliceHealthCounts,
+    ChunkServerHealth, DrainProgress, HealthReply, LeaderReport, MemberHealth, SliceHealthCounts,
 };
 use mooseng_net::proto::chunk::ChunkStatusReply;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel, GroupStatus, StatusReply};
@@ -216,6 +216,49 @@ fn a_chunk_server_that_cannot_help_is_a_warning() {
     check(Level::Warning, "has only 9 B free", |survey| report(survey).chunk_servers[0].free = 9);
     check(Level::Warning, "writes wait or fail", |survey| report(survey).chunk_servers.truncate(1));
     check(Level::Warning, "cannot be stored", |survey| report(survey).chunk_servers.clear());
+}
+
+#[test]
+fn a_drain_is_a_warning_only_if_it_cannot_finish() {
+    let some = DrainProgress { parts: 9, bytes: 9 << 20, ..Default::default() };
+    for (drain, level, phrase) in [
+        (None, Level::Healthy, "alive,draining"),
+        (Some(DrainProgress::default()), Level::Healthy, "server 101 is drained"),
+        (
+            Some(DrainProgress { ms_left: Some(100_000), ..some }),
+            Level::Healthy,
+            "left; it ends in about 2 minutes",
+        ),
+        (Some(DrainProgress { without_server: 9, ..some }), Level::Warning, "9 cannot move, because too few"),
+        (Some(DrainProgress { without_space: 1, ..some }), Level::Warning, "are full"),
+        (Some(DrainProgress { without_rack: 1, ..some }), Level::Warning, "--ignore-racks"),
+        (Some(DrainProgress { unreadable: 1, ..some }), Level::Warning, "cannot be read"),
+        (Some(DrainProgress { bytes: 7 << 40, ..some }), Level::Warning, "have only 6.0 TiB free"),
+    ] {
+        check(level, phrase, |survey| {
+            let chunk = &mut report(survey).chunk_servers[0];
+            (chunk.draining, chunk.drain) = (true, drain);
+        });
+    }
+}
+
+#[test]
+fn maintenance_the_end_of_repair_and_an_unwritable_disk_are_shown() {
+    check(Level::Healthy, "server 101 is in maintenance for another 29 min", |survey| {
+        report(survey).chunk_servers[0].maintenance_ms_left = Some(1_799_000);
+    });
+    check(Level::Warning, "0 unreadable; repair ends in about 9 minutes", |survey| {
+        *counts(survey) =
+            SliceHealthCounts { under_replicated: 3_120, repairing: 3_120, ..Default::default() };
+        report(survey).repair_ms_left = Some(530_000);
+    });
+    check(Level::Warning, "refuses writes (Read-only file system)", |survey| {
+        survey
+            .chunks
+            .values_mut()
+            .flatten()
+            .for_each(|reply| reply.write_error = "Read-only file system".into());
+    });
 }
 
 #[test]

@@ -84,13 +84,20 @@ fn role(group: &GroupStatus) -> String {
     }
 }
 
+fn chunk_state(chunk: &ChunkServerHealth) -> String {
+    let drain = if chunk.drain.is_some_and(|left| left.parts == 0) { ",drained" } else { ",draining" };
+    let drain = if chunk.draining { drain } else { "" };
+    let maintenance = if chunk.maintenance_ms_left.is_some() { ",maintenance" } else { "" };
+    [liveness_name(chunk.liveness()), drain, maintenance].concat()
+}
+
 fn chunk_row(survey: &Survey, chunk: &ChunkServerHealth) -> [String; 7] {
     let reply = survey.chunks.get(&chunk.server).and_then(|reply| reply.as_ref().ok());
     [
         chunk.server.to_string(),
         chunk.address.clone(),
         or_dash(Some(&chunk.rack).filter(|rack| !rack.is_empty())),
-        liveness_name(chunk.liveness()).to_owned(),
+        chunk_state(chunk),
         // The total is 0 until this leader receives a heartbeat from the server.
         or_dash((chunk.total != 0).then(|| human_size(chunk.free))),
         or_dash(reply.map(|reply| reply.parts)),

@@ -1,9 +1,11 @@
 //! Judges the servers' replies. Pure. The cluster is healthy only if a confirmed leader has counted all slices, and
 //! no server or slice gives a reason against it.
 
+mod drain;
 mod metadata;
 mod storage;
 
+pub(in crate::cli) use drain::{DrainState, drain_state};
 pub(in crate::cli) use metadata::space_warning;
 
 use super::survey::Survey;

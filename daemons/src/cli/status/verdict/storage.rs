@@ -1,7 +1,8 @@
 //! Judges the chunk servers and the slices by the leader's report.
 
 use super::Topic;
-use crate::cli::output::{count, human_duration, human_size};
+use super::drain::{DrainState, drain_state};
+use crate::cli::output::{count, human_duration, human_estimate, human_size};
 use crate::cli::status::survey::Survey;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
 use mooseng_net::proto::cluster::ChunkServerLiveness;
@@ -37,10 +38,24 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
         if let Some(problem) = problem(survey, report, chunk) {
             topic.warn(format!("server {} at {} {problem}", chunk.server, chunk.address));
         }
+        judge_mode(topic, report, chunk);
     }
     let is_counted = all.iter().all(|chunk| chunk.liveness() != ChunkServerLiveness::Unspecified);
     if is_counted && alive().filter(|chunk| chunk.free > 0).count() < 2 {
         topic.warn("writes wait or fail, because two copies need two servers with space; start another one");
+    }
+}
+
+/// A drain or maintenance is no reason for a warning by itself.
+fn judge_mode(topic: &mut Topic, report: &LeaderReport, chunk: &ChunkServerHealth) {
+    let name = format!("server {}", chunk.server);
+    if let Some(left) = chunk.maintenance_ms_left {
+        topic.facts.push(format!("{name} is in maintenance for another {}", human_duration(left)));
+    }
+    match drain_state(report, chunk) {
+        Some((DrainState::Moving | DrainState::Drained, text)) => topic.facts.push(format!("{name} {text}")),
+        Some((DrainState::Hindered | DrainState::Stuck, text)) => topic.warn(format!("{name} {text}")),
+        None => {}
     }
 }
 
@@ -55,11 +70,18 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
             format!("has been silent for {silence}; start it with `mooseng chunk`")
         }
         (ChunkServerLiveness::Lost, _) => {
-            format!("is lost after {silence} of silence; start it with `mooseng chunk`")
+            let retire = format!("`mooseng node retire {}`", chunk.server);
+            format!(
+                "is lost after {silence} of silence; start it with `mooseng chunk`, or remove it with {retire}"
+            )
         }
         (ChunkServerLiveness::Alive, Some(Err(error))) => {
             format!("does not answer ({error}); start it with `mooseng chunk`, or check the network")
         }
+        (ChunkServerLiveness::Alive, Some(Ok(reply))) if !reply.write_error.is_empty() => format!(
+            "takes no new parts, because its disk refuses writes ({}); repair the disk, or run `mooseng node drain {}`",
+            reply.write_error, chunk.server
+        ),
         (ChunkServerLiveness::Alive, Some(Ok(reply))) if reply.parts < parts_min => format!(
             "stores only {} of {}; the counts below miss that until the leader has scanned it",
             reply.parts,
@@ -93,8 +115,10 @@ pub(super) fn judge_data(topic: &mut Topic, report: &LeaderReport) {
         age_ms,
     } = *counts;
     let (slices, unreadable) = (|number| count(number, "slice"), unavailable.saturating_add(lost));
+    let end =
+        report.repair_ms_left.map_or(String::new(), |ms| format!("; repair ends in {}", human_estimate(ms)));
     topic.facts.push(format!(
-        "{} under-replicated, {at_risk} at risk, {unreadable} unreadable",
+        "{} under-replicated, {at_risk} at risk, {unreadable} unreadable{end}",
         slices(under_replicated)
     ));
     let (stored, dead) = (human_size(report.bytes), human_size(report.bytes_dead));

@@ -1,0 +1,79 @@
+//! `mooseng node drain`: moves all parts off chunk servers while they still serve.
+
+use super::chunk_servers::{call, report, resolve};
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::output::print_line;
+use crate::cli::status::{DrainState, drain_state};
+use clap::Args;
+use mooseng_net::proto::drain::{DrainMode, SetDrainRequest};
+use std::time::Duration;
+
+const POLL_PAUSE: Duration = Duration::from_millis(500);
+/// The polls between two lines of progress. A drain that is stuck for as many has outlasted any restart of a server.
+const POLLS_PER_LINE: u32 = 20;
+
+#[derive(Args)]
+pub(super) struct DrainOptions {
+    /// A host name, or the number of one chunk server
+    node: String,
+    /// Stop the drain. Parts that have moved stay where they are
+    #[arg(long, conflicts_with_all = ["wait", "ignore_racks"])]
+    cancel: bool,
+    /// Return when no part is left; fail if the remaining ones cannot move
+    #[arg(long)]
+    wait: bool,
+    /// Also move parts whose slices then lie in fewer racks or on fewer hosts
+    #[arg(long)]
+    ignore_racks: bool,
+}
+
+pub(super) async fn run(leader: &mut Leader, options: &DrainOptions) -> Result<(), CliError> {
+    let servers = resolve(leader, &options.node).await?;
+    let (mode, done) = match (options.cancel, options.ignore_racks) {
+        (true, _) => (DrainMode::Off, "takes new parts again"),
+        (false, true) => (DrainMode::IgnoreRacks, "is draining"),
+        (false, false) => (DrainMode::KeepSpread, "is draining"),
+    };
+    for &server in &servers {
+        let request = SetDrainRequest { server, mode: mode.into() };
+        call(leader, async |client, deadline| client.set_drain(&request, deadline).await).await?;
+        print_line(format_args!("chunk server {server} {done}"))?;
+    }
+    match (options.cancel, options.wait) {
+        (true, _) => Ok(()),
+        (false, true) => wait(leader, &servers).await,
+        (false, false) => print_line("`mooseng status` shows the parts that are left"),
+    }
+}
+
+/// Waits until these draining servers hold no parts.
+pub(super) async fn wait(leader: &mut Leader, servers: &[u64]) -> Result<(), CliError> {
+    let (mut polls, mut stuck_polls) = (0_u32, 0);
+    loop {
+        let report = report(leader).await?;
+        let mut states = Vec::new();
+        // A server that is no longer listed has been retired meanwhile.
+        for chunk in report.chunk_servers.iter().filter(|chunk| servers.contains(&chunk.server)) {
+            let cancelled =
+                || CliError::Other(format!("the drain of chunk server {} was cancelled", chunk.server));
+            let (state, text) = drain_state(&report, chunk).ok_or_else(cancelled)?;
+            states.push((state, format!("chunk server {} {text}", chunk.server)));
+        }
+        let is_drained = states.iter().all(|(state, _)| *state == DrainState::Drained);
+        let is_moving =
+            states.iter().any(|(state, _)| matches!(state, DrainState::Moving | DrainState::Hindered));
+        let stuck = states.iter().find(|(state, _)| *state == DrainState::Stuck && !is_moving);
+        (polls, stuck_polls) = (polls.wrapping_add(1), if stuck.is_some() { stuck_polls + 1 } else { 0 });
+        if let Some((_, text)) = stuck.filter(|_| stuck_polls >= POLLS_PER_LINE) {
+            return Err(CliError::Other(text.clone()));
+        }
+        if is_drained || polls.is_multiple_of(POLLS_PER_LINE) {
+            states.iter().try_for_each(|(_, text)| print_line(text))?;
+        }
+        if is_drained {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+}
