@@ -86,13 +86,13 @@ impl Scene {
     /// No fault. Servers are drained between two rounds of writes, and the drain may lack servers or racks.
     fn drain_under_writes(&mut self) -> u64 {
         const LATER_MS: u64 = WRITTEN_MS + 6_000;
-        let (servers, racks) = (self.rng.between(4, 6), *self.rng.pick(&[1, 2, 3]));
+        let (servers, racks) = *self.rng.pick(&[(4, 3), (4, 3), (5, 3), (6, 2), (5, 1)]);
         (self.plan.topology.chunk_servers, self.plan.topology.racks) = (servers as u32, racks);
         self.write_files("f", &["copies=2", "copies=3", "ec=2+1", "copies=2"]);
         self.wait_until(OPERATOR, WRITTEN_MS);
         let server = self.rng.between(1, servers) as u32;
         self.push(OPERATOR, Action::Drain { server, drain: Drain::KeepSpread });
-        match self.rng.below(4) {
+        match self.plan.seed / 8 % 4 {
             0 => self.push(OPERATOR, Action::Drain { server, drain: Drain::Off }),
             1 => self.push(OPERATOR, Action::Retire { server, force: false }),
             2 => self.push(
@@ -106,12 +106,15 @@ impl Scene {
         LATER_MS + 500
     }
 
-    /// A server is away for longer than it takes to be lost. Its maintenance may end first, and more may fail.
+    /// A server is away for longer than it takes to be lost. Its maintenance may end first, and another may be draining.
     fn maintenance(&mut self) -> u64 {
         const AWAY_MS: u64 = 3 * LOST_AFTER_MS;
         self.plan.topology.chunk_servers = 5;
         self.write_files("f", &["copies=2", "copies=3", "ec=2+2", "copies=2", "copies=3"]);
         self.wait_until(OPERATOR, WRITTEN_MS);
+        if self.rng.chance(500_000) {
+            self.push(OPERATOR, Action::Drain { server: 5, drain: Drain::KeepSpread });
+        }
         for server in 1..=self.rng.between(1, 2) as u32 {
             let ms = *self.rng.pick(&[3_500, 8_000]);
             self.push(OPERATOR, Action::Maintain { server, ms });
