@@ -317,10 +317,7 @@ fn mismatched_metadata_directories_are_rejected() {
     let meta = |server: &'static str| [&meta[..], &[server]].concat();
     assert_fails(&meta("1"), &format!("data directory {path}: does not exist; create it, or choose another"));
     std::fs::create_dir(&data).expect("a directory");
-    assert_fails(
-        &meta("1"),
-        "identity: not found; name servers to join, or format the first server of a new cluster",
-    );
+    assert_fails(&meta("1"), "identity: not found; run `mooseng cluster init` or `mooseng node join` first");
     let format = ["format", "--data", path, "--server", "1", "--journal-segment", "1MiB", "--listen"];
     let format = |listen: &'static str| [&format[..], &[listen]].concat();
     assert!(

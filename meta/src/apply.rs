@@ -80,6 +80,7 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
                 _ => execute(state, &ctx, op),
             })
         }
+        CommandKind::Hosts(hosts) => Reply::Hosts(crate::hosts::execute(state, command.time, hosts)),
         CommandKind::AllotReplica { server, nonce } => allot_replica(state, *server, *nonce),
         CommandKind::Collect { orphans } => unlink::collect(state, orphans),
         CommandKind::DeleteCut { first } => {

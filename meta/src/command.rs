@@ -11,6 +11,7 @@ mod tests;
 pub use codec::{DecodeError, FORMAT};
 pub use server_mode::ModeChange;
 
+use crate::hosts::{HostCommand, HostRefusal};
 use crate::state::Nonce;
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
@@ -81,6 +82,7 @@ pub enum CommandKind {
         server: ServerId,
         nonce: Nonce,
     },
+    Hosts(HostCommand),
     /// Records a chunk server's address and rack.
     RegisterServer {
         server: ServerId,
@@ -140,6 +142,8 @@ pub enum Reply {
     Replica {
         replica: ReplicaId,
     },
+    /// The number of the admitted host or chunk server, or 0.
+    Hosts(Result<ServerId, HostRefusal>),
     /// The session was never opened, is closed, or has expired. This attempt was not executed.
     UnknownSession,
     /// The sequence is below the client's low-water mark, so no reply is cached. This attempt was not

@@ -9,6 +9,7 @@ pub mod files;
 mod fixtures;
 pub mod group;
 pub mod health;
+pub mod hosts;
 pub mod image;
 pub mod inventory;
 mod permission;

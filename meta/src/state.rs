@@ -53,6 +53,7 @@ pub(crate) use tables::{Table, TableVisitor};
 pub(crate) use target::SymlinkTarget;
 pub(crate) use xattr::{Xattr, XattrKey};
 
+use crate::hosts::{AuthorityRecord, HostRecord, NextNumber, RevokedPrincipal, TokenRecord};
 use crate::tree::Tree;
 use digest::Digest;
 use extent_table::ExtentTable;
@@ -92,6 +93,12 @@ tables::state! {
         inline: StateTable<Inline> = BASE,
         /// The chunk servers that are draining, in maintenance or retired.
         server_modes: StateTable<ServerMode> = HOSTS,
+        authority: StateTable<AuthorityRecord> = HOSTS,
+        /// Join tokens, by the hash of their secret.
+        tokens: StateTable<TokenRecord> = HOSTS,
+        hosts: StateTable<HostRecord> = HOSTS,
+        revoked: StateTable<RevokedPrincipal> = HOSTS,
+        next_number: StateTable<NextNumber> = HOSTS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -4,6 +4,7 @@
 pub mod convert;
 pub mod discovery;
 pub mod frame;
+pub mod hosts;
 pub mod proto;
 pub mod rpc;
 

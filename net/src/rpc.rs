@@ -28,6 +28,7 @@ mod method;
 mod payload;
 mod peer_log;
 mod reply_queue;
+mod revoked;
 pub mod route;
 mod server;
 mod status;
@@ -39,6 +40,7 @@ pub use channels::Channels;
 pub use config::{ChannelConfig, Quota, ServerConfig};
 pub use method::{BodyOf, Call, CallReply, ExtentOf, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;
+pub use revoked::Revoked;
 pub use server::serve;
 pub use status::{CallError, Code, Status};
 

@@ -28,8 +28,9 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `outages`: one scene on the data path, with no chunk server to spare.
 /// - `drains`: an operator drains, maintains and retires chunk servers.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
+/// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 17] = [
+pub const SCENARIOS: [&str; 18] = [
     "swarm",
     "cluster",
     "mounts",
@@ -45,6 +46,7 @@ pub const SCENARIOS: [&str; 17] = [
     "outages",
     "drains",
     "probes",
+    "hosts",
     "beyond",
     "cluster-beyond",
 ];
@@ -70,6 +72,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }
+        "hosts" => Plan::hosts(seed),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

@@ -6,6 +6,7 @@ pub mod bugs;
 mod cluster;
 pub mod exhaustive;
 pub mod history;
+mod hosts;
 pub mod machine;
 pub mod model;
 pub mod oracle;

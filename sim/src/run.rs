@@ -167,7 +167,8 @@ pub fn run(plan: &Plan, options: &RunOptions) -> Report {
     for schedule in &plan.schedules {
         plant::activate(planted);
         drop(plant::take_probes());
-        last = cluster::run(plan, *schedule, options);
+        let run = if plan.story == Plan::HOSTS { crate::hosts::run } else { cluster::run };
+        last = run(plan, *schedule, options);
         last.bug_reached = plant::reached();
         last.probes = plant::take_probes();
         plant::activate(None);

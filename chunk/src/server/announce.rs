@@ -5,9 +5,9 @@ use super::ChunkShared;
 use crate::presence::{Announcement, Presence};
 use mooseng_core::env::{Address, Clock, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::probe;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use mooseng_net::convert::DAMAGED_MAX;
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatRequest, ClusterClient, DamagedPart, RegisterChunkServerRequest,
@@ -133,12 +133,16 @@ impl<E: Env> Announcer<E> {
         let damaged = found.iter().map(|(_, part)| name(part)).collect();
         let (server, incarnation) = (self.server.config.server.0, self.server.incarnation);
         let disk = self.server.config.disk;
-        let request = ChunkHeartbeatRequest { server, total, free, damaged, incarnation, disk };
+        let revoked_count = self.server.revoked.count();
+        let request =
+            ChunkHeartbeatRequest { revoked_count, server, total, free, damaged, incarnation, disk };
         let (client, deadline) = self.client(target);
         let reply = client.chunk_heartbeat(&request, deadline).await?;
         if !reply.known {
             probe!("chunk server is unknown to the leader");
         }
+        let revoked = reply.revoked.iter().filter_map(|principal| principal.parse().ok());
+        plant!("chunk-server-admits-removed-host", self.server.revoked.extend(revoked), drop(revoked));
         self.server.config.members.set(&reply.members);
         self.route.learn(&self.server.config.members);
         self.presence.on_heartbeat_reply(reply.term, reply.known, reported);

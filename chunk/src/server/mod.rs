@@ -42,6 +42,7 @@ struct ChunkShared<E: Env> {
     /// Channels to the sources of rebuilds.
     sources: rpc::Channels<E>,
     rebuilt: Mutex<RecentRebuilds>,
+    revoked: rpc::Revoked,
     /// Chosen at random at each start.
     incarnation: u64,
     /// Why the disk refused a new file at the last check.
@@ -71,6 +72,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     let usage = store.usage();
     env.note(Event::Note(format!("{} stores {} parts", config.server, usage.parts)));
     let rpc_config = config.rpc;
+    let admission = rpc::Admission::new(&rpc_config);
     let uploads = Uploads::new(store.clone(), &config);
     let incarnation = env.rng("chunk server life", env.clock().now().as_nanos()).word();
     let server = Arc::new(ChunkShared {
@@ -82,6 +84,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
         store,
         uploads,
         rebuilt: Mutex::default(),
+        revoked: admission.revoked.clone(),
         incarnation,
         write_error: Mutex::default(),
         scrubs: AtomicU64::new(0),
@@ -94,7 +97,6 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     if let Some(pause) = server.config.write_check_pause {
         env.spawn("check writes", maintenance::check_writes(server.clone(), pause));
     }
-    let admission = rpc::Admission::new(&rpc_config);
     rpc::serve(env, listener, ChunkHandler::new(service::ChunkService { server }), rpc_config, admission)
         .await;
     Ok(())

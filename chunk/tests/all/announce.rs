@@ -86,7 +86,12 @@ impl Cluster<SimEnv> for FakeMeta {
     ) -> Result<ChunkHeartbeatReply, Status> {
         self.if_leader(|meta| {
             meta.heartbeats.push(request);
-            ChunkHeartbeatReply { known: meta.known, heartbeat_ms: 200, term: meta.term, members: Vec::new() }
+            ChunkHeartbeatReply {
+                known: meta.known,
+                heartbeat_ms: 200,
+                term: meta.term,
+                ..Default::default()
+            }
         })
     }
 

@@ -3,6 +3,7 @@
 use crate::command::Reply;
 use crate::state::{ChunkServerRecord, LOCATION_BYTES_MAX, State};
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::{plant, probe};
@@ -23,6 +24,9 @@ pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack:
     }
     if state.server_mode(server).is_retired {
         plant!("retired-server-registers-again", return Reply::Refused(Refusal::ServerRetired), ());
+    }
+    if state.is_revoked(&Principal::chunk(server)) {
+        return Reply::Refused(Refusal::ServerRetired);
     }
     if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
         return Reply::Refused(Refusal::NoSpace);

@@ -11,6 +11,7 @@ impl CommandKind {
     pub fn level(&self) -> Level {
         match self {
             Self::Mutate { op, .. } => op_level(op),
+            Self::Hosts(_) => Level::HOSTS,
             // The leader checks all servers before it proposes this.
             Self::RaiseLevel { .. } => Level::BASE,
             Self::ServerMode { .. } => Level::HOSTS,

@@ -174,6 +174,9 @@ impl<E: Env> FileStateMachine<E> {
         }
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
         let applied = apply(&mut self.group.state, index, &command);
+        if let CommandKind::Hosts(_) = &command.kind {
+            self.revoked.extend(self.group.state.revoked().cloned());
+        }
         if let Some(hook) = &self.on_apply {
             hook(index, &command, &applied, &self.group.state, extents_before);
         }

@@ -30,6 +30,7 @@ use crate::command::{Applied, Command, CommandKind, Reply};
 use crate::group::driver::RaftGroup;
 use crate::group::handle::{Denied, Responder};
 use crate::group::machine::{AppliedEntry, StateMachine};
+use crate::group::members::Roster;
 use crate::state::State;
 use back_pressure::BackPressure;
 use bytes::Bytes;
@@ -41,8 +42,9 @@ use leasing::{ChangeInfo, Leasing, Proposal};
 use lock_waits::{LockWaits, WAITS_MAX};
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
+use mooseng_core::plant;
 use mooseng_core::time::HybridClock;
-use mooseng_net::rpc::Load;
+use mooseng_net::rpc::{Load, Revoked};
 use opens::Opens;
 use reads::PendingReads;
 use request::{ChangeReply, FileRequest, ReadReply};
@@ -73,11 +75,19 @@ pub struct FileStateMachine<E: Env> {
     lock_waits: LockWaits<Responder<ReadReply>>,
     back_pressure: BackPressure,
     deletion: maps::Deletion,
+    /// The principals that this server refuses.
+    revoked: Revoked,
     on_apply: Option<ApplyHook>,
 }
 
 impl<E: Env> FileStateMachine<E> {
-    pub fn new(group: RaftGroup<Self>, config: FileServiceConfig, on_apply: Option<ApplyHook>) -> Self {
+    pub fn new(
+        group: RaftGroup<Self>,
+        config: FileServiceConfig,
+        revoked: Revoked,
+        on_apply: Option<ApplyHook>,
+    ) -> Self {
+        plant!("removal-forgotten-at-restart", revoked.extend(group.state.revoked().cloned()), ());
         let drift_ppm = group.config().group.drift_ppm;
         Self {
             group,
@@ -93,6 +103,7 @@ impl<E: Env> FileStateMachine<E> {
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
             deletion: maps::Deletion::default(),
+            revoked,
             on_apply,
             config,
         }
@@ -233,7 +244,12 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         self.reads.refuse(denied);
     }
 
+    fn roster(&self) -> Option<Roster> {
+        self.group.state.roster()
+    }
+
     fn installed(&mut self) {
+        self.revoked.extend(self.group.state.revoked().cloned());
         self.clients.clear();
         self.contacts = Contacts::new(self.config.session_lifetime, self.group.config().group.drift_ppm);
     }

@@ -7,7 +7,7 @@ use super::inbox::{Full, Inbox, Lane};
 use super::members::{Members, Newcomer};
 use futures::channel::oneshot;
 use mooseng_core::env::Address;
-use mooseng_core::id::ReplicaId;
+use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::{Code, Load, Status};
 use mooseng_storage::Manifest;
@@ -127,6 +127,11 @@ pub enum Input<S, R> {
     },
     Copy {
         reply: Responder<(GroupView, S)>,
+    },
+    /// A server, which may be this one, is reachable at this address.
+    Announced {
+        server: ServerId,
+        address: Address,
     },
     /// A peer is fetching a piece of the snapshot at this index.
     Serving {

@@ -5,6 +5,7 @@
 
 use super::driver::RaftGroup;
 use super::handle::Denied;
+use super::members::Roster;
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
@@ -85,6 +86,11 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Runs on the leader every `housekeeping_ticks`.
     fn housekeeping(&mut self) {}
+
+    /// The servers from which the leader chooses the voters. With `None`, every replica becomes a voter.
+    fn roster(&self) -> Option<Roster> {
+        None
+    }
 
     fn elected(&mut self, _term: u64) {}
 

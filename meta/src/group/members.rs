@@ -11,8 +11,10 @@
 //! Liveness and replication progress are tracked elsewhere.
 
 mod change;
+mod roster;
 
 pub use change::{MemberChange, Newcomer, ReplicaLiveness, decode_newcomers};
+pub use roster::{Roster, RosterEntry};
 
 use super::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;

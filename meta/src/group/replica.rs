@@ -24,7 +24,7 @@ use super::config::GroupConfig;
 use super::election::{self, VotePromise};
 use super::lease::LeaderLease;
 use super::log::{Offer, RaftLog};
-use super::members::{MemberChange, Members, ReplicaLiveness};
+use super::members::{MemberChange, Members, ReplicaLiveness, Roster};
 use super::records;
 use super::recovery::{EntrySpan, RecoveredReplica};
 use bytes::Bytes;
@@ -355,7 +355,11 @@ impl Replica {
     }
 
     /// The next membership change that the leader should propose on its own, if any.
-    pub fn next_change(&self, liveness: impl Fn(ReplicaId) -> ReplicaLiveness) -> Option<MemberChange> {
+    pub fn next_change(
+        &self,
+        roster: Option<&Roster>,
+        liveness: impl Fn(ReplicaId) -> ReplicaLiveness,
+    ) -> Option<MemberChange> {
         let raft = &self.node.raft;
         if !self.is_ready_leader() || raft.has_pending_conf() {
             return None;
@@ -364,7 +368,10 @@ impl Replica {
         let caught_up = |replica: ReplicaId| {
             raft.prs().get(replica.0).is_some_and(|progress| progress.matched >= goal.max(1))
         };
-        self.members.next_change(self.own, caught_up, liveness)
+        match roster {
+            Some(roster) => self.members.next_change_for(roster, self.own, caught_up, liveness),
+            None => self.members.next_change(self.own, caught_up, liveness),
+        }
     }
 
     /// Starts a leadership transfer. Forfeits the lease for the rest of the term.

@@ -1,6 +1,6 @@
 //! The leader's calls for chunk servers: registration, heartbeats, listing and compaction jobs.
 
-use super::MetaServer;
+use super::{MetaServer, is_wildcard};
 use crate::command::{CommandKind, Reply};
 use crate::files::FileServiceHandle;
 use crate::files::map_memory::EXTENT_BYTES;
@@ -8,8 +8,9 @@ use crate::group::handle::GroupView;
 use crate::registry::{ServerLiveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
 use crate::state::{LOCATION_BYTES_MAX, State};
-use mooseng_core::env::{Body, Clock, Env};
+use mooseng_core::env::{Address, Body, Clock, Env};
 use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::identity::Role;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGED_MAX};
 use mooseng_net::proto::cluster::{
@@ -63,9 +64,14 @@ impl<E: Env> MetaServer<E> {
             );
             plant!("chunk-server-number-taken-over", return Err(Status::new(Code::Invalid, why)), ());
         }
+        let target = Address::new(address.as_str());
+        let is_new = known.is_none_or(|known| *known.address != *address);
+        if is_wildcard(&target) || (is_new && state.authority().is_some()) {
+            self.connect_back(Role::Chunk, server, &target).await?;
+        }
         let has_moved =
             known.is_some_and(|known| *known.rack != *rack && plant!("new-rack-not-registered", true, false));
-        if has_moved || known.is_none_or(|known| *known.address != *address) {
+        if has_moved || is_new {
             let (address, rack) = (address.into(), rack.into());
             let proposed = handle.propose(CommandKind::RegisterServer { server, address, rack }).await;
             if let (Reply::Refused(refusal), _) = proposed? {
@@ -108,7 +114,16 @@ impl<E: Env> MetaServer<E> {
             (known, registry.config().heartbeat)
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
-        Ok(ChunkHeartbeatReply { known, heartbeat_ms, term: view.answer.term, members: addresses(&view) })
+        let is_informed = request.revoked_count == state.revoked.len() as u64;
+        let revoked =
+            if is_informed { Vec::new() } else { state.revoked().map(ToString::to_string).collect() };
+        Ok(ChunkHeartbeatReply {
+            revoked,
+            known,
+            heartbeat_ms,
+            term: view.answer.term,
+            members: addresses(&view),
+        })
     }
 
     pub(super) async fn chunk_servers(&self) -> Result<ChunkServersReply, Status> {
@@ -180,7 +195,7 @@ pub(super) fn wire_liveness(liveness: ServerLiveness) -> ChunkServerLiveness {
 }
 
 /// The addresses of all replicas. Learners count, because they may lead soon.
-fn addresses(view: &GroupView) -> Vec<String> {
+pub(super) fn addresses(view: &GroupView) -> Vec<String> {
     let addresses: BTreeSet<String> =
         view.answer.members.iter().map(|(_, member)| member.address.to_string()).collect();
     addresses.into_iter().collect()

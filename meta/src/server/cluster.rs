@@ -1,7 +1,7 @@
 //! The `Cluster` service, used by operators and by joining servers.
 
-use super::MetaServer;
 use super::replicas::HostedReplica;
+use super::{MetaServer, is_wildcard};
 use crate::command::{CommandKind, Reply};
 use crate::files::{FileServiceHandle, SESSIONS};
 use crate::group::disk_space::SpaceLevel;
@@ -10,6 +10,7 @@ use crate::group::inbox::Lane;
 use crate::group::members::{ADDRESS_BYTES_MAX, Newcomer};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::identity::Role;
 use mooseng_net::convert;
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServersReply, ChunkServersRequest, Cluster,
@@ -111,8 +112,13 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         }
         let handle = self.server.replicas.serving(GroupId(request.group))?;
         let server = ServerId(request.server);
-        let replica = allocate_replica(&handle, server, nonce).await?;
         let address = Address::new(request.address);
+        // Only a cluster of hosts has a master key.
+        if self.server.config.master_key.is_some() || is_wildcard(&address) {
+            self.server.leading().await?;
+            self.server.connect_back(Role::Meta, server, &address).await?;
+        }
+        let replica = allocate_replica(&handle, server, nonce).await?;
         let newcomer = Newcomer { replica, server, address, auto_promote: true };
         let request = MemberRequest::Admit(newcomer);
         let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;

@@ -1,5 +1,6 @@
 //! Configuration of a metadata server. Daemons and simulator share the defaults.
 
+use super::hosts::CertificateConfig;
 use super::maintenance::MaintenanceConfig;
 use crate::compaction::CompactionConfig;
 use crate::files::{ApplyHook, FileServiceConfig, FileServiceHandle};
@@ -10,7 +11,9 @@ use crate::repair::RepairHook;
 use crate::state::StateConfig;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::identity::MasterKey;
 use mooseng_net::rpc;
+use mooseng_net::rpc::route::MemberList;
 use mooseng_storage::JournalConfig;
 use std::fmt;
 use std::sync::Arc;
@@ -22,14 +25,20 @@ pub struct MetaServerConfig {
     pub cluster: Option<ClusterId>,
     /// The address to listen on.
     pub address: Address,
-    /// The address at which the other servers reach this one, if it is not `address`.
+    /// The address at which the other servers reach this one, if it is not `address`. If set, the server
+    /// announces it, and the leader commits a change.
     pub advertise: Option<Address>,
     /// The groups of which this server hosts replicas.
     pub groups: Vec<GroupId>,
     /// Servers to contact if this one has no replica, or has lost it.
     pub join: Option<Vec<Address>>,
+    /// Receives the addresses of the current members, if `advertise` is set.
+    pub members: MemberList,
     /// Whether to rejoin automatically as a new replica after losing the old one.
     pub rejoin: bool,
+    /// Opens the key of the CA. Without it, this server signs no certificates while it leads.
+    pub master_key: Option<MasterKey>,
+    pub certificates: CertificateConfig,
     pub driver: DriverConfig,
     pub files: FileServiceConfig,
     pub journal: JournalConfig,
@@ -80,7 +89,10 @@ impl MetaServerConfig {
             advertise: None,
             groups: vec![GroupId(1)],
             join: None,
+            members: MemberList::default(),
             rejoin: true,
+            master_key: None,
+            certificates: CertificateConfig::default(),
             driver: DriverConfig::default(),
             files: FileServiceConfig::default(),
             journal: JournalConfig::default(),

@@ -17,6 +17,17 @@ const GENESIS: (u64, u64) = (1, 1);
 /// Initializes the data directory with this server's replica of a new group. The identity is written last, so
 /// an interrupted format can be repeated.
 pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), MetaServerError> {
+    config.check().map_err(MetaServerError)?;
+    let state = State::new(config.state);
+    format_with(env, config, state).await
+}
+
+/// Like [`format()`], with a first state that is not empty.
+pub(super) async fn format_with<E: Env>(
+    env: E,
+    config: FormatConfig,
+    state: State,
+) -> Result<(), MetaServerError> {
     let replica = config.check().map_err(MetaServerError)?;
     if env.disk().list("").await?.iter().any(|name| name == "identity") {
         return Err(MetaServerError("identity: the data directory is formatted already".into()));
@@ -27,7 +38,6 @@ pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), MetaServ
     Journal::<E>::format(&env, disk::JOURNAL, &config.journal).await?;
     snapshot::open_directory(&env, &directory).await?;
     let members = Members::genesis(&config.voters);
-    let state = State::new(config.state);
     let meta = stream::encode_meta(state.hash(), &members);
     let id = (config.group, GENESIS.0, GENESIS.1);
     write_image(&env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(MetaServerError)?;

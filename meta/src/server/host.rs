@@ -67,7 +67,8 @@ fn check_listen_address<E: Env>(
 ) -> Result<(), MetaServerError> {
     let Recovery::Replica(recovered) = recovery else { return Ok(()) };
     let Some(own) = recovered.members.get(recovered.replica) else { return Ok(()) };
-    let (listens, advertised) = (&server.config.address, &own.address);
+    let (listens, advertised) =
+        (&server.config.address, server.config.advertise.as_ref().unwrap_or(&own.address));
     match reachability(listens, advertised) {
         Reachability::Direct => {}
         Reachability::IfForwarded => server.env.note(Event::Note(format!(
@@ -185,6 +186,7 @@ fn new_service<E: Env>(
     FileStateMachine::new(
         RaftGroup::new(env.clone(), config, init),
         files,
+        server.admission.revoked.clone(),
         server.config.tap.on_apply.clone(),
     )
 }

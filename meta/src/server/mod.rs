@@ -15,7 +15,9 @@ mod config;
 mod disk;
 mod drain;
 mod format;
+mod founding;
 mod host;
+mod hosts;
 mod maintenance;
 mod metadata;
 mod raft;
@@ -25,6 +27,8 @@ mod replicas;
 pub use address::{Reachability, is_wildcard, reachability};
 pub use config::{FormatConfig, MetaServerConfig, Tap};
 pub use format::format;
+pub use founding::Founding;
+pub use hosts::CertificateConfig;
 pub use maintenance::MaintenanceConfig;
 
 use crate::compaction::{CompactionConfig, Planner};
@@ -38,10 +42,12 @@ use mooseng_core::env::{Address, DiskError, Env, Net};
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::drain::DrainHandler;
+use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
+use rand_chacha::ChaCha8Rng;
 use replicas::ReplicaTable;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -75,6 +81,8 @@ struct MetaServer<E: Env> {
     health: Arc<Mutex<HealthCounter>>,
     planner: Arc<Mutex<Planner>>,
     disk: Arc<DiskUsage>,
+    /// Draws secrets and serial numbers.
+    rng: Mutex<ChaCha8Rng>,
 }
 
 impl<E: Env> MetaServer<E> {
@@ -85,6 +93,10 @@ impl<E: Env> MetaServer<E> {
 
     fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
         access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn with_rng<T>(&self, access: impl FnOnce(&mut ChaCha8Rng) -> T) -> T {
+        access(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
@@ -116,6 +128,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         health: Arc::default(),
         planner: Arc::new(Mutex::new(planner)),
         disk: Arc::default(),
+        rng: Mutex::new(env.rng("secrets", 0)),
         config,
     });
     let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
@@ -124,9 +137,16 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let admin = AdminHandler::new(admin::AdminService { server: server.clone() });
     let services = (raft, (metadata, (cluster, admin)));
     let services = (services, DrainHandler::new(drain::DrainService { server: server.clone() }));
+    let services = (services, HostsHandler::new(hosts::HostsService { server: server.clone() }));
     env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
+    if let Some(address) = server.config.advertise.clone() {
+        env.spawn("announce", hosts::announce(server.clone(), address));
+    }
+    if server.config.master_key.is_some() {
+        env.spawn("departures", hosts::finish_departures(server.clone()));
+    }
     host::groups(server).await?;
     futures::future::pending().await
 }
@@ -153,7 +173,7 @@ async fn identity<E: Env>(
             let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
             if seeds.is_empty() {
                 return Err(MetaServerError(format!(
-                    "{file}: not found; name servers to join, or format the first server of a new cluster"
+                    "{file}: not found; run `mooseng cluster init` or `mooseng node join` first"
                 )));
             }
             if config.advertise.is_none() && is_wildcard(&config.address) {

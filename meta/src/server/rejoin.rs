@@ -128,10 +128,10 @@ async fn ask_replica<E: Env>(
     };
     let mut next = rng.below(seeds.len() as u64) as usize;
     let mut hint: Option<Address> = None;
-    let mut is_reported = false;
+    let (mut is_reported, mut refusal) = (false, None);
     loop {
         let now = env.clock().now();
-        if !is_reported && now.since(began) >= REPORT_AFTER {
+        if !is_reported && refusal.is_none() && now.since(began) >= REPORT_AFTER {
             is_reported = true;
             let seeds = seeds.iter().map(Address::as_str).collect::<Vec<_>>().join(", ");
             env.note(Event::Note(format!(
@@ -147,6 +147,10 @@ async fn ask_replica<E: Env>(
             }
             Err(CallError::Status(status)) if status.code == Code::NotLeader && status.leader.is_some() => {
                 hint = status.leader;
+            }
+            Err(CallError::Status(status)) if status.code == Code::Invalid && refusal.is_none() => {
+                env.note(Event::Note(format!("{group}: waiting to join: {}", status.message)));
+                refusal = Some(status);
             }
             _ => next += 1,
         }

@@ -7,6 +7,7 @@
 
 use super::config::{Quota, ServerConfig};
 use super::in_flight::Limits;
+use super::revoked::Revoked;
 use futures::channel::oneshot;
 use mooseng_core::identity::Claims;
 use mooseng_core::time::Instant;
@@ -29,6 +30,7 @@ pub struct Admission {
     pub(super) clients: Arc<SlotPool>,
     pub(super) control: Arc<SlotPool>,
     anonymous: Arc<SlotPool>,
+    pub revoked: Revoked,
 }
 
 impl Admission {
@@ -37,6 +39,7 @@ impl Admission {
             clients: SlotPool::new(config.clients),
             control: SlotPool::new(config.control),
             anonymous: SlotPool::new(Quota::ANONYMOUS),
+            revoked: Revoked::default(),
         }
     }
 

@@ -88,6 +88,9 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         let negotiated = hello::negotiate(&ours, &first.head);
         let admit = |negotiated: &Negotiated| {
             let caller = negotiated.caller(self.who.as_ref())?;
+            if self.is_revoked(caller.as_ref()) {
+                return Err("this host or credential was removed from the cluster");
+            }
             let is_believed = negotiated.control && plant!("control-flag-believed", false, true);
             let pool = if is_believed { &self.admission.control } else { self.admission.of(caller.as_ref()) };
             let slot = pool.admit(self.env.clock().now()).ok_or("connection limit reached")?;
@@ -154,12 +157,19 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         .await
     }
 
+    /// A gRPC endpoint calls for its client, so the peer and the caller may differ.
+    fn is_revoked(&self, caller: Option<&Claims>) -> bool {
+        self.admission.revoked.contains_any([self.who.as_ref(), caller])
+    }
+
     fn on_frame(
         &self,
         dispatcher: &mut Dispatcher,
         arrival: Option<Arrival>,
     ) -> Result<FrameAction<ExtentOf<E>>, CloseReason> {
         match arrival {
+            // The caller learns the reason when it connects again.
+            Some(Ok(Some(_))) if self.is_revoked(dispatcher.caller()) => Err(CloseReason::Done),
             Some(Ok(Some(received))) => {
                 let force_overload = self.env.buggify("rpc-server-overloaded");
                 let access = |method| Access {

@@ -122,6 +122,10 @@ impl Dispatcher {
         }
     }
 
+    pub(super) fn caller(&self) -> Option<&Claims> {
+        self.who.as_ref()
+    }
+
     fn denial(&self, callers: Roles) -> Status {
         let who = self.who.as_ref().map_or("an anonymous caller".to_owned(), |who| who.principal.to_string());
         Status::new(Code::Denied, format!("{who} may not do this; use a credential with the role {callers}"))

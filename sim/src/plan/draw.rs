@@ -4,6 +4,7 @@
 mod drains;
 mod faults;
 mod files;
+mod hosts;
 mod idle;
 pub(super) mod kinds;
 mod late_client;

@@ -3,7 +3,7 @@
 use super::{RaftGroup, Waiter};
 use crate::group::handle::{Denied, MemberRequest, Responder};
 use crate::group::machine::StateMachine;
-use crate::group::members::MemberChange;
+use crate::group::members::{MemberChange, Newcomer, ReplicaLiveness, Roster};
 use crate::group::replica::LeaderRefusal;
 use bytes::Bytes;
 use mooseng_core::env::Env;
@@ -33,13 +33,25 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
-    pub(super) fn advance_membership(&mut self) {
+    pub(super) fn advance_membership(&mut self, roster: Option<&Roster>) {
         let now = self.now();
+        let members = self.replica.members();
+        // A leader that is to leave the voters lets one of them complete the change.
+        if roster.is_some() && !members.voters().contains(&self.replica.id()) {
+            if self.replica.successor().is_some_and(|successor| self.hand_over_to(successor, now).is_ok()) {
+                probe!("a leaving leader hands over");
+            }
+            return;
+        }
         let liveness = |replica| self.peers.liveness(replica, self.config.voter_dead_after, now);
-        let Some(change) = self.replica.next_change(liveness) else { return };
+        let Some(change) = self.replica.next_change(roster, liveness).or_else(|| self.next_move(liveness))
+        else {
+            return;
+        };
         // Exercises the rare case in which another leader has to leave the joint configuration.
-        let explicit =
-            change != MemberChange::LeaveJoint && self.env.buggify("joint configuration left by hand");
+        let explicit = matches!(change, MemberChange::Reconfigure { .. })
+            || (!matches!(change, MemberChange::LeaveJoint | MemberChange::Move { .. })
+                && self.env.buggify("joint configuration left by hand"));
         let leave = if explicit { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
         let proposed = self.replica.propose_change_with(&change, leave, now).is_ok();
         if proposed && matches!(change, MemberChange::Promote { .. }) {
@@ -48,6 +60,19 @@ impl<M: StateMachine> RaftGroup<M> {
         if proposed && change == MemberChange::LeaveJoint {
             probe!("leaving the joint configuration proposed");
         }
+    }
+
+    /// The change that records an announced address. That of a silent member may be out of date.
+    fn next_move(&self, liveness: impl Fn(ReplicaId) -> ReplicaLiveness) -> Option<MemberChange> {
+        self.replica.members().iter().find_map(|(replica, member)| {
+            let address =
+                self.peers.announced.get(&member.server).filter(|address| **address != member.address)?;
+            let is_alive = replica == self.replica.id() || liveness(replica) == ReplicaLiveness::Alive;
+            let moved =
+                Newcomer { replica, server: member.server, address: address.clone(), auto_promote: true };
+            let is_due = plant!("new-address-not-committed", is_alive && self.is_ready_leader(), false);
+            is_due.then(|| MemberChange::Move { member: moved, votes: member.votes() })
+        })
     }
 
     pub(super) fn hand_over_to(&mut self, target: ReplicaId, now: Instant) -> Result<(), LeaderRefusal> {

@@ -8,7 +8,7 @@ use crate::group::members::ReplicaLiveness;
 use crate::group::replica::{OutgoingMessage, Stepped};
 use bytes::Bytes;
 use mooseng_core::env::{Address, Clock, Env};
-use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::raft::{RaftClient, RaftMessage};
@@ -28,6 +28,8 @@ pub(super) struct Peers<E: Env> {
     group: GroupId,
     own: ReplicaId,
     addresses: BTreeMap<ReplicaId, (Address, RaftClient<E>)>,
+    /// The addresses that the members' servers have announced. They take precedence.
+    pub(super) announced: BTreeMap<ServerId, Address>,
     /// A message came from, or was addressed to, a replica whose address is unknown.
     pub(super) saw_unknown: bool,
     unreachable: BTreeSet<ReplicaId>,
@@ -51,6 +53,7 @@ impl<E: Env> Peers<E> {
             group,
             own,
             addresses: BTreeMap::new(),
+            announced: BTreeMap::new(),
             saw_unknown: false,
             unreachable: BTreeSet::new(),
             heard: BTreeMap::new(),
@@ -64,12 +67,21 @@ impl<E: Env> Peers<E> {
 
     pub(super) fn learn(&mut self, members: &Members) {
         for (replica, member) in members.iter() {
-            let known = self.addresses.get(&replica).is_some_and(|(known, _)| *known == member.address);
+            let address = self.announced.get(&member.server).unwrap_or(&member.address);
+            let known = self.addresses.get(&replica).is_some_and(|(known, _)| known == address);
             if !known && replica != self.own {
-                let client = RaftClient::new(self.channels.to_server(&member.address, member.server));
-                self.addresses.insert(replica, (member.address.clone(), client));
+                let client = RaftClient::new(self.channels.to_server(address, member.server));
+                self.addresses.insert(replica, (address.clone(), client));
                 plant!("replacement-becomes-extra-voter", self.newest_member_at = self.env.clock().now(), ());
             }
+        }
+    }
+
+    pub(super) fn announced(&mut self, members: &Members, server: ServerId, address: Address) {
+        let is_member = |server: &ServerId| members.iter().any(|(_, member)| member.server == *server);
+        self.announced.retain(|server, _| is_member(server));
+        if is_member(&server) && self.announced.insert(server, address.clone()) != Some(address) {
+            self.learn(members);
         }
     }
 

@@ -98,7 +98,8 @@ fn tick<M: StateMachine>(machine: &mut M) {
         group.offer_again();
         if !group.is_disputed() {
             machine.housekeeping();
-            machine.group().advance_membership();
+            let roster = machine.roster();
+            machine.group().advance_membership(roster.as_ref());
         }
     }
     let (queued, group) = (machine.queued(), machine.group());
@@ -153,6 +154,9 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         }
         Input::View { reply } => drop(reply.send(Ok(view(machine)))),
         Input::Copy { reply } => drop(reply.send(Ok((view(machine), machine.group().state.clone())))),
+        Input::Announced { server, address } => {
+            group.peers.announced(group.replica.members(), server, address)
+        }
         Input::Serving { index } => group.snapshots.serving(index, now),
         Input::SnapshotDamaged { index } => group.snapshots.mark_damaged(index),
         Input::Answered { peer, answer } => group.answered(peer, answer),

@@ -46,6 +46,17 @@ pub enum MemberChange {
         learner: ReplicaId,
         replaced: Vec<ReplicaId>,
     },
+    /// Change several voters at once. The demoted ones stay as learners.
+    Reconfigure {
+        promoted: Vec<ReplicaId>,
+        demoted: Vec<ReplicaId>,
+        removed: Vec<ReplicaId>,
+    },
+    /// Record a member's new address.
+    Move {
+        member: Newcomer,
+        votes: bool,
+    },
     Remove(ReplicaId),
     /// Leave a joint configuration that has no auto-leave, or whose leader was lost before leaving it.
     LeaveJoint,
@@ -72,6 +83,17 @@ impl MemberChange {
             MemberChange::Promote { learner, replaced } => {
                 changes.push(single(ConfChangeType::AddNode, *learner));
                 changes.extend(replaced.iter().map(removal));
+            }
+            MemberChange::Reconfigure { promoted, demoted, removed } => {
+                changes.extend(promoted.iter().map(|replica| single(ConfChangeType::AddNode, *replica)));
+                changes
+                    .extend(demoted.iter().map(|replica| single(ConfChangeType::AddLearnerNode, *replica)));
+                changes.extend(removed.iter().map(removal));
+            }
+            MemberChange::Move { member, votes } => {
+                let same_role = if *votes { ConfChangeType::AddNode } else { ConfChangeType::AddLearnerNode };
+                changes.push(single(same_role, member.replica));
+                context = encode_newcomer(member);
             }
             MemberChange::Remove(replica) => changes.push(removal(replica)),
             MemberChange::LeaveJoint => {}

@@ -196,7 +196,7 @@ fn replica_does_not_campaign_until_its_snapshot_is_durable() {
 fn lost_server_rejoins_as_a_new_replica() {
     let mut t = Group::with_a_learner();
     assert_eq!(t.state(4), "a");
-    let change = t.replica(1).next_change(|_| ReplicaLiveness::Alive).expect("it has caught up");
+    let change = t.replica(1).next_change(None, |_| ReplicaLiveness::Alive).expect("it has caught up");
     assert!(matches!(change, MemberChange::Promote { learner: ReplicaId(4), .. }));
     t.change(1, &change);
     t.ticks(4);

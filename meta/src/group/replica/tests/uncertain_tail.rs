@@ -166,7 +166,7 @@ fn elect_with_learner_ahead(more: bool) -> Option<u64> {
     let mut t = Group::with_a_learner();
     t.blocked_links.insert((1, 2));
     t.node(1).stalled = true;
-    let change = t.replica(1).next_change(|_| ReplicaLiveness::Alive).expect("it has caught up");
+    let change = t.replica(1).next_change(None, |_| ReplicaLiveness::Alive).expect("it has caught up");
     t.change(1, &change);
     if more {
         t.put(1, "lonely");
@@ -203,7 +203,7 @@ fn entry_only_on_a_learner_does_not_block_elections() {
 #[test]
 fn possibly_promoted_learner_reports_its_log_as_counted() {
     let mut t = Group::with_a_learner();
-    let change = t.replica(1).next_change(|_| ReplicaLiveness::Alive).expect("it has caught up");
+    let change = t.replica(1).next_change(None, |_| ReplicaLiveness::Alive).expect("it has caught up");
     let (term, end, commit) = (t.replica(1).term(), t.replica(4).end(), t.replica(4).answer().commit);
     let auto = ConfChangeTransition::Auto;
     let data = |change: &MemberChange| protobuf::Message::write_to_bytes(&change.conf_change(auto)).unwrap();

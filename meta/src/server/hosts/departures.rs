@@ -1,0 +1,48 @@
+//! The leader's task that removes leaving hosts: it drains and retires their chunk servers, and then revokes them.
+//! The group moves their votes by itself.
+
+use crate::command::ModeChange;
+use crate::hosts::{HostCommand, Stage};
+use crate::server::MetaServer;
+use crate::state::Drain;
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::{plant, probe};
+use mooseng_net::rpc::Status;
+use std::sync::Arc;
+use std::time::Duration;
+
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A round may visit all slices, so the pause is this many times as long.
+const PAUSE_FACTOR: u32 = 4;
+
+pub(in crate::server) async fn finish_departures<E: Env>(server: Arc<MetaServer<E>>) {
+    loop {
+        let began = server.env.clock().now();
+        // The next round, or the next leader, repeats what has failed.
+        let took = round(&server).await.map_or(Duration::ZERO, |()| server.env.clock().now().since(began));
+        sleep(&server.env, (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}
+
+/// Revokes a host only once the group needs nothing from it: refusing a voter could cost the quorum.
+async fn round<E: Env>(server: &MetaServer<E>) -> Result<(), Status> {
+    let (_, view, state) = server.leading().await?;
+    for (number, host) in state.hosts().filter(|(_, host)| host.stage == Stage::Leaving) {
+        let mut is_empty = true;
+        for chunk in host.chunk_servers().filter(|chunk| state.chunk_server(*chunk).is_some()) {
+            if !state.server_mode(chunk).is_draining() {
+                server.change_mode(chunk, ModeChange::Drain(Drain::KeepSpread)).await?;
+            }
+            is_empty &= server.retire_chunk_server(chunk, false).await.is_ok();
+        }
+        let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number);
+        if is_empty && plant!("host-revoked-while-it-votes", !has_replica, true) {
+            server.commit_hosts(HostCommand::Remove { host: number }).await?;
+            probe!("a host is removed");
+            server.env.note(Event::Note(format!("host {} is removed, and no longer admitted", host.name)));
+        }
+    }
+    Ok(())
+}

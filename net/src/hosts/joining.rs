@@ -1,0 +1,99 @@
+//! Exchanges a token for credentials. Private keys are created here and never leave this host.
+
+use super::{LeaderError, LeaderRoute, Token};
+use crate::proto::hosts::{AddDiskRequest, HostsClient, JoinRequest, JoiningHost};
+use crate::rpc::ChannelConfig;
+use bytes::Bytes;
+use mooseng_core::env::{Address, Authority, Env};
+use mooseng_core::id::{ClusterId, ServerId};
+use mooseng_core::identity::{Certificate, Credential, IdentityError, MasterKey, PrivateKey, Role};
+use std::time::Duration;
+
+/// What the holder of a token receives.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Enrolment {
+    pub cluster: ClusterId,
+    /// The metadata servers.
+    pub members: Vec<Address>,
+    /// That of the client, or of the host itself.
+    pub credential: Credential,
+    /// The host's number; 0 for a client.
+    pub host: ServerId,
+    /// Set if the host runs a metadata server.
+    pub metadata: Option<(Credential, MasterKey)>,
+}
+
+/// Joins as a host. A repetition with the same `nonce` gets the same host, without another use of the token.
+pub async fn join<E: Env>(
+    env: &E,
+    token: &Token,
+    nonce: [u8; 16],
+    host: JoiningHost,
+    timeout: Duration,
+) -> Result<Enrolment, LeaderError> {
+    enrol(env, token, nonce, JoinRequest { host: Some(host), ..JoinRequest::default() }, timeout).await
+}
+
+/// Gets the credential of a client with this role; `None` stands for operator or reader. A token for another role
+/// stays unused.
+pub async fn redeem<E: Env>(
+    env: &E,
+    token: &Token,
+    nonce: [u8; 16],
+    role: Option<Role>,
+    timeout: Duration,
+) -> Result<Enrolment, LeaderError> {
+    let role = role.map_or("", Role::as_str).to_owned();
+    enrol(env, token, nonce, JoinRequest { role, ..JoinRequest::default() }, timeout).await
+}
+
+async fn enrol<E: Env>(
+    env: &E,
+    token: &Token,
+    nonce: [u8; 16],
+    request: JoinRequest,
+    timeout: Duration,
+) -> Result<Enrolment, LeaderError> {
+    let ((key, signing), (meta_key, meta_signing)) =
+        (env.authority().create_key()?, env.authority().create_key()?);
+    let (secret, nonce) = (Bytes::copy_from_slice(&token.secret.0), Bytes::copy_from_slice(&nonce));
+    let request = &JoinRequest { secret, nonce, request: signing.0, meta_request: meta_signing.0, ..request };
+    let config = ChannelConfig { anonymous: Some(token.authority), ..ChannelConfig::default() };
+    let mut leader = LeaderRoute::new(env, token.servers.clone(), config, timeout);
+    let reply =
+        leader.call(|channel, end| async move { HostsClient::new(channel).join(request, end).await }).await?;
+    if env.authority().fingerprint(&Certificate(reply.authority.clone())) != token.authority {
+        return Err(IdentityError::new("the leader sent another CA than the token names").into());
+    }
+    let master_key = <[u8; 32]>::try_from(&reply.master_key[..]).ok().map(MasterKey);
+    let members = reply.members.into_iter().map(Address::new).collect::<Vec<_>>();
+    Ok(Enrolment {
+        cluster: ClusterId(reply.cluster),
+        members: if members.is_empty() { token.servers.clone() } else { members },
+        credential: credential(reply.certificate, key, &reply.authority),
+        host: ServerId(reply.host),
+        metadata: master_key
+            .map(|master| (credential(reply.meta_certificate, meta_key, &reply.authority), master)),
+    })
+}
+
+/// Gets the number and the credential of a disk's chunk server. The caller must act under its host's credential.
+pub async fn add_disk<E: Env>(
+    leader: &mut LeaderRoute<E>,
+    name: &str,
+) -> Result<(ServerId, Credential), LeaderError> {
+    let (key, signing) = leader.env.authority().create_key()?;
+    let request = &AddDiskRequest { name: name.to_owned(), request: signing.0 };
+    let reply = leader
+        .call(|channel, end| async move { HostsClient::new(channel).add_disk(request, end).await })
+        .await?;
+    Ok((ServerId(reply.server), credential(reply.certificate, key, &reply.authority)))
+}
+
+fn credential(certificate: Bytes, key: PrivateKey, authority: &Bytes) -> Credential {
+    Credential {
+        certificate: Certificate(certificate),
+        key,
+        authorities: vec![Certificate(authority.clone())],
+    }
+}

@@ -1,0 +1,29 @@
+//! The principals that a server refuses although their certificates are valid.
+
+use mooseng_core::identity::{Claims, Principal};
+use mooseng_core::plant;
+use std::collections::BTreeSet;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// Clones share the set. It only grows, so a report from a replica that lags behind revives no principal.
+#[derive(Clone, Default)]
+pub struct Revoked(Arc<RwLock<BTreeSet<Principal>>>);
+
+impl Revoked {
+    pub fn extend(&self, principals: impl IntoIterator<Item = Principal>) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).extend(principals);
+    }
+
+    pub fn count(&self) -> u64 {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).len() as u64
+    }
+
+    pub(super) fn contains_any(&self, callers: [Option<&Claims>; 2]) -> bool {
+        let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        plant!(
+            "removed-host-admitted",
+            callers.iter().flatten().any(|caller| set.contains(&caller.principal)),
+            false
+        )
+    }
+}

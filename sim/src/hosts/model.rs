@@ -1,0 +1,178 @@
+//! What joiners and servers may observe. The model knows only the tokens that the operator has created.
+//!
+//! | oracle | checks |
+//! |---|---|
+//! | `tokens` | a token admits only as many joiners as it has uses, only while it lives, and only what it grants |
+//! | `numbers` | each joiner keeps its numbers, and no other gets them |
+//! | `certificates` | certificates carry the true time, and are renewed and stored in time |
+//! | `removed` | a removed host is refused everywhere |
+//! | `voters` | voters are odd in number, reachable, admitted, spread over racks, and replaced by their successors |
+//! | `leaders`, `replicas` | a term has one leader, and a log index one state |
+
+use crate::machine::NodeId;
+use crate::oracle::{Promise, Violation};
+use mooseng_core::event::Event;
+use mooseng_core::id::ServerId;
+use mooseng_core::identity::{Claims, Principal};
+use mooseng_core::time::{Instant, WallTime};
+use mooseng_meta::group::handle::GroupView;
+use mooseng_meta::state::State;
+use mooseng_net::hosts::{Enrolment, Token};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Bounds the error of a clock that has not jumped.
+pub(super) const CLOCK_ERROR_MAX: Duration = Duration::from_secs(3);
+/// The host part of an address that leads nowhere.
+pub(super) const NOWHERE: &str = "nowhere";
+
+type Nonce = [u8; 16];
+
+struct TokenModel {
+    uses: usize,
+    /// It has expired on every clock by then.
+    expired: Instant,
+    grants_metadata: bool,
+    joiners: BTreeSet<Nonce>,
+}
+
+#[derive(Default)]
+pub(super) struct Model {
+    pub(super) violation: Option<Violation>,
+    /// The node that was elected in the highest term.
+    pub(super) leader: Option<NodeId>,
+    pub(super) is_healed: bool,
+    pub(super) enrolments: u64,
+    wall_ns: i64,
+    tokens: BTreeMap<[u8; 32], TokenModel>,
+    /// The joiner that has received each server number.
+    numbers: BTreeMap<ServerId, Nonce>,
+    leaders: BTreeMap<u64, NodeId>,
+    hashes: BTreeMap<u64, u128>,
+}
+
+impl Model {
+    pub(super) fn new(wall_ns: i64) -> Self {
+        Self { wall_ns, ..Self::default() }
+    }
+
+    pub(super) fn ensure(
+        &mut self,
+        holds: bool,
+        oracle: &'static str,
+        at: Instant,
+        what: impl FnOnce() -> String,
+    ) {
+        let promise = Promise(match oracle {
+            "leaders" => 1,
+            "replicas" => 2,
+            "voters" => 6,
+            "progress" => 9,
+            _ => 12,
+        });
+        if !holds && self.violation.is_none() {
+            self.violation =
+                Some(Violation { oracle, promise, at, what: what(), operation: None, expected: None });
+        }
+    }
+
+    /// The leader, as long as faults are injected.
+    pub(super) fn target(&self) -> Option<NodeId> {
+        self.leader.filter(|_| !self.is_healed)
+    }
+
+    pub(super) fn elections(&self) -> u64 {
+        self.leaders.len() as u64
+    }
+
+    pub(super) fn true_wall(&self, at: Instant) -> WallTime {
+        WallTime(self.wall_ns + at.as_nanos() as i64)
+    }
+
+    pub(super) fn created(
+        &mut self,
+        token: &Token,
+        (uses, lifetime): (u32, Duration),
+        grants_metadata: bool,
+        at: Instant,
+    ) {
+        let (uses, expired) = (uses as usize, at + lifetime + CLOCK_ERROR_MAX);
+        self.tokens.insert(
+            token.secret.hash(),
+            TokenModel { uses, expired, grants_metadata, joiners: BTreeSet::new() },
+        );
+    }
+
+    /// A call that began at `began` has succeeded.
+    pub(super) fn enrolled(
+        &mut self,
+        token: &Token,
+        nonce: Nonce,
+        enrolment: &Enrolment,
+        began: Instant,
+        at: Instant,
+    ) {
+        self.enrolments += 1;
+        let defect = match self.tokens.get_mut(&token.secret.hash()) {
+            None => Some("that was never created"),
+            Some(token) => {
+                token.joiners.insert(nonce);
+                let exceeds_grant = enrolment.metadata.is_some() && !token.grants_metadata;
+                (began > token.expired)
+                    .then_some("that had expired")
+                    .or((token.joiners.len() > token.uses).then_some("that was used up"))
+                    .or(exceeds_grant.then_some("for chunk servers only, and got the master key"))
+            }
+        };
+        self.ensure(defect.is_none(), "tokens", at, || {
+            format!("a joiner used a token {}", defect.unwrap_or(""))
+        });
+        if enrolment.host != ServerId(0) {
+            self.numbered(enrolment.host, nonce, at);
+            let hosts =
+                self.numbers.iter().filter(|(number, owner)| number.0 < 100 && **owner == nonce).count();
+            self.ensure(hosts == 1, "numbers", at, || format!("a joiner has become {hosts} hosts"));
+        }
+    }
+
+    pub(super) fn numbered(&mut self, number: ServerId, nonce: Nonce, at: Instant) {
+        let owner = *self.numbers.entry(number).or_insert(nonce);
+        self.ensure(owner == nonce, "numbers", at, || format!("two joiners have received {number}"));
+    }
+
+    pub(super) fn renewed(&mut self, claims: &Claims, at: Instant) {
+        let is_timely = claims.validity.contains(self.true_wall(at));
+        self.ensure(is_timely, "certificates", at, || {
+            format!("a new certificate is not valid now: {claims:?}")
+        });
+    }
+
+    pub(super) fn observe(&mut self, node: NodeId, event: &Event, at: Instant) {
+        match event {
+            Event::Elected { term, .. } => {
+                let first = *self.leaders.entry(*term).or_insert(node);
+                self.ensure(first == node, "leaders", at, || format!("term {term} has two leaders"));
+                self.leader = self.leaders.last_key_value().map(|(_, node)| *node);
+            }
+            Event::Applied { index, hash, .. } => {
+                let first = *self.hashes.entry(*index).or_insert(*hash);
+                self.ensure(first == *hash, "replicas", at, || format!("states differ after index {index}"));
+            }
+            Event::Members { voters, .. } => {
+                let is_odd = voters.is_empty() || voters.len() % 2 == 1;
+                self.ensure(is_odd, "voters", at, || format!("the voters are {voters:?}"));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn check_leader(&mut self, view: &GroupView, state: &State, at: Instant) {
+        for (_, member) in view.answer.members.iter() {
+            let is_refused = member.votes() && state.is_revoked(&Principal::meta(member.server));
+            let is_sound = !is_refused && !member.address.as_str().starts_with(NOWHERE);
+            self.ensure(is_sound, "voters", at, || {
+                format!("{member:?} is unreachable, or votes although it is refused")
+            });
+        }
+    }
+}
